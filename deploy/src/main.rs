@@ -41,7 +41,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     caucus_server::allow_huge_pages(false);
     let words = arguments::arranged(&Cli::command(), std::env::args_os());
-    match is_fit().and_then(|()| execute(Cli::parse_from(words).command)) {
+    match check_test_binary().and_then(|()| execute(Cli::parse_from(words).command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(fatal) => {
             if !fatal.message.is_empty() {
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
 
 /// Checks that a planted bug or a fail point is selected. A test binary refuses to run without one.
 #[cfg(feature = "planted")]
-fn is_fit() -> Result<(), Fatal> {
+fn check_test_binary() -> Result<(), Fatal> {
     use caucus_planted::{POINTS_VARIABLE, VARIABLE};
     let message = match caucus_planted::from_environment() {
         Ok(Some(_)) => return Ok(()),
@@ -68,7 +68,7 @@ fn is_fit() -> Result<(), Fatal> {
 }
 
 #[cfg(not(feature = "planted"))]
-fn is_fit() -> Result<(), Fatal> {
+fn check_test_binary() -> Result<(), Fatal> {
     Ok(())
 }
 

@@ -15,15 +15,15 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::catalog::{Catalog, Command, InitCluster, RulesStep, Settings};
+use crate::catalog::{Catalog, Command, InitCluster, RulesStep, ClusterSettings};
 use crate::parts::{Bootstrap, PlacementParts, Voter};
-use crate::planner::{self, Limits};
-use crate::propose::{Unproposed, propose};
+use crate::planner::{self, PlannerLimits};
+use crate::propose::{ProposalError, propose};
 use crate::reports::{Health, Reports};
 use crate::view::CatalogView;
 
 /// The polling interval. Nodes can stop reporting without a catalog change, and failed steps need a retry.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After running a new release for this long, a cluster is not expected to be downgraded.
 const RAISE_LEVEL_AFTER: Duration = Duration::from_secs(24 * 3600);
 
@@ -31,20 +31,20 @@ pub(crate) struct Controller {
     group: Group,
     view: Arc<CatalogView>,
     reports: Arc<Reports>,
-    beginning: Beginning,
-    limits: Limits,
+    beginning: ClusterInitSettings,
+    limits: PlannerLimits,
     paused: watch::Receiver<bool>,
 }
 
 /// The settings with which this replica would initialize the cluster.
-pub(crate) struct Beginning {
+pub(crate) struct ClusterInitSettings {
     pub(crate) cluster_id: ClusterId,
     pub(crate) voters: Vec<Voter>,
     pub(crate) bootstrap: Bootstrap,
 }
 
 /// The result of a controller step.
-enum Stepped {
+enum ControllerStepResult {
     /// The catalog changed, so the next step runs immediately.
     Done,
     /// The step had nothing to do or failed, so the next step runs after a delay.
@@ -61,7 +61,7 @@ impl Controller {
             group: parts.group.clone(),
             view: parts.view.clone(),
             reports,
-            beginning: Beginning {
+            beginning: ClusterInitSettings {
                 cluster_id: ClusterId(parts.random),
                 voters: parts.voters.clone(),
                 bootstrap: parts.bootstrap.clone(),
@@ -91,8 +91,8 @@ impl Controller {
             let stepped = self.step().await;
             let retry = async {
                 match stepped {
-                    Stepped::Done => {}
-                    Stepped::Idle => sleep(LOOK_EVERY).await,
+                    ControllerStepResult::Done => {}
+                    ControllerStepResult::Idle => sleep(POLL_INTERVAL).await,
                 }
             };
             tokio::select! {
@@ -105,37 +105,37 @@ impl Controller {
         }
     }
 
-    async fn step(&self) -> Stepped {
+    async fn step(&self) -> ControllerStepResult {
         // Check locally first, because confirming leadership costs a quorum round.
         if self.next(self.group.leadership().term).is_none() {
-            return Stepped::Idle;
+            return ControllerStepResult::Idle;
         }
         let Confirmed { term, .. } = match self.group.confirm().await {
             Ok(confirmed) => confirmed,
             Err(error) => {
                 tracing::debug!(%error, "controller could not confirm leadership");
-                return Stepped::Idle;
+                return ControllerStepResult::Idle;
             }
         };
         let Some(command) = self.next(term) else {
-            return Stepped::Idle;
+            return ControllerStepResult::Idle;
         };
         // Checked after reading the catalog, so that no event after a pause can trigger a step.
         if *self.paused.borrow() {
-            return Stepped::Idle;
+            return ControllerStepResult::Idle;
         }
         match propose(&self.group, term, &command).await {
             Ok(answer) => {
                 tracing::info!(?answer, "controller step applied");
-                Stepped::Done
+                ControllerStepResult::Done
             }
-            Err(Unproposed::Refused(refusal)) => {
+            Err(ProposalError::Refused(refusal)) => {
                 tracing::warn!(%refusal, "the catalog rejected a controller step");
-                Stepped::Idle
+                ControllerStepResult::Idle
             }
-            Err(error @ (Unproposed::NotLeader { .. } | Unproposed::Unknown(_))) => {
+            Err(error @ (ProposalError::NotLeader { .. } | ProposalError::Unknown(_))) => {
                 tracing::debug!(?error, "controller step failed; retrying");
-                Stepped::Idle
+                ControllerStepResult::Idle
             }
         }
     }
@@ -151,8 +151,8 @@ impl Controller {
 pub(crate) fn decide(
     catalog: &Catalog,
     health: &Health,
-    beginning: &Beginning,
-    limits: Limits,
+    beginning: &ClusterInitSettings,
+    limits: PlannerLimits,
 ) -> Option<Command> {
     let usable = &health.usable;
     if !catalog.is_initialized() {
@@ -193,10 +193,10 @@ pub(crate) fn decide(
     }
     // Planning fails only if there is no node. The next registration changes the catalog and triggers a retry.
     let plan = planner::initial(catalog, usable).ok()?;
-    plan.steps.first().map(planner::Step::command)
+    plan.steps.first().map(planner::PlacementStep::command)
 }
 
-fn init(beginning: &Beginning) -> Command {
+fn init(beginning: &ClusterInitSettings) -> Command {
     let bootstrap = &beginning.bootstrap;
     let voters = beginning.voters.iter().map(|voter| Replica {
         id: ReplicaId(voter.replica),
@@ -204,7 +204,7 @@ fn init(beginning: &Beginning) -> Command {
         role: ReplicaRole::Voter,
     });
     Command::InitCluster(InitCluster {
-        settings: Settings {
+        settings: ClusterSettings {
             cluster_id: beginning.cluster_id,
             vnodes: bootstrap.vnodes,
             groups_wanted: bootstrap.groups,

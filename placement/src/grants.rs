@@ -14,7 +14,7 @@
 
 use caucus_planted as planted;
 
-use crate::view::Applied;
+use crate::view::AppliedCeiling;
 
 /// The revision of an empty store, as in etcd. The first write gets the next revision.
 pub(crate) const EMPTY: u64 = 1;
@@ -65,7 +65,7 @@ impl Grants {
     /// Records that this replica was the leader in `term` after the pending requests arrived. Calls `applied` only for
     /// a new term, and after its confirmation. Returns `false` if this confirmation does not allow any grant.
     #[must_use]
-    pub(crate) fn confirmed(&mut self, term: u64, applied: impl FnOnce() -> Applied) -> bool {
+    pub(crate) fn confirmed(&mut self, term: u64, applied: impl FnOnce() -> AppliedCeiling) -> bool {
         if self.memory.is_some_and(|memory| memory.term == term) {
             return true;
         }

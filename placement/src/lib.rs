@@ -37,12 +37,12 @@ mod service;
 mod view;
 mod work;
 
-pub use machine::{ApplyResult, Machine, machine};
+pub use machine::{ApplyResult, CatalogMachine, machine};
 pub use metrics::describe as describe_metrics;
 pub use oracle::BLOCK_REVISIONS_MAX;
-pub use parts::{Bootstrap, Clock, PlacementParts, Voter};
+pub use parts::{Bootstrap, PlacementClock, PlacementParts, Voter};
 pub use service::Placement;
-pub use view::{Applied, CatalogView};
+pub use view::{AppliedCeiling, CatalogView};
 
 #[cfg(test)]
 mod tests;

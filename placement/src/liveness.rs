@@ -74,7 +74,7 @@ impl NodeState {
 
 /// The leader of a group, as one of its replicas sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Leader {
+pub struct ReportedLeader {
     /// The leader's node.
     pub node: NodeId,
     /// The leader's term.
@@ -87,24 +87,24 @@ pub struct Report {
     /// The reporting node.
     pub node: NodeId,
     /// The leaders known to the node's replicas. Groups without a known leader are omitted.
-    pub leaders: Vec<(GroupId, Leader)>,
+    pub leaders: Vec<(GroupId, ReportedLeader)>,
 }
 
 /// The aggregate of all reports.
 #[derive(Clone, Debug)]
-pub struct Liveness {
+pub struct NodeLiveness {
     options: Options,
     started: Duration,
     /// The time of each node's last report.
     heard: BTreeMap<NodeId, Duration>,
     /// The leader of each group in the highest term reported.
-    leaders: BTreeMap<GroupId, Leader>,
+    leaders: BTreeMap<GroupId, ReportedLeader>,
 }
 
-impl Liveness {
+impl NodeLiveness {
     /// Starts tracking at `now`, with no reports.
-    pub fn new(options: Options, now: Duration) -> Liveness {
-        Liveness {
+    pub fn new(options: Options, now: Duration) -> NodeLiveness {
+        NodeLiveness {
             options,
             started: now,
             heard: BTreeMap::new(),
@@ -163,12 +163,12 @@ impl Liveness {
     }
 
     /// Returns a group's leader in the highest term reported.
-    pub fn leader(&self, group: GroupId) -> Option<Leader> {
+    pub fn leader(&self, group: GroupId) -> Option<ReportedLeader> {
         self.leaders.get(&group).copied()
     }
 
     /// Returns all known leaders, sorted by group.
-    pub fn leaders(&self) -> impl Iterator<Item = (GroupId, Leader)> + '_ {
+    pub fn leaders(&self) -> impl Iterator<Item = (GroupId, ReportedLeader)> + '_ {
         self.leaders.iter().map(|(group, leader)| (*group, *leader))
     }
 }
@@ -187,7 +187,7 @@ mod tests {
         let leader = |&(group, node, term)| {
             (
                 GroupId(group),
-                Leader {
+                ReportedLeader {
                     node: NodeId(node),
                     term,
                 },
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn silent_node_becomes_suspect_then_dead() {
-        let mut liveness = Liveness::new(Options::default(), seconds(1000));
+        let mut liveness = NodeLiveness::new(Options::default(), seconds(1000));
         liveness.report(&report(&[]), seconds(1100));
         for (now, expected) in [
             (1100, NodeState::Alive),
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn timeout_of_unreported_node_counts_from_start() {
-        let mut liveness = Liveness::new(Options::default(), seconds(1000));
+        let mut liveness = NodeLiveness::new(Options::default(), seconds(1000));
         assert_eq!(liveness.state(NODE, seconds(1029)), NodeState::Alive);
         assert_eq!(liveness.state(NODE, seconds(1600)), NodeState::Dead);
         liveness.expect(NODE, seconds(1600));
@@ -231,8 +231,8 @@ mod tests {
 
     #[test]
     fn a_lower_term_never_overwrites() {
-        let mut liveness = Liveness::new(Options::default(), seconds(0));
-        let leads = |liveness: &Liveness| liveness.leader(GroupId(1)).map(|l| (l.node.0, l.term));
+        let mut liveness = NodeLiveness::new(Options::default(), seconds(0));
+        let leads = |liveness: &NodeLiveness| liveness.leader(GroupId(1)).map(|l| (l.node.0, l.term));
         assert_eq!(leads(&liveness), None);
         for (node, term, expected) in [
             (1, 5, (1, 5)),

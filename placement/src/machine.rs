@@ -11,7 +11,7 @@ use caucus_engine::{Error, keys};
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
 use caucus_ring::Revision;
 
-use crate::catalog::{Answer, Catalog, Changed, Command, Refusal};
+use crate::catalog::{CommandOutput, Catalog, ChangedRecords, Command, Refusal};
 use crate::view::CatalogView;
 
 /// The [`keys::meta`] record of the catalog without its ceiling. The number must never change.
@@ -22,14 +22,14 @@ const META_CEILING: u8 = 17;
 const META_ACCOUNTS: u8 = 32;
 
 /// The result returned to the proposer of a command.
-pub type ApplyResult = Result<Answer, Refusal>;
+pub type ApplyResult = Result<CommandOutput, Refusal>;
 
 /// Creates the state machine for one replica of the placement group, and a read-only view of it.
-pub fn machine() -> (Machine, Arc<CatalogView>) {
+pub fn machine() -> (CatalogMachine, Arc<CatalogView>) {
     let view = Arc::new(CatalogView::new());
-    let machine = Machine {
+    let machine = CatalogMachine {
         catalog: Catalog::new(),
-        changed: Changed::default(),
+        changed: ChangedRecords::default(),
         stored_accounts: 0,
         view: view.clone(),
     };
@@ -38,16 +38,16 @@ pub fn machine() -> (Machine, Arc<CatalogView>) {
 
 /// The placement group's state machine, created by [`machine()`].
 #[derive(Debug)]
-pub struct Machine {
+pub struct CatalogMachine {
     catalog: Catalog,
     /// The parts of the state that the current apply batch has changed.
-    changed: Changed,
+    changed: ChangedRecords,
     /// The accounts version stored in the engine.
     stored_accounts: u64,
     view: Arc<CatalogView>,
 }
 
-impl StateMachine for Machine {
+impl StateMachine for CatalogMachine {
     fn open(&mut self, state: &StateView) -> Result<(), Error> {
         let storage = state.storage();
         let ceiling = match state.get(&keys::meta(storage, META_CEILING))? {
@@ -71,7 +71,7 @@ impl StateMachine for Machine {
         self.catalog = Catalog::decode(&catalog.unwrap_or_default(), Revision(ceiling))
             .map_err(|error| corrupt(&error.to_string()))?
             .with_accounts(accounts);
-        self.changed = Changed::default();
+        self.changed = ChangedRecords::default();
         Ok(())
     }
 

@@ -27,7 +27,7 @@ use tokio_util::task::TaskTracker;
 use crate::catalog::Command;
 use crate::grants::{Block, Grants, Raise};
 use crate::metrics;
-use crate::parts::{Clock, PlacementParts};
+use crate::parts::{PlacementClock, PlacementParts};
 use crate::propose::propose;
 use crate::view::CatalogView;
 
@@ -38,7 +38,7 @@ const QUEUE_MAX: usize = 8192;
 
 /// A request to the oracle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum OracleRequest {
     /// A block of this many revisions.
     Block(u32),
     /// The last revision granted.
@@ -54,41 +54,41 @@ pub(crate) enum Granted {
 
 /// The reason why a request failed. Nothing was granted, so a retry is safe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Denied {
+pub(crate) enum OracleError {
     NotLeader { leader: Option<u32> },
     Unavailable(String),
 }
 
 /// A callback that receives one response. It must not block.
-pub(crate) type Answer = Box<dyn FnOnce(Result<Granted, Denied>) + Send>;
+pub(crate) type OracleCallback = Box<dyn FnOnce(Result<Granted, OracleError>) + Send>;
 
-struct Question {
-    wanted: Wanted,
+struct QueuedOracleRequest {
+    wanted: OracleRequest,
     arrived: Duration,
-    answer: Answer,
+    answer: OracleCallback,
 }
 
 /// The state shared by the quorum rounds and the fast path.
-struct Stock {
+struct OracleShared {
     grants: Mutex<Grants>,
     meters: metrics::Oracle,
 }
 
-impl Stock {
+impl OracleShared {
     fn grants(&self) -> MutexGuard<'_, Grants> {
         self.grants.lock().expect("the mutex is not poisoned")
     }
 
     /// Serves a request that has been queued for `waited`. Returns `None` if the limit is too low.
-    fn grant(&self, grants: &mut Grants, wanted: Wanted, waited: Duration) -> Option<Granted> {
+    fn grant(&self, grants: &mut Grants, wanted: OracleRequest, waited: Duration) -> Option<Granted> {
         let granted = match wanted {
-            Wanted::Block(count) => {
+            OracleRequest::Block(count) => {
                 let block = grants.grant(count)?;
                 self.meters.granted.increment(count.into());
                 self.meters.grants.increment(1);
                 Granted::Block(block)
             }
-            Wanted::Last => Granted::Last {
+            OracleRequest::Last => Granted::Last {
                 revision: grants.last_granted()?,
                 term: grants.term()?,
             },
@@ -100,15 +100,15 @@ impl Stock {
 
 /// The handle to this replica's oracle. On a follower, requests fail with `NotLeader`.
 pub(crate) struct Oracle {
-    queue: mpsc::Sender<Question>,
-    stock: Arc<Stock>,
-    clock: Clock,
+    queue: mpsc::Sender<QueuedOracleRequest>,
+    stock: Arc<OracleShared>,
+    clock: PlacementClock,
 }
 
 impl Oracle {
     pub(crate) fn start(parts: &PlacementParts, tasks: &TaskTracker) -> Oracle {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
-        let stock = Arc::new(Stock {
+        let stock = Arc::new(OracleShared {
             grants: Mutex::default(),
             meters: metrics::Oracle::new(),
         });
@@ -132,7 +132,7 @@ impl Oracle {
     }
 
     /// Serves a request whose leadership confirmation is already done. Returns `None` if the request needs a round.
-    pub(crate) fn grant_at_once(&self, wanted: Wanted, confirmed: Confirmed) -> Option<Granted> {
+    pub(crate) fn grant_at_once(&self, wanted: OracleRequest, confirmed: Confirmed) -> Option<Granted> {
         let mut grants = self.stock.grants();
         if !grants.has_plenty(confirmed.term) {
             return None;
@@ -141,8 +141,8 @@ impl Oracle {
     }
 
     /// Queues a request without blocking.
-    pub(crate) fn ask(&self, wanted: Wanted, answer: Answer) {
-        let question = Question {
+    pub(crate) fn ask(&self, wanted: OracleRequest, answer: OracleCallback) {
+        let question = QueuedOracleRequest {
             wanted,
             arrived: (self.clock)(),
             answer,
@@ -152,7 +152,7 @@ impl Oracle {
                 mpsc::error::TrySendError::Full(question) => ("its queue is full", question),
                 mpsc::error::TrySendError::Closed(question) => ("it has shut down", question),
             };
-            (question.answer)(Err(Denied::Unavailable(format!(
+            (question.answer)(Err(OracleError::Unavailable(format!(
                 "the oracle is unavailable: {reason}"
             ))));
         }
@@ -162,12 +162,12 @@ impl Oracle {
 struct Rounds {
     group: Group,
     view: Arc<CatalogView>,
-    clock: Clock,
-    queue: mpsc::Receiver<Question>,
-    arrived: Vec<Question>,
+    clock: PlacementClock,
+    queue: mpsc::Receiver<QueuedOracleRequest>,
+    arrived: Vec<QueuedOracleRequest>,
     /// The requests of the current round. Between rounds, the requests that wait for a raise.
-    waiting: VecDeque<Question>,
-    stock: Arc<Stock>,
+    waiting: VecDeque<QueuedOracleRequest>,
+    stock: Arc<OracleShared>,
     /// The raise in flight. The task returns whether the raise was applied.
     raising: Option<(Raise, JoinHandle<bool>)>,
     tasks: TaskTracker,
@@ -248,7 +248,7 @@ impl Rounds {
             .grants()
             .confirmed(confirmed.term, || view.applied())
         {
-            return self.deny(&Denied::NotLeader { leader: None });
+            return self.deny(&OracleError::NotLeader { leader: None });
         }
         self.answer();
         self.raise();
@@ -271,14 +271,14 @@ impl Rounds {
 
     fn raise(&mut self) {
         let wanted = self.waiting.iter().map(|question| match question.wanted {
-            Wanted::Block(count) => u64::from(count),
-            Wanted::Last => 0,
+            OracleRequest::Block(count) => u64::from(count),
+            OracleRequest::Last => 0,
         });
         let wanted = wanted.sum();
         let Some(raise) = self.stock.grants().raise(wanted) else {
             if self.raising.is_none() {
                 // The revision space above the limit is exhausted.
-                self.deny(&Denied::Unavailable(
+                self.deny(&OracleError::Unavailable(
                     "the revision space is exhausted".to_owned(),
                 ));
             }
@@ -304,13 +304,13 @@ impl Rounds {
         } else {
             self.stock.meters.raise_failed.increment(1);
             self.stock.grants().raise_failed(raise);
-            self.deny(&Denied::Unavailable(
+            self.deny(&OracleError::Unavailable(
                 "failed to raise the revision ceiling".to_owned(),
             ));
         }
     }
 
-    fn deny(&mut self, denied: &Denied) {
+    fn deny(&mut self, denied: &OracleError) {
         for question in self.waiting.drain(..) {
             (question.answer)(Err(denied.clone()));
         }
@@ -327,9 +327,9 @@ async fn ended(raising: &mut Option<(Raise, JoinHandle<bool>)>) -> (Raise, bool)
     ended
 }
 
-fn denied(error: ConfirmError) -> Denied {
+fn denied(error: ConfirmError) -> OracleError {
     match error {
-        ConfirmError::NotLeader { leader } => Denied::NotLeader { leader },
-        ConfirmError::NoQuorum | ConfirmError::Stopped(_) => Denied::Unavailable(error.to_string()),
+        ConfirmError::NotLeader { leader } => OracleError::NotLeader { leader },
+        ConfirmError::NoQuorum | ConfirmError::Stopped(_) => OracleError::Unavailable(error.to_string()),
     }
 }

@@ -7,11 +7,11 @@ use caucus_raft::Group;
 use tokio_util::sync::CancellationToken;
 
 use crate::liveness;
-use crate::planner::Limits;
+use crate::planner::PlannerLimits;
 use crate::view::CatalogView;
 
 /// A monotonic clock that returns the time since an arbitrary origin.
-pub type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
+pub type PlacementClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The dependencies and settings of one placement replica.
 pub struct PlacementParts {
@@ -28,9 +28,9 @@ pub struct PlacementParts {
     /// The timeouts after which a node is suspect or dead.
     pub liveness: liveness::Options,
     /// The limits on concurrent moves.
-    pub limits: Limits,
+    pub limits: PlannerLimits,
     /// The monotonic clock.
-    pub clock: Clock,
+    pub clock: PlacementClock,
     /// Stops all background tasks.
     pub shutdown: CancellationToken,
 }

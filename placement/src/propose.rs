@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_raft::{Group, ProposeError};
 use tokio::time::timeout;
 
-use crate::catalog::{Answer, Command, Refusal};
+use crate::catalog::{CommandOutput, Command, Refusal};
 use crate::machine::ApplyResult;
 
 /// After this timeout, the leader is assumed to have lost its quorum. The proposal may still be applied later.
@@ -14,7 +14,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Unproposed {
+pub(crate) enum ProposalError {
     /// The command was not appended to the log.
     NotLeader { leader: Option<u32> },
     /// The command may have been applied, or may be applied later. Every command is safe to propose again.
@@ -28,7 +28,7 @@ pub(crate) async fn propose(
     group: &Group,
     term: u64,
     command: &Command,
-) -> Result<Answer, Unproposed> {
+) -> Result<CommandOutput, ProposalError> {
     let proposed = async {
         let reply = group.propose(term, Bytes::from(command.encode())).await?;
         reply.await
@@ -36,19 +36,19 @@ pub(crate) async fn propose(
     let reply = match timeout(PROPOSE_TIMEOUT, proposed).await {
         Ok(Ok(reply)) => reply,
         Ok(Err(ProposeError::NotLeader { leader })) => {
-            return Err(Unproposed::NotLeader { leader });
+            return Err(ProposalError::NotLeader { leader });
         }
         Ok(Err(error @ (ProposeError::Unknown | ProposeError::Stopped(_)))) => {
-            return Err(Unproposed::Unknown(error.to_string()));
+            return Err(ProposalError::Unknown(error.to_string()));
         }
         Err(_) => {
             let reason = "the placement group did not commit in time";
-            return Err(Unproposed::Unknown(reason.to_owned()));
+            return Err(ProposalError::Unknown(reason.to_owned()));
         }
     };
     match reply.take::<ApplyResult>() {
-        Some(result) => result.map_err(Unproposed::Refused),
-        None => Err(Unproposed::Unknown(
+        Some(result) => result.map_err(ProposalError::Refused),
+        None => Err(ProposalError::Unknown(
             "the catalog returned no result".to_owned(),
         )),
     }

@@ -10,11 +10,11 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, Vnode};
 use tokio::sync::Notify;
 
 use crate::catalog::Catalog;
-use crate::liveness::{self, Leader, Liveness, NodeState};
-use crate::parts::Clock;
+use crate::liveness::{self, ReportedLeader, NodeLiveness, NodeState};
+use crate::parts::PlacementClock;
 use crate::planner::Weights;
 use crate::view::CatalogView;
-use crate::work::Work;
+use crate::work::LoadTracker;
 
 /// The reports of a large cluster share one evaluation of the health model for this long.
 const SUMMARY_AGE_MAX: Duration = Duration::from_millis(100);
@@ -23,10 +23,10 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 pub(crate) struct Reports {
     view: Arc<CatalogView>,
-    clock: Clock,
+    clock: PlacementClock,
     options: liveness::Options,
     /// The state of the last term in which this replica was the leader.
-    current: Mutex<Option<(u64, Liveness, Work)>>,
+    current: Mutex<Option<(u64, NodeLiveness, LoadTracker)>>,
     /// The latest self-description of each node in the catalog.
     about: Mutex<BTreeMap<NodeId, About>>,
     /// The last evaluation of the health model, and its time.
@@ -56,7 +56,7 @@ pub(crate) struct Health {
 }
 
 impl Reports {
-    pub(crate) fn new(view: Arc<CatalogView>, clock: Clock, options: liveness::Options) -> Reports {
+    pub(crate) fn new(view: Arc<CatalogView>, clock: PlacementClock, options: liveness::Options) -> Reports {
         Reports {
             view,
             clock,
@@ -75,7 +75,7 @@ impl Reports {
         let node = NodeId(report.node);
         let leader = |leads: &Leads| {
             let known = catalog.group(GroupId(leads.group))?.replica_on(node)?;
-            let leader = Leader {
+            let leader = ReportedLeader {
                 node,
                 term: leads.term,
             };
@@ -122,7 +122,7 @@ impl Reports {
     fn summary(
         &self,
         catalog: &Catalog,
-        liveness: &Liveness,
+        liveness: &NodeLiveness,
         now: Duration,
     ) -> Option<HealthSummary> {
         let mut last = self.summary.lock().expect("the mutex is not poisoned");
@@ -154,7 +154,7 @@ impl Reports {
         known.insert(node, about);
     }
 
-    fn all(&self, catalog: &Catalog, liveness: &Liveness, now: Duration) -> Vec<NodeSeen> {
+    fn all(&self, catalog: &Catalog, liveness: &NodeLiveness, now: Duration) -> Vec<NodeSeen> {
         let known = self.about.lock().expect("the mutex is not poisoned");
         let nodes = catalog.nodes().map(|record| record.node.id);
         let seen = nodes.map(|node| NodeSeen {
@@ -219,7 +219,7 @@ impl Reports {
                 .map(|(group, leader)| (group, leader.node));
             // A node that is low on disk space declines leadership.
             let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
-            work.look_at_leads(
+            work.check_leader_balance(
                 catalog,
                 &leaders.collect(),
                 &health.usable.iter().copied().filter(has_room).collect(),
@@ -244,25 +244,25 @@ impl Reports {
 
     fn of<'a>(
         &self,
-        current: &'a mut Option<(u64, Liveness, Work)>,
+        current: &'a mut Option<(u64, NodeLiveness, LoadTracker)>,
         term: u64,
         now: Duration,
-    ) -> (&'a mut Liveness, &'a mut Work) {
+    ) -> (&'a mut NodeLiveness, &'a mut LoadTracker) {
         // An older term belongs to a delayed request, whose content is still valid.
         if current.as_ref().is_none_or(|(known, ..)| *known < term) {
             *current = None;
         }
         let (_, liveness, work) = current
-            .get_or_insert_with(|| (term, Liveness::new(self.options, now), Work::default()));
+            .get_or_insert_with(|| (term, NodeLiveness::new(self.options, now), LoadTracker::default()));
         (liveness, work)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<(u64, Liveness, Work)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(u64, NodeLiveness, LoadTracker)>> {
         self.current.lock().expect("the mutex is not poisoned")
     }
 }
 
-fn leads(catalog: &Catalog, liveness: &Liveness) -> Vec<Leads> {
+fn leads(catalog: &Catalog, liveness: &NodeLiveness) -> Vec<Leads> {
     let leads = liveness.leaders().filter_map(|(id, leader)| {
         let replica = catalog.group(id)?.replica_on(leader.node)?;
         Some(Leads {

@@ -13,24 +13,24 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, NodeId, Roles};
 use tokio::time::timeout;
 
-use crate::catalog::{Answer, Command, Refusal, RegisterNode, RetireGroup, StorageUuid};
-use crate::oracle::{BLOCK_REVISIONS_MAX, Denied, Granted, Wanted};
-use crate::propose::{Unproposed, propose};
+use crate::catalog::{CommandOutput, Command, Refusal, RegisterNode, RetireGroup, StorageUuid};
+use crate::oracle::{BLOCK_REVISIONS_MAX, OracleError, Granted, OracleRequest};
+use crate::propose::{ProposalError, propose};
 use crate::service::Placement;
 
 /// The maximum time that a request waits for a new map.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A request, classified by the component that serves it.
-pub(crate) enum Question {
+pub(crate) enum ClassifiedRequest {
     /// Served by the oracle's queue, in arrival order.
-    Oracle(Wanted, Option<Backing>),
+    Oracle(OracleRequest, Option<Backing>),
     /// Served by its own task.
-    Other(Asked),
+    Other(TaskRequest),
 }
 
-/// A request that is served by its own task; see [`Question::Other`].
-pub(crate) enum Asked {
+/// A request that is served by its own task; see [`ClassifiedRequest::Other`].
+pub(crate) enum TaskRequest {
     FollowMap(FollowMap),
     Register(RegisterNode),
     Report(Report),
@@ -46,7 +46,7 @@ pub(crate) enum Asked {
 }
 
 /// Validates and classifies a request. Returns the error response for an invalid one.
-pub(crate) fn sort(request: Request) -> Result<Question, Response> {
+pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
     let asked = match request.body {
         Some(PlacementRequestBody::Ask(ask)) => {
             if !(1..=BLOCK_REVISIONS_MAX).contains(&ask.count) {
@@ -55,28 +55,28 @@ pub(crate) fn sort(request: Request) -> Result<Question, Response> {
                     ask.count
                 )));
             }
-            return Ok(Question::Oracle(Wanted::Block(ask.count), ask.backing));
+            return Ok(ClassifiedRequest::Oracle(OracleRequest::Block(ask.count), ask.backing));
         }
         Some(PlacementRequestBody::LastGranted(ask)) => {
-            return Ok(Question::Oracle(Wanted::Last, ask.backing));
+            return Ok(ClassifiedRequest::Oracle(OracleRequest::Last, ask.backing));
         }
-        Some(PlacementRequestBody::FollowMap(follow)) => Asked::FollowMap(follow),
-        Some(PlacementRequestBody::Register(register)) => Asked::Register(registration(register)?),
-        Some(PlacementRequestBody::Report(report)) => Asked::Report(report),
-        Some(PlacementRequestBody::Activate(Activate { group })) => Asked::Activate(GroupId(group)),
-        Some(PlacementRequestBody::Retire(Retire { group, epoch })) => Asked::Retire(RetireGroup {
+        Some(PlacementRequestBody::FollowMap(follow)) => TaskRequest::FollowMap(follow),
+        Some(PlacementRequestBody::Register(register)) => TaskRequest::Register(registration(register)?),
+        Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(report),
+        Some(PlacementRequestBody::Activate(Activate { group })) => TaskRequest::Activate(GroupId(group)),
+        Some(PlacementRequestBody::Retire(Retire { group, epoch })) => TaskRequest::Retire(RetireGroup {
             group: GroupId(group),
             epoch: Epoch(epoch),
         }),
-        Some(PlacementRequestBody::Operate(operate)) => Asked::Operate(operate),
-        Some(PlacementRequestBody::ChangeNews(news)) => Asked::ChangeNews(news),
-        Some(PlacementRequestBody::MoveNews(news)) => Asked::MoveNews(news),
-        Some(PlacementRequestBody::RulesNews(news)) => Asked::RulesNews(news),
-        Some(PlacementRequestBody::AccountsSince(since)) => Asked::AccountsSince(since),
-        Some(PlacementRequestBody::FindMember(asked)) => Asked::FindMember(asked.replica),
+        Some(PlacementRequestBody::Operate(operate)) => TaskRequest::Operate(operate),
+        Some(PlacementRequestBody::ChangeNews(news)) => TaskRequest::ChangeNews(news),
+        Some(PlacementRequestBody::MoveNews(news)) => TaskRequest::MoveNews(news),
+        Some(PlacementRequestBody::RulesNews(news)) => TaskRequest::RulesNews(news),
+        Some(PlacementRequestBody::AccountsSince(since)) => TaskRequest::AccountsSince(since),
+        Some(PlacementRequestBody::FindMember(asked)) => TaskRequest::FindMember(asked.replica),
         None => return Err(invalid("unknown request type".to_owned())),
     };
-    Ok(Question::Other(asked))
+    Ok(ClassifiedRequest::Other(asked))
 }
 
 fn registration(register: Register) -> Result<RegisterNode, Response> {
@@ -100,15 +100,15 @@ fn registration(register: Register) -> Result<RegisterNode, Response> {
 impl Placement {
     pub(crate) fn ask_oracle(
         &self,
-        wanted: Wanted,
+        wanted: OracleRequest,
         backing: Option<Backing>,
         reply: impl FnOnce(Response) + Send + 'static,
     ) {
         let this = self.me();
-        let answer = move |result: Result<Granted, Denied>| {
+        let answer = move |result: Result<Granted, OracleError>| {
             let response = match result {
                 Ok(Granted::Block(block)) => {
-                    said(PlacementResponseBody::Granted(placement::Granted {
+                    response_of(PlacementResponseBody::Granted(placement::Granted {
                         first: block.first,
                         count: block.count,
                     }))
@@ -116,18 +116,18 @@ impl Placement {
                 Ok(Granted::Last { revision, term }) => {
                     let this = this.as_ref();
                     let leader = this.and_then(|this| this.group.leadership().leader);
-                    said(PlacementResponseBody::LastGranted(LastGrantedIs {
+                    response_of(PlacementResponseBody::LastGranted(LastGrantedIs {
                         revision,
                         leader: leader.unwrap_or(0),
                         term,
                         applied_index: this.map_or(0, |this| this.view.applied().at.index),
                     }))
                 }
-                Err(Denied::NotLeader { leader }) => match &this {
+                Err(OracleError::NotLeader { leader }) => match &this {
                     Some(this) => this.not_leader(leader),
                     None => unavailable("the service has shut down"),
                 },
-                Err(Denied::Unavailable(reason)) => unavailable(&reason),
+                Err(OracleError::Unavailable(reason)) => unavailable(&reason),
             };
             reply(match &this {
                 Some(this) => this.with_leader(response),
@@ -145,19 +145,19 @@ impl Placement {
         }
     }
 
-    pub(crate) async fn answer(&self, asked: Asked) -> Response {
+    pub(crate) async fn answer(&self, asked: TaskRequest) -> Response {
         let response = match asked {
-            Asked::FollowMap(follow) => self.follow_map(follow).await,
-            Asked::Register(register) => self.register(register).await,
-            Asked::Report(report) => self.report(&report),
-            Asked::Activate(group) => self.activate(group).await,
-            Asked::Retire(retire) => self.retire(retire).await,
-            Asked::Operate(operate) => self.operate(operate).await,
-            Asked::ChangeNews(news) => self.hear_of_change(news).await,
-            Asked::MoveNews(news) => self.hear_of_move(news).await,
-            Asked::RulesNews(news) => self.hear_of_rules(news).await,
-            Asked::AccountsSince(since) => self.accounts_since(since).await,
-            Asked::FindMember(replica) => self.find_member(replica).await,
+            TaskRequest::FollowMap(follow) => self.follow_map(follow).await,
+            TaskRequest::Register(register) => self.register(register).await,
+            TaskRequest::Report(report) => self.report(&report),
+            TaskRequest::Activate(group) => self.activate(group).await,
+            TaskRequest::Retire(retire) => self.retire(retire).await,
+            TaskRequest::Operate(operate) => self.operate(operate).await,
+            TaskRequest::ChangeNews(news) => self.handle_change_report(news).await,
+            TaskRequest::MoveNews(news) => self.handle_move_report(news).await,
+            TaskRequest::RulesNews(news) => self.handle_rules_report(news).await,
+            TaskRequest::AccountsSince(since) => self.accounts_since(since).await,
+            TaskRequest::FindMember(replica) => self.find_member(replica).await,
         };
         self.with_leader(response)
     }
@@ -190,7 +190,7 @@ impl Placement {
             }
         };
         let map = timeout(wait, news).await.unwrap_or(None);
-        said(PlacementResponseBody::Map(match map {
+        response_of(PlacementResponseBody::Map(match map {
             Some(map) => Map {
                 epoch: map.epoch().0,
                 map: self.view.encoded(&map),
@@ -220,25 +220,25 @@ impl Placement {
         };
         let catalog = self.view.catalog();
         match (answer, catalog.settings()) {
-            (Answer::Registered { node }, Some(settings)) => {
+            (CommandOutput::Registered { node }, Some(settings)) => {
                 self.reports.registered(leadership.term, node, level);
-                said(PlacementResponseBody::Registered(Registered {
+                response_of(PlacementResponseBody::Registered(Registered {
                     node: node.0,
                     cluster_id: Bytes::copy_from_slice(&settings.cluster_id.0),
                 }))
             }
             (
-                Answer::Initialized { .. }
-                | Answer::Registered { .. }
-                | Answer::GroupsCreated
-                | Answer::GroupActivated
-                | Answer::RulesSet { .. }
-                | Answer::Done
-                | Answer::Changing(_)
-                | Answer::Moving(_)
-                | Answer::MoveIs(_)
-                | Answer::Accounts { .. }
-                | Answer::Ceiling { .. },
+                CommandOutput::Initialized { .. }
+                | CommandOutput::Registered { .. }
+                | CommandOutput::GroupsCreated
+                | CommandOutput::GroupActivated
+                | CommandOutput::RulesSet { .. }
+                | CommandOutput::Done
+                | CommandOutput::Changing(_)
+                | CommandOutput::Moving(_)
+                | CommandOutput::MoveIs(_)
+                | CommandOutput::Accounts { .. }
+                | CommandOutput::Ceiling { .. },
                 _,
             ) => unavailable("the catalog returned an unexpected result type"),
         }
@@ -247,7 +247,7 @@ impl Placement {
     async fn find_member(&self, replica: u64) -> Response {
         let confirmed = self.group.confirm().await;
         match self.group.members().filter(|_| confirmed.is_ok()) {
-            Some(members) => said(PlacementResponseBody::MemberIs(MemberIs {
+            Some(members) => response_of(PlacementResponseBody::MemberIs(MemberIs {
                 is_member: members.may_have(replica),
             })),
             None => self.not_leader(self.group.leadership().leader),
@@ -263,7 +263,7 @@ impl Placement {
         let mut reported = self.reports.take(leadership.term, report);
         reported.accounts = self.view.accounts().version();
         reported.hand_over = reported.hand_over.filter(|_| self.limits.is_auto);
-        said(PlacementResponseBody::Reported(Box::new(reported)))
+        response_of(PlacementResponseBody::Reported(Box::new(reported)))
     }
 
     async fn activate(&self, group: GroupId) -> Response {
@@ -273,10 +273,10 @@ impl Placement {
             .group(group)
             .is_some_and(|group| group.state == GroupState::Active)
         {
-            return said(PlacementResponseBody::Activated(Activated {}));
+            return response_of(PlacementResponseBody::Activated(Activated {}));
         }
         match self.propose(&Command::ActivateGroup(group)).await {
-            Ok(_) => said(PlacementResponseBody::Activated(Activated {})),
+            Ok(_) => response_of(PlacementResponseBody::Activated(Activated {})),
             Err(response) => response,
         }
     }
@@ -289,13 +289,13 @@ impl Placement {
     /// Proposes a command on behalf of a group. A rejection is returned as unavailable, so that the group retries.
     pub(crate) async fn noted(&self, command: &Command) -> Response {
         match self.try_propose(command).await {
-            Ok(Ok(_)) => said(PlacementResponseBody::Activated(Activated {})),
+            Ok(Ok(_)) => response_of(PlacementResponseBody::Activated(Activated {})),
             Ok(Err(refusal)) => unavailable(&refusal.to_string()),
             Err(response) => response,
         }
     }
 
-    async fn propose(&self, command: &Command) -> Result<Answer, Response> {
+    async fn propose(&self, command: &Command) -> Result<CommandOutput, Response> {
         let answer = self.try_propose(command).await?;
         answer.map_err(|refusal| failed(Code::Refused, refusal.to_string()))
     }
@@ -304,20 +304,20 @@ impl Placement {
     pub(crate) async fn try_propose(
         &self,
         command: &Command,
-    ) -> Result<Result<Answer, Refusal>, Response> {
+    ) -> Result<Result<CommandOutput, Refusal>, Response> {
         let leadership = self.group.leadership();
         if !leadership.here {
             return Err(self.not_leader(leadership.leader));
         }
         match propose(&self.group, leadership.term, command).await {
             Ok(answer) => Ok(Ok(answer)),
-            Err(Unproposed::NotLeader { leader }) => Err(self.not_leader(leader)),
-            Err(Unproposed::Unknown(reason)) => Err(unavailable(&reason)),
+            Err(ProposalError::NotLeader { leader }) => Err(self.not_leader(leader)),
+            Err(ProposalError::Unknown(reason)) => Err(unavailable(&reason)),
             // The cluster is about to be initialized, so the caller should retry.
-            Err(Unproposed::Refused(Refusal::NotInitialized)) => {
+            Err(ProposalError::Refused(Refusal::NotInitialized)) => {
                 Err(unavailable(&Refusal::NotInitialized.to_string()))
             }
-            Err(Unproposed::Refused(refusal)) => Ok(Err(refusal)),
+            Err(ProposalError::Refused(refusal)) => Ok(Err(refusal)),
         }
     }
 
@@ -328,7 +328,7 @@ impl Placement {
             let known = known.map(|record| record.node.peer_address.clone());
             known.or_else(|| self.seeds.get(&node).cloned())
         });
-        said(PlacementResponseBody::Error(Error {
+        response_of(PlacementResponseBody::Error(Error {
             code: Code::NotLeader as i32,
             message: "this replica is not the leader of the placement group".to_owned(),
             leader_addr: addr.unwrap_or_default(),
@@ -345,14 +345,14 @@ pub(crate) fn invalid(reason: String) -> Response {
 }
 
 fn failed(code: Code, message: String) -> Response {
-    said(PlacementResponseBody::Error(Error {
+    response_of(PlacementResponseBody::Error(Error {
         code: code as i32,
         message,
         leader_addr: String::new(),
     }))
 }
 
-pub(crate) fn said(body: PlacementResponseBody) -> Response {
+pub(crate) fn response_of(body: PlacementResponseBody) -> Response {
     Response {
         body: Some(body),
         ..Response::default()

@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::controller::Controller;
-use crate::operate::accounts::Heard;
+use crate::operate::accounts::AckedAccountVersions;
 use crate::oracle::Oracle;
 use crate::parts::PlacementParts;
-use crate::planner::Limits;
+use crate::planner::PlannerLimits;
 use crate::reports::Reports;
-use crate::requests::{self, Question};
+use crate::requests::{self, ClassifiedRequest};
 use crate::view::CatalogView;
 
 /// The maximum number of in-flight requests from peer links, including those waiting for a map. Oracle requests have
@@ -33,8 +33,8 @@ pub struct Placement {
     pub(crate) view: Arc<CatalogView>,
     pub(crate) oracle: Oracle,
     pub(crate) reports: Arc<Reports>,
-    pub(crate) limits: Limits,
-    pub(crate) heard: Heard,
+    pub(crate) limits: PlannerLimits,
+    pub(crate) heard: AckedAccountVersions,
     /// The peer addresses of the initial members, used until they register.
     pub(crate) seeds: BTreeMap<u32, String>,
     permits: Arc<Semaphore>,
@@ -64,7 +64,7 @@ impl Placement {
             oracle,
             reports,
             limits: parts.limits,
-            heard: Heard::default(),
+            heard: AckedAccountVersions::default(),
             seeds: seeds.map(|voter| (voter.node, voter.peer_addr)).collect(),
             permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
             paused,
@@ -76,7 +76,7 @@ impl Placement {
     /// Serves an in-process request, exactly as if it had arrived over a link.
     pub async fn handle(&self, request: Request) -> Response {
         match requests::sort(request) {
-            Ok(Question::Oracle(wanted, backing)) => {
+            Ok(ClassifiedRequest::Oracle(wanted, backing)) => {
                 let (sender, answer) = oneshot::channel();
                 self.ask_oracle(wanted, backing, move |response| {
                     // The caller may have stopped waiting.
@@ -86,7 +86,7 @@ impl Placement {
                     .await
                     .unwrap_or_else(|_| requests::unavailable("the service has shut down"))
             }
-            Ok(Question::Other(asked)) => self.answer(asked).await,
+            Ok(ClassifiedRequest::Other(asked)) => self.answer(asked).await,
             Err(invalid) => invalid,
         }
     }
@@ -138,12 +138,12 @@ impl Placement {
     fn take(&self, link: &Arc<Link>, frame: Frame, request: Request) {
         let to = link.clone();
         let asked = match requests::sort(request) {
-            Ok(Question::Oracle(wanted, backing)) => {
+            Ok(ClassifiedRequest::Oracle(wanted, backing)) => {
                 return self.ask_oracle(wanted, backing, move |response| {
                     reply(&to, &frame, &response)
                 });
             }
-            Ok(Question::Other(asked)) => asked,
+            Ok(ClassifiedRequest::Other(asked)) => asked,
             Err(invalid) => return reply(link, &frame, &invalid),
         };
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {

@@ -13,7 +13,7 @@ use crate::metrics;
 
 /// This replica's applied log position, and the oracle's ceiling at that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedCeiling {
     /// The last applied entry.
     pub at: Position,
     /// The oracle's ceiling after applying all entries up to `at`.
@@ -33,7 +33,7 @@ pub struct CatalogView {
 #[derive(Debug)]
 struct State {
     catalog: Arc<Catalog>,
-    applied: Applied,
+    applied: AppliedCeiling,
     /// The encoding of the newest map, cached on first use.
     encoded: Option<(Epoch, Bytes)>,
 }
@@ -43,7 +43,7 @@ impl CatalogView {
         CatalogView {
             state: Mutex::new(State {
                 catalog: Arc::default(),
-                applied: Applied {
+                applied: AppliedCeiling {
                     at: Position { term: 0, index: 0 },
                     ceiling: Revision(0),
                 },
@@ -71,7 +71,7 @@ impl CatalogView {
     }
 
     /// Returns the locally applied log position and ceiling.
-    pub fn applied(&self) -> Applied {
+    pub fn applied(&self) -> AppliedCeiling {
         self.lock().applied
     }
 
@@ -109,7 +109,7 @@ impl CatalogView {
         });
         let epoch = {
             let mut state = self.lock();
-            state.applied = Applied {
+            state.applied = AppliedCeiling {
                 at,
                 ceiling: catalog.ceiling(),
             };

@@ -15,21 +15,21 @@ const MEAN_OVER: Duration = Duration::from_secs(600);
 /// The time for which groups must be imbalanced before vnodes move because of load.
 const UNEVEN_FOR: Duration = Duration::from_secs(600);
 /// The cooldown between the last vnode move and a load-based rebalance.
-const REST: Duration = Duration::from_secs(3600);
+const MOVE_COOLDOWN: Duration = Duration::from_secs(3600);
 /// The time for which leaders must be imbalanced before a transfer. Leaders settle by themselves after a restart, and
 /// an operator may want a temporary imbalance.
 const LEADS_UNEVEN_FOR: Duration = Duration::from_secs(300);
 /// The cooldown between leadership transfers for balancing.
-const LEADS_REST: Duration = Duration::from_secs(60);
+const TRANSFER_COOLDOWN: Duration = Duration::from_secs(60);
 /// The maximum time for which a routing rule change may freeze vnodes.
-const RULES_WITHIN: Duration = Duration::from_secs(3);
+const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of hot keys tracked per node.
 const KEYS_MAX: usize = 32;
 
 /// The load statistics and imbalance timers of the placement leader.
 #[derive(Debug, Default)]
-pub(crate) struct Work {
-    vnodes: BTreeMap<Vnode, Known>,
+pub(crate) struct LoadTracker {
+    vnodes: BTreeMap<Vnode, VnodeLoadRecord>,
     keys: BTreeMap<NodeId, Vec<KeyLoad>>,
     uneven_since: Option<Duration>,
     moved_at: Option<Duration>,
@@ -42,7 +42,7 @@ pub(crate) struct Work {
 
 /// A vnode's load, as last reported by the leader of its group.
 #[derive(Debug)]
-struct Known {
+struct VnodeLoadRecord {
     node: NodeId,
     heard: Duration,
     now: VnodeLoad,
@@ -50,7 +50,7 @@ struct Known {
     mean: VnodeLoad,
 }
 
-impl Work {
+impl LoadTracker {
     /// Records the load of the vnodes that a node serves. A vnode that the node no longer lists counts as idle.
     pub(crate) fn take(&mut self, node: NodeId, load: &Load, now: Duration) {
         let told = load.vnodes.iter().filter_map(|told| {
@@ -68,17 +68,17 @@ impl Work {
             .iter_mut()
             .filter(|(_, known)| known.node == node)
         {
-            known.hear(told.remove(vnode).unwrap_or_default(), now);
+            known.record_sample(told.remove(vnode).unwrap_or_default(), now);
         }
         for (vnode, load) in told {
-            let known = self.vnodes.entry(vnode).or_insert(Known {
+            let known = self.vnodes.entry(vnode).or_insert(VnodeLoadRecord {
                 node,
                 heard: now,
                 now: load,
                 mean: load,
             });
             known.node = node;
-            known.hear(load, now);
+            known.record_sample(load, now);
         }
         self.vnodes.retain(|_, known| !known.is_idle());
         let keys = load.keys.iter().take(KEYS_MAX).cloned();
@@ -125,7 +125,7 @@ impl Work {
         }
         let is_uneven = planner::is_uneven(catalog, weights);
         let since = lasts(&mut self.uneven_since, is_uneven, now);
-        let rests = |moved: Duration| now.saturating_sub(moved) < REST;
+        let rests = |moved: Duration| now.saturating_sub(moved) < MOVE_COOLDOWN;
         since >= UNEVEN_FOR && !self.moved_at.is_some_and(rests)
     }
 
@@ -142,12 +142,12 @@ impl Work {
             .rules_since
             .filter(|(known, _)| Some(*known) == version);
         self.rules_since = known.or_else(|| Some((version?, now)));
-        let waits = |(_, since): (u64, Duration)| now.saturating_sub(since) >= RULES_WITHIN;
+        let waits = |(_, since): (u64, Duration)| now.saturating_sub(since) >= RULES_TIMEOUT;
         self.rules_since.is_some_and(waits)
     }
 
     /// Checks whether a leadership transfer would improve the balance. Must be called periodically.
-    pub(crate) fn look_at_leads(
+    pub(crate) fn check_leader_balance(
         &mut self,
         catalog: &Catalog,
         leaders: &BTreeMap<GroupId, NodeId>,
@@ -170,7 +170,7 @@ impl Work {
     /// Returns the leadership transfer that a node should perform. Each transfer is returned once.
     pub(crate) fn advice(&mut self, node: NodeId, now: Duration) -> Option<HandOver> {
         let (_, hand_over) = self.hand_over.take_if(|(leader, _)| *leader == node)?;
-        self.leads_uneven_since = Some((now + LEADS_REST).saturating_sub(LEADS_UNEVEN_FOR));
+        self.leads_uneven_since = Some((now + TRANSFER_COOLDOWN).saturating_sub(LEADS_UNEVEN_FOR));
         Some(hand_over)
     }
 }
@@ -186,8 +186,8 @@ fn lasts(since: &mut Option<Duration>, is_so: bool, now: Duration) -> Duration {
     }
 }
 
-impl Known {
-    fn hear(&mut self, load: VnodeLoad, now: Duration) {
+impl VnodeLoadRecord {
+    fn record_sample(&mut self, load: VnodeLoad, now: Duration) {
         let passed = now.saturating_sub(self.heard).as_secs_f64();
         let new = 1.0 - (-passed / MEAN_OVER.as_secs_f64()).exp();
         let mean = |old: f64, now: f64| old + (now - old) * new;
@@ -225,13 +225,13 @@ mod tests {
         }
     }
 
-    fn mean(work: &Work) -> Option<f64> {
+    fn mean(work: &LoadTracker) -> Option<f64> {
         work.vnodes.get(&Vnode(7)).map(|known| known.mean.reads)
     }
 
     #[test]
     fn request_rate_is_averaged_across_leaders() {
-        let (mut work, minute) = (Work::default(), Duration::from_secs(60));
+        let (mut work, minute) = (LoadTracker::default(), Duration::from_secs(60));
         work.take(NodeId(1), &load(100.0), minute);
         assert_eq!(mean(&work), Some(100.0), "the first sample is the average");
         // Another node is the leader, and one busy minute barely moves the average.

@@ -12,17 +12,17 @@ use prost::Message;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::retry::{AttemptError, Retry, Step};
-use crate::route::Table;
+use crate::retry::{AttemptError, Retry, RetryStep};
+use crate::route::RoutingTable;
 use crate::{Error, Router, slow, trace};
 
 /// The destination of a request.
 #[derive(Clone, Copy)]
-pub(crate) enum Target<'a> {
+pub(crate) enum RouteTarget<'a> {
     /// The owner of the key, resolved with the latest map on each attempt.
     Key(&'a Bytes),
     /// A fixed group in a fixed table, for a request that names vnodes of that map.
-    Group(&'a Arc<Table>, GroupId),
+    Group(&'a Arc<RoutingTable>, GroupId),
 }
 
 /// The failure of a request to one group.
@@ -38,7 +38,7 @@ pub(crate) enum RequestError {
 
 /// An in-flight attempt.
 pub(crate) struct Sent {
-    pub(crate) table: Arc<Table>,
+    pub(crate) table: Arc<RoutingTable>,
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
 }
@@ -47,14 +47,14 @@ impl Router {
     /// Like [`run_target`](Self::run_target), for a target that is resolved with the latest map.
     pub(crate) async fn run(
         &self,
-        target: Target<'_>,
+        target: RouteTarget<'_>,
         body: &RequestBody,
         at_least: u64,
         retry: Retry,
         deadline: Instant,
     ) -> Result<Reply, Error> {
         self.shared.metrics.open.increment(1.0);
-        let _open = Open(self);
+        let _open = OpenRequestGuard(self);
         let done = self.run_target(target, body, at_least, retry, deadline, None);
         match done.await {
             Ok(reply) => Ok(reply),
@@ -68,7 +68,7 @@ impl Router {
     /// Sends the request and retries until it gets a response. `failed` is an earlier attempt that has already failed.
     pub(crate) async fn run_target(
         &self,
-        target: Target<'_>,
+        target: RouteTarget<'_>,
         body: &RequestBody,
         at_least: u64,
         mut retry: Retry,
@@ -78,11 +78,11 @@ impl Router {
         let mut body = std::borrow::Cow::Borrowed(body);
         let mut wanted = None;
         if let Some((sent, error)) = failed {
-            let is_ruled_out = is_ruled_out(&error);
+            let is_rules_mismatch = is_rules_mismatch(&error);
             let next = self.after_error(target, sent, error, &mut retry, deadline);
             wanted = Box::pin(next).await?;
-            if is_ruled_out {
-                body = std::borrow::Cow::Owned(self.by_rules(&body));
+            if is_rules_mismatch {
+                body = std::borrow::Cow::Owned(self.with_current_rules(&body));
             }
         }
         loop {
@@ -104,12 +104,12 @@ impl Router {
                     }
                 }
             };
-            let is_ruled_out = is_ruled_out(&error);
+            let is_rules_mismatch = is_rules_mismatch(&error);
             // This rare path is boxed to keep the common future small.
             let next = self.after_error(target, sent, error, &mut retry, deadline);
             wanted = Box::pin(next).await?;
-            if is_ruled_out {
-                body = std::borrow::Cow::Owned(self.by_rules(&body));
+            if is_rules_mismatch {
+                body = std::borrow::Cow::Owned(self.with_current_rules(&body));
             }
             if planted::is(planted::RETRIED_UNDER_NEW_ID) {
                 body = std::borrow::Cow::Owned(self.renamed(&body));
@@ -118,7 +118,7 @@ impl Router {
     }
 
     /// Returns the write with the routing rules version of the latest map.
-    fn by_rules(&self, body: &RequestBody) -> RequestBody {
+    fn with_current_rules(&self, body: &RequestBody) -> RequestBody {
         let write = match body {
             RequestBody::Write(encoded) => Write::decode(encoded.clone()).ok(),
             _ => None,
@@ -160,7 +160,7 @@ impl Router {
     /// Selects the group and node, and queues the request on that node's link.
     pub(crate) fn send(
         &self,
-        target: Target<'_>,
+        target: RouteTarget<'_>,
         body: &RequestBody,
         at_least: u64,
         wanted: Option<NodeId>,
@@ -173,7 +173,7 @@ impl Router {
 
     fn submit(
         &self,
-        target: Target<'_>,
+        target: RouteTarget<'_>,
         (body, sparing): (&RequestBody, Sparing),
         at_least: u64,
         wanted: Option<NodeId>,
@@ -181,12 +181,12 @@ impl Router {
         deadline: Instant,
     ) -> Result<(Sent, Pending), (Option<Sent>, AttemptError)> {
         let table = match target {
-            Target::Key(_) => self.table().ok_or((None, AttemptError::NoGroup))?,
-            Target::Group(table, _) => table.clone(),
+            RouteTarget::Key(_) => self.table().ok_or((None, AttemptError::NoGroup))?,
+            RouteTarget::Group(table, _) => table.clone(),
         };
         let group = match target {
-            Target::Key(key) => table.route(key),
-            Target::Group(_, group) => table.group(group).filter(|group| group.can_serve()),
+            RouteTarget::Key(key) => table.route(key),
+            RouteTarget::Group(_, group) => table.group(group).filter(|group| group.can_serve()),
         };
         let Some(group) = group else {
             return Err((None, AttemptError::NoGroup));
@@ -208,7 +208,7 @@ impl Router {
     /// Builds the wire request. The link fills in the call number.
     pub(crate) fn request(
         &self,
-        table: &Table,
+        table: &RoutingTable,
         group: GroupId,
         body: &RequestBody,
         at_least: u64,
@@ -257,7 +257,7 @@ impl Router {
             Ok(Err(error)) => return Err(AttemptError::Call(error)),
             Err(Elapsed { .. }) => return Err(AttemptError::NoAnswer),
         };
-        self.saw(reply.revision);
+        self.observe_revision(reply.revision);
         if let Some(ReplyBody::Error(error)) = &mut reply.body {
             return Err(AttemptError::Failure(Failure::from(std::mem::take(error))));
         }
@@ -274,7 +274,7 @@ impl Router {
     /// Updates the leader hint after a failed attempt, backs off if necessary, and returns the node to try next.
     async fn after_error(
         &self,
-        target: Target<'_>,
+        target: RouteTarget<'_>,
         sent: Option<Sent>,
         error: AttemptError,
         retry: &mut Retry,
@@ -288,26 +288,26 @@ impl Router {
         let step = retry.step(error, Instant::now(), deadline);
         let is_unknown = retry.is_unknown();
         let is_gone = match target {
-            Target::Group(_, group) => self.is_gone(group),
-            Target::Key(_) => false,
+            RouteTarget::Group(_, group) => self.is_gone(group),
+            RouteTarget::Key(_) => false,
         };
         match step {
-            Step::GiveUp(error) => Err(RequestError::Failed(error)),
+            RetryStep::GiveUp(error) => Err(RequestError::Failed(error)),
             _ if is_gone => Err(RequestError::Stale { is_unknown }),
-            Step::Redirect(leader) => Ok(leader.or(next)),
-            Step::Pause(pause) => {
+            RetryStep::Redirect(leader) => Ok(leader.or(next)),
+            RetryStep::Pause(pause) => {
                 sleep(pause).await;
                 Ok(next)
             }
-            Step::Refresh(epoch, pause) => {
+            RetryStep::Refresh(epoch, pause) => {
                 match used {
                     // The error does not name the required epoch.
                     Some(used) if epoch == Epoch(0) => self.await_newer(used, pause).await,
                     _ => self.refresh(epoch, pause).await,
                 }
                 match target {
-                    Target::Key(_) => Ok(None),
-                    Target::Group(..) => Err(RequestError::Stale { is_unknown }),
+                    RouteTarget::Key(_) => Ok(None),
+                    RouteTarget::Group(..) => Err(RequestError::Stale { is_unknown }),
                 }
             }
         }
@@ -328,13 +328,13 @@ impl Router {
     ) -> Result<(), Error> {
         match failed {
             RequestError::Failed(error) => return Err(error),
-            RequestError::Stale { is_unknown } => retry.doubt(is_unknown),
+            RequestError::Stale { is_unknown } => retry.merge_unknown(is_unknown),
         }
         // The request has already waited for the map; this step counts the retry.
         match retry.step(AttemptError::NoGroup, Instant::now(), deadline) {
-            Step::GiveUp(error) => return Err(error),
-            Step::Refresh(_, pause) | Step::Pause(pause) => sleep(pause).await,
-            Step::Redirect(_) => {}
+            RetryStep::GiveUp(error) => return Err(error),
+            RetryStep::Refresh(_, pause) | RetryStep::Pause(pause) => sleep(pause).await,
+            RetryStep::Redirect(_) => {}
         }
         Ok(())
     }
@@ -364,7 +364,7 @@ impl Router {
 }
 
 /// Returns whether the group rejected the request for its routing rules version.
-fn is_ruled_out(error: &AttemptError) -> bool {
+fn is_rules_mismatch(error: &AttemptError) -> bool {
     matches!(error, AttemptError::Failure(Failure::Rules))
 }
 
@@ -408,9 +408,9 @@ pub(crate) fn learn(sent: &Sent, error: &AttemptError) -> Option<NodeId> {
 }
 
 /// Decrements the gauge of open requests on drop.
-struct Open<'a>(&'a Router);
+struct OpenRequestGuard<'a>(&'a Router);
 
-impl Drop for Open<'_> {
+impl Drop for OpenRequestGuard<'_> {
     fn drop(&mut self) {
         self.0.shared.metrics.open.decrement(1.0);
     }

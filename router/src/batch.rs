@@ -15,11 +15,11 @@ use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::{RequestError, Sent, Target};
+use crate::attempt::{RequestError, Sent, RouteTarget};
 use crate::get::read;
 use crate::retry::{AttemptError, Retry};
-use crate::route::Table;
-use crate::router::{Op, OpAnswer, Ticket, written};
+use crate::route::RoutingTable;
+use crate::router::{Op, OpAnswer, SequenceTicket, written};
 use crate::{Error, Router};
 
 /// An operation ready to be sent.
@@ -44,7 +44,7 @@ impl Router {
         let ticket = self.begin(count as u64);
         let ops = prepare(ops, &ticket, self.rules_version());
         self.shared.metrics.open.increment(count as f64);
-        let _open = OpenMany(self, count);
+        let _open = OpenBatchGuard(self, count);
         let turns = ops.iter().map(|op| op.turn + 1).max().unwrap_or(0);
         let mut answers: Vec<Option<Result<OpAnswer, Error>>> = Vec::new();
         answers.resize_with(count, || None);
@@ -63,7 +63,7 @@ impl Router {
         &self,
         ops: &[Prepared],
         due: Vec<usize>,
-        ticket: &Ticket<'_>,
+        ticket: &SequenceTicket<'_>,
         deadline: Instant,
         answers: &mut [Option<Result<OpAnswer, Error>>],
     ) {
@@ -93,7 +93,7 @@ impl Router {
             let op = &ops[at];
             let retry = Retry::new(op.is_write, ticket.first + at as u64);
             let failed = Some((sent, error));
-            let target = Target::Key(&op.key);
+            let target = RouteTarget::Key(&op.key);
             let done = self.run_target(target, &op.body, 0, retry, deadline, failed);
             let reply = done.await.map_err(|stop| match stop {
                 RequestError::Failed(error) => error,
@@ -103,7 +103,7 @@ impl Router {
             });
             let answer = match (&reply, &op.body) {
                 (Err(error), RequestBody::Write(encoded)) if error.is_stale_id() => {
-                    self.write_anew(encoded, deadline).await
+                    self.write_with_new_id(encoded, deadline).await
                 }
                 _ => answer_of(op, reply),
             };
@@ -115,7 +115,7 @@ impl Router {
     }
 
     /// Retries a write with a new request id after its stamp was rejected as too old.
-    async fn write_anew(&self, encoded: &Bytes, deadline: Instant) -> Result<OpAnswer, Error> {
+    async fn write_with_new_id(&self, encoded: &Bytes, deadline: Instant) -> Result<OpAnswer, Error> {
         let write = Write::decode(encoded.clone()).expect("the router encoded this write");
         Ok(OpAnswer::Written(self.write(write, None, deadline).await?))
     }
@@ -170,7 +170,7 @@ impl Router {
 
     fn plan(
         &self,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         op: &Prepared,
         now: Instant,
         deadline: Instant,
@@ -187,7 +187,7 @@ impl Router {
     }
 }
 
-fn prepare(ops: Vec<Op>, ticket: &Ticket<'_>, rules_version: u64) -> Vec<Prepared> {
+fn prepare(ops: Vec<Op>, ticket: &SequenceTicket<'_>, rules_version: u64) -> Vec<Prepared> {
     let mut turns: HashMap<Bytes, usize> = HashMap::with_capacity(ops.len());
     ops.into_iter()
         .enumerate()
@@ -230,9 +230,9 @@ fn answer_of(op: &Prepared, reply: Result<shard::Reply, Error>) -> Result<OpAnsw
 }
 
 /// Subtracts a batch from the gauge of open requests on drop.
-struct OpenMany<'a>(&'a Router, usize);
+struct OpenBatchGuard<'a>(&'a Router, usize);
 
-impl Drop for OpenMany<'_> {
+impl Drop for OpenBatchGuard<'_> {
     fn drop(&mut self) {
         self.0.shared.metrics.open.decrement(self.1 as f64);
     }

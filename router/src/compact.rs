@@ -8,7 +8,7 @@ use caucus_ring::Revision;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::attempt::{RequestError, Target};
+use crate::attempt::{RequestError, RouteTarget};
 use crate::retry::Retry;
 use crate::{Error, Outcome, Reason, Router};
 
@@ -27,7 +27,7 @@ impl Router {
         let groups = table.groups().iter().filter(|group| group.can_serve());
         let asked = groups.map(|group| {
             let retry = Retry::new(true, u64::from(group.id().0));
-            let target = Target::Group(&table, group.id());
+            let target = RouteTarget::Group(&table, group.id());
             self.run_target(target, body, 0, retry, deadline, None)
         });
         let mut already = None;

@@ -6,9 +6,9 @@ use caucus_api::{ReplyBody, RequestBody};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
-use crate::attempt::Target;
+use crate::attempt::RouteTarget;
 use crate::retry::Retry;
-use crate::router::nonsense;
+use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Read, Router};
 
 impl Router {
@@ -45,7 +45,7 @@ impl Router {
         });
         let retry = Retry::new(false, key.len() as u64);
         let reply = self
-            .run(Target::Key(&key), &body, at_least.0, retry, deadline)
+            .run(RouteTarget::Key(&key), &body, at_least.0, retry, deadline)
             .await?;
         read(reply)
     }
@@ -64,7 +64,7 @@ impl Router {
             ..shard::Get::default()
         });
         let retry = Retry::new(false, key.len() as u64);
-        let asked = self.run(Target::Key(&key), &body, at_least.0, retry, deadline);
+        let asked = self.run(RouteTarget::Key(&key), &body, at_least.0, retry, deadline);
         let mut reply = asked.await?;
         let beside = match &mut reply.body {
             Some(ReplyBody::Found(found)) => found.beside.take(),
@@ -91,7 +91,7 @@ impl Router {
         loop {
             let table = self.serving_table(deadline).await?;
             let (_, group) = table.map().locate(&key);
-            match self.ask_any(&table, group, &body, deadline).await {
+            match self.send_to_any_replica(&table, group, &body, deadline).await {
                 Ok(reply) => return read(reply),
                 Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
             }
@@ -114,11 +114,11 @@ impl Router {
         });
         let retry = Retry::new(false, key.len() as u64);
         let reply = self
-            .run(Target::Key(&key), &body, 0, retry, deadline)
+            .run(RouteTarget::Key(&key), &body, 0, retry, deadline)
             .await?;
         match reply.body {
             Some(ReplyBody::Changes(changes)) => Ok((changes, Revision(reply.revision))),
-            Some(_) | None => Err(nonsense(Outcome::Read)),
+            Some(_) | None => Err(unexpected_reply(Outcome::Read)),
         }
     }
 }
@@ -132,6 +132,6 @@ pub(crate) fn read(reply: Reply) -> Result<Read, Error> {
             revision,
             position: reply.position,
         }),
-        Some(_) | None => Err(nonsense(Outcome::Read)),
+        Some(_) | None => Err(unexpected_reply(Outcome::Read)),
     }
 }

@@ -22,22 +22,22 @@ const BLOCK_MAX: u64 = 1 << 20;
 /// The maximum number of concurrent block requests.
 const BLOCKS: usize = 64;
 
-type Waiting = oneshot::Sender<Result<Revision, Error>>;
+type RevisionWaiter = oneshot::Sender<Result<Revision, Error>>;
 
 /// The waiting callers, and the applied index of the oracle's replica in its last response.
 #[derive(Default)]
 pub(crate) struct Granted {
-    waiting: Mutex<Queue>,
+    waiting: Mutex<OracleWaiters>,
     applied: AtomicU64,
     /// Samples of the last granted revision over time.
     pub(crate) timeline: Timeline,
 }
 
 #[derive(Default)]
-struct Queue {
+struct OracleWaiters {
     /// Whether a task has a request in flight. That task serves the queued callers next.
     asking: bool,
-    waiting: Vec<Waiting>,
+    waiting: Vec<RevisionWaiter>,
 }
 
 /// The last known state of the placement group. All fields are 0 until this node has contacted the group.
@@ -61,7 +61,7 @@ impl Router {
             !std::mem::replace(&mut queue.asking, true)
         };
         if begins {
-            tokio::spawn(self.clone().ask_for_all());
+            tokio::spawn(self.clone().serve_waiters());
         }
         match timeout_at(deadline, answer).await {
             Ok(Ok(answer)) => answer,
@@ -83,7 +83,7 @@ impl Router {
             let granted = try_join_all(blocks.map(|count| self.skip(count as u32, deadline)));
             last = granted.await?.into_iter().fold(last, u64::max);
         }
-        self.saw(last);
+        self.observe_revision(last);
         Ok(Revision(last))
     }
 
@@ -115,7 +115,7 @@ impl Router {
         }
     }
 
-    async fn ask_for_all(self) {
+    async fn serve_waiters(self) {
         loop {
             let waiting = {
                 let mut queue = self.queue();
@@ -139,7 +139,7 @@ impl Router {
         let last = self.last_granted(deadline).await?;
         self.note(&last);
         // A read at this revision then needs no check that the revision was granted.
-        self.saw(last.revision);
+        self.observe_revision(last.revision);
         Ok(Revision(last.revision))
     }
 
@@ -156,7 +156,7 @@ impl Router {
     }
 
     fn note(&self, last: &LastGrantedIs) {
-        self.shared.placement.hear(Leading {
+        self.shared.placement.observe(Leading {
             node: last.leader,
             term: last.term,
         });
@@ -164,7 +164,7 @@ impl Router {
         applied.fetch_max(last.applied_index, Ordering::Relaxed);
     }
 
-    fn queue(&self) -> std::sync::MutexGuard<'_, Queue> {
+    fn queue(&self) -> std::sync::MutexGuard<'_, OracleWaiters> {
         let waiting = &self.shared.granted.waiting;
         waiting.lock().expect("the mutex is not poisoned")
     }

@@ -49,7 +49,7 @@ mod list;
 mod merge;
 mod metrics;
 mod near;
-mod others;
+mod cross_group;
 mod read_ahead;
 mod ready;
 mod retention;

@@ -11,11 +11,11 @@ use caucus_ring::{GroupId, Revision, VnodeSet};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::Instant;
 
-use crate::attempt::{RequestError, Target};
+use crate::attempt::{RequestError, RouteTarget};
 use crate::merge::merge;
 use crate::retry::Retry;
-use crate::route::Table;
-use crate::router::nonsense;
+use crate::route::RoutingTable;
+use crate::router::unexpected_reply;
 use crate::{Error, Outcome, ReadAhead, Router};
 
 /// The minimum byte budget for one group's part of a page.
@@ -125,7 +125,7 @@ impl Router {
     /// is queried again with that revision as the minimum.
     async fn list_groups(
         &self,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         listing: &Listing,
         at_least: Revision,
         deadline: Instant,
@@ -172,7 +172,7 @@ impl Router {
     #[allow(clippy::too_many_arguments)]
     async fn list_group(
         &self,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         group: GroupId,
         vnodes: VnodeSet,
         parts: usize,
@@ -201,10 +201,10 @@ impl Router {
             beside: listing.beside.clone(),
         });
         if listing.near {
-            return self.ask_any(table, group, &body, deadline).await;
+            return self.send_to_any_replica(table, group, &body, deadline).await;
         }
         let retry = Retry::new(false, u64::from(group.0));
-        let target = Target::Group(table, group);
+        let target = RouteTarget::Group(table, group);
         self.run_target(target, &body, at_least.0, retry, deadline, None)
             .await
     }
@@ -234,10 +234,10 @@ fn page(replies: Vec<Reply>, limit: usize, at_least: Revision) -> Result<Page, E
                 compacted = listed.compacted.max(compacted);
                 pages.push(listed);
             }
-            Some(_) | None => return Err(nonsense(Outcome::Read)),
+            Some(_) | None => return Err(unexpected_reply(Outcome::Read)),
         }
     }
-    let merged = merge(pages, limit).ok_or_else(|| nonsense(Outcome::Read))?;
+    let merged = merge(pages, limit).ok_or_else(|| unexpected_reply(Outcome::Read))?;
     Ok(Page {
         items: merged.items,
         next: merged.next,

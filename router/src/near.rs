@@ -27,8 +27,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::attempt::RequestError;
-use crate::retry::{AttemptError, Retry, Step};
-use crate::route::Table;
+use crate::retry::{AttemptError, Retry, RetryStep};
+use crate::route::RoutingTable;
 use crate::{Error, Outcome, Router};
 
 /// The maximum time that a read waits for a round.
@@ -45,12 +45,12 @@ const ATTEMPT_MAX: Duration = Duration::from_millis(250);
 /// The state and results of this node's rounds.
 #[derive(Default)]
 pub(crate) struct Near {
-    found: watch::Sender<Found>,
+    found: watch::Sender<RoundResult>,
     rounds: Mutex<Rounds>,
     /// The highest revision returned without a round.
     lowest: AtomicU64,
     /// Whether a read fell back to a quorum, and so may have exposed a revision that the replicas have not reached.
-    was_sent_on: AtomicBool,
+    used_quorum_read: AtomicBool,
 }
 
 #[derive(Default)]
@@ -64,7 +64,7 @@ struct Rounds {
 
 /// The result of the last round.
 #[derive(Debug, Clone, Default)]
-struct Found {
+struct RoundResult {
     /// The number of completed rounds.
     ended: u64,
     /// The common revision, or 0 if there is none yet.
@@ -75,7 +75,7 @@ struct Found {
     has_oracle: bool,
 }
 
-impl Found {
+impl RoundResult {
     /// Returns the revision at which these groups can be read.
     fn common_of(&self, groups: &[(GroupId, VnodeSet)]) -> u64 {
         let lost = groups
@@ -103,21 +103,21 @@ impl Router {
 
     /// Returns the result of a new round, or the previous result on timeout. Returns immediately if the oracle is
     /// unavailable.
-    async fn round_soon(&self) -> Found {
+    async fn round_soon(&self) -> RoundResult {
         let number = self.begin_round();
         let wait = match self.shared.near.found.borrow().common {
             // This node has just started.
             0 => ROUND_MAX,
             _ => ROUND_WAIT,
         };
-        let is_enough = |found: &Found| {
+        let is_enough = |found: &RoundResult| {
             let is_away = found.ended > 0 && !found.has_oracle;
             found.ended >= number || is_away
         };
         self.found(Instant::now() + wait, is_enough).await
     }
 
-    async fn found(&self, until: Instant, is_enough: impl FnMut(&Found) -> bool) -> Found {
+    async fn found(&self, until: Instant, is_enough: impl FnMut(&RoundResult) -> bool) -> RoundResult {
         let mut found = self.shared.near.found.subscribe();
         _ = timeout_at(until, found.wait_for(is_enough)).await;
         found.borrow().clone()
@@ -137,7 +137,7 @@ impl Router {
             let groups = table.map_or_else(Vec::new, |table| groups_of(&table, spans));
             // The first successful round may have begun before a read that was served without one.
             let near = &self.shared.near;
-            if near.was_sent_on.swap(false, Ordering::Relaxed) {
+            if near.used_quorum_read.swap(false, Ordering::Relaxed) {
                 near.lowest.fetch_max(self.highest().0, Ordering::Relaxed);
             }
             let floor = near.lowest.load(Ordering::Relaxed);
@@ -145,7 +145,7 @@ impl Router {
         }
         match found.ended == 0 || found.has_oracle {
             true => {
-                self.shared.near.was_sent_on.store(true, Ordering::Relaxed);
+                self.shared.near.used_quorum_read.store(true, Ordering::Relaxed);
                 Ok(None)
             }
             false => self.lowest_revision(spans, deadline).await.map(Some),
@@ -163,14 +163,14 @@ impl Router {
         let near = &self.shared.near;
         let told = near.lowest.load(Ordering::Relaxed);
         let ask = RequestBody::Resolve(Resolve {
-            revision: match near.was_sent_on.load(Ordering::Relaxed) {
+            revision: match near.used_quorum_read.load(Ordering::Relaxed) {
                 true => told.max(self.highest().0),
                 false => told,
             },
         });
         let groups = groups_of(&table, spans);
         let asks = groups.iter();
-        let asks = asks.map(|(group, _)| self.ask_any(&table, *group, &ask, deadline));
+        let asks = asks.map(|(group, _)| self.send_to_any_replica(&table, *group, &ask, deadline));
         let replies = try_join_all(asks).await.map_err(|failed| match failed {
             RequestError::Failed(error) => error,
             RequestError::Stale { .. } => given_up(AttemptError::NoGroup),
@@ -183,9 +183,9 @@ impl Router {
     }
 
     /// Tries the replicas of a group in order of proximity until one serves the request locally.
-    pub(crate) async fn ask_any(
+    pub(crate) async fn send_to_any_replica(
         &self,
-        table: &Table,
+        table: &RoutingTable,
         group: GroupId,
         body: &RequestBody,
         deadline: Instant,
@@ -196,7 +196,7 @@ impl Router {
                 true => deadline,
                 false => deadline.min(Instant::now() + ATTEMPT_MAX),
             };
-            failed = match self.ask_one(table, (group, node), body, until).await {
+            failed = match self.send_to_replica(table, (group, node), body, until).await {
                 Ok(reply) => return Ok(reply),
                 Err(AttemptError::Failure(Failure::Moved { .. } | Failure::Rules)) => {
                     return Err(RequestError::Stale { is_unknown: false });
@@ -212,7 +212,7 @@ impl Router {
         }
         // No replica had capacity within a short attempt, so the listing queues at the nearest one until its deadline.
         if let Some(node) = overloaded {
-            failed = match self.ask_one(table, (group, node), body, deadline).await {
+            failed = match self.send_to_replica(table, (group, node), body, deadline).await {
                 Ok(reply) => return Ok(reply),
                 Err(AttemptError::Failure(Failure::Moved { .. } | Failure::Rules)) => {
                     return Err(RequestError::Stale { is_unknown: false });
@@ -223,9 +223,9 @@ impl Router {
         Err(RequestError::Failed(given_up(failed)))
     }
 
-    async fn ask_one(
+    async fn send_to_replica(
         &self,
-        table: &Table,
+        table: &RoutingTable,
         (group, node): (GroupId, NodeId),
         body: &RequestBody,
         deadline: Instant,
@@ -273,11 +273,11 @@ impl Router {
     }
 
     /// Runs one round.
-    async fn find(&self, deadline: Instant) -> Found {
+    async fn find(&self, deadline: Instant) -> RoundResult {
         let before = self.shared.near.found.borrow().clone();
         let ended = before.ended + 1;
         let granted = self.granted(deadline).await;
-        let found = Found {
+        let found = RoundResult {
             ended,
             has_oracle: granted.is_ok(),
             ..before.clone()
@@ -298,7 +298,7 @@ impl Router {
                 Some((rounds, _)) if rounds > BEHIND_MAX => Instant::now() + BEHIND_WAIT,
                 Some(_) | None => deadline,
             };
-            let asked = self.ask_one(&table, (group, node), body, deadline);
+            let asked = self.send_to_replica(&table, (group, node), body, deadline);
             async move { (group, known, asked.await) }
         });
         let mut behind = BTreeMap::new();
@@ -307,7 +307,7 @@ impl Router {
                 Ok(_) => {}
                 // The group's leader runs an earlier release.
                 Err(AttemptError::Failure(Failure::Invalid(_))) => {
-                    return Found { common: 0, ..found };
+                    return RoundResult { common: 0, ..found };
                 }
                 Err(_) => {
                     let (rounds, common) = known.unwrap_or((0, before.common));
@@ -319,7 +319,7 @@ impl Router {
             true => before.common,
             false => granted.0,
         };
-        Found {
+        RoundResult {
             common,
             behind: Arc::new(behind),
             ..found
@@ -334,7 +334,7 @@ impl Near {
 }
 
 /// Returns the groups that can hold keys of the ranges.
-fn groups_of(table: &Table, spans: &[Span]) -> Vec<(GroupId, VnodeSet)> {
+fn groups_of(table: &RoutingTable, spans: &[Span]) -> Vec<(GroupId, VnodeSet)> {
     let mut vnodes = VnodeSet::new();
     for span in spans {
         match span.range {
@@ -349,7 +349,7 @@ fn groups_of(table: &Table, spans: &[Span]) -> Vec<(GroupId, VnodeSet)> {
 fn given_up(failed: AttemptError) -> Error {
     let now = Instant::now();
     match Retry::new(false, 0).step(failed, now, now) {
-        Step::GiveUp(error) => error,
-        Step::Redirect(_) | Step::Refresh(..) | Step::Pause(_) => Error::no_map(Outcome::Read),
+        RetryStep::GiveUp(error) => error,
+        RetryStep::Redirect(_) | RetryStep::Refresh(..) | RetryStep::Pause(_) => Error::no_map(Outcome::Read),
     }
 }

@@ -15,9 +15,9 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::attempt::Target;
+use crate::attempt::RouteTarget;
 use crate::retry::Retry;
-use crate::route::Table;
+use crate::route::RoutingTable;
 use crate::{Router, slow};
 
 /// A group that has responded within this time is not probed.
@@ -123,13 +123,13 @@ impl Router {
     /// Sends the cheapest possible read to a group.
     async fn probe(
         &self,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         group: GroupId,
         deadline: Instant,
     ) -> Result<(), GroupId> {
         let body = slow::probe(&owned_vnode(table, group));
         let retry = Retry::new(false, u64::from(group.0));
-        let answer = self.run_target(Target::Group(table, group), &body, 0, retry, deadline, None);
+        let answer = self.run_target(RouteTarget::Group(table, group), &body, 0, retry, deadline, None);
         answer.await.map(drop).map_err(|_| group)
     }
 
@@ -152,7 +152,7 @@ enum Required {
 }
 
 /// Returns one vnode of the group, or an empty set if it owns none.
-fn owned_vnode(table: &Table, group: GroupId) -> VnodeSet {
+fn owned_vnode(table: &RoutingTable, group: GroupId) -> VnodeSet {
     let mut owned = table.map().ring().iter();
     let first = owned.find(|vnode| table.map().owner(*vnode) == group);
     first.map_or_else(VnodeSet::new, VnodeSet::single)

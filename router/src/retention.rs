@@ -13,10 +13,10 @@ use crate::timeline::{AgeLookup, Timeline};
 use crate::{Reason, Router};
 
 /// The maximum interval between compaction checks, which also sample the current revision.
-const TURN_MAX: Duration = Duration::from_secs(60);
-const TURN_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The number of checks per retention period. History may be retained for one interval longer than configured.
-const TURNS: u32 = 20;
+const CHECKS_PER_PERIOD: u32 = 20;
 /// The timeout of one compaction.
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -37,10 +37,10 @@ impl Retention {
 
     fn turn(&self) -> Duration {
         let turn = match self.age.is_zero() {
-            true => TURN_MAX / TURNS,
-            false => self.age / TURNS,
+            true => INTERVAL_MAX / CHECKS_PER_PERIOD,
+            false => self.age / CHECKS_PER_PERIOD,
         };
-        turn.clamp(TURN_MIN, TURN_MAX)
+        turn.clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 
     /// Records the newest revision, and returns the revision up to which history may be compacted.

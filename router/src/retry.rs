@@ -36,7 +36,7 @@ pub(crate) enum AttemptError {
 
 /// The action to take after a failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum RetryStep {
     /// Retry immediately, on the given node or the next replica.
     Redirect(Option<NodeId>),
     /// Retry when a map of this epoch arrives, or after this backoff at the latest.
@@ -101,7 +101,7 @@ impl Retry {
     }
 
     /// Merges in the unknown-outcome flag from another retry state of the same request.
-    pub(crate) fn doubt(&mut self, is_unknown: bool) {
+    pub(crate) fn merge_unknown(&mut self, is_unknown: bool) {
         self.unknown |= is_unknown;
     }
 
@@ -111,7 +111,7 @@ impl Retry {
     }
 
     /// Returns the action to take after a failed attempt.
-    pub(crate) fn step(&mut self, error: AttemptError, now: Instant, deadline: Instant) -> Step {
+    pub(crate) fn step(&mut self, error: AttemptError, now: Instant, deadline: Instant) -> RetryStep {
         self.unknown |= may_have_been_applied(&error);
         if let Some(reason) = final_reason(&error) {
             return self.give_up(reason);
@@ -139,18 +139,18 @@ impl Retry {
             | AttemptError::Call(CallError::Unreachable { .. } | CallError::Broken { .. })
             | AttemptError::NoAnswer => self.redirect(None),
             AttemptError::Failure(Failure::Moved { epoch }) => {
-                Step::Refresh(Epoch(epoch), self.next_pause())
+                RetryStep::Refresh(Epoch(epoch), self.next_pause())
             }
-            AttemptError::NoGroup => Step::Refresh(Epoch(1), self.next_pause()),
+            AttemptError::NoGroup => RetryStep::Refresh(Epoch(1), self.next_pause()),
             // The error does not name the epoch of the rules, but the router already subscribes to maps.
-            AttemptError::Failure(Failure::Rules) => Step::Refresh(Epoch(0), self.next_pause()),
+            AttemptError::Failure(Failure::Rules) => RetryStep::Refresh(Epoch(0), self.next_pause()),
             AttemptError::Failure(_) | AttemptError::Call(CallError::Busy { .. }) => {
-                Step::Pause(self.next_pause())
+                RetryStep::Pause(self.next_pause())
             }
         };
         let wait = match &step {
-            Step::Refresh(_, pause) | Step::Pause(pause) => *pause,
-            Step::Redirect(_) | Step::GiveUp(_) => Duration::ZERO,
+            RetryStep::Refresh(_, pause) | RetryStep::Pause(pause) => *pause,
+            RetryStep::Redirect(_) | RetryStep::GiveUp(_) => Duration::ZERO,
         };
         if wait >= left {
             let reason = self.seen.take().unwrap_or(Reason::Deadline);
@@ -159,13 +159,13 @@ impl Retry {
         step
     }
 
-    fn redirect(&mut self, to: Option<NodeId>) -> Step {
+    fn redirect(&mut self, to: Option<NodeId>) -> RetryStep {
         if self.redirects < REDIRECTS_MAX {
             self.redirects += 1;
-            return Step::Redirect(to);
+            return RetryStep::Redirect(to);
         }
         self.redirects = 0;
-        Step::Pause(self.next_pause())
+        RetryStep::Pause(self.next_pause())
     }
 
     /// Returns the next backoff, of which half is fixed and half is random jitter.
@@ -179,14 +179,14 @@ impl Retry {
         half + half.mul_f64((chance >> 11) as f64 / (1u64 << 53) as f64)
     }
 
-    fn give_up(&self, reason: Reason) -> Step {
+    fn give_up(&self, reason: Reason) -> RetryStep {
         let outcome = match (self.is_write, self.unknown) {
             (false, _) => Outcome::Read,
             (true, false) => Outcome::NotApplied,
             (true, true) if planted::is(planted::UNKNOWN_TOLD_AS_FAILED) => Outcome::NotApplied,
             (true, true) => Outcome::Unknown,
         };
-        Step::GiveUp(Error { reason, outcome })
+        RetryStep::GiveUp(Error { reason, outcome })
     }
 }
 

@@ -23,26 +23,26 @@ fn not_leader(leader: Option<u32>) -> AttemptError {
 }
 
 /// Returns the first decision for a new request with a distant deadline.
-fn first(error: AttemptError) -> Step {
+fn first(error: AttemptError) -> RetryStep {
     let now = Instant::now();
     Retry::new(true, 1).step(error, now, now + Duration::from_secs(5))
 }
 
 #[tokio::test]
 async fn first_error_determines_the_retry_step() {
-    assert_eq!(first(not_leader(Some(3))), Step::Redirect(Some(NodeId(3))));
-    assert_eq!(first(not_leader(None)), Step::Redirect(None));
-    assert_eq!(first(unreachable()), Step::Redirect(None));
-    assert_eq!(first(broken()), Step::Redirect(None));
-    assert_eq!(first(AttemptError::NoAnswer), Step::Redirect(None));
+    assert_eq!(first(not_leader(Some(3))), RetryStep::Redirect(Some(NodeId(3))));
+    assert_eq!(first(not_leader(None)), RetryStep::Redirect(None));
+    assert_eq!(first(unreachable()), RetryStep::Redirect(None));
+    assert_eq!(first(broken()), RetryStep::Redirect(None));
+    assert_eq!(first(AttemptError::NoAnswer), RetryStep::Redirect(None));
     let no_replica = AttemptError::Failure(Failure::NoReplica);
-    assert_eq!(first(no_replica), Step::Redirect(None));
+    assert_eq!(first(no_replica), RetryStep::Redirect(None));
 
     let moved = AttemptError::Failure(Failure::Moved { epoch: 7 });
-    assert!(matches!(first(moved), Step::Refresh(Epoch(7), _)));
-    assert!(matches!(first(AttemptError::NoGroup), Step::Refresh(..)));
+    assert!(matches!(first(moved), RetryStep::Refresh(Epoch(7), _)));
+    assert!(matches!(first(AttemptError::NoGroup), RetryStep::Refresh(..)));
     let rules = AttemptError::Failure(Failure::Rules);
-    assert!(matches!(first(rules), Step::Refresh(..)));
+    assert!(matches!(first(rules), RetryStep::Refresh(..)));
 
     for error in [
         AttemptError::Failure(Failure::Busy("a queue".to_owned())),
@@ -50,7 +50,7 @@ async fn first_error_determines_the_retry_step() {
         AttemptError::Call(CallError::Busy { addr: "a".into() }),
         unavailable(false),
     ] {
-        assert!(matches!(first(error.clone()), Step::Pause(_)), "{error:?}");
+        assert!(matches!(first(error.clone()), RetryStep::Pause(_)), "{error:?}");
     }
 }
 
@@ -75,7 +75,7 @@ async fn final_errors_fail_immediately_with_a_known_outcome() {
         (Failure::Deadline { unknown: false }, Reason::Deadline),
     ] {
         let outcome = Outcome::NotApplied;
-        let expected = Step::GiveUp(Error { reason, outcome });
+        let expected = RetryStep::GiveUp(Error { reason, outcome });
         assert_eq!(first(AttemptError::Failure(failure)), expected);
     }
 }
@@ -87,11 +87,11 @@ fn outcome(is_write: bool, errors: &[AttemptError]) -> (Reason, Outcome) {
     let (last, before) = errors.split_last().expect("some");
     for error in before {
         let step = retry.step(error.clone(), now, now + Duration::from_secs(5));
-        assert!(!matches!(step, Step::GiveUp(_)), "{error:?}");
+        assert!(!matches!(step, RetryStep::GiveUp(_)), "{error:?}");
     }
     // A redirect at the deadline is followed, and that attempt times out.
     match retry.step(last.clone(), now, now) {
-        Step::GiveUp(error) => (error.reason, error.outcome),
+        RetryStep::GiveUp(error) => (error.reason, error.outcome),
         step => panic!("{step:?}"),
     }
 }
@@ -148,8 +148,8 @@ async fn redirects_are_bounded_and_backoff_is_capped() {
     let mut pauses = Vec::new();
     for _ in 0..100 {
         match retry.step(not_leader(Some(1)), now, deadline) {
-            Step::Redirect(_) => in_a_row += 1,
-            Step::Pause(pause) => {
+            RetryStep::Redirect(_) => in_a_row += 1,
+            RetryStep::Pause(pause) => {
                 assert_eq!(in_a_row, REDIRECTS_MAX);
                 in_a_row = 0;
                 pauses.push(pause);
@@ -188,8 +188,8 @@ fn unknown_outcome_is_kept_across_map_changes() {
     let now = Instant::now();
     for is_unknown in [false, true] {
         let mut retry = Retry::new(true, 1);
-        retry.doubt(is_unknown);
-        let Step::GiveUp(error) = retry.step(AttemptError::NoGroup, now, now) else {
+        retry.merge_unknown(is_unknown);
+        let RetryStep::GiveUp(error) = retry.step(AttemptError::NoGroup, now, now) else {
             panic!("the request must fail at its deadline");
         };
         let expected = match is_unknown {
@@ -212,7 +212,7 @@ async fn a_rejected_listing_is_not_retried() {
     let (now, rejected) = (Instant::now(), Failure::too_many_listings());
     let deadline = now + Duration::from_secs(60);
     let step = Retry::new(false, 0).step(AttemptError::Failure(rejected), now, deadline);
-    let Step::GiveUp(error) = step else {
+    let RetryStep::GiveUp(error) = step else {
         panic!("{step:?}");
     };
     assert!(matches!(error.reason, Reason::Busy(_)), "{error:?}");

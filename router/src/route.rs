@@ -7,7 +7,7 @@ use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 
 /// The routing state, built once per map. State that changes between maps is kept in atomics.
-pub(crate) struct Table {
+pub(crate) struct RoutingTable {
     map: Arc<ClusterMap>,
     /// The groups of the map, sorted by id.
     groups: Vec<GroupRoute>,
@@ -27,9 +27,9 @@ pub(crate) struct GroupRoute {
     answered_ms: AtomicU64,
 }
 
-impl Table {
+impl RoutingTable {
     /// Builds the table for a map, keeping the leader hints of `before`.
-    pub(crate) fn new(map: Arc<ClusterMap>, links: &NodeLinks, before: Option<&Table>) -> Table {
+    pub(crate) fn new(map: Arc<ClusterMap>, links: &NodeLinks, before: Option<&RoutingTable>) -> RoutingTable {
         let groups: Vec<GroupRoute> = map
             .groups()
             .iter()
@@ -54,7 +54,7 @@ impl Table {
             .map(|node| (node.id, links.node(node.id, &node.peer_address)))
             .collect();
         links.retain(|addr| map.nodes().iter().any(|node| node.peer_address == addr));
-        Table {
+        RoutingTable {
             map,
             groups,
             nodes,

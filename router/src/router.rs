@@ -19,14 +19,14 @@ use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::Target;
+use crate::attempt::RouteTarget;
 use crate::granted::Granted;
 use crate::leases::{OPENINGS_MAX, Opened, is_not_open};
 use crate::metrics::RouterMetrics;
 use crate::near::Near;
 use crate::retry::Retry;
-use crate::route::Table;
-use crate::session::Session;
+use crate::route::RoutingTable;
+use crate::session::SequenceAllocator;
 use crate::watch::GroupFollowers;
 use crate::{Error, IdempotencyKey, Outcome, Reason};
 
@@ -61,7 +61,7 @@ impl Default for RouterOptions {
 /// Routes requests to group leaders and retries them. Cloning is cheap.
 #[derive(Clone)]
 pub struct Router {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<RouterShared>,
 }
 
 impl std::fmt::Debug for Router {
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Router {
     }
 }
 
-pub(crate) struct Shared {
+pub(crate) struct RouterShared {
     pub(crate) options: RouterOptions,
     links: NodeLinks,
     pub(crate) placement: PlacementClient,
@@ -79,10 +79,10 @@ pub(crate) struct Shared {
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
-    table: ArcSwapOption<Table>,
+    table: ArcSwapOption<RoutingTable>,
     /// Held while a table is built, so that each map's table is built once.
     making: Mutex<()>,
-    session: Mutex<Session>,
+    session: Mutex<SequenceAllocator>,
     /// The highest revision seen in any reply, which is the minimum for all later reads.
     highest: AtomicU64,
     pub(crate) metrics: RouterMetrics,
@@ -90,12 +90,12 @@ pub(crate) struct Shared {
     pub(crate) is_leaving: AtomicBool,
     /// Set from the start of the node until its replicas have caught up.
     pub(crate) is_catching_up: AtomicBool,
-    born: Instant,
+    created_at: Instant,
 }
 
 /// A weak handle to the router.
 #[derive(Clone)]
-pub(crate) struct WeakRouter(Weak<Shared>);
+pub(crate) struct WeakRouter(Weak<RouterShared>);
 
 impl WeakRouter {
     pub(crate) fn upgrade(&self) -> Option<Router> {
@@ -160,7 +160,7 @@ impl Router {
         maps: Maps,
     ) -> Router {
         Router {
-            shared: Arc::new(Shared {
+            shared: Arc::new(RouterShared {
                 options,
                 links,
                 placement,
@@ -171,12 +171,12 @@ impl Router {
                 opened: Opened::default(),
                 table: ArcSwapOption::empty(),
                 making: Mutex::new(()),
-                session: Mutex::new(Session::new()),
+                session: Mutex::new(SequenceAllocator::new()),
                 highest: AtomicU64::new(0),
                 metrics: RouterMetrics::new(),
                 is_leaving: AtomicBool::new(false),
                 is_catching_up: AtomicBool::new(false),
-                born: Instant::now(),
+                created_at: Instant::now(),
             }),
         }
     }
@@ -232,7 +232,7 @@ impl Router {
             write.fingerprint = name.fingerprint();
             let body = RequestBody::Write(write.encode_to_vec().into());
             let retry = Retry::new(true, id.sequence);
-            return self.run(Target::Key(&key), &body, 0, retry, deadline).await;
+            return self.run(RouteTarget::Key(&key), &body, 0, retry, deadline).await;
         }
         let mut ids = 1;
         loop {
@@ -240,7 +240,7 @@ impl Router {
             write.id = Some(ticket.id(0));
             let body = RequestBody::Write(write.encode_to_vec().into());
             let retry = Retry::new(true, ticket.first).with_sparing(sparing);
-            let target = Target::Key(&key);
+            let target = RouteTarget::Key(&key);
             match self.run(target, &body, 0, retry, deadline).await {
                 // A long-idle router has a stale stamp. The rejection carried a newer revision, and the write can no
                 // longer be applied under its old id.
@@ -272,7 +272,7 @@ impl Router {
     }
 
     /// Returns the latest routing table, waiting for one if necessary.
-    pub(crate) async fn serving_table(&self, deadline: Instant) -> Result<Arc<Table>, Error> {
+    pub(crate) async fn serving_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
         loop {
             if let Some(table) = self.table().filter(|table| table.map().has_owners()) {
                 return Ok(table);
@@ -286,7 +286,7 @@ impl Router {
     }
 
     /// Returns whether a new ticket would have a higher stamp.
-    pub(crate) fn newer(&self, ticket: &Ticket<'_>) -> bool {
+    pub(crate) fn newer(&self, ticket: &SequenceTicket<'_>) -> bool {
         self.highest().0 > ticket.stamp
     }
 
@@ -386,7 +386,7 @@ impl Router {
     }
 
     /// Returns the routing table of the latest map.
-    pub(crate) fn table(&self) -> Option<Arc<Table>> {
+    pub(crate) fn table(&self) -> Option<Arc<RoutingTable>> {
         let shared = &*self.shared;
         let table = shared.table.load_full();
         let newest = shared.maps.epoch();
@@ -397,7 +397,7 @@ impl Router {
     }
 
     #[cold]
-    fn make_table(&self) -> Option<Arc<Table>> {
+    fn make_table(&self) -> Option<Arc<RoutingTable>> {
         let shared = &*self.shared;
         let _making = shared.making.lock().expect("the mutex is not poisoned");
         let before = shared.table.load_full();
@@ -407,17 +407,17 @@ impl Router {
         }
         planted::at(planted::ROUTER_MAP);
         shared.metrics.epoch.set(map.epoch().0 as f64);
-        let table = Arc::new(Table::new(map, &shared.links, before.as_deref()));
+        let table = Arc::new(RoutingTable::new(map, &shared.links, before.as_deref()));
         shared.table.store(Some(table.clone()));
         Some(table)
     }
 
     /// Returns the milliseconds since the router was created, which is never 0.
     pub(crate) fn age_ms(&self, now: Instant) -> u64 {
-        now.saturating_duration_since(self.shared.born).as_millis() as u64 + 1
+        now.saturating_duration_since(self.shared.created_at).as_millis() as u64 + 1
     }
 
-    pub(crate) fn saw(&self, revision: u64) {
+    pub(crate) fn observe_revision(&self, revision: u64) {
         let highest = &self.shared.highest;
         if highest.load(Ordering::Relaxed) < revision {
             highest.fetch_max(revision, Ordering::Relaxed);
@@ -425,9 +425,9 @@ impl Router {
     }
 
     /// Allocates `count` sequence numbers, which are marked finished when the ticket is dropped.
-    pub(crate) fn begin(&self, count: u64) -> Ticket<'_> {
+    pub(crate) fn begin(&self, count: u64) -> SequenceTicket<'_> {
         let first = self.session().begin(count);
-        Ticket {
+        SequenceTicket {
             router: self,
             first,
             count,
@@ -435,7 +435,7 @@ impl Router {
         }
     }
 
-    fn session(&self) -> std::sync::MutexGuard<'_, Session> {
+    fn session(&self) -> std::sync::MutexGuard<'_, SequenceAllocator> {
         self.shared
             .session
             .lock()
@@ -444,14 +444,14 @@ impl Router {
 }
 
 /// A range of sequence numbers in use. Groups keep their deduplication records while the ticket exists.
-pub(crate) struct Ticket<'a> {
+pub(crate) struct SequenceTicket<'a> {
     router: &'a Router,
     pub(crate) first: u64,
     count: u64,
     stamp: u64,
 }
 
-impl Ticket<'_> {
+impl SequenceTicket<'_> {
     pub(crate) fn id(&self, offset: u64) -> RequestId {
         RequestId {
             session: self.router.shared.links.progress().session(),
@@ -461,7 +461,7 @@ impl Ticket<'_> {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for SequenceTicket<'_> {
     fn drop(&mut self) {
         let finished_below = {
             let mut session = self.router.session();
@@ -482,11 +482,11 @@ pub(crate) fn written(reply: Reply) -> Result<Written, Error> {
             revision,
             position: reply.position,
         }),
-        Some(_) | None => Err(nonsense(Outcome::Unknown)),
+        Some(_) | None => Err(unexpected_reply(Outcome::Unknown)),
     }
 }
 
-pub(crate) fn nonsense(outcome: Outcome) -> Error {
+pub(crate) fn unexpected_reply(outcome: Outcome) -> Error {
     Error {
         reason: Reason::Unavailable("unexpected response from a node".to_owned()),
         outcome,

@@ -13,23 +13,23 @@ const WORD_BITS: u64 = 64;
 ///
 /// Invariant: numbers below `base` count as finished, and no bit at or above `next` is set.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct SequenceAllocator {
     next: u64,
     /// The sequence number of the first bit of `words`.
     base: u64,
     words: VecDeque<u64>,
 }
 
-impl Default for Session {
+impl Default for SequenceAllocator {
     fn default() -> Self {
-        Session::new()
+        SequenceAllocator::new()
     }
 }
 
-impl Session {
+impl SequenceAllocator {
     /// Creates a session. Numbers start at 1, so that 0 can mean none.
-    pub(crate) fn new() -> Session {
-        Session {
+    pub(crate) fn new() -> SequenceAllocator {
+        SequenceAllocator {
             next: 1,
             base: 0,
             words: VecDeque::from([1]),
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn the_watermark_is_the_smallest_unfinished() {
-        let mut session = Session::new();
+        let mut session = SequenceAllocator::new();
         assert_eq!(session.finished_below(), 1);
         assert_eq!(session.begin(1), 1);
         assert_eq!(session.begin(2), 2);
@@ -92,7 +92,7 @@ mod tests {
     fn session_matches_a_reference_set_in_any_order() {
         // A full-cycle stride gives an order that is not aligned with word boundaries.
         for step in [1, 7, 191, 383] {
-            let mut session = Session::new();
+            let mut session = SequenceAllocator::new();
             let count = 640;
             session.begin(count);
             let mut finished = std::collections::BTreeSet::new();
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn one_old_request_holds_the_watermark_with_little_memory() {
-        let mut session = Session::new();
+        let mut session = SequenceAllocator::new();
         session.begin(1);
         for _ in 0..100_000 {
             let first = session.begin(3);
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn an_empty_batch_may_finish_after_a_later_write() {
-        let mut session = Session::new();
+        let mut session = SequenceAllocator::new();
         let (empty, later) = (session.begin(0), session.begin(1));
         session.finish(later, 1);
         session.finish(empty, 0);

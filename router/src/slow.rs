@@ -15,7 +15,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Router;
-use crate::attempt::{Sent, Target};
+use crate::attempt::{Sent, RouteTarget};
 use crate::retry::Retry;
 
 /// Whether a request's duration depends on the amount of stored data.
@@ -70,7 +70,7 @@ impl Router {
     }
 
     async fn still_leads(&self, sent: &Sent, deadline: Instant) -> bool {
-        let (target, now) = (Target::Group(&sent.table, sent.group), Instant::now());
+        let (target, now) = (RouteTarget::Group(&sent.table, sent.group), Instant::now());
         let body = probe(&VnodeSet::new());
         let Ok((to, pending)) = self.send(target, &body, 0, Some(sent.node), now, deadline) else {
             return false;

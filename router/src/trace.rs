@@ -25,11 +25,11 @@ pub struct Trace {
     begun: Instant,
     /// The minimum duration of a successful attempt that is recorded.
     least: Duration,
-    seen: Mutex<Seen>,
+    seen: Mutex<TraceLog>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct TraceLog {
     attempts: Vec<Attempt>,
     /// The total time of all attempts, including unrecorded ones, and of the backoff between them.
     took: Duration,
@@ -79,7 +79,7 @@ impl Trace {
         self.lock().took
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, TraceLog> {
         self.seen.lock().expect("the mutex is not poisoned")
     }
 }

@@ -19,11 +19,11 @@ use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::attempt::{RequestError, Target};
+use crate::attempt::{RequestError, RouteTarget};
 use crate::leases::{OPENINGS_MAX, is_lease_missing, is_not_open};
 use crate::retry::Retry;
-use crate::route::Table;
-use crate::router::{IDS_MAX, nonsense};
+use crate::route::RoutingTable;
+use crate::router::{IDS_MAX, unexpected_reply};
 use crate::{Error, IdempotencyKey, Outcome, Router};
 
 /// The result of a transaction.
@@ -39,11 +39,11 @@ pub struct Transacted {
 }
 
 /// Returns the deadline for a step that starts now.
-type Next<'a> = &'a (dyn Fn() -> Instant + Sync);
+type DeadlineFn<'a> = &'a (dyn Fn() -> Instant + Sync);
 
 /// The request id and execution options of a transaction.
 #[derive(Clone, Copy)]
-struct Under {
+struct TxnIdentity {
     id: RequestId,
     /// The request fingerprint, if the client supplied an idempotency key.
     fingerprint: u64,
@@ -53,7 +53,7 @@ struct Under {
 }
 
 /// The routing of a transaction under one map.
-struct Plan {
+struct TxnRoute {
     home: GroupId,
     /// The encoded write.
     write: Bytes,
@@ -87,7 +87,7 @@ impl Router {
         &'a self,
         txn: Txn,
         sparing: Sparing,
-        next: Next<'a>,
+        next: DeadlineFn<'a>,
     ) -> BoxFuture<'a, Result<Transacted, Error>> {
         Box::pin(self.txn_as(txn, None, sparing, next))
     }
@@ -97,13 +97,13 @@ impl Router {
         txn: Txn,
         name: Option<IdempotencyKey>,
         sparing: Sparing,
-        next: Next<'_>,
+        next: DeadlineFn<'_>,
     ) -> Result<Transacted, Error> {
         let removal = pieces::lone_removal(&txn).filter(|_| name.is_none());
         let removal = removal.cloned();
         let transacted = self.txn_whole(txn, name, sparing, next()).await?;
         match removal {
-            Some(removal) if pieces::is_too_much(&transacted.done) => {
+            Some(removal) if pieces::exceeds_txn_limits(&transacted.done) => {
                 // This rare path is boxed to keep the common future small.
                 Box::pin(self.remove_in_pieces(removal, next)).await
             }
@@ -147,14 +147,14 @@ impl Router {
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         if let Some(name) = name {
-            let under = Under {
+            let under = TxnIdentity {
                 id: name.id(self.highest()),
                 fingerprint: name.fingerprint(),
                 at_least: Revision(0),
                 sparing: Sparing::Not,
             };
             let transacted = self.txn_under(txn, under, deadline).await?;
-            return transacted.ok_or_else(|| nonsense(Outcome::NotApplied));
+            return transacted.ok_or_else(|| unexpected_reply(Outcome::NotApplied));
         }
         let reads = reads_only(txn);
         // The transaction always modifies something.
@@ -169,7 +169,7 @@ impl Router {
         let mut ids = 1;
         loop {
             let ticket = self.begin(1);
-            let under = Under {
+            let under = TxnIdentity {
                 id: ticket.id(0),
                 fingerprint: 0,
                 at_least,
@@ -196,7 +196,7 @@ impl Router {
     async fn txn_under(
         &self,
         txn: &mut Txn,
-        mut under: Under,
+        mut under: TxnIdentity,
         deadline: Instant,
     ) -> Result<Option<Transacted>, Error> {
         let mut retry = Retry::new(true, under.id.sequence);
@@ -218,15 +218,15 @@ impl Router {
 
     async fn txn_by(
         &self,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         txn: &mut Txn,
-        under: Under,
+        under: TxnIdentity,
         retry: &Retry,
         deadline: Instant,
     ) -> Result<Option<Transacted>, RequestError> {
         let plan = plan(table.map(), txn, under);
         let body = RequestBody::Write(plan.write);
-        let target = Target::Group(table, plan.home);
+        let target = RouteTarget::Group(table, plan.home);
         let sent = self.run_target(
             target,
             &body,
@@ -244,13 +244,13 @@ impl Router {
                 position: reply.position,
             })),
             Some(ReplyBody::Spared(_)) => Ok(None),
-            Some(_) | None => Err(RequestError::Failed(nonsense(Outcome::Unknown))),
+            Some(_) | None => Err(RequestError::Failed(unexpected_reply(Outcome::Unknown))),
         }
     }
 }
 
 /// Fills in the vnodes of all spans and determines the participants.
-fn plan(map: &ClusterMap, txn: &mut Txn, under: Under) -> Plan {
+fn plan(map: &ClusterMap, txn: &mut Txn, under: TxnIdentity) -> TxnRoute {
     let mut vnodes = VnodeSet::new();
     let key = smallest_key(txn);
     visit(txn, &mut |touched| match touched {
@@ -294,7 +294,7 @@ fn plan(map: &ClusterMap, txn: &mut Txn, under: Under) -> Plan {
     {
         *txn = lent;
     }
-    Plan {
+    TxnRoute {
         home,
         write: encoded,
     }

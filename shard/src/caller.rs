@@ -59,8 +59,8 @@ impl Caller {
 
     /// Creates a caller for a local task, with the receiver of its reply.
     pub(crate) fn here() -> (Caller, oneshot::Receiver<Reply>) {
-        let (told, answer) = oneshot::channel();
-        let reply = Box::new(move |reply| _ = told.send(reply));
+        let (reply_sender, answer) = oneshot::channel();
+        let reply = Box::new(move |reply| _ = reply_sender.send(reply));
         let caller = Caller {
             call: 0,
             at_least: 0,

@@ -15,8 +15,8 @@ use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
 use caucus_raft::run_blocking;
 use caucus_ring::Vnode;
 
-use crate::replica::Replica;
-use crate::state::values::Stored;
+use crate::replica::LocalReplica;
+use crate::state::values::StoredRecord;
 use crate::state::{Scope, changes};
 use crate::watch;
 
@@ -25,14 +25,14 @@ const STEP_RECORDS_MAX: usize = 1000;
 /// The pause between steps, which lets other writes through.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// The interval between checks for work.
-const TURN: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Compacts the group's history up to a revision, and returns once the entry is in the log. Fails with `Compacted` if
 /// that revision is already compacted.
 ///
 /// Watches are advanced past the revision first. Otherwise an idle watch that has missed nothing would appear to be
 /// behind the compacted revision.
-pub(crate) async fn compact(replica: &Replica, term: u64, revision: u64) -> Result<(), Failure> {
+pub(crate) async fn compact(replica: &LocalReplica, term: u64, revision: u64) -> Result<(), Failure> {
     let compacted = replica.published.compacted();
     if revision <= compacted {
         return Err(Failure::Compacted {
@@ -46,7 +46,7 @@ pub(crate) async fn compact(replica: &Replica, term: u64, revision: u64) -> Resu
 
 /// Removes the compacted records of one replica.
 pub(crate) struct Compaction {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<LocalReplica>,
 }
 
 impl Compaction {
@@ -63,7 +63,7 @@ impl Compaction {
                     }
                 }
             }
-            tokio::time::sleep(TURN).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let now = (
                 self.replica.group.view().storage(),
                 self.replica.published.compacted(),
@@ -162,7 +162,7 @@ pub(crate) fn remove(
                 through = through.max(revision);
                 if change.replaces {
                     let place = (routing.vnode(&change.key), &change.key[..], revision);
-                    remove_past(engine, storage, place, &mut batch)?;
+                    remove_history_record(engine, storage, place, &mut batch)?;
                     removed += 1;
                 }
             }
@@ -183,7 +183,7 @@ pub(crate) fn remove(
 }
 
 /// Removes the record that was replaced at `until`, with its separately stored value.
-fn remove_past(
+fn remove_history_record(
     engine: &dyn Engine,
     storage: keys::StorageId,
     (vnode, key, until): (Vnode, &[u8], u64),
@@ -195,7 +195,7 @@ fn remove_past(
     };
     batch.frees((at.len() + stored.len()) as u64);
     batch.delete(Space::State, at);
-    let stored = Stored::decode(vnode, stored)?;
+    let stored = StoredRecord::decode(vnode, stored)?;
     if let Some(value) = stored.value_key(storage, key) {
         batch.frees(stored.packed_bytes().into());
         batch.delete(Space::State, value);

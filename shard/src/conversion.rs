@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::read::engine_failure;
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::state::layout;
 
 /// The size of the records in one step. Replicas apply a step in a few milliseconds.
@@ -27,7 +27,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// The conversion task of one replica.
 pub(crate) struct Conversion {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<LocalReplica>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
 }
 

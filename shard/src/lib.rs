@@ -67,10 +67,10 @@ mod write;
 
 pub use metrics::describe as describe_metrics;
 pub use node::replicas::follow_changes;
-pub use node::report::Led;
+pub use node::report::LedGroup;
 pub use node::server::Server;
-pub use node::shard::{Activations, Shard, ShardParts};
+pub use node::shard::{PlacementReporter, Shard, ShardParts};
 pub use options::Options;
 pub use txn::OtherGroups;
-pub use write::idempotency_clock::Clock;
+pub use write::idempotency_clock::MonotonicClock;
 pub use write::revisions::RevisionSource;

@@ -17,7 +17,7 @@ const CHUNK: usize = 256;
 
 /// The request counters and hot keys of one group. Counters are allocated on first use.
 #[derive(Debug, Default)]
-pub(crate) struct Load {
+pub(crate) struct RequestCounters {
     chunks: Chunks,
     keys: Mutex<HashMap<Bytes, u32>>,
 }
@@ -43,13 +43,13 @@ struct Counts {
 
 /// The requests to one vnode since the counters were last reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct VnodeRequests {
     pub(crate) vnode: Vnode,
     pub(crate) reads: u32,
     pub(crate) writes: u32,
 }
 
-impl Load {
+impl RequestCounters {
     /// Counts a read of a key.
     pub(crate) fn read(&self, vnode: Vnode, key: &[u8]) {
         self.count(&self.counts(vnode).reads, key);
@@ -93,14 +93,14 @@ impl Load {
     }
 
     /// Returns and resets the counts of all vnodes that had requests, and the hottest keys with their sample counts.
-    pub(crate) fn take(&self) -> (Vec<Counted>, HashMap<Bytes, u32>) {
+    pub(crate) fn take(&self) -> (Vec<VnodeRequests>, HashMap<Bytes, u32>) {
         let mut counted = Vec::new();
         for (number, chunk) in self.chunks.0.iter().enumerate() {
             for (place, counts) in chunk.get().into_iter().flatten().enumerate() {
                 let reads = counts.reads.swap(0, Ordering::Relaxed);
                 let writes = counts.writes.swap(0, Ordering::Relaxed);
                 if reads > 0 || writes > 0 {
-                    counted.push(Counted {
+                    counted.push(VnodeRequests {
                         vnode: Vnode((number * CHUNK + place) as u16),
                         reads,
                         writes,
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn hot_keys_are_sampled_and_counts_reset() {
-        let load = Load::default();
+        let load = RequestCounters::default();
         for _ in 0..10 * SAMPLE {
             load.wrote(Vnode(7), b"busy");
         }
@@ -130,7 +130,7 @@ mod tests {
             load.read(Vnode(65535), &number.to_be_bytes());
         }
         let (counted, keys) = load.take();
-        let expected = |vnode, reads, writes| Counted {
+        let expected = |vnode, reads, writes| VnodeRequests {
             vnode: Vnode(vnode),
             reads,
             writes,

@@ -19,11 +19,11 @@ pub struct Options {
     /// Multiplies the scan budget that applies while the node serves writes or point reads; 0 counts as 1.
     pub scan_cores: u32,
     /// The maximum number of in-flight log entries per group.
-    pub entries_under_way_max: usize,
-    /// While an entry is in flight, the next batch waits for this many writes or for `beside_bytes_min`.
-    pub beside_writes_min: usize,
-    /// While an entry is in flight, the next batch waits for this many bytes or for `beside_writes_min`.
-    pub beside_bytes_min: usize,
+    pub entries_in_flight_max: usize,
+    /// While an entry is in flight, the next batch waits for this many writes or for `pipelined_bytes_min`.
+    pub pipelined_writes_min: usize,
+    /// While an entry is in flight, the next batch waits for this many bytes or for `pipelined_writes_min`.
+    pub pipelined_bytes_min: usize,
     /// The timeout after which an oracle request is abandoned; see `Sequencer`. A group with a slower oracle extends
     /// it; see `AdaptiveTimeout`.
     pub ask_timeout: Duration,
@@ -44,9 +44,9 @@ impl Default for Options {
             queue_reads_max: 16_384,
             long_reads_max: std::thread::available_parallelism().map_or(2, NonZeroUsize::get),
             scan_cores: 1,
-            entries_under_way_max: 2,
-            beside_writes_min: 64,
-            beside_bytes_min: 64 << 10,
+            entries_in_flight_max: 2,
+            pipelined_writes_min: 64,
+            pipelined_bytes_min: 64 << 10,
             ask_timeout: Duration::from_millis(50),
             idempotency_window: Duration::from_secs(3600),
             idempotency_keys_max: 100_000,

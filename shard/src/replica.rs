@@ -16,7 +16,7 @@ use crate::write::idempotency_clock::IdempotencyClock;
 use crate::write::inflight::InFlight;
 
 /// The replica of one group on this node.
-pub(crate) struct Replica {
+pub(crate) struct LocalReplica {
     pub(crate) group: Group,
     /// The state that is visible to readers.
     pub(crate) published: Arc<ReplicaView>,
@@ -33,7 +33,7 @@ pub(crate) struct Replica {
     pub(crate) meters: Arc<Meters>,
 }
 
-impl Replica {
+impl LocalReplica {
     /// Proposes an idempotent command and waits for its result.
     pub(crate) async fn propose(&self, term: u64, command: CommandBody) -> Result<Reply, Failure> {
         self.begin(term, command).await?.await

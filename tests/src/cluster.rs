@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::disk::Disks;
 use crate::http::Client;
 use crate::ports;
-use crate::process::{self, Process, command_of, is_alive, send};
+use crate::process::{self, ChildProcess, command_of, is_alive, send};
 use crate::wait::{wait_for, wait_until};
 
 /// The startup timeout. It is generous because the host may have only two cores, both busy.
@@ -24,9 +24,9 @@ const JOINED_MAX: u32 = 3;
 
 /// The maximum number of concurrent clusters in a test binary. Clusters are mostly idle, but more of them would delay
 /// each other's elections.
-const TURNS: u32 = 2;
+const CLUSTERS_MAX: u32 = 2;
 static TAKEN: Mutex<u32> = Mutex::new(0);
-static GIVEN_BACK: Condvar = Condvar::new();
+static PERMIT_RELEASED: Condvar = Condvar::new();
 
 fn taken() -> MutexGuard<'static, u32> {
     TAKEN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -34,21 +34,21 @@ fn taken() -> MutexGuard<'static, u32> {
 
 /// A permit to run a cluster.
 #[derive(Debug)]
-pub(crate) struct Turn(());
+pub(crate) struct ClusterPermit(());
 
-impl Turn {
+impl ClusterPermit {
     /// Blocks until a permit is available.
-    pub(crate) fn take() -> Turn {
-        let turns = GIVEN_BACK.wait_while(taken(), |taken| *taken >= TURNS);
+    pub(crate) fn take() -> ClusterPermit {
+        let turns = PERMIT_RELEASED.wait_while(taken(), |taken| *taken >= CLUSTERS_MAX);
         *turns.unwrap_or_else(PoisonError::into_inner) += 1;
-        Turn(())
+        ClusterPermit(())
     }
 }
 
-impl Drop for Turn {
+impl Drop for ClusterPermit {
     fn drop(&mut self) {
         *taken() -= 1;
-        GIVEN_BACK.notify_one();
+        PERMIT_RELEASED.notify_one();
     }
 }
 
@@ -108,11 +108,11 @@ impl Options {
 
 /// A cluster that is running, or is stopped and keeps its data.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct DevCluster {
     options: Options,
     port: u16,
-    dev: Option<Process>,
-    revived: Vec<Option<Process>>,
+    dev: Option<ChildProcess>,
+    revived: Vec<Option<ChildProcess>>,
     /// The number of nodes that joined later. Their ids follow those of the `dev` nodes.
     joined: u32,
     data: PathBuf,
@@ -124,26 +124,26 @@ pub struct Cluster {
     has_served: bool,
     // Dropped after the processes.
     dir: TempDir,
-    _turn: Turn,
+    _permit: ClusterPermit,
 }
 
-impl Cluster {
+impl DevCluster {
     /// Starts a new cluster and waits until it is ready.
-    pub fn start(options: Options) -> Cluster {
-        let mut cluster = Cluster::prepare(options);
+    pub fn start(options: Options) -> DevCluster {
+        let mut cluster = DevCluster::prepare(options);
         cluster.up();
         cluster
     }
 
     /// Creates a cluster without starting it.
-    pub fn prepare(options: Options) -> Cluster {
-        let turn = Turn::take();
+    pub fn prepare(options: Options) -> DevCluster {
+        let turn = ClusterPermit::take();
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let data = dir.path().join("data");
         let power = options.has_power.then(|| {
             Power::watch(&data, &dir.path().join("power")).expect("the test directory is writable")
         });
-        Cluster {
+        DevCluster {
             port: ports::free_base(options.nodes + JOINED_MAX),
             joined: 0,
             revived: (0..options.nodes).map(|_| None).collect(),
@@ -154,13 +154,13 @@ impl Cluster {
             has_served: false,
             options,
             dir,
-            _turn: turn,
+            _permit: turn,
         }
     }
 
     /// Sets a configuration field of a cluster that has not been started.
     #[must_use]
-    pub fn with(mut self, assignment: &str) -> Cluster {
+    pub fn with(mut self, assignment: &str) -> DevCluster {
         let field = ["--set".to_owned(), assignment.to_owned()];
         self.options.args.extend(field);
         self
@@ -217,13 +217,13 @@ impl Cluster {
     }
 
     /// Starts all nodes without waiting. Startup may fail.
-    pub fn try_up(&mut self) -> &mut Process {
+    pub fn try_up(&mut self) -> &mut ChildProcess {
         assert!(self.dev.is_none(), "the cluster is already running");
         let dev = self.spawn();
         self.dev.insert(dev)
     }
 
-    fn spawn(&self) -> Process {
+    fn spawn(&self) -> ChildProcess {
         let (nodes, port) = (self.options.nodes.to_string(), self.port.to_string());
         let data = self.data.to_str().expect("the path is valid UTF-8");
         let args = [
@@ -240,7 +240,7 @@ impl Cluster {
         command.args(&self.options.args);
         command.envs(self.options.env.iter().cloned());
         command.envs(self.power.iter().flat_map(Power::env));
-        Process::start_nodes(command, self.dir.path(), "dev")
+        ChildProcess::start_nodes(command, self.dir.path(), "dev")
     }
 
     /// Returns the node ids.
@@ -262,7 +262,7 @@ impl Cluster {
     }
 
     /// Returns the arguments that start a node outside `caucus dev`.
-    fn words_of(&self, node: u32) -> Vec<String> {
+    fn args_of(&self, node: u32) -> Vec<String> {
         let dir = self.node_dir(node);
         let dir = dir.to_str().expect("the path is valid UTF-8");
         if node <= self.options.nodes {
@@ -332,7 +332,7 @@ impl Cluster {
     }
 
     /// Returns the `caucus dev` process.
-    pub fn dev(&mut self) -> &mut Process {
+    pub fn dev(&mut self) -> &mut ChildProcess {
         self.dev.as_mut().expect("the cluster is running")
     }
 
@@ -371,21 +371,21 @@ impl Cluster {
     }
 
     /// Restarts a killed node without waiting. Startup may fail.
-    pub fn try_revive(&mut self, node: u32) -> &mut Process {
+    pub fn try_revive(&mut self, node: u32) -> &mut ChildProcess {
         self.revive_armed(node, None)
     }
 
-    /// Restarts a node with the given fail points armed, without waiting. [`Cluster::said`] returns the node's fail
+    /// Restarts a node with the given fail points armed, without waiting. [`DevCluster::said`] returns the node's fail
     /// point messages.
-    pub fn revive_armed(&mut self, node: u32, places: Option<&str>) -> &mut Process {
-        let words = self.words_of(node);
+    pub fn revive_armed(&mut self, node: u32, places: Option<&str>) -> &mut ChildProcess {
+        let words = self.args_of(node);
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let name = format!("node-{node}");
         let mut command = command(places, &[], &words);
         command.envs(self.power.iter().flat_map(Power::env));
         // Drop the previous process first, because it writes to the same files.
         self.revived[node as usize - 1] = None;
-        let process = Process::start_nodes(command, self.dir(), &name);
+        let process = ChildProcess::start_nodes(command, self.dir(), &name);
         self.revived[node as usize - 1].insert(process)
     }
 
@@ -414,7 +414,7 @@ impl Cluster {
                 let said = answer.map_or_else(|error| error.to_string(), |answer| answer.text());
                 let log = self.revived[node as usize - 1]
                     .as_ref()
-                    .map(Process::stderr);
+                    .map(ChildProcess::stderr);
                 panic!(
                     "node {node} is not ready: {said}\n{}",
                     log.unwrap_or_default()
@@ -499,7 +499,7 @@ fn clear(dir: &Path) {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for file in ["dev.err", "node-1.err", "node-2.err", "node-3.err"] {

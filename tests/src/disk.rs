@@ -74,12 +74,12 @@ fn hold(
     let mut disks = Disks { holder, namespaces };
     match read {
         Ok(_) if line == "mounted\n" => Ok(disks),
-        Ok(_) | Err(_) => Err(disks.last_words()),
+        Ok(_) | Err(_) => Err(disks.read_stderr()),
     }
 }
 
 impl Disks {
-    fn last_words(&mut self) -> String {
+    fn read_stderr(&mut self) -> String {
         let stderr = self.holder.stderr.take().expect("stderr is piped");
         let text = std::io::read_to_string(stderr).unwrap_or_default();
         text.trim().replace('\n', "; ")

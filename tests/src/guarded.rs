@@ -3,30 +3,30 @@
 use std::path::PathBuf;
 
 use crate::process::{Finished, run};
-use crate::{Cluster, Options};
+use crate::{DevCluster, Options};
 
 /// A running cluster with TLS, authentication and a root user.
 #[derive(Debug)]
-pub struct Guarded {
+pub struct SecureCluster {
     /// The cluster.
-    pub cluster: Cluster,
+    pub cluster: DevCluster,
     /// The `https://` URLs of the nodes.
     pub endpoints: String,
     /// The certificate of the CA that signed the node certificates.
     pub ca: PathBuf,
 }
 
-impl Guarded {
+impl SecureCluster {
     /// The name and password of the root user.
     pub const ROOT: &str = "root:secret";
 
     /// Starts a cluster of `nodes` nodes.
-    pub fn start(nodes: u32) -> Guarded {
+    pub fn start(nodes: u32) -> SecureCluster {
         let mut options = Options::nodes(nodes);
         options.args.push("--tls".to_owned());
-        let cluster = Cluster::start(options);
+        let cluster = DevCluster::start(options);
         let data = cluster.node_dir(1);
-        let guarded = Guarded {
+        let guarded = SecureCluster {
             endpoints: cluster.endpoints().replace("http://", "https://"),
             ca: data
                 .parent()
@@ -48,7 +48,7 @@ impl Guarded {
     /// Runs a command as the root user.
     pub fn run(&self, words: &str) -> Finished {
         let (endpoints, ca) = (&self.endpoints, self.ca.display());
-        let who = Guarded::ROOT;
+        let who = SecureCluster::ROOT;
         run(&format!("{words} --endpoints {endpoints} --cacert {ca} --user {who}")[..])
     }
 }

@@ -10,12 +10,12 @@ use serde_json::Value;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The response timeout. It exceeds every server deadline, so the server must respond on its own.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status code.
     pub status: u16,
     /// The headers, with lower-case names.
@@ -24,7 +24,7 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         let found = self.headers.iter().find(|(found, _)| found == name);
@@ -95,8 +95,8 @@ impl Connection {
         let parsed: SocketAddr = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&parsed, CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-        stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Connection {
             stream: BufReader::new(stream),
             host: address.to_owned(),
@@ -110,9 +110,9 @@ impl Connection {
         target: &str,
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> io::Result<Answer> {
+    ) -> io::Result<HttpResponse> {
         self.send(method, target, headers, body)?;
-        self.read_answer(method)
+        self.read_response(method)
     }
 
     /// Sends a request without reading the response.
@@ -134,27 +134,27 @@ impl Connection {
     }
 
     /// Sends raw bytes and reads the response, if any. If `ends` is set, closes the write half after sending.
-    pub fn send_raw(&mut self, bytes: &[u8], ends: bool) -> io::Result<Answer> {
+    pub fn send_raw(&mut self, bytes: &[u8], ends: bool) -> io::Result<HttpResponse> {
         let stream = self.stream.get_mut();
         stream.write_all(bytes)?;
         if ends {
             stream.shutdown(Shutdown::Write)?;
         }
-        self.read_answer("")
+        self.read_response("")
     }
 
     /// Sets the read timeout.
-    pub(crate) fn set_patience(&self, patience: Duration) {
+    pub(crate) fn set_response_timeout(&self, timeout: Duration) {
         // An open socket accepts any nonzero timeout.
-        let _ = self.stream.get_ref().set_read_timeout(Some(patience));
+        let _ = self.stream.get_ref().set_read_timeout(Some(timeout));
     }
 
-    fn read_answer(&mut self, method: &str) -> io::Result<Answer> {
+    fn read_response(&mut self, method: &str) -> io::Result<HttpResponse> {
         let answer = self.read_head()?;
         self.read_body(method, answer)
     }
 
-    pub(crate) fn read_body(&mut self, method: &str, mut answer: Answer) -> io::Result<Answer> {
+    pub(crate) fn read_body(&mut self, method: &str, mut answer: HttpResponse) -> io::Result<HttpResponse> {
         let status = answer.status;
         if method == "HEAD" || status == 204 || status == 304 {
             return Ok(answer);
@@ -171,7 +171,7 @@ impl Connection {
         Ok(answer)
     }
 
-    pub(crate) fn read_head(&mut self) -> io::Result<Answer> {
+    pub(crate) fn read_head(&mut self) -> io::Result<HttpResponse> {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             if self.stream.read_until(b'\n', &mut head)? == 0 || head.len() > HEAD_BYTES_MAX {
@@ -185,7 +185,7 @@ impl Connection {
         let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
         let fields = parsed.headers.iter();
         let headers = fields.map(|field| (field.name.to_ascii_lowercase(), text(field.value)));
-        Ok(Answer {
+        Ok(HttpResponse {
             status,
             headers: headers.collect(),
             body: Vec::new(),
@@ -212,7 +212,7 @@ impl Connection {
 pub struct Client {
     address: String,
     connection: Option<Connection>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Client {
@@ -221,13 +221,13 @@ impl Client {
         Client {
             address: address.to_owned(),
             connection: None,
-            patience: ANSWER_TIMEOUT,
+            timeout: RESPONSE_TIMEOUT,
         }
     }
 
     /// Sets the response timeout.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.patience = patience;
+    pub fn set_response_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
         self.connection = None;
     }
 
@@ -238,12 +238,12 @@ impl Client {
         target: &str,
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> io::Result<Answer> {
+    ) -> io::Result<HttpResponse> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
                 let connection = Connection::open(&self.address)?;
-                connection.set_patience(self.patience);
+                connection.set_response_timeout(self.timeout);
                 connection
             }
         };
@@ -255,7 +255,7 @@ impl Client {
     }
 
     /// Sends one request with a JSON body, or without a body if `body` is null.
-    pub fn try_send(&mut self, method: &str, target: &str, body: &Value) -> io::Result<Answer> {
+    pub fn try_send(&mut self, method: &str, target: &str, body: &Value) -> io::Result<HttpResponse> {
         self.try_send_as(None, (method, target), body)
     }
 
@@ -265,7 +265,7 @@ impl Client {
         name: Option<&str>,
         (method, target): (&str, &str),
         body: &Value,
-    ) -> io::Result<Answer> {
+    ) -> io::Result<HttpResponse> {
         let mut headers = Vec::from_iter(name.map(|name| ("idempotency-key", name)));
         let mut text = String::new();
         if !body.is_null() {
@@ -277,45 +277,45 @@ impl Client {
 
     /// Like [`try_send`](Self::try_send), but panics if no response arrives.
     #[track_caller]
-    pub fn send(&mut self, method: &str, target: &str, body: &Value) -> Answer {
+    pub fn send(&mut self, method: &str, target: &str, body: &Value) -> HttpResponse {
         let sent = self.try_send(method, target, body);
         sent.unwrap_or_else(|error| panic!("no response to {method} {target}: {error}"))
     }
 
     /// Like [`try_send_as`](Self::try_send_as), but panics if no response arrives.
     #[track_caller]
-    pub fn send_as(&mut self, name: &str, what: (&str, &str), body: &Value) -> Answer {
+    pub fn send_as(&mut self, name: &str, what: (&str, &str), body: &Value) -> HttpResponse {
         let sent = self.try_send_as(Some(name), what, body);
         sent.unwrap_or_else(|error| panic!("no response to {what:?}: {error}"))
     }
 
     /// Calls [`send`](Self::send) with `GET`.
     #[track_caller]
-    pub fn get(&mut self, target: &str) -> Answer {
+    pub fn get(&mut self, target: &str) -> HttpResponse {
         self.send("GET", target, &Value::Null)
     }
 
     /// Calls [`send`](Self::send) with `DELETE`.
     #[track_caller]
-    pub fn delete(&mut self, target: &str) -> Answer {
+    pub fn delete(&mut self, target: &str) -> HttpResponse {
         self.send("DELETE", target, &Value::Null)
     }
 
     /// Calls [`send`](Self::send) with `PUT`.
     #[track_caller]
-    pub fn put(&mut self, target: &str, body: &Value) -> Answer {
+    pub fn put(&mut self, target: &str, body: &Value) -> HttpResponse {
         self.send("PUT", target, body)
     }
 
     /// Calls [`send`](Self::send) with `POST`.
     #[track_caller]
-    pub fn post(&mut self, target: &str, body: &Value) -> Answer {
+    pub fn post(&mut self, target: &str, body: &Value) -> HttpResponse {
         self.send("POST", target, body)
     }
 
     /// Runs [`post`](Self::post) on a background thread, for blocking requests. The returned channel delivers the
     /// response.
-    pub fn post_beside(mut self, target: &str, body: Value) -> mpsc::Receiver<Answer> {
+    pub fn post_in_background(mut self, target: &str, body: Value) -> mpsc::Receiver<HttpResponse> {
         let (sender, answers) = mpsc::channel();
         let target = target.to_owned();
         std::thread::spawn(move || _ = sender.send(self.post(&target, &body)));

@@ -5,11 +5,11 @@ use std::time::Duration;
 pub use caucus_sdk::encoded;
 use serde_json::Value;
 
-use crate::http::{Answer, Client};
+use crate::http::{HttpResponse, Client};
 use crate::wait::wait_for;
 
 /// The maximum response time of a cluster that has a quorum, including elections.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+pub const RESPONSE_LIMIT: Duration = Duration::from_secs(30);
 
 /// Returns the URL path of a key.
 pub fn path(key: &str) -> String {
@@ -44,7 +44,7 @@ pub fn put_once(
     key: &str,
     value: &Value,
     condition: &[(&str, &str)],
-) -> std::io::Result<Answer> {
+) -> std::io::Result<HttpResponse> {
     let mut headers = vec![("content-type", "application/json")];
     headers.extend(condition);
     client.request("PUT", &path(key), &headers, value.to_string().as_bytes())
@@ -80,10 +80,10 @@ pub fn list(client: &mut Client, prefix: &str) -> Vec<Value> {
 }
 
 /// Retries a read-only request until the response is not a retryable error.
-fn persistent(client: &mut Client, method: &str, target: &str, body: &[u8]) -> Answer {
+fn persistent(client: &mut Client, method: &str, target: &str, body: &[u8]) -> HttpResponse {
     wait_for(
         &format!("a response to {method} {target}"),
-        ANSWER_LIMIT,
+        RESPONSE_LIMIT,
         || {
             let answer = client.request(method, target, &[], body).ok();
             answer.filter(|answer| !answer.is_retryable())

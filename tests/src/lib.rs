@@ -49,8 +49,8 @@ pub mod wait;
 pub mod wires;
 
 pub use caucus_power::random;
-pub use cluster::{Cluster, Options};
-pub use guarded::Guarded;
+pub use cluster::{DevCluster, Options};
+pub use guarded::SecureCluster;
 
 /// Reports that the calling test lacks a prerequisite. Every test that returns early for that reason must call this.
 ///

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::http::{Answer, Client};
+use crate::cluster::DevCluster;
+use crate::http::{HttpResponse, Client};
 use crate::kv;
 use crate::wait::wait_until;
 
@@ -28,20 +28,20 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// A set of running writers.
 #[derive(Debug)]
-pub struct Load {
+pub struct WriteLoad {
     stop: Arc<AtomicBool>,
     acknowledged: Vec<Arc<AtomicU64>>,
     writers: Vec<JoinHandle<Ledger>>,
 }
 
-impl Load {
+impl WriteLoad {
     /// Starts the writers, distributed round-robin over the nodes.
-    pub fn start(cluster: &Cluster, writers: usize) -> Load {
+    pub fn start(cluster: &DevCluster, writers: usize) -> WriteLoad {
         let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged: Vec<_> = (0..writers).map(|_| Arc::new(AtomicU64::new(0))).collect();
         let start = |(number, count): (usize, &Arc<AtomicU64>)| {
-            let mut writer = Writer::new(number, addresses.clone(), Arc::clone(count));
+            let mut writer = LedgerWriter::new(number, addresses.clone(), Arc::clone(count));
             let stop = Arc::clone(&stop);
             std::thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
@@ -51,7 +51,7 @@ impl Load {
             })
         };
         let writers = acknowledged.iter().enumerate().map(start).collect();
-        Load {
+        WriteLoad {
             stop,
             acknowledged,
             writers,
@@ -84,7 +84,7 @@ impl Load {
     }
 }
 
-impl Drop for Load {
+impl Drop for WriteLoad {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -93,15 +93,15 @@ impl Drop for Load {
 /// The writes acknowledged to one writer, which the cluster must retain.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    counter: Owed,
-    register: Owed,
+    counter: ExpectedKey,
+    register: ExpectedKey,
     records: Vec<String>,
     violations: Vec<String>,
 }
 
 /// The expected state of a key that is written repeatedly.
 #[derive(Debug, Default, Clone)]
-struct Owed {
+struct ExpectedKey {
     key: String,
     /// The last acknowledged value, or 0 if there is none.
     value: u64,
@@ -155,14 +155,14 @@ fn number(answer: &Value, field: &str) -> u64 {
 }
 
 /// The outcome of a write attempt.
-enum Outcome {
+enum LoadWriteOutcome {
     Done(Value),
     ConditionFailed,
     NotApplied,
     Unknown,
 }
 
-struct Writer {
+struct LedgerWriter {
     number: usize,
     addresses: Vec<String>,
     at: usize,
@@ -173,14 +173,14 @@ struct Writer {
     ledger: Ledger,
 }
 
-impl Writer {
-    fn new(number: usize, addresses: Vec<String>, acknowledged: Arc<AtomicU64>) -> Writer {
+impl LedgerWriter {
+    fn new(number: usize, addresses: Vec<String>, acknowledged: Arc<AtomicU64>) -> LedgerWriter {
         let at = number % addresses.len();
-        let owed = |name: &str| Owed {
+        let owed = |name: &str| ExpectedKey {
             key: format!("/{name}/w{number}/key"),
-            ..Owed::default()
+            ..ExpectedKey::default()
         };
-        Writer {
+        LedgerWriter {
             number,
             client: Client::new(&addresses[at]),
             addresses,
@@ -211,17 +211,17 @@ impl Writer {
             _ => ("if-match", revision.as_str()),
         };
         match self.attempt(&owed.key, next, &[condition]) {
-            Outcome::Done(answer) => self.counted(next, &answer),
-            Outcome::NotApplied => {}
-            Outcome::Unknown => self.ledger.counter.unknown += 1,
-            Outcome::ConditionFailed if owed.unknown == 0 => {
+            LoadWriteOutcome::Done(answer) => self.counted(next, &answer),
+            LoadWriteOutcome::NotApplied => {}
+            LoadWriteOutcome::Unknown => self.ledger.counter.unknown += 1,
+            LoadWriteOutcome::ConditionFailed if owed.unknown == 0 => {
                 self.violation(format!(
                     "{}: precondition failed at {revision}, but the key has no other writer",
                     owed.key
                 ));
             }
             // The attempt with the unknown outcome was applied.
-            Outcome::ConditionFailed => {
+            LoadWriteOutcome::ConditionFailed => {
                 if let Some(found) = self.look(&owed.key) {
                     match number(&found, "value") == next {
                         true => self.counted(next, &found),
@@ -250,7 +250,7 @@ impl Writer {
         let owed = self.ledger.register.clone();
         let next = owed.value + owed.unknown + 1;
         match self.attempt(&owed.key, next, &[]) {
-            Outcome::Done(answer) => {
+            LoadWriteOutcome::Done(answer) => {
                 let version = number(&answer, "version");
                 let most = owed.version + owed.unknown + 1;
                 if !(owed.version + 1..=most).contains(&version) {
@@ -262,9 +262,9 @@ impl Writer {
                 register.unknown = most - version;
                 self.acknowledge();
             }
-            Outcome::NotApplied => {}
-            Outcome::Unknown => self.ledger.register.unknown += 1,
-            Outcome::ConditionFailed => self.violation(format!(
+            LoadWriteOutcome::NotApplied => {}
+            LoadWriteOutcome::Unknown => self.ledger.register.unknown += 1,
+            LoadWriteOutcome::ConditionFailed => self.violation(format!(
                 "{}: precondition failed on an unconditional write",
                 owed.key
             )),
@@ -275,15 +275,15 @@ impl Writer {
         let (number, created) = (self.number, self.created);
         let key = format!("/records-{number}/{}/r{created}", created % DIRECTORIES);
         match self.attempt(&key, created, &[("if-none-match", "*")]) {
-            Outcome::NotApplied => {}
-            Outcome::Unknown => self.creating_unknown = true,
-            Outcome::ConditionFailed if !self.creating_unknown => {
+            LoadWriteOutcome::NotApplied => {}
+            LoadWriteOutcome::Unknown => self.creating_unknown = true,
+            LoadWriteOutcome::ConditionFailed if !self.creating_unknown => {
                 self.violation(format!(
                     "{key}: already exists, but the key has no other writer"
                 ));
                 self.created += 1;
             }
-            Outcome::Done(_) | Outcome::ConditionFailed => {
+            LoadWriteOutcome::Done(_) | LoadWriteOutcome::ConditionFailed => {
                 self.ledger.records.push(key);
                 self.created += 1;
                 self.creating_unknown = false;
@@ -292,30 +292,30 @@ impl Writer {
         }
     }
 
-    fn attempt(&mut self, key: &str, value: u64, condition: &[(&str, &str)]) -> Outcome {
+    fn attempt(&mut self, key: &str, value: u64, condition: &[(&str, &str)]) -> LoadWriteOutcome {
         match kv::put_once(&mut self.client, key, &json!(value), condition) {
-            Ok(Answer { status: 412, .. }) => Outcome::ConditionFailed,
+            Ok(HttpResponse { status: 412, .. }) => LoadWriteOutcome::ConditionFailed,
             Ok(answer) if answer.status == 200 || answer.status == 201 => {
-                Outcome::Done(answer.json())
+                LoadWriteOutcome::Done(answer.json())
             }
             Ok(answer) if answer.status >= 500 => {
-                self.elsewhere();
+                self.fail_over();
                 match answer.json()["outcome"].as_str() {
-                    Some("not_applied") => Outcome::NotApplied,
-                    Some("unknown") => Outcome::Unknown,
+                    Some("not_applied") => LoadWriteOutcome::NotApplied,
+                    Some("unknown") => LoadWriteOutcome::Unknown,
                     _ => {
                         self.violation(format!("{key}: no outcome in {}", answer.text()));
-                        Outcome::Unknown
+                        LoadWriteOutcome::Unknown
                     }
                 }
             }
             Ok(answer) => {
                 self.violation(format!("{key}: {} {}", answer.status, answer.text()));
-                Outcome::Unknown
+                LoadWriteOutcome::Unknown
             }
             Err(_) => {
-                self.elsewhere();
-                Outcome::Unknown
+                self.fail_over();
+                LoadWriteOutcome::Unknown
             }
         }
     }
@@ -325,13 +325,13 @@ impl Writer {
         match answer {
             Ok(answer) if answer.status == 200 => Some(answer.json()),
             Ok(_) | Err(_) => {
-                self.elsewhere();
+                self.fail_over();
                 None
             }
         }
     }
 
-    fn elsewhere(&mut self) {
+    fn fail_over(&mut self) {
         self.at = (self.at + 1) % self.addresses.len();
         self.client = Client::new(&self.addresses[self.at]);
         std::thread::sleep(PAUSE);

@@ -96,15 +96,15 @@ impl Words for Vec<&str> {
 /// Returns a `caucus` command with these arguments. Removes all `CAUCUS_` environment variables except the one that
 /// selects a planted bug.
 pub fn command(args: &(impl Words + ?Sized)) -> Command {
-    command_behind(&[], &args.words())
+    wrapped_command(&[], &args.words())
 }
 
 /// Like `command`, but runs `caucus` through the wrapper command `before`.
-pub fn command_behind(before: &[String], args: &[&str]) -> Command {
+pub fn wrapped_command(before: &[String], args: &[&str]) -> Command {
     command_of(&caucus(), before, args)
 }
 
-/// Like `command_behind`, but runs the given binary.
+/// Like `wrapped_command`, but runs the given binary.
 pub fn command_of(binary: &Path, before: &[String], args: &[&str]) -> Command {
     let mut command = match before.split_first() {
         Some((program, more)) => {
@@ -126,28 +126,28 @@ pub fn command_of(binary: &Path, before: &[String], args: &[&str]) -> Command {
 
 /// A background process that is killed on drop.
 #[derive(Debug)]
-pub struct Process {
+pub struct ChildProcess {
     child: Child,
     stdout: PathBuf,
     stderr: PathBuf,
 }
 
-impl Process {
+impl ChildProcess {
     /// Starts `caucus dev`, `server` or `join`. The process exits when the calling thread does, even if the handle is
     /// never dropped.
-    pub fn start_nodes(mut command: Command, dir: &Path, name: &str) -> Process {
+    pub fn start_nodes(mut command: Command, dir: &Path, name: &str) -> ChildProcess {
         command.args(["--parent", &std::process::id().to_string()]);
-        Process::start(command, dir, name)
+        ChildProcess::start(command, dir, name)
     }
 
     /// Starts the process and redirects its output to `NAME.out` and `NAME.err` in `dir`.
-    pub fn start(mut command: Command, dir: &Path, name: &str) -> Process {
+    pub fn start(mut command: Command, dir: &Path, name: &str) -> ChildProcess {
         let stdout = dir.join(format!("{name}.out"));
         let stderr = dir.join(format!("{name}.err"));
         let file = |path: &Path| File::create(path).expect("the test directory is writable");
         let child = command.stdout(file(&stdout)).stderr(file(&stderr)).spawn();
         let child = child.expect("failed to start the binary");
-        Process {
+        ChildProcess {
             child,
             stdout,
             stderr,
@@ -187,7 +187,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();

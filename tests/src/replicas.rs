@@ -16,7 +16,7 @@ use crate::wait::Stopwatch;
 /// The time within which all replicas must reach the same log position.
 const CONVERGE: Duration = Duration::from_secs(60);
 /// The interval between convergence checks.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for a replica's hash response.
 const HASH_WAIT: Duration = Duration::from_secs(5);
 
@@ -76,7 +76,7 @@ async fn agree_in(links: &NodeLinks, addresses: &[(u32, String)], group: u32) {
             begun.elapsed() < CONVERGE,
             "the replicas of group {group} did not converge: {places:?}"
         );
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 

@@ -11,11 +11,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{START_LIMIT, Turn};
+use crate::cluster::{START_LIMIT, ClusterPermit};
 use crate::disk::Disks;
 use crate::http::Client;
 use crate::ports;
-use crate::process::{Process, command_behind, is_alive};
+use crate::process::{ChildProcess, wrapped_command, is_alive};
 use crate::wait::{wait_for, wait_until};
 use crate::wires::{Wires, peer_ip};
 
@@ -27,7 +27,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 
 /// The behaviour of a node's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Clock {
+pub enum NodeClock {
     /// The clock is accurate.
     Right,
     /// The wall clock has this offset. The monotonic clock is unaffected.
@@ -43,7 +43,7 @@ pub struct Servers {
     members: RangeInclusive<u32>,
     /// The number of initial members.
     founders: u32,
-    running: Vec<Option<Process>>,
+    running: Vec<Option<ChildProcess>>,
     /// The number of times that each node has been started.
     starts: Vec<u32>,
     base: u16,
@@ -52,7 +52,7 @@ pub struct Servers {
     disks: Option<Disks>,
     // Dropped after the processes.
     dir: TempDir,
-    _turn: Turn,
+    _permit: ClusterPermit,
 }
 
 impl Servers {
@@ -63,7 +63,7 @@ impl Servers {
 
     /// Like `start`, but reserves resources for `room` nodes that join later.
     pub fn start_with_room(count: u32, room: u32, settings: &str) -> Servers {
-        let turn = Turn::take();
+        let turn = ClusterPermit::take();
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let all = 1..=count + room;
         let base = ports::free_base(count + room);
@@ -77,7 +77,7 @@ impl Servers {
             wires: Wires::new(&peers),
             disks: None,
             dir,
-            _turn: turn,
+            _permit: turn,
         };
         let mounts: Vec<PathBuf> = all.clone().map(|node| servers.mount(node)).collect();
         servers.disks = Disks::mount(&mounts, DISK).ok();
@@ -88,7 +88,7 @@ impl Servers {
         }
         servers
             .nodes()
-            .for_each(|node| servers.spawn(node, Clock::Right));
+            .for_each(|node| servers.spawn(node, NodeClock::Right));
         servers.nodes().for_each(|node| servers.await_ready(node));
         servers
     }
@@ -131,13 +131,13 @@ impl Servers {
     /// Starts a node that joins through the initial members, waits until it is ready, and returns its id.
     pub fn join(&mut self) -> u32 {
         let node = self.members.end() + 1;
-        self.revive(node, Clock::Right);
+        self.revive(node, NodeClock::Right);
         self.members = *self.members.start()..=node;
         node
     }
 
     /// Kills the member with the lowest id, which the cluster must have removed already.
-    pub fn dismiss_first(&mut self) {
+    pub fn kill_first_member(&mut self) {
         let node = *self.members.start();
         self.kill(node);
         self.members = node + 1..=*self.members.end();
@@ -198,7 +198,7 @@ impl Servers {
             .map_or(mount.clone(), |d| d.seen(&mount))
     }
 
-    fn process(&self, node: u32) -> &Process {
+    fn process(&self, node: u32) -> &ChildProcess {
         let process = self.running[node as usize - 1].as_ref();
         process.unwrap_or_else(|| panic!("node {node} is not running"))
     }
@@ -220,23 +220,23 @@ impl Servers {
     }
 
     /// Starts a node without waiting.
-    pub fn spawn(&mut self, node: u32, clock: Clock) {
+    pub fn spawn(&mut self, node: u32, clock: NodeClock) {
         let before = self.disks.as_ref().map(Disks::enter).unwrap_or_default();
         let config = self.config_file(node);
         let config = config.to_str().expect("the path is valid UTF-8").to_owned();
-        let mut command = command_behind(&before, &["server", "--config", &config]);
+        let mut command = wrapped_command(&before, &["server", "--config", &config]);
         command.envs(environment(clock));
         let starts = &mut self.starts[node as usize - 1];
         *starts += 1;
         let name = format!("node-{node}-{starts}");
-        let process = Process::start_nodes(command, self.dir.path(), &name);
+        let process = ChildProcess::start_nodes(command, self.dir.path(), &name);
         self.running[node as usize - 1] = Some(process);
     }
 
     /// Waits until a node reports that it is ready. On timeout, panics with the node's last response.
     pub fn await_ready(&mut self, node: u32) {
         let mut client = self.client(node);
-        client.set_patience(Duration::from_secs(5));
+        client.set_response_timeout(Duration::from_secs(5));
         let mut said = String::new();
         for _ in 0..2 {
             let begun = crate::wait::Stopwatch::start();
@@ -256,7 +256,7 @@ impl Servers {
     }
 
     /// Starts a stopped node and waits until it is ready.
-    pub fn revive(&mut self, node: u32, clock: Clock) {
+    pub fn revive(&mut self, node: u32, clock: NodeClock) {
         self.spawn(node, clock);
         self.await_ready(node);
     }
@@ -307,7 +307,7 @@ impl Servers {
     }
 
     /// Replaces a node's data directory with the one that [`Servers::lose_data`] moved aside.
-    pub fn find_data(&self, node: u32) {
+    pub fn restore_data(&self, node: u32) {
         let (data, aside) = (self.disk(node).join("data"), self.disk(node).join("aside"));
         std::fs::remove_dir_all(&data).expect("failed to remove the data directory");
         std::fs::rename(aside, data).expect("failed to restore the data directory");
@@ -321,7 +321,7 @@ impl Servers {
     }
 
     /// Removes the ballast file.
-    pub fn relieve(&self, node: u32) {
+    pub fn free_disk(&self, node: u32) {
         std::fs::remove_file(self.disk(node).join("ballast")).expect("the ballast file exists");
     }
 
@@ -382,7 +382,7 @@ impl Servers {
     /// Returns the number of replicas that have stopped on their own, as reported by the node's metrics.
     pub fn stopped_replicas(&self, node: u32) -> Option<u64> {
         let mut client = self.client(node);
-        client.set_patience(Duration::from_secs(5));
+        client.set_response_timeout(Duration::from_secs(5));
         let metrics = client.request("GET", "/metrics", &[], b"").ok()?.text();
         let line = metrics
             .lines()
@@ -393,7 +393,7 @@ impl Servers {
     /// Returns a node's response to etcd's `Status` call.
     pub fn status(&self, node: u32) -> Option<Value> {
         let mut client = self.client(node);
-        client.set_patience(Duration::from_secs(5));
+        client.set_response_timeout(Duration::from_secs(5));
         let answer = client.request("POST", "/v3/maintenance/status", &[], b"{}");
         answer
             .ok()
@@ -436,7 +436,7 @@ pub fn libfaketime() -> Option<PathBuf> {
     files.into_iter().find(|file| file.exists())
 }
 
-fn environment(clock: Clock) -> Vec<(&'static str, String)> {
+fn environment(clock: NodeClock) -> Vec<(&'static str, String)> {
     let library = || {
         let library = libfaketime().expect("libfaketime is installed");
         library
@@ -445,14 +445,14 @@ fn environment(clock: Clock) -> Vec<(&'static str, String)> {
             .to_owned()
     };
     match clock {
-        Clock::Right => Vec::new(),
-        Clock::Off(by) => vec![
+        NodeClock::Right => Vec::new(),
+        NodeClock::Off(by) => vec![
             ("LD_PRELOAD", library()),
             ("FAKETIME", by.to_owned()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
             ("DONT_FAKE_MONOTONIC", "1".to_owned()),
         ],
-        Clock::Rate(rate) => vec![
+        NodeClock::Rate(rate) => vec![
             ("LD_PRELOAD", library()),
             ("FAKETIME", format!("+0 {rate}")),
         ],

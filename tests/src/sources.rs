@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A file of the repository.
 #[derive(Debug)]
-pub struct Source {
+pub struct SourceFile {
     /// The path relative to the repository root, separated by `/`.
     pub path: String,
     /// The file contents.
@@ -22,7 +22,7 @@ pub fn root() -> PathBuf {
 }
 
 /// Returns all text files of the repository, excluding `.git` and build output.
-pub fn all() -> Vec<Source> {
+pub fn all() -> Vec<SourceFile> {
     let mut found = Vec::new();
     collect(&root(), "", &mut found);
     found.sort_by(|left, right| left.path.cmp(&right.path));
@@ -35,14 +35,14 @@ pub fn all() -> Vec<Source> {
 }
 
 /// Returns all Rust files.
-pub fn rust() -> Vec<Source> {
+pub fn rust() -> Vec<SourceFile> {
     all()
         .into_iter()
         .filter(|source| source.path.ends_with(".rs"))
         .collect()
 }
 
-fn collect(dir: &Path, prefix: &str, found: &mut Vec<Source>) {
+fn collect(dir: &Path, prefix: &str, found: &mut Vec<SourceFile>) {
     const SKIPPED: [&str; 6] = [
         ".cargo",
         ".git",
@@ -65,7 +65,7 @@ fn collect(dir: &Path, prefix: &str, found: &mut Vec<Source>) {
         if kind.is_dir() {
             collect(&entry.path(), &format!("{path}/"), found);
         } else if let Ok(text) = fs::read_to_string(entry.path()) {
-            found.push(Source { path, text });
+            found.push(SourceFile { path, text });
         }
     }
 }

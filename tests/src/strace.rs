@@ -31,7 +31,7 @@ pub enum Sync {
 
 impl Strace {
     /// Whether `strace` is installed and permitted to trace.
-    pub fn is_here() -> bool {
+    pub fn is_available() -> bool {
         let tried = Command::new("strace")
             .args(["-o", "/dev/null", "true"])
             .stdin(Stdio::null())

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::http::{Answer, Connection};
+use crate::http::{HttpResponse, Connection};
 use crate::wait::LIMIT;
 
 /// A response that is read line by line.
 #[derive(Debug)]
-pub struct Stream {
+pub struct ResponseLines {
     connection: Connection,
     buffered: Vec<u8>,
 }
 
-impl Stream {
+impl ResponseLines {
     /// Sends the request on a new connection. A response other than 200 is read completely and returned as the inner
     /// error.
     pub fn open(
@@ -23,14 +23,14 @@ impl Stream {
         (method, target): (&str, &str),
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> io::Result<Result<Stream, Answer>> {
+    ) -> io::Result<Result<ResponseLines, HttpResponse>> {
         let mut connection = Connection::open(address)?;
         connection.send(method, target, headers, body)?;
         let answer = connection.read_head()?;
         if answer.status != 200 {
             return Ok(Err(connection.read_body(method, answer)?));
         }
-        Ok(Ok(Stream {
+        Ok(Ok(ResponseLines {
             connection,
             buffered: Vec::new(),
         }))
@@ -62,42 +62,42 @@ impl Stream {
     }
 
     /// Sets the read timeout.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.connection.set_patience(patience);
+    pub fn set_response_timeout(&mut self, timeout: Duration) {
+        self.connection.set_response_timeout(timeout);
     }
 }
 
 /// The NDJSON messages of a watch or a subscription, excluding heartbeats.
 #[derive(Debug)]
-pub struct Messages(Stream);
+pub struct NdjsonMessages(ResponseLines);
 
-impl Messages {
+impl NdjsonMessages {
     /// Opens the stream. `last` is the id of the last message received. A response other than 200 is read completely
     /// and returned as the inner error.
     pub fn try_open(
         address: &str,
         target: &str,
         last: Option<u64>,
-    ) -> io::Result<Result<Messages, Answer>> {
+    ) -> io::Result<Result<NdjsonMessages, HttpResponse>> {
         let last = last.map(|last| last.to_string());
         let mut headers = vec![("accept", "application/x-ndjson")];
         headers.extend(last.as_deref().map(|last| ("last-event-id", last)));
-        let opened = Stream::open(address, ("GET", target), &headers, b"")?;
-        Ok(opened.map(Messages))
+        let opened = ResponseLines::open(address, ("GET", target), &headers, b"")?;
+        Ok(opened.map(NdjsonMessages))
     }
 
     /// Opens the stream without a resume id. Panics if the request is rejected.
     #[track_caller]
-    pub fn open(address: &str, target: &str) -> Messages {
-        Messages::open_after(address, target, None)
+    pub fn open(address: &str, target: &str) -> NdjsonMessages {
+        NdjsonMessages::open_after(address, target, None)
     }
 
     /// Like [`try_open`](Self::try_open), but panics if the request fails or is rejected.
     #[track_caller]
-    pub fn open_after(address: &str, target: &str, last: Option<u64>) -> Messages {
-        match Messages::try_open(address, target, last).expect("the node responds") {
+    pub fn open_after(address: &str, target: &str, last: Option<u64>) -> NdjsonMessages {
+        match NdjsonMessages::try_open(address, target, last).expect("the node responds") {
             Ok(mut messages) => {
-                messages.set_patience(LIMIT);
+                messages.set_response_timeout(LIMIT);
                 messages
             }
             Err(answer) => panic!("{target}: {} {}", answer.status, answer.text()),
@@ -123,7 +123,7 @@ impl Messages {
     }
 
     /// Sets the read timeout.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.0.set_patience(patience);
+    pub fn set_response_timeout(&mut self, timeout: Duration) {
+        self.0.set_response_timeout(timeout);
     }
 }

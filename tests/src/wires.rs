@@ -20,42 +20,42 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::set_socket_linger;
 
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum number of chunks in flight in one direction of a connection.
-const PIECES_MAX: usize = 64;
+const CHUNKS_MAX: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A direction: the ids of the source and the destination node.
-type Way = (u32, u32);
+type WireDirection = (u32, u32);
 
 /// The proxied network between all nodes.
 #[derive(Debug)]
 pub struct Wires {
-    shared: Arc<Shared>,
-    doors: Vec<SocketAddr>,
-    doormen: Vec<JoinHandle<()>>,
+    shared: Arc<ProxyShared>,
+    proxy_addresses: Vec<SocketAddr>,
+    accept_threads: Vec<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct ProxyShared {
     state: Mutex<State>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    wires: HashMap<Way, Wire>,
-    connections: Vec<Connection>,
+    wires: HashMap<WireDirection, WireState>,
+    connections: Vec<ProxiedConnection>,
     /// The nodes that refuse inbound connections.
     refusing: Vec<u32>,
     /// The number of connections so far, used to assign connection ids.
     connected: u64,
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// The state of one direction of a node pair.
 #[derive(Debug, Default, Clone, Copy)]
-struct Wire {
+struct WireState {
     is_cut: bool,
     delay: Duration,
     /// The number of chunks delivered.
@@ -65,9 +65,9 @@ struct Wire {
 }
 
 #[derive(Debug)]
-struct Connection {
+struct ProxiedConnection {
     number: u64,
-    way: Way,
+    way: WireDirection,
     ends: [TcpStream; 2],
 }
 
@@ -80,30 +80,30 @@ pub fn peer_ip(node: u32) -> IpAddr {
 impl Wires {
     /// Starts proxies for the nodes that listen on these addresses, beginning with node 1.
     pub fn new(nodes: &[SocketAddr]) -> Wires {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(ProxyShared::default());
         let mut wires = Wires {
             shared,
-            doors: Vec::new(),
-            doormen: Vec::new(),
+            proxy_addresses: Vec::new(),
+            accept_threads: Vec::new(),
         };
         for (node, inside) in (1..).zip(nodes.iter().copied()) {
             let door = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
             wires
-                .doors
+                .proxy_addresses
                 .push(door.local_addr().expect("the listener is bound"));
             let shared = Arc::clone(&wires.shared);
-            let doorman = std::thread::spawn(move || shared.admit(node, &door, inside));
-            wires.doormen.push(doorman);
+            let accept_thread = std::thread::spawn(move || shared.admit(node, &door, inside));
+            wires.accept_threads.push(accept_thread);
         }
         wires
     }
 
     /// Returns the proxy address through which peers reach a node.
     pub fn door(&self, node: u32) -> SocketAddr {
-        self.doors[node as usize - 1]
+        self.proxy_addresses[node as usize - 1]
     }
 
-    fn change(&self, ways: &[Way], mut change: impl FnMut(&mut Wire)) {
+    fn change(&self, ways: &[WireDirection], mut change: impl FnMut(&mut WireState)) {
         let mut state = self.shared.lock();
         ways.iter()
             .for_each(|way| change(state.wires.entry(*way).or_default()));
@@ -112,17 +112,17 @@ impl Wires {
     }
 
     /// Blocks all further traffic in these directions.
-    pub fn cut(&self, ways: &[Way]) {
+    pub fn cut(&self, ways: &[WireDirection]) {
         self.change(ways, |wire| wire.is_cut = true);
     }
 
     /// Delays all further traffic in these directions.
-    pub fn delay(&self, ways: &[Way], by: Duration) {
+    pub fn delay(&self, ways: &[WireDirection], by: Duration) {
         self.change(ways, |wire| wire.delay = by);
     }
 
     /// Unblocks these directions and delivers the held data. Delays remain in effect.
-    pub fn reopen(&self, ways: &[Way]) {
+    pub fn reopen(&self, ways: &[WireDirection]) {
         self.change(ways, |wire| wire.is_cut = false);
     }
 
@@ -132,13 +132,13 @@ impl Wires {
         let mut state = self.shared.lock();
         state.refusing.push(node);
         let inbound = state.connections.iter().filter(|open| open.way.1 == node);
-        inbound.for_each(Connection::reset);
+        inbound.for_each(ProxiedConnection::reset);
     }
 
     /// Removes all network faults and delivers the held data.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.shared.lock().refusing.clear();
-        let ways: Vec<Way> = self.shared.lock().wires.keys().copied().collect();
+        let ways: Vec<WireDirection> = self.shared.lock().wires.keys().copied().collect();
         self.change(&ways, |wire| {
             wire.is_cut = false;
             wire.delay = Duration::ZERO;
@@ -146,31 +146,31 @@ impl Wires {
     }
 
     /// Resets the connections that were opened in these directions and returns their number. Data held on them is lost.
-    pub fn reset(&self, ways: &[Way]) -> u64 {
+    pub fn reset(&self, ways: &[WireDirection]) -> u64 {
         let mut state = self.shared.lock();
         let connections = std::mem::take(&mut state.connections);
         let (broken, kept) = connections
             .into_iter()
             .partition(|connection| ways.contains(&connection.way));
         state.connections = kept;
-        let broken: Vec<Connection> = broken;
-        broken.iter().for_each(Connection::reset);
+        let broken: Vec<ProxiedConnection> = broken;
+        broken.iter().for_each(ProxiedConnection::reset);
         drop(state);
         self.shared.changed.notify_all();
         broken.len() as u64
     }
 
     /// Returns the number of chunks held in these directions so far.
-    pub fn held(&self, ways: &[Way]) -> u64 {
+    pub fn held(&self, ways: &[WireDirection]) -> u64 {
         self.sum(ways, |wire| wire.held)
     }
 
     /// Returns the number of chunks delivered in these directions so far.
-    pub fn passed(&self, ways: &[Way]) -> u64 {
+    pub fn passed(&self, ways: &[WireDirection]) -> u64 {
         self.sum(ways, |wire| wire.passed)
     }
 
-    fn sum(&self, ways: &[Way], of: impl Fn(&Wire) -> u64) -> u64 {
+    fn sum(&self, ways: &[WireDirection], of: impl Fn(&WireState) -> u64) -> u64 {
         let state = self.shared.lock();
         ways.iter()
             .filter_map(|way| state.wires.get(way))
@@ -182,21 +182,21 @@ impl Wires {
 impl Drop for Wires {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
-        state.is_over = true;
-        state.connections.iter().for_each(Connection::reset);
+        state.is_closed = true;
+        state.connections.iter().for_each(ProxiedConnection::reset);
         drop(state);
         self.shared.changed.notify_all();
-        for door in &self.doors {
+        for door in &self.proxy_addresses {
             // Wake the accept thread so that it sees the shutdown flag.
             let _ = TcpStream::connect_timeout(door, CONNECT_TIMEOUT);
         }
-        for doorman in self.doormen.drain(..) {
-            let _ = doorman.join();
+        for accept_thread in self.accept_threads.drain(..) {
+            let _ = accept_thread.join();
         }
     }
 }
 
-impl Connection {
+impl ProxiedConnection {
     fn reset(&self) {
         for end in &self.ends {
             // The socket may be closed already.
@@ -206,15 +206,15 @@ impl Connection {
     }
 }
 
-impl Shared {
+impl ProxyShared {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("the mutex is not poisoned")
     }
 
     /// Accepts connections to a node.
-    fn admit(self: Arc<Shared>, node: u32, door: &TcpListener, inside: SocketAddr) {
+    fn admit(self: Arc<ProxyShared>, node: u32, door: &TcpListener, inside: SocketAddr) {
         while let Ok((caller, from)) = door.accept() {
-            if self.lock().is_over {
+            if self.lock().is_closed {
                 return;
             }
             if self.lock().refusing.contains(&node) {
@@ -228,7 +228,7 @@ impl Shared {
     }
 
     /// Proxies one connection in both directions.
-    fn connect(self: &Arc<Shared>, way: Way, caller: TcpStream, inside: SocketAddr) -> Option<()> {
+    fn connect(self: &Arc<ProxyShared>, way: WireDirection, caller: TcpStream, inside: SocketAddr) -> Option<()> {
         self.await_open(way)?;
         let called = TcpStream::connect_timeout(&inside, CONNECT_TIMEOUT).ok()?;
         let clone = |stream: &TcpStream| stream.try_clone().ok();
@@ -248,24 +248,24 @@ impl Shared {
     }
 
     /// Registers a connection so that it can be reset. Returns `None` after shutdown.
-    fn keep(&self, way: Way, ends: [TcpStream; 2]) -> Option<u64> {
+    fn keep(&self, way: WireDirection, ends: [TcpStream; 2]) -> Option<u64> {
         let mut state = self.lock();
         state.connected += 1;
         let number = state.connected;
-        state.connections.push(Connection { number, way, ends });
-        (!state.is_over).then_some(number)
+        state.connections.push(ProxiedConnection { number, way, ends });
+        (!state.is_closed).then_some(number)
     }
 
     /// Forwards one direction of a connection.
-    fn carry(self: &Arc<Shared>, way: Way, mut from: TcpStream, to: TcpStream) {
-        let (sender, pieces) = sync_channel(PIECES_MAX);
+    fn carry(self: &Arc<ProxyShared>, way: WireDirection, mut from: TcpStream, to: TcpStream) {
+        let (sender, pieces) = sync_channel(CHUNKS_MAX);
         let (shared, mut end) = (Arc::clone(self), to.try_clone());
         let deliver = std::thread::spawn(move || {
             if let Ok(end) = &mut end {
                 shared.deliver(way, &pieces, end);
             }
         });
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut piece = vec![0; CHUNK_BYTES];
         while let Ok(size @ 1..) = from.read(&mut piece) {
             let due = Instant::now() + self.delay(way);
             if sender.send((due, piece[..size].to_vec())).is_err() {
@@ -281,7 +281,7 @@ impl Shared {
     }
 
     /// Delivers each chunk once its delay has elapsed and the wire is not cut.
-    fn deliver(&self, way: Way, pieces: &Receiver<(Instant, Vec<u8>)>, to: &mut TcpStream) {
+    fn deliver(&self, way: WireDirection, pieces: &Receiver<(Instant, Vec<u8>)>, to: &mut TcpStream) {
         for (due, piece) in pieces {
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             if self.await_open(way).is_none() || to.write_all(&piece).is_err() {
@@ -291,7 +291,7 @@ impl Shared {
         }
     }
 
-    fn delay(&self, way: Way) -> Duration {
+    fn delay(&self, way: WireDirection) -> Duration {
         let state = self.lock();
         state
             .wires
@@ -300,19 +300,19 @@ impl Shared {
     }
 
     /// Blocks while a wire is cut. Returns `None` after shutdown.
-    fn await_open(&self, way: Way) -> Option<()> {
+    fn await_open(&self, way: WireDirection) -> Option<()> {
         let mut state = self.lock();
         if is_cut(&state, way) {
             state.wires.entry(way).or_default().held += 1;
         }
-        while is_cut(&state, way) && !state.is_over {
+        while is_cut(&state, way) && !state.is_closed {
             state = self.changed.wait(state).expect("the mutex is not poisoned");
         }
-        (!state.is_over).then_some(())
+        (!state.is_closed).then_some(())
     }
 }
 
-fn is_cut(state: &State, way: Way) -> bool {
+fn is_cut(state: &State, way: WireDirection) -> bool {
     state.wires.get(&way).is_some_and(|wire| wire.is_cut)
 }
 
@@ -352,12 +352,12 @@ mod tests {
         (caller, called)
     }
 
-    fn say(to: &mut TcpStream, word: &[u8]) {
+    fn write_word(to: &mut TcpStream, word: &[u8]) {
         to.write_all(word)
             .expect("failed to write to the connection");
     }
 
-    fn hear(from: &mut TcpStream) -> [u8; 3] {
+    fn read_word(from: &mut TcpStream) -> [u8; 3] {
         let mut word = [0; 3];
         from.read_exact(&mut word).expect("a word");
         word
@@ -370,21 +370,21 @@ mod tests {
         let nowhere = SocketAddr::new(peer_ip(1), 1);
         let wires = Wires::new(&[nowhere, inside.local_addr().expect("the listener is bound")]);
         let (mut caller, mut called) = pair(&wires, &inside);
-        say(&mut caller, b"one");
-        assert_eq!(&hear(&mut called), b"one");
+        write_word(&mut caller, b"one");
+        assert_eq!(&read_word(&mut called), b"one");
         wires.cut(&[(1, 2)]);
-        say(&mut caller, b"two");
+        write_word(&mut caller, b"two");
         wait_until("the wire to hold the data", LIMIT, || {
             wires.held(&[(1, 2)]) == 1
         });
-        say(&mut called, b"six");
-        assert_eq!(&hear(&mut caller), b"six", "the other direction works");
+        write_word(&mut called, b"six");
+        assert_eq!(&read_word(&mut caller), b"six", "the other direction works");
         called.set_nonblocking(true).expect("a socket");
         assert!(called.read(&mut [0; 3]).is_err(), "data passed a cut wire");
         called.set_nonblocking(false).expect("a socket");
-        wires.mend();
+        wires.heal();
         assert_eq!(
-            &hear(&mut called),
+            &read_word(&mut called),
             b"two",
             "held data is delivered after healing"
         );

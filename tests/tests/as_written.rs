@@ -5,14 +5,14 @@ use std::path::PathBuf;
 
 use caucus_tests::json::assert_fields;
 use caucus_tests::process::{self, Finished, Words, command, finish};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 /// JSON whose digits would not survive a float and whose field order would not survive a sorted map.
 const EXACT: &str = r#"{"v":1.10,"b":12e5,"a":12345678901234567890123}"#;
 
 /// Runs a command against a cluster, with `input` on standard input.
-fn feed(cluster: &Cluster, words: &(impl Words + ?Sized), input: &[u8]) -> Finished {
+fn feed(cluster: &DevCluster, words: &(impl Words + ?Sized), input: &[u8]) -> Finished {
     process::feed(
         command(words).env("CAUCUS_ENDPOINTS", cluster.endpoints()),
         input,
@@ -20,11 +20,11 @@ fn feed(cluster: &Cluster, words: &(impl Words + ?Sized), input: &[u8]) -> Finis
 }
 
 #[track_caller]
-fn run(cluster: &Cluster, words: &(impl Words + ?Sized)) -> String {
+fn run(cluster: &DevCluster, words: &(impl Words + ?Sized)) -> String {
     feed(cluster, words, b"").succeeds()
 }
 
-fn file(cluster: &Cluster, name: &str, bytes: &[u8]) -> String {
+fn file(cluster: &DevCluster, name: &str, bytes: &[u8]) -> String {
     let path: PathBuf = cluster.dir().join(name);
     std::fs::write(&path, bytes).expect("a file");
     path.to_str().expect("a path").to_owned()
@@ -45,18 +45,18 @@ fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn files_and_arguments_are_preserved_verbatim() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     caucus_tests::parts!(
         values(&cluster),
         transactions(&cluster),
         files(&cluster),
-        bytes_that_are_no_text(&cluster),
-        there_and_back(&cluster),
-        options_before_and_behind(&cluster),
+        invalid_utf8_is_rejected(&cluster),
+        export_round_trips(&cluster),
+        options_before_and_after_the_command(&cluster),
     );
 }
 
-fn values(cluster: &Cluster) {
+fn values(cluster: &DevCluster) {
     run(cluster, &["kv", "put", "/v/a", EXACT, "--json"]);
     for words in [
         &["kv", "get", "/v/a", "-o", "table"][..],
@@ -93,7 +93,7 @@ fn values(cluster: &Cluster) {
     );
 }
 
-fn transactions(cluster: &Cluster) {
+fn transactions(cluster: &DevCluster) {
     let put = format!("put /x/a {EXACT}");
     run(cluster, &["txn", "--then", &put]);
     assert_eq!(run(cluster, "kv get /x/a"), EXACT);
@@ -108,7 +108,7 @@ fn transactions(cluster: &Cluster) {
 }
 
 /// Every command that reads a text file accepts each encoding.
-fn files(cluster: &Cluster) {
+fn files(cluster: &DevCluster) {
     for (saving, name) in ["Zürich", "Ċ🙂"].into_iter().enumerate() {
         let lines = format!(
             "{{\"key\": \"/f/a\", \"value\": \"{name}\"}}\n\n{{\"key\": \"/f/b\", \"value\": 1.10}}\n"
@@ -155,7 +155,7 @@ fn files(cluster: &Cluster) {
     assert!(whole.contains("77u/WvxyaWNoDQo="), "{whole}");
 }
 
-fn bytes_that_are_no_text(cluster: &Cluster) {
+fn invalid_utf8_is_rejected(cluster: &DevCluster) {
     let lines = b"{\"key\":\"/n/a\",\"value\":1}\n{\"key\":\"/n/b\",\"value\":\"Z\xfcrich\"}\n";
     let done = feed(cluster, "kv import - -o json", lines);
     done.says(1, &["line 2: not UTF-8", "1 lines failed"]);
@@ -174,7 +174,7 @@ fn bytes_that_are_no_text(cluster: &Cluster) {
 }
 
 /// An export is unchanged by a round trip through import.
-fn there_and_back(cluster: &Cluster) {
+fn export_round_trips(cluster: &DevCluster) {
     let values: [(&str, &str, &[u8]); 9] = [
         (
             "/r/lines",
@@ -221,7 +221,7 @@ fn there_and_back(cluster: &Cluster) {
     run(cluster, "lock exported --wait 0 -- true");
 }
 
-fn options_before_and_behind(cluster: &Cluster) {
+fn options_before_and_after_the_command(cluster: &DevCluster) {
     let dead = "http://127.0.0.1:1";
     let endpoints = format!(" {} , ,", cluster.endpoints().replace(',', " , "));
     run(cluster, "kv put /o/a 1.10 --json");

@@ -13,10 +13,10 @@ use std::thread;
 
 use caucus_tests::disk::Disks;
 use caucus_tests::http::Client;
-use caucus_tests::process::{command_behind, finish, run, run_at};
+use caucus_tests::process::{wrapped_command, finish, run, run_at};
 use caucus_tests::random::Random;
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{Cluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, say_skipped};
 use serde_json::{Value, json};
 
 /// The keys with a lease, in creation order.
@@ -55,7 +55,7 @@ fn latest(folder: &str) -> u64 {
 }
 
 /// Takes repeated backups while two clients write, and kills a node midway. Returns the revisions of the backups.
-fn save_under_load(cluster: &mut Cluster, folder: &str) -> Vec<u64> {
+fn save_under_load(cluster: &mut DevCluster, folder: &str) -> Vec<u64> {
     let endpoints = cluster.endpoints();
     let is_over = AtomicBool::new(false);
     let addresses = [cluster.address(1), cluster.address(2)];
@@ -98,7 +98,7 @@ fn save_under_load(cluster: &mut Cluster, folder: &str) -> Vec<u64> {
 fn backup_restores_to_any_revision_and_a_different_cluster_size() {
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path().join("backups").display().to_string();
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let endpoints = cluster.endpoints();
     run_at(&endpoints, "kv put /typed 1").succeeds();
     let node = &mut cluster.client(1);
@@ -122,7 +122,7 @@ fn backup_restores_to_any_revision_and_a_different_cluster_size() {
 
     run(&format!("backup verify {folder}")).succeeds();
     for (revision, truth) in revisions.iter().zip(&truth).skip(1).step_by(2) {
-        let other = Cluster::start(Options::nodes(1));
+        let other = DevCluster::start(Options::nodes(1));
         let restore = format!("restore {folder} --to-revision {revision}");
         run_at(&other.endpoints(), &restore[..]).succeeds();
         let restored = listed(&mut other.client(1), None);
@@ -132,7 +132,7 @@ fn backup_restores_to_any_revision_and_a_different_cluster_size() {
 }
 
 fn restored_whole(folder: &str, wanted: &[Value]) {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let endpoints = cluster.endpoints();
     let restored = run_at(&endpoints, &format!("restore {folder} -o json")[..]).json();
     let node = &mut cluster.client(2);
@@ -171,7 +171,7 @@ fn latest_or_zero(folder: &str) -> u64 {
 
 #[test]
 fn scheduled_backup_is_taken_and_listed() {
-    let cluster = Cluster::prepare(Options::nodes(3));
+    let cluster = DevCluster::prepare(Options::nodes(3));
     let folder = cluster.dir().join("saved");
     let mut cluster = cluster.with(&format!("backup.to={}", folder.display()));
     cluster.up();
@@ -190,7 +190,7 @@ fn scheduled_backup_is_taken_and_listed() {
 fn backup_is_full_after_history_is_compacted() {
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path().display().to_string();
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let endpoints = cluster.endpoints();
     let save = || run_at(&endpoints, &format!("backup create {folder} -o json")[..]).json();
     run_at(&endpoints, "kv put /a 1").succeeds();
@@ -214,7 +214,7 @@ fn full_disk_is_reported_and_leaves_no_partial_backup() {
         Ok(disks) => disks,
         Err(why) => return say_skipped(&why),
     };
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let node = &mut cluster.client(1);
     let mut random = Random::new(1);
     for number in 0..800 {
@@ -227,10 +227,10 @@ fn full_disk_is_reported_and_leaves_no_partial_backup() {
     }
     let (endpoints, to) = (cluster.endpoints(), folder.display().to_string());
     let words = ["backup", "create", &to, "--endpoints", &endpoints];
-    let save = || finish(&mut command_behind(&disks.enter(), &words));
+    let save = || finish(&mut wrapped_command(&disks.enter(), &words));
     save().fails(1, &["No space left on device"]);
     let list = || {
-        finish(&mut command_behind(
+        finish(&mut wrapped_command(
             &disks.enter(),
             &["backup", "list", &to, "-o", "json"],
         ))

@@ -1,9 +1,9 @@
 //! Invalid requests. Each one returns a problem that explains the error, changes nothing, and leaves the connection
 //! usable.
 
-use caucus_tests::http::{Answer, Connection};
+use caucus_tests::http::{HttpResponse, Connection};
 use caucus_tests::json::assert_fields;
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
 const KEY_BYTES_MAX: usize = 4 << 10;
@@ -12,7 +12,7 @@ const VALUE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 8;
 const BATCH_OPERATIONS_MAX: usize = 1024;
 
 /// A request and its expected response.
-struct Case {
+struct BadRequestCase {
     what: &'static str,
     method: &'static str,
     target: String,
@@ -28,10 +28,10 @@ fn case(
     what: &'static str,
     request: (&'static str, impl Into<String>),
     (status, code): (u16, &'static str),
-) -> Case {
+) -> BadRequestCase {
     let (method, target) = request;
     let (headers, body) = (Vec::new(), Vec::new());
-    Case {
+    BadRequestCase {
         what,
         method,
         target: target.into(),
@@ -43,23 +43,23 @@ fn case(
     }
 }
 
-impl Case {
-    fn allowed(mut self, words: &'static str) -> Case {
+impl BadRequestCase {
+    fn allowed(mut self, words: &'static str) -> BadRequestCase {
         self.allowed = words;
         self
     }
 
-    fn header(mut self, name: &'static str, value: &'static str) -> Case {
+    fn header(mut self, name: &'static str, value: &'static str) -> BadRequestCase {
         self.headers.push((name, value));
         self
     }
 
-    fn body(mut self, body: impl Into<Vec<u8>>) -> Case {
+    fn body(mut self, body: impl Into<Vec<u8>>) -> BadRequestCase {
         self.body = body.into();
         self
     }
 
-    fn json(self, body: impl Into<Vec<u8>>) -> Case {
+    fn json(self, body: impl Into<Vec<u8>>) -> BadRequestCase {
         self.header("content-type", "application/json").body(body)
     }
 }
@@ -68,7 +68,7 @@ const SENTINEL: &str = "/sentinel/key";
 
 #[test]
 fn bad_requests_are_refused_and_change_nothing() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     kv::put(&mut client, SENTINEL, &json!({"n": 1}));
     let before = kv::list(&mut client, "");
@@ -101,7 +101,7 @@ fn bad_requests_are_refused_and_change_nothing() {
     );
 }
 
-fn judge(case: &Case, answer: &Answer, after: &Answer) -> Option<String> {
+fn judge(case: &BadRequestCase, answer: &HttpResponse, after: &HttpResponse) -> Option<String> {
     let said = |what: &str| {
         Some(format!(
             "{}: {what}: {} {}",
@@ -151,7 +151,7 @@ fn judge(case: &Case, answer: &Answer, after: &Answer) -> Option<String> {
     }
 }
 
-fn cases() -> Vec<Case> {
+fn cases() -> Vec<BadRequestCase> {
     let mut cases = keys();
     cases.extend(methods());
     cases.extend(bodies());
@@ -161,10 +161,10 @@ fn cases() -> Vec<Case> {
     cases
 }
 
-fn keys() -> Vec<Case> {
+fn keys() -> Vec<BadRequestCase> {
     let long = kv::path(&"k".repeat(KEY_BYTES_MAX + 1));
     let longer = kv::path(&"k".repeat(10 * KEY_BYTES_MAX));
-    let text = |case: Case| case.header("content-type", "text/plain").body("x");
+    let text = |case: BadRequestCase| case.header("content-type", "text/plain").body("x");
     let empty = (400, "key_empty");
     let too_long = (400, "key_too_long");
     let encoding = (400, "bad_percent_encoding");
@@ -219,7 +219,7 @@ fn keys() -> Vec<Case> {
     limited.collect()
 }
 
-fn methods() -> Vec<Case> {
+fn methods() -> Vec<BadRequestCase> {
     let wrong = |what, method, target: &str, allowed| {
         case(what, (method, target), (405, "method_not_allowed")).allowed(allowed)
     };
@@ -237,9 +237,9 @@ fn methods() -> Vec<Case> {
     ]
 }
 
-fn bodies() -> Vec<Case> {
+fn bodies() -> Vec<BadRequestCase> {
     let put = |what, refusal| case(what, ("PUT", kv::path(SENTINEL)), refusal);
-    let bytes = |case: Case, length: usize| {
+    let bytes = |case: BadRequestCase, length: usize| {
         case.header("content-type", "application/octet-stream")
             .body(vec![b'v'; length])
     };
@@ -284,7 +284,7 @@ fn bodies() -> Vec<Case> {
     ]
 }
 
-fn conditions() -> Vec<Case> {
+fn conditions() -> Vec<BadRequestCase> {
     let with = |what, name, value| {
         let request = ("PUT", kv::path(SENTINEL));
         let case = case(what, request, (400, "malformed_if_match")).header(name, value);
@@ -317,7 +317,7 @@ fn conditions() -> Vec<Case> {
     ]
 }
 
-fn queries() -> Vec<Case> {
+fn queries() -> Vec<BadRequestCase> {
     let key = kv::path(SENTINEL);
     let get = |what, query: &str, refusal| case(what, ("GET", format!("{key}?{query}")), refusal);
     let list = |what, query: &str, refusal| case(what, ("GET", format!("/v1/kv?{query}")), refusal);
@@ -364,7 +364,7 @@ fn queries() -> Vec<Case> {
     ]
 }
 
-fn batches() -> Vec<Case> {
+fn batches() -> Vec<BadRequestCase> {
     let batch = |what, status, body: String| case(what, ("POST", "/v1/batch"), status).json(body);
     let many = vec![json!({"get": {"key": "a"}}); BATCH_OPERATIONS_MAX + 1];
     let put = json!({"put": {"key": "/changed", "value": 1}});
@@ -399,7 +399,7 @@ fn batches() -> Vec<Case> {
 /// A request whose remainder cannot be separated from the next request closes only its own connection.
 #[test]
 fn incomplete_body_closes_only_its_connection() {
-    let cluster = Cluster::start(Options::nodes(1).set("http.body_timeout_ms=200"));
+    let cluster = DevCluster::start(Options::nodes(1).set("http.body_timeout_ms=200"));
     let mut client = cluster.client(1);
     kv::put(&mut client, SENTINEL, &json!(1));
     let head = format!(
@@ -435,7 +435,7 @@ fn incomplete_body_closes_only_its_connection() {
 
 #[test]
 fn invalid_batch_operation_does_not_fail_the_others() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let long = "k".repeat(KEY_BYTES_MAX + 1);
     let body = json!({"operations": [

@@ -1,19 +1,19 @@
 //! The CLI against a real cluster: data on standard output, diagnostics on standard error, and exit codes.
 
 use caucus_tests::json::{assert_fields, count};
-use caucus_tests::process::{Finished, Process, Words, command, feed, finish, run, run_at};
+use caucus_tests::process::{Finished, ChildProcess, Words, command, feed, finish, run, run_at};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{Cluster, Options, kv, ports};
+use caucus_tests::{DevCluster, Options, kv, ports};
 use serde_json::{Value, json};
 
 /// Runs a command against a cluster.
-fn at(cluster: &Cluster, words: &(impl Words + ?Sized)) -> Finished {
+fn at(cluster: &DevCluster, words: &(impl Words + ?Sized)) -> Finished {
     run_at(&cluster.endpoints(), words)
 }
 
 #[test]
 fn cli_puts_gets_and_deletes_keys() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let put = at(&cluster, "kv put /config/limit 42 --json -o json").json();
     assert_eq!(
         (put["key"].as_str(), put["version"].as_u64()),
@@ -48,7 +48,7 @@ fn cli_puts_gets_and_deletes_keys() {
 
 #[test]
 fn cli_lists_keys() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     kv::put(&mut cluster.client(1), "/config/limit", &json!(42));
     at(&cluster, &["kv", "put", "/config/motd", "grüß dich\n"]).succeeds();
     assert_eq!(
@@ -71,7 +71,7 @@ fn cli_lists_keys() {
 
 #[test]
 fn cli_imports_and_exports_ndjson() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let lines = [
         json!({"key": "/l/bytes", "value64": "/wA=", "content_type": "image/png"}),
         json!({"key": "/l/json", "value": {"a": [1, null, "x"]}, "content_type": "application/json"}),
@@ -109,7 +109,7 @@ fn cli_imports_and_exports_ndjson() {
     at(&cluster, "kv import /nowhere.ndjson").fails(2, &["/nowhere.ndjson"]);
 }
 
-fn import(cluster: &Cluster, options: &[&str], lines: &str) -> Finished {
+fn import(cluster: &DevCluster, options: &[&str], lines: &str) -> Finished {
     let endpoints = cluster.endpoints();
     let words = ["kv", "import", "-", "--endpoints", &endpoints];
     feed(&mut command(&[&words, options].concat()), lines.as_bytes())
@@ -122,7 +122,7 @@ fn values(lines: &str) -> Vec<Value> {
 
 #[test]
 fn cli_shows_the_cluster() {
-    let cluster = Cluster::start(Options::nodes(3).set("cluster.groups=4"));
+    let cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=4"));
     let shown = at(&cluster, "cluster -o json").json();
     let nodes = shown["nodes"].as_array().expect("nodes");
     let addresses: Vec<_> = nodes
@@ -153,7 +153,7 @@ fn cli_shows_the_cluster() {
 }
 
 /// The list and show commands agree on nodes, groups, vnodes and the ring.
-fn parts_of_the_cluster(cluster: &Cluster) {
+fn parts_of_the_cluster(cluster: &DevCluster) {
     let show = |words: &str| -> Value { at(cluster, &format!("{words} -o json")).json() };
     wait_until("a healthy cluster", LIMIT, || {
         at(cluster, "cluster status").code == Some(0)
@@ -271,13 +271,13 @@ fn every_command_has_help() {
     }
 }
 
-fn shown(cluster: &Cluster, words: &(impl Words + ?Sized)) -> Value {
+fn shown(cluster: &DevCluster, words: &(impl Words + ?Sized)) -> Value {
     at(cluster, &[&words.words()[..], &["-o", "json"]].concat()).json()
 }
 
 #[test]
 fn cli_runs_transactions_and_reads_history() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let swap = [
         "txn",
         "--if",
@@ -337,7 +337,7 @@ fn cli_runs_transactions_and_reads_history() {
 
 #[test]
 fn cli_watch_survives_node_failure() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let put = |key: &str, value: &str| {
         at(&cluster, &["kv", "put", key, value]).succeeds();
     };
@@ -347,7 +347,7 @@ fn cli_watch_survives_node_failure() {
     let endpoints = cluster.endpoints();
     let mut watch = command(&words);
     watch.args(["--endpoints", &endpoints]);
-    let mut watching = Process::start(watch, cluster.dir(), "watch");
+    let mut watching = ChildProcess::start(watch, cluster.dir(), "watch");
     wait_until("the initial state", LIMIT, || {
         watching.stdout().contains("synced")
     });

@@ -5,12 +5,12 @@ use std::time::Duration;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{LIMIT, Stopwatch, wait_for, wait_until};
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
 #[test]
 fn retention_keeps_the_configured_number_of_revisions() {
-    let cluster = Cluster::start(Options::nodes(3).set("history.keep_revisions=50"));
+    let cluster = DevCluster::start(Options::nodes(3).set("history.keep_revisions=50"));
     let mut client = cluster.client(1);
     let first = kv::put(&mut client, "/past/a/key", &json!(0));
     let first = first["revision"].as_u64().expect("a number");
@@ -45,11 +45,11 @@ fn retention_keeps_the_configured_number_of_revisions() {
 
 #[test]
 fn compaction_by_age_keeps_newer_history() {
-    let mut cluster = Cluster::start(Options::nodes(1));
+    let mut cluster = DevCluster::start(Options::nodes(1));
     let (endpoints, mut client) = (cluster.endpoints(), cluster.client(1));
     let compact = |keep: &str| run_at(&endpoints, &["compact", "--keep", keep, "-o", "json"]);
     let revision = |written: Value| written["revision"].as_u64().expect("a number");
-    let status_at = |cluster: &Cluster, revision: u64| {
+    let status_at = |cluster: &DevCluster, revision: u64| {
         let target = format!("{}?revision={revision}", kv::path("/a/key"));
         cluster.client(1).get(&target).status
     };
@@ -95,7 +95,7 @@ fn compaction_by_age_keeps_newer_history() {
 fn metrics_report_history_and_live_data_separately() {
     const MIB: f64 = 1_048_576.0;
     // With this little memory, memtables are flushed after 1 MiB. The estimates cover only flushed data.
-    let cluster = Cluster::start(Options::nodes(1).set("node.memory_bytes=16777216"));
+    let cluster = DevCluster::start(Options::nodes(1).set("node.memory_bytes=16777216"));
     let mut client = cluster.client(1);
     let metric = |name| Scrape::of(&mut cluster.client(1)).sum(name, &[]);
     assert_eq!(metric("caucus_node_memory_bytes"), 16.0 * MIB);

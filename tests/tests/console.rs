@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use caucus_tests::{Guarded, process, say_skipped, sources};
+use caucus_tests::{SecureCluster, process, say_skipped, sources};
 
 /// The exit code of `tests/console/run` when npm or the browser is missing.
 const MISSING: i32 = 77;
@@ -16,7 +16,7 @@ fn web_console_works_in_a_browser() {
 /// Also tests the client's permissions and the errors that it reports for them.
 #[test]
 fn nodejs_etcd_client_works_with_tls_and_auth() {
-    let guarded = Guarded::start(3);
+    let guarded = SecureCluster::start(3);
     for words in [
         "role set own --readwrite /own/",
         "user set ann --roles own --new-password pw",
@@ -27,7 +27,7 @@ fn nodejs_etcd_client_works_with_tls_and_auth() {
     run(Command::new(script())
         .args(["--etcd3", &endpoints])
         .arg(&guarded.ca)
-        .args([Guarded::ROOT, "ann:pw"]));
+        .args([SecureCluster::ROOT, "ann:pw"]));
 }
 
 fn script() -> PathBuf {

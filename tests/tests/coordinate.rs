@@ -11,37 +11,37 @@ use std::time::Duration;
 
 use caucus_sdk::{Client, encoded};
 use caucus_tests::json::{assert_fields, count};
-use caucus_tests::process::{self, Finished, Process, Words};
+use caucus_tests::process::{self, Finished, ChildProcess, Words};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-fn caucus(cluster: &Cluster, args: &(impl Words + ?Sized)) -> Command {
+fn caucus(cluster: &DevCluster, args: &(impl Words + ?Sized)) -> Command {
     let mut command = process::command(args);
     command.env("CAUCUS_ENDPOINTS", cluster.endpoints());
     command.env("USER", "ada");
     command
 }
 
-fn ended(cluster: &Cluster, args: &(impl Words + ?Sized)) -> Finished {
+fn ended(cluster: &DevCluster, args: &(impl Words + ?Sized)) -> Finished {
     process::finish(&mut caucus(cluster, args))
 }
 
 /// Runs a command and returns its output. Panics if the command fails.
 #[track_caller]
-fn run(cluster: &Cluster, args: &(impl Words + ?Sized)) -> String {
+fn run(cluster: &DevCluster, args: &(impl Words + ?Sized)) -> String {
     ended(cluster, args).succeeds()
 }
 
 #[track_caller]
-fn json(cluster: &Cluster, args: &(impl Words + ?Sized)) -> Value {
+fn json(cluster: &DevCluster, args: &(impl Words + ?Sized)) -> Value {
     ended(cluster, args).json()
 }
 
 #[test]
 fn cli_runs_coordination_recipes() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     caucus_tests::parts!(
         leases(&cluster),
         configuration(&cluster),
@@ -54,7 +54,7 @@ fn cli_runs_coordination_recipes() {
     );
 }
 
-fn leases(cluster: &Cluster) {
+fn leases(cluster: &DevCluster) {
     let granted = json(cluster, "lease grant 600");
     let lease = granted["lease"].as_str().expect("a lease");
     assert_eq!(
@@ -73,7 +73,7 @@ fn leases(cluster: &Cluster) {
     ended(cluster, &format!("lease show {lease}")).says(1, &["lease_not_found"]);
 }
 
-fn configuration(cluster: &Cluster) {
+fn configuration(cluster: &DevCluster) {
     let set = json(cluster, "config set app/size 5 --comment first");
     assert_eq!(set["version"], json!(1));
     json(cluster, "config set app/size 7 --if-version 1");
@@ -105,7 +105,7 @@ fn configuration(cluster: &Cluster) {
     assert!(run(cluster, "config reference").contains("[node]"));
 }
 
-fn services_and_topics(cluster: &Cluster) {
+fn services_and_topics(cluster: &DevCluster) {
     let register = [
         "service",
         "register",
@@ -132,7 +132,7 @@ fn services_and_topics(cluster: &Cluster) {
     json(cluster, "topic ack news app 0 --to 1");
     let shown = json(cluster, "topic consumer news");
     assert_eq!(shown["consumers"][0]["lag"], json!(0));
-    let subscribing = Process::start(
+    let subscribing = ChildProcess::start(
         caucus(cluster, "topic subscribe news --from first"),
         cluster.dir(),
         "subscribe",
@@ -143,7 +143,7 @@ fn services_and_topics(cluster: &Cluster) {
     run(cluster, "topic delete news");
 }
 
-fn a_command_under_a_lock(cluster: &Cluster) {
+fn a_command_under_a_lock(cluster: &DevCluster) {
     let script = "echo $CAUCUS_LOCK_TOKEN; exit 7";
     let done = ended(cluster, &["lock", "l", "--", "sh", "-c", script]);
     assert_eq!(done.code, Some(7));
@@ -153,7 +153,7 @@ fn a_command_under_a_lock(cluster: &Cluster) {
         &["lock", "l", "--", "sh", "-c", "echo $CAUCUS_LOCK_TOKEN"],
     );
     assert!(again.trim().parse::<u64>().expect("a token") > token);
-    let mut held = Process::start(caucus(cluster, "lock l --owner me"), cluster.dir(), "lock");
+    let mut held = ChildProcess::start(caucus(cluster, "lock l --owner me"), cluster.dir(), "lock");
     wait_until("the lock to be acquired", LIMIT, || {
         !held.stdout().is_empty()
     });
@@ -167,7 +167,7 @@ fn a_command_under_a_lock(cluster: &Cluster) {
 }
 
 /// A lock is released immediately if its command fails to start.
-fn a_command_that_does_not_start(cluster: &Cluster) {
+fn a_command_that_does_not_start(cluster: &DevCluster) {
     for (words, holders) in [
         (["lock", "typo"], ["lock", "typo", "--show"]),
         (["elect", "typo"], ["elect", "typo", "--leader"]),
@@ -184,17 +184,17 @@ fn a_command_that_does_not_start(cluster: &Cluster) {
 }
 
 /// Signals are forwarded to the command, and killing the lock holder also kills the command.
-fn a_command_ends_with_its_holder(cluster: &Cluster) {
+fn a_command_ends_with_its_holder(cluster: &DevCluster) {
     let script = "trap 'echo told; exit 9' HUP QUIT; echo $$; while :; do sleep 0.1; done";
     let start = |name: &str| {
         // The test runner may ignore signals, as `nohup` does, and its children would inherit that.
         let before = ["env", "--default-signal"].map(str::to_owned);
         let args = ["lock", name, "--", "bash", "-c", script];
-        let mut command = process::command_behind(&before, &args);
+        let mut command = process::wrapped_command(&before, &args);
         command.env("CAUCUS_ENDPOINTS", cluster.endpoints());
         // Run in a background process group if there is a terminal. Signals from the keyboard are handled differently.
         command.process_group(0);
-        let held = Process::start(command, cluster.dir(), name);
+        let held = ChildProcess::start(command, cluster.dir(), name);
         wait_until("the command to start", LIMIT, || {
             held.stdout().ends_with('\n')
         });
@@ -215,7 +215,7 @@ fn a_command_ends_with_its_holder(cluster: &Cluster) {
 }
 
 /// The command is terminated when leadership is lost.
-fn a_command_that_leads(cluster: &Cluster) {
+fn a_command_that_leads(cluster: &DevCluster) {
     let args = [
         "elect",
         "e",
@@ -226,7 +226,7 @@ fn a_command_that_leads(cluster: &Cluster) {
         "-c",
         "echo $CAUCUS_ELECTION_LEASE; exec sleep 600",
     ];
-    let mut leads = Process::start(caucus(cluster, &args), cluster.dir(), "elect");
+    let mut leads = ChildProcess::start(caucus(cluster, &args), cluster.dir(), "elect");
     wait_until("the candidate to be elected", LIMIT, || {
         !leads.stdout().is_empty()
     });
@@ -242,11 +242,11 @@ fn a_command_that_leads(cluster: &Cluster) {
 
 /// A process that dies after the grant but before it installs its signal handlers would leave the lock held until the
 /// TTL expires.
-fn signals_are_handled_before_acquiring(cluster: &Cluster) {
+fn signals_are_handled_before_acquiring(cluster: &DevCluster) {
     for (command, path) in [("lock", "/v1/locks/s"), ("elect", "/v1/elections/s")] {
         let start = |name| {
             let command = caucus(cluster, &[command, "s", "--ttl", "600"]);
-            Process::start(command, cluster.dir(), name)
+            ChildProcess::start(command, cluster.dir(), name)
         };
         let await_entries = |count: usize| {
             wait_until("the expected queue length", LIMIT, || {
@@ -280,11 +280,11 @@ fn signals_are_handled_before_acquiring(cluster: &Cluster) {
 /// rejected, and it detects the loss when it resumes.
 #[test]
 fn paused_lock_holder_is_fenced() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let script = "echo $CAUCUS_LOCK_KEY $CAUCUS_LOCK_TOKEN; exec sleep 600";
     let args = ["lock", "p", "--ttl", "1", "--", "sh", "-c", script];
-    let mut stopped = Process::start(caucus(&cluster, &args), cluster.dir(), "stopped");
+    let mut stopped = ChildProcess::start(caucus(&cluster, &args), cluster.dir(), "stopped");
     wait_until("the lock to be acquired", LIMIT, || {
         !stopped.stdout().is_empty()
     });
@@ -315,7 +315,7 @@ fn paused_lock_holder_is_fenced() {
     );
 }
 
-fn sdk(cluster: &Cluster) -> Client {
+fn sdk(cluster: &DevCluster) -> Client {
     let urls: Vec<String> = cluster.endpoints().split(',').map(str::to_owned).collect();
     Client::new(&urls).expect("addresses")
 }
@@ -333,7 +333,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 /// The SDK fails over when nodes are killed: locks and leases stay held, and a watch misses no event.
 #[test]
 fn sdk_fails_over_while_nodes_are_killed() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     block_on(async {
         let client = sdk(&cluster);
         let lock = client
@@ -397,7 +397,7 @@ fn sdk_fails_over_while_nodes_are_killed() {
         leader.resign().await.expect("failed to resign");
         lock.release().await.expect("failed to release the lock");
         lease.revoke().await.expect("failed to revoke the lease");
-        guards_find_out(&cluster, &client).await;
+        guards_detect_loss(&cluster, &client).await;
     });
     let gone = wait_for("the election to have no leader", LIMIT, || {
         let answer = cluster
@@ -410,7 +410,7 @@ fn sdk_fails_over_while_nodes_are_killed() {
 }
 
 /// A guard reports the loss when another client revokes its lock or lease.
-async fn guards_find_out(cluster: &Cluster, client: &Client) {
+async fn guards_detect_loss(cluster: &DevCluster, client: &Client) {
     let lost = client
         .lock("taken")
         .acquire()

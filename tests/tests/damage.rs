@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use caucus_tests::corruption::{corrupt_value, incompressible};
-use caucus_tests::load::{Ledger, Load};
+use caucus_tests::load::{Ledger, WriteLoad};
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::json;
 
 /// The node with the corrupt files. The other nodes form a quorum.
@@ -25,18 +25,18 @@ const QUIET: Duration = Duration::from_secs(3);
 
 /// A way to corrupt a file.
 #[derive(Debug, Clone, Copy)]
-enum Damage {
+enum NodeFileCorruption {
     Flip,
     Zero,
     Cut,
     Remove,
 }
 
-use Damage::{Cut, Flip, Remove, Zero};
+use NodeFileCorruption::{Cut, Flip, Remove, Zero};
 
 /// The corruptions to test, each with a file name prefix or suffix. Those that make the node refuse to start come
 /// first, because they do not require a new cluster.
-const DAMAGES: [(&str, Damage); 12] = [
+const CORRUPTIONS: [(&str, NodeFileCorruption); 12] = [
     ("MANIFEST-0", Flip),
     ("MANIFEST-0", Cut),
     ("CURRENT", Zero),
@@ -77,7 +77,7 @@ fn file(node: &Path, kind: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("no {kind} in {}", node.display()))
 }
 
-fn hurt(path: &Path, damage: Damage) {
+fn corrupt_file(path: &Path, damage: NodeFileCorruption) {
     let mut bytes = fs::read(path).expect("failed to read the file");
     let middle = bytes.len() / 2;
     match damage {
@@ -105,7 +105,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Waits until the sync markers cover every acknowledged write.
-fn await_marks(cluster: &Cluster) {
+fn await_marks(cluster: &DevCluster) {
     let written = || {
         let marks = cluster
             .nodes()
@@ -124,7 +124,7 @@ fn await_marks(cluster: &Cluster) {
 }
 
 /// Restarts a node. Returns true if the node serves requests and false if it exits.
-fn serves(cluster: &mut Cluster, node: u32) -> bool {
+fn serves(cluster: &mut DevCluster, node: u32) -> bool {
     let mut client = cluster.client(node);
     let process = cluster.try_revive(node);
     wait_for("the node to serve requests or exit", LIMIT, || {
@@ -142,7 +142,7 @@ fn serves(cluster: &mut Cluster, node: u32) -> bool {
     })
 }
 
-fn check(cluster: &Cluster, nodes: impl Iterator<Item = u32>, ledgers: &[Ledger], what: &str) {
+fn check(cluster: &DevCluster, nodes: impl Iterator<Item = u32>, ledgers: &[Ledger], what: &str) {
     for node in nodes {
         let mut client = cluster.client(node);
         for ledger in ledgers {
@@ -152,9 +152,9 @@ fn check(cluster: &Cluster, nodes: impl Iterator<Item = u32>, ledgers: &[Ledger]
 }
 
 /// Returns a cluster with data in both SST files and WALs, and the ledgers of its acknowledged writes.
-fn prepared() -> (Cluster, Vec<Ledger>) {
-    let cluster = Cluster::start(Options::nodes(3));
-    let load = Load::start(&cluster, WRITERS);
+fn prepared() -> (DevCluster, Vec<Ledger>) {
+    let cluster = DevCluster::start(Options::nodes(3));
+    let load = WriteLoad::start(&cluster, WRITERS);
     load.await_progress(10, LIMIT);
     let answer = cluster
         .client(VICTIM)
@@ -167,12 +167,12 @@ fn prepared() -> (Cluster, Vec<Ledger>) {
 }
 
 /// Corrupts a file and returns whether the victim refuses to start. If it refuses, its original files are restored.
-fn refuses(cluster: &mut Cluster, ledgers: &[Ledger], kind: &str, damage: Damage) -> bool {
+fn refuses(cluster: &mut DevCluster, ledgers: &[Ledger], kind: &str, damage: NodeFileCorruption) -> bool {
     let what = format!("{damage:?} of {kind}");
     let (directory, saved) = (cluster.node_dir(VICTIM), cluster.dir().join("saved"));
     cluster.kill(VICTIM);
     copy(&directory, &saved);
-    hurt(&file(&directory, kind), damage);
+    corrupt_file(&file(&directory, kind), damage);
     let is_served = serves(cluster, VICTIM);
     eprintln!(
         "{what}: {}",
@@ -205,7 +205,7 @@ fn refuses(cluster: &mut Cluster, ledgers: &[Ledger], kind: &str, damage: Damage
 fn node_with_corrupt_files_serves_no_wrong_data() {
     let mut running = None;
     let mut refused = 0;
-    for (kind, damage) in DAMAGES {
+    for (kind, damage) in CORRUPTIONS {
         let (cluster, ledgers) = running.get_or_insert_with(prepared);
         match refuses(cluster, ledgers, kind, damage) {
             true => refused += 1,
@@ -222,7 +222,7 @@ fn node_with_corrupt_files_serves_no_wrong_data() {
 
 #[test]
 fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
-    let mut cluster = Cluster::start(Options::nodes(3).set("cluster.groups=1"));
+    let mut cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=1"));
     let mut client = cluster.client(1);
     let endpoint = format!("http://{}", cluster.address(1));
     let lead_on_victim =

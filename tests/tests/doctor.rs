@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use caucus_tests::process::{Finished, run, run_at};
-use caucus_tests::servers::{Clock, Servers, libfaketime};
+use caucus_tests::servers::{NodeClock, Servers, libfaketime};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, say_skipped};
 use serde_json::Value;
 
 /// Parses the JSON report and checks that the exit code matches its status.
@@ -35,7 +35,7 @@ fn finds(endpoints: &str, what: &str, severity: &str, words: &[&str]) {
 
 #[test]
 fn doctor_reports_ok_until_a_fault_occurs() {
-    let mut cluster = Cluster::start(Options::nodes(3).set("cluster.groups=6"));
+    let mut cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=6"));
     let endpoints = cluster.endpoints();
     // Transient findings from startup take a few seconds to clear.
     let well = wait_for("a healthy cluster", LIMIT, || {
@@ -57,7 +57,7 @@ fn doctor_reports_ok_until_a_fault_occurs() {
             .any(|finding| finding["what"] == what);
         assert!(found, "no finding about {what}: {well}");
     }
-    beside_a_node(&cluster.node_dir(1));
+    with_a_node_config(&cluster.node_dir(1));
 
     run_at(&endpoints, "rebalance pause").succeeds();
     finds(
@@ -73,7 +73,7 @@ fn doctor_reports_ok_until_a_fault_occurs() {
 }
 
 /// Given a node's configuration, the doctor finds the node and measures its disk.
-fn beside_a_node(dir: &Path) {
+fn with_a_node_config(dir: &Path) {
     let config = dir.join("caucus.toml");
     let config = config.to_str().expect("the path is valid UTF-8");
     let answer = answer(&run(&[
@@ -106,7 +106,7 @@ fn doctor_detects_clock_skew() {
     }
     let mut servers = Servers::start(3, "");
     servers.kill(3);
-    servers.revive(3, Clock::Off("+60s"));
+    servers.revive(3, NodeClock::Off("+60s"));
     let words = ["the clock of node 3 is", "ahead", "set-ntp"];
     finds(&servers.endpoints(), "clocks", "warning", &words);
 }

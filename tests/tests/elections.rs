@@ -2,9 +2,9 @@
 
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count};
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::json;
 
 const CAMPAIGN: &str = "/v1/elections/boss/campaign";
@@ -14,9 +14,9 @@ const RESIGN: &str = "/v1/elections/boss/resign";
 
 #[test]
 fn first_candidate_becomes_leader() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
-    let mut seen = Messages::open(&cluster.address(3), OBSERVE);
+    let mut seen = NdjsonMessages::open(&cluster.address(3), OBSERVE);
     assert_eq!(seen.expect_next()["event"], "none");
     let nobody = client.get("/v1/elections/boss/leader");
     assert_eq!(nobody.problem_code(), "no_leader");
@@ -29,7 +29,7 @@ fn first_candidate_becomes_leader() {
     assert_eq!(late.problem_code(), "not_acquired");
     let second = cluster
         .client(2)
-        .post_beside(CAMPAIGN, json!({"ttl": 30, "value": {"n": 2}, "wait": 60}));
+        .post_in_background(CAMPAIGN, json!({"ttl": 30, "value": {"n": 2}, "wait": 60}));
     wait_until("a second candidate", LIMIT, || {
         let shown = client.get("/v1/elections/boss").json();
         count(&shown["candidates"]) == 2
@@ -63,12 +63,12 @@ fn first_candidate_becomes_leader() {
     assert_eq!(listed["elections"], json!(["boss"]));
     client.post(RESIGN, &second).done();
     assert_eq!(seen.expect_next()["event"], "none");
-    its_time_is_over(&mut client, &mut seen);
+    leadership_expires(&mut client, &mut seen);
     bad_input(&mut client);
 }
 
 /// Leadership expires without keepalives.
-fn its_time_is_over(client: &mut Client, seen: &mut Messages) {
+fn leadership_expires(client: &mut Client, seen: &mut NdjsonMessages) {
     let brief = client
         .post(CAMPAIGN, &json!({"ttl": 1, "value": "brief"}))
         .done();
@@ -93,14 +93,14 @@ fn bad_input(client: &mut Client) {
 /// Leader tokens increase while nodes are killed, and an observer sees every leader in that order.
 #[test]
 fn leaders_follow_each_other_while_nodes_are_killed() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let mut token = 0;
     let mut tokens = Vec::new();
-    let mut seen = Messages::open(&cluster.address(3), OBSERVE);
+    let mut seen = NdjsonMessages::open(&cluster.address(3), OBSERVE);
     for node in [1, 2, 1, 2] {
         let answers = cluster
             .client(3)
-            .post_beside(CAMPAIGN, json!({"ttl": 30, "wait": 60}));
+            .post_in_background(CAMPAIGN, json!({"ttl": 30, "wait": 60}));
         cluster.kill(node);
         let elected = answers
             .recv_timeout(LIMIT)

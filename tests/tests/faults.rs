@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use caucus_tests::load::Load;
-use caucus_tests::{Cluster, Options};
+use caucus_tests::load::WriteLoad;
+use caucus_tests::{DevCluster, Options};
 
 const WRITERS: usize = 6;
 const PROGRESS_LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn each_node_killed_in_turn_under_load() {
-    let mut cluster = Cluster::start(Options::nodes(3));
-    let load = Load::start(&cluster, WRITERS);
+    let mut cluster = DevCluster::start(Options::nodes(3));
+    let load = WriteLoad::start(&cluster, WRITERS);
     for node in cluster.nodes() {
         load.await_progress(50, PROGRESS_LIMIT);
         cluster.kill(node);
@@ -30,8 +30,8 @@ fn each_node_killed_in_turn_under_load() {
 
 #[test]
 fn all_nodes_killed_under_load() {
-    let mut cluster = Cluster::start(Options::nodes(3));
-    let load = Load::start(&cluster, WRITERS);
+    let mut cluster = DevCluster::start(Options::nodes(3));
+    let load = WriteLoad::start(&cluster, WRITERS);
     for _ in 0..2 {
         load.await_progress(100, PROGRESS_LIMIT);
         cluster.kill_all();

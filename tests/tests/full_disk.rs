@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::time::Duration;
 
-use caucus_tests::http::{Answer, Client};
+use caucus_tests::http::{HttpResponse, Client};
 use caucus_tests::wait::{wait_for, wait_until};
-use caucus_tests::{Cluster, Options, kv, say_skipped};
+use caucus_tests::{DevCluster, Options, kv, say_skipped};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -18,7 +18,7 @@ const DIRECTORIES: u64 = 8;
 
 #[test]
 fn full_disk_rejects_writes_and_serves_other_requests() {
-    let mut cluster = Cluster::prepare(Options::nodes(3));
+    let mut cluster = DevCluster::prepare(Options::nodes(3));
     if let Err(error) = cluster.mount_disks(&[1, 2, 3], DISK) {
         return say_skipped(&format!(
             "cannot mount small disks on this machine: {error}"
@@ -73,7 +73,7 @@ fn full_disk_rejects_writes_and_serves_other_requests() {
 }
 
 /// Asserts that every node returns the acknowledged writes and not the rejected one.
-fn check(cluster: &Cluster, written: u64) {
+fn check(cluster: &DevCluster, written: u64) {
     for node in cluster.nodes() {
         let mut client = cluster.client(node);
         let kept = kv::get(&mut client, "/kept/a").expect("reads still succeed");
@@ -117,12 +117,12 @@ fn await_room(client: &mut Client, from: u64) -> u64 {
     from + DIRECTORIES
 }
 
-fn put(client: &mut Client, number: u64) -> std::io::Result<Answer> {
+fn put(client: &mut Client, number: u64) -> std::io::Result<HttpResponse> {
     kv::put_once(client, &filler(number), &block(number), &[])
 }
 
 /// Retries until the response is final or reports a full disk. A write with an unknown outcome is simply resent.
-fn settled(mut ask: impl FnMut() -> std::io::Result<Answer>) -> Answer {
+fn settled(mut ask: impl FnMut() -> std::io::Result<HttpResponse>) -> HttpResponse {
     wait_for("a final response", LIMIT, || {
         let answer = ask().expect("the node responds");
         (answer.status == 507 || !answer.is_retryable()).then_some(answer)
@@ -148,7 +148,7 @@ fn block(number: u64) -> serde_json::Value {
 }
 
 /// Grows a node's ballast so that `free_bytes` are left on its disk.
-fn leave_free(cluster: &Cluster, node: u32, free_bytes: u64) {
+fn leave_free(cluster: &DevCluster, node: u32, free_bytes: u64) {
     let directory = cluster.node_dir(node);
     let mut options = std::fs::OpenOptions::new();
     let ballast = options
@@ -166,18 +166,18 @@ fn leave_free(cluster: &Cluster, node: u32, free_bytes: u64) {
     }
 }
 
-fn remove_ballast(cluster: &Cluster, node: u32) {
+fn remove_ballast(cluster: &DevCluster, node: u32) {
     std::fs::remove_file(cluster.node_dir(node).join("ballast")).expect("the ballast file exists");
 }
 
 /// Returns the value of an unlabelled metric of a node.
-fn metric(cluster: &Cluster, node: u32, name: &str) -> Option<f64> {
+fn metric(cluster: &DevCluster, node: u32, name: &str) -> Option<f64> {
     let page = cluster.client(node).get("/metrics").text();
     let mut lines = page.lines();
     lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-fn await_metric(cluster: &Cluster, node: u32, name: &str, value: f64) {
+fn await_metric(cluster: &DevCluster, node: u32, name: &str, value: f64) {
     wait_until(
         &format!("{name} of node {node} to be {value}"),
         LIMIT,
@@ -196,7 +196,7 @@ fn put_all(client: &mut Client, numbers: std::ops::Range<u64>) {
 #[test]
 fn writes_succeed_with_one_full_disk_of_three() {
     const MIB: u64 = 1 << 20;
-    let mut cluster = Cluster::prepare(Options::nodes(3).set("cluster.groups=2"));
+    let mut cluster = DevCluster::prepare(Options::nodes(3).set("cluster.groups=2"));
     // The reserve is 32 MiB, and a disk counts as full below a quarter of the reserve.
     if let Err(error) = cluster.mount_disks(&[1, 2, 3], "128m") {
         return say_skipped(&format!(
@@ -258,7 +258,7 @@ fn writes_succeed_with_one_full_disk_of_three() {
 
 #[test]
 fn replicas_restart_automatically_after_a_failed_flush() {
-    let mut cluster = Cluster::prepare(Options::nodes(1).set("cluster.groups=1"));
+    let mut cluster = DevCluster::prepare(Options::nodes(1).set("cluster.groups=1"));
     if let Err(error) = cluster.mount_disks(&[1], "128m") {
         return say_skipped(&format!(
             "cannot mount small disks on this machine: {error}"

@@ -1,11 +1,11 @@
 //! Idempotency keys: a request that is repeated with the same key is executed once.
 
-use caucus_tests::http::{Answer, Client};
+use caucus_tests::http::{HttpResponse, Client};
 use caucus_tests::json::count;
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
-fn named(client: &mut Client, what: (&str, &str), name: &str, body: &[u8]) -> Answer {
+fn named(client: &mut Client, what: (&str, &str), name: &str, body: &[u8]) -> HttpResponse {
     let headers = [
         ("idempotency-key", name),
         ("content-type", "application/json"),
@@ -18,7 +18,7 @@ fn named(client: &mut Client, what: (&str, &str), name: &str, body: &[u8]) -> An
 
 #[test]
 fn a_name_is_executed_once() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let path = kv::path("/count/a");
     let increment = format!("{path}/increment");
     let append = format!("{}/append", kv::path("/text/a"));
@@ -37,7 +37,7 @@ fn a_name_is_executed_once() {
         (("DELETE", &kv::path("/text/b")), "delete", b""),
     ];
     let mut client = cluster.client(1);
-    let first: Vec<Answer> = requests
+    let first: Vec<HttpResponse> = requests
         .iter()
         .map(|(what, name, body)| named(&mut client, *what, name, body))
         .collect();
@@ -71,7 +71,7 @@ fn a_name_is_executed_once() {
 
 #[test]
 fn invalid_and_unsupported_idempotency_keys_are_rejected() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let long = "n".repeat(256);
     for name in ["", &long] {
@@ -85,7 +85,7 @@ fn invalid_and_unsupported_idempotency_keys_are_rejected() {
 
 #[test]
 fn increment_and_append_appear_in_the_key_history() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let path = kv::path("/count/visits");
     let mut send = |method: &str, target: &str, body: &[u8]| {

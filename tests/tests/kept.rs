@@ -1,10 +1,10 @@
 //! Values are stored and returned verbatim through every HTTP endpoint. A value that cannot be preserved is rejected
 //! with an error that states the cause.
 
-use caucus_tests::http::{Answer, Client};
-use caucus_tests::stream::Stream;
+use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::LIMIT;
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
 /// JSON as a Windows editor indents it, with details that parsers tend to normalize: `1.10` must not become `1.1`, and
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 const INDENTED: &str =
     "{\r\n  \"v\": 1.10,\n  \"id\": 12345678901234567890,\r\n  \"a\": \"\\n\"\n}";
 
-fn send(client: &mut Client, (method, target): (&str, &str), body: &[u8]) -> Answer {
+fn send(client: &mut Client, (method, target): (&str, &str), body: &[u8]) -> HttpResponse {
     let headers = [("content-type", "application/json")];
     let answer = client.request(method, target, &headers, body);
     answer.expect("the node responds")
@@ -32,14 +32,14 @@ fn done(client: &mut Client, what: (&str, &str), body: &str) -> String {
 
 #[test]
 fn values_are_returned_verbatim() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
         everywhere(&mut client),
         a_message_is_a_line(&cluster, &mut client),
         comparisons(&mut client),
-        values_that_are_no_json(&mut client),
-        null_is_no_word(&mut client),
+        invalid_json_is_rejected(&mut client),
+        null_means_default(&mut client),
         fields_are_named(&mut client),
         a_key_called_history(&mut client),
         other_tags(&mut client),
@@ -91,11 +91,11 @@ fn everywhere(client: &mut Client) {
 }
 
 /// Reads the lines of a stream up to the first one that contains `last`.
-fn lines(cluster: &Cluster, target: &str, accept: &str, last: &str) -> Vec<String> {
+fn lines(cluster: &DevCluster, target: &str, accept: &str, last: &str) -> Vec<String> {
     let headers = [("accept", accept)];
-    let stream = Stream::open(&cluster.address(1), ("GET", target), &headers, b"");
+    let stream = ResponseLines::open(&cluster.address(1), ("GET", target), &headers, b"");
     let mut stream = stream.expect("the node responds").expect("a stream");
-    stream.set_patience(LIMIT);
+    stream.set_response_timeout(LIMIT);
     let mut lines: Vec<String> = Vec::new();
     while !lines.last().is_some_and(|line| line.contains(last)) {
         lines.push(stream.expect_line());
@@ -103,7 +103,7 @@ fn lines(cluster: &Cluster, target: &str, accept: &str, last: &str) -> Vec<Strin
     lines
 }
 
-fn a_message_is_a_line(cluster: &Cluster, client: &mut Client) {
+fn a_message_is_a_line(cluster: &DevCluster, client: &mut Client) {
     let joined = INDENTED.replace(['\r', '\n'], " ");
     let shown = done(client, ("GET", "/v1/kv/kept%2Fa"), "");
     let record: Value = serde_json::from_str(&shown).expect("JSON");
@@ -162,7 +162,7 @@ fn comparisons(client: &mut Client) {
     }
 }
 
-fn values_that_are_no_json(client: &mut Client) {
+fn invalid_json_is_rejected(client: &mut Client) {
     for bad in [&b"\"Z\xfcrich\""[..], b"\"\\ud800\""] {
         let inside =
             |before: &str, after: &str| [before.as_bytes(), bad, after.as_bytes()].concat();
@@ -223,7 +223,7 @@ fn values_that_are_no_json(client: &mut Client) {
 }
 
 /// `null` is equivalent to an omitted field wherever the field has a default.
-fn null_is_no_word(client: &mut Client) {
+fn null_means_default(client: &mut Client) {
     for (what, body) in COORDINATION.iter().chain(DATA) {
         done(client, *what, body);
     }

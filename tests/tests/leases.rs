@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use caucus_tests::http::{Answer, Client};
+use caucus_tests::http::{HttpResponse, Client};
 use caucus_tests::kv::{self, encoded};
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 fn grant(client: &mut Client, ttl: u64) -> String {
@@ -20,7 +20,7 @@ fn grant(client: &mut Client, ttl: u64) -> String {
     granted["lease"].as_str().expect("a lease").to_owned()
 }
 
-fn put_under(client: &mut Client, key: &str, lease: &str) -> Answer {
+fn put_under(client: &mut Client, key: &str, lease: &str) -> HttpResponse {
     let target = format!("{}?lease={lease}", kv::path(key));
     let headers = [("content-type", "application/json")];
     client
@@ -35,18 +35,18 @@ fn keys(name: &str, count: u32) -> Vec<String> {
 
 #[test]
 fn lease_lifecycle() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
         keys_of_any_groups_end_together(&cluster, &mut client),
         a_key_has_one_lease(&mut client),
         transactions_attach_too(&mut client),
-        time_goes_by(&cluster, &mut client),
+        leases_expire_without_keepalives(&cluster, &mut client),
         bad_input(&mut client),
     );
 }
 
-fn keys_of_any_groups_end_together(cluster: &Cluster, client: &mut Client) {
+fn keys_of_any_groups_end_together(cluster: &DevCluster, client: &mut Client) {
     let lease = grant(client, 600);
     let keys = keys("together", 24);
     let mut groups = BTreeMap::new();
@@ -75,7 +75,7 @@ fn keys_of_any_groups_end_together(cluster: &Cluster, client: &mut Client) {
     assert!(shown["rest"].as_f64().expect("a number") > 500.0, "{shown}");
     let record = kv::get(client, &keys[0]).expect("the key exists");
     assert_eq!(record["lease"], json!(lease));
-    let mut watching = Messages::open(&cluster.address(3), "/v1/watch?prefix=/together/");
+    let mut watching = NdjsonMessages::open(&cluster.address(3), "/v1/watch?prefix=/together/");
     let target = format!("/v1/leases/{lease}");
     let revoked = client.delete(&target);
     assert_eq!(revoked.status, 204, "{}", revoked.text());
@@ -169,10 +169,10 @@ fn branches_taken(branches: &Value) -> Value {
 }
 
 /// A lease lasts while it receives keepalives and expires soon after they stop.
-fn time_goes_by(cluster: &Cluster, client: &mut Client) {
+fn leases_expire_without_keepalives(cluster: &DevCluster, client: &mut Client) {
     let lease = grant(client, 3);
     let batch = grant(client, 3);
-    let mut watching = Messages::open(&cluster.address(2), "/v1/watch?prefix=/time/");
+    let mut watching = NdjsonMessages::open(&cluster.address(2), "/v1/watch?prefix=/time/");
     assert_eq!(put_under(client, "/time/a", &lease).status, 201);
     assert_eq!(watching.expect_next()["changes"][0]["type"], json!("put"));
     let begun = Stopwatch::start();
@@ -244,7 +244,7 @@ fn bad_input(client: &mut Client) {
 /// revocation, none of its keys is visible.
 #[test]
 fn leases_outlive_nodes_that_are_killed() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let lease = grant(&mut client, 3);
     let forgotten = grant(&mut client, 8);
@@ -317,9 +317,9 @@ fn keep_alive(lease: &str, mut clients: Vec<Client>, over: &AtomicBool) -> usize
 #[test]
 fn many_leases_expire_at_once() {
     const KEPT: usize = 20;
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(2);
-    let mut watching = Messages::open(&cluster.address(2), "/v1/watch?prefix=/many/");
+    let mut watching = NdjsonMessages::open(&cluster.address(2), "/v1/watch?prefix=/many/");
     let mut leases: Vec<String> = (0..KEPT).map(|_| grant(&mut client, 5)).collect();
     let over = Arc::new(AtomicBool::new(false));
     let keeper = {
@@ -384,7 +384,7 @@ fn attach_to_all(client: &mut Client, leases: &[String]) -> BTreeMap<String, usi
 /// Returns the deletion revision and the number of deleted keys for each lease. Asserts that all keys of a lease are
 /// deleted at one revision.
 fn ends_of(
-    watching: &mut Messages,
+    watching: &mut NdjsonMessages,
     owner: &BTreeMap<String, usize>,
     total: usize,
 ) -> BTreeMap<usize, (u64, usize)> {

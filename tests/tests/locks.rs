@@ -1,20 +1,20 @@
 //! End-to-end tests of locks over HTTP, including node failures.
 
-use caucus_tests::http::{Answer, Client, Connection};
+use caucus_tests::http::{HttpResponse, Client, Connection};
 use caucus_tests::json::count;
 use caucus_tests::kv;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 
-fn acquire(client: &mut Client, lock: &str, body: &Value) -> Answer {
+fn acquire(client: &mut Client, lock: &str, body: &Value) -> HttpResponse {
     client.post(&format!("/v1/locks/{lock}/acquire"), body)
 }
 
-fn release(client: &mut Client, lock: &str, held: &Value) -> Answer {
+fn release(client: &mut Client, lock: &str, held: &Value) -> HttpResponse {
     client.post(&format!("/v1/locks/{lock}/release"), held)
 }
 
@@ -24,7 +24,7 @@ fn show(client: &mut Client, lock: &str) -> Value {
 
 #[test]
 fn locks_of_all_kinds() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
         a_mutex(&cluster, &mut client),
@@ -33,7 +33,7 @@ fn locks_of_all_kinds() {
         a_semaphore(&mut client),
         a_lock_ends_with_its_lease(&cluster, &mut client),
         a_token_is_checked(&mut client),
-        an_operator_takes_it(&mut client),
+        an_operator_forces_a_release(&mut client),
         the_callers_lease(&mut client),
         readers_stay_readers(&mut client),
         the_same_request_again(&mut client),
@@ -42,7 +42,7 @@ fn locks_of_all_kinds() {
     );
 }
 
-fn a_mutex(cluster: &Cluster, client: &mut Client) {
+fn a_mutex(cluster: &DevCluster, client: &mut Client) {
     let first = acquire(client, "m", &json!({"ttl": 30, "owner": "me"})).done();
     assert_eq!(first["kind"], json!("mutex"));
     let refused = acquire(&mut cluster.client(2), "m", &json!({"ttl": 30}));
@@ -70,7 +70,7 @@ fn a_mutex(cluster: &Cluster, client: &mut Client) {
     assert_eq!(gone.status, 404, "releasing the lock revokes its lease");
 }
 
-fn first_come_first_served(cluster: &Cluster, client: &mut Client) {
+fn first_come_first_served(cluster: &DevCluster, client: &mut Client) {
     let mut holder = acquire(client, "q", &json!({"ttl": 30})).done();
     let mut waiting = Vec::new();
     for n in 0..5 {
@@ -78,7 +78,7 @@ fn first_come_first_served(cluster: &Cluster, client: &mut Client) {
         waiting.push(
             cluster
                 .client(n % 3 + 1)
-                .post_beside("/v1/locks/q/acquire", body),
+                .post_in_background("/v1/locks/q/acquire", body),
         );
         wait_until("the waiter to be queued", LIMIT, || {
             count(&show(client, "q")["waiters"]) == n as usize + 1
@@ -97,11 +97,11 @@ fn first_come_first_served(cluster: &Cluster, client: &mut Client) {
     release(client, "q", &holder).done();
 }
 
-fn readers_and_writers(cluster: &Cluster, client: &mut Client) {
+fn readers_and_writers(cluster: &DevCluster, client: &mut Client) {
     let read = json!({"ttl": 30, "kind": "read"});
     let one = acquire(client, "rw", &read).done();
     let two = acquire(client, "rw", &read).done();
-    let writer = cluster.client(2).post_beside(
+    let writer = cluster.client(2).post_in_background(
         "/v1/locks/rw/acquire",
         json!({"ttl": 30, "kind": "write", "wait": 60}),
     );
@@ -138,12 +138,12 @@ fn a_semaphore(client: &mut Client) {
     }
 }
 
-fn a_lock_ends_with_its_lease(cluster: &Cluster, client: &mut Client) {
+fn a_lock_ends_with_its_lease(cluster: &DevCluster, client: &mut Client) {
     let lost = acquire(client, "e", &json!({"ttl": 1})).done();
     let delayed = acquire(client, "d", &json!({"ttl": 1, "delay": 2})).done();
     let next = cluster
         .client(3)
-        .post_beside("/v1/locks/e/acquire", json!({"ttl": 30, "wait": 60}));
+        .post_in_background("/v1/locks/e/acquire", json!({"ttl": 30, "wait": 60}));
     let next = next
         .recv_timeout(LIMIT)
         .expect("the next waiter acquires the lock")
@@ -181,7 +181,7 @@ fn a_token_is_checked(client: &mut Client) {
     assert_eq!(left["value"], json!(1));
 }
 
-fn an_operator_takes_it(client: &mut Client) {
+fn an_operator_forces_a_release(client: &mut Client) {
     let holder = acquire(client, "f", &json!({"ttl": 30})).done();
     let lease = holder["lease"].as_str().expect("a lease");
     let target = format!("/v1/locks/f/holders/{lease}");
@@ -256,7 +256,7 @@ fn the_same_request_again(client: &mut Client) {
 }
 
 /// A client retries on another node with the same idempotency key. The first node notices the disconnect only afterwards.
-fn a_retry_survives_the_abandoned_request(cluster: &Cluster, client: &mut Client) {
+fn a_retry_survives_the_abandoned_request(cluster: &DevCluster, client: &mut Client) {
     let holder = acquire(client, "retry", &json!({"ttl": 30})).done();
     let body = json!({"ttl": 30, "wait": 60});
     let target = "/v1/locks/retry/acquire";
@@ -325,7 +325,7 @@ fn bad_input(client: &mut Client) {
 /// Each holder increments a counter with a fenced read-modify-write, so a lost update reveals two holders.
 #[test]
 fn one_holder_at_a_time_while_nodes_are_killed() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     kv::put(&mut cluster.client(1), "/counted/n", &json!(0));
     let over = Arc::new(AtomicBool::new(false));
     let (sender, tokens) = mpsc::channel();

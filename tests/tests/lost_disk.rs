@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_tests::kv;
-use caucus_tests::servers::{Clock, Servers};
+use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::json;
@@ -23,8 +23,8 @@ fn wiped_member_does_not_form_a_quorum_with_a_lagging_member() {
     servers.signal(UP_TO_DATE, Signal::STOP);
     servers.kill(LOSES_ITS_DISK);
     servers.lose_data(LOSES_ITS_DISK);
-    servers.spawn(BEHIND, Clock::Right);
-    servers.spawn(LOSES_ITS_DISK, Clock::Right);
+    servers.spawn(BEHIND, NodeClock::Right);
+    servers.spawn(LOSES_ITS_DISK, NodeClock::Right);
     wait_until("the wiped member to wait for the others", LIMIT, || {
         let said = servers.said(LOSES_ITS_DISK);
         assert_eq!(servers.ended(LOSES_ITS_DISK), None, "{said}");
@@ -42,6 +42,6 @@ fn wiped_member_does_not_form_a_quorum_with_a_lagging_member() {
         assert_eq!(found["value"], json!("of two"), "node {node}");
     }
     // With its disk restored, the node rejoins under its original identity.
-    servers.find_data(LOSES_ITS_DISK);
-    servers.revive(LOSES_ITS_DISK, Clock::Right);
+    servers.restore_data(LOSES_ITS_DISK);
+    servers.revive(LOSES_ITS_DISK, NodeClock::Right);
 }

@@ -1,7 +1,7 @@
 //! Nodes as they run in production: one manually started process each, found by address.
 
 use caucus_tests::http::Client;
-use caucus_tests::process::{Finished, Process, command, run};
+use caucus_tests::process::{Finished, ChildProcess, command, run};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{kv, ports};
 use rustix::process::Signal;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 /// Simulated machines, all on this host, each with its own ports.
 struct Machines {
     // Dropped before the directory.
-    running: Vec<Option<Process>>,
+    running: Vec<Option<ChildProcess>>,
     base: u16,
     dir: TempDir,
 }
@@ -65,7 +65,7 @@ impl Machines {
         let mut command = command(words);
         command.args(place);
         let name = format!("machine-{machine}");
-        let process = Process::start_nodes(command, self.dir.path(), &name);
+        let process = ChildProcess::start_nodes(command, self.dir.path(), &name);
         self.running[machine] = Some(process);
     }
 
@@ -97,8 +97,8 @@ impl Machines {
             if let Some(status) = process.ended() {
                 panic!("machine {machine}: {status}\n{}", process.stderr());
             }
-            let asked = client.request("GET", "/readyz", &[], b"");
-            asked.is_ok_and(|answer| answer.status == 200)
+            let response = client.request("GET", "/readyz", &[], b"");
+            response.is_ok_and(|answer| answer.status == 200)
         });
     }
 
@@ -153,7 +153,7 @@ fn three_statically_configured_servers_form_a_cluster() {
             let id = format!("node.id={}", machine + 1);
             machines.start(machine, &["server", "--config", &file, "--set", &id]);
             if (round, machine) == (0, 2) {
-                waits_aloud(&mut machines.client(machine));
+                serves_probes_while_waiting(&mut machines.client(machine));
             }
         }
         (0..3).for_each(|machine| machines.await_ready(machine));
@@ -175,10 +175,10 @@ fn three_statically_configured_servers_form_a_cluster() {
 }
 
 /// A node that is waiting for its peers responds to liveness probes.
-fn waits_aloud(client: &mut Client) {
+fn serves_probes_while_waiting(client: &mut Client) {
     let mut status = |target| {
-        let asked = client.request("GET", target, &[], b"");
-        asked.map_or(0, |answer| answer.status)
+        let response = client.request("GET", target, &[], b"");
+        response.map_or(0, |answer| answer.status)
     };
     wait_until("the node to pass the liveness probe", LIMIT, || {
         status("/livez") == 200

@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_tests::http::Client;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::wait::{wait_for, wait_until};
-use caucus_tests::{Cluster, Options, kv, sources};
+use caucus_tests::{DevCluster, Options, kv, sources};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -91,7 +91,7 @@ const FAMILIES: [(&str, &str); 61] = [
 
 #[test]
 fn every_documented_family_is_exported_and_accurate() {
-    let cluster = Cluster::start(Options::nodes(3).set("cluster.groups=6"));
+    let cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=6"));
     let mut client = cluster.client(1);
     for number in 0..PUTS {
         let key = format!("/metrics/{number}/key");
@@ -145,14 +145,14 @@ fn every_documented_family_is_exported_and_accurate() {
             assert!(scrape.sum(name, &[]) > 0.0, "node {node}: {name}");
         }
     }
-    as_etcd_says_it(&cluster, &scrapes);
+    check_etcd_metrics(&cluster, &scrapes);
     cluster
         .nodes()
-        .for_each(|node| as_the_page_says_it(&Scrape::of(&mut cluster.client(node))));
+        .for_each(|node| check_documented_metrics(&Scrape::of(&mut cluster.client(node))));
 }
 
 /// `docs/reference/metrics.md` lists every family with its type and labels.
-fn as_the_page_says_it(scrape: &Scrape) {
+fn check_documented_metrics(scrape: &Scrape) {
     let page = sources::root().join("docs/reference/metrics.md");
     let page = std::fs::read_to_string(page).expect("failed to read docs/reference/metrics.md");
     let rows = page.lines().filter_map(|line| {
@@ -181,7 +181,7 @@ fn as_the_page_says_it(scrape: &Scrape) {
 }
 
 /// The etcd-compatible metrics have correct values.
-fn as_etcd_says_it(cluster: &Cluster, scrapes: &[Scrape]) {
+fn check_etcd_metrics(cluster: &DevCluster, scrapes: &[Scrape]) {
     let all = |name| {
         scrapes
             .iter()
@@ -214,8 +214,8 @@ fn as_etcd_says_it(cluster: &Cluster, scrapes: &[Scrape]) {
         assert!(size < scrape.sum("etcd_server_quota_backend_bytes", &[]));
     }
     let mut client = cluster.client(1);
-    let asked = client.request("POST", "/v3/kv/range", &[], br#"{"key": "YQ=="}"#);
-    assert_eq!(asked.expect("the node responds").status, 200);
+    let response = client.request("POST", "/v3/kv/range", &[], br#"{"key": "YQ=="}"#);
+    assert_eq!(response.expect("the node responds").status, 200);
     let labels = [
         ("grpc_service", "etcdserverpb.KV"),
         ("grpc_method", "Range"),
@@ -261,7 +261,7 @@ fn missing_in(scrape: &Scrape) -> Vec<String> {
 /// A client that varies its keys, paths and methods creates no new series.
 #[test]
 fn clients_cannot_increase_label_cardinality() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     strange(&mut client, "first");
     let before = series(&mut client);

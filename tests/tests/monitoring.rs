@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use caucus_tests::http::Client;
 use caucus_tests::kv::encoded;
-use caucus_tests::load::Load;
-use caucus_tests::process::{Finished, Process, feed, finish, run};
+use caucus_tests::load::WriteLoad;
+use caucus_tests::process::{Finished, ChildProcess, feed, finish, run};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, say_skipped};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -27,12 +27,12 @@ fn deployed(name: &str) -> PathBuf {
         .join(name)
 }
 
-fn is_here(program: &str) -> bool {
-    let is_here = finish_if_there(program).is_some();
-    if !is_here {
+fn is_available(program: &str) -> bool {
+    let is_available = finish_if_there(program).is_some();
+    if !is_available {
         say_skipped(&format!("{program} is not installed"));
     }
-    is_here
+    is_available
 }
 
 fn finish_if_there(program: &str) -> Option<Finished> {
@@ -42,7 +42,7 @@ fn finish_if_there(program: &str) -> Option<Finished> {
 
 #[test]
 fn each_alert_fires_only_when_expected() {
-    if !is_here("promtool") {
+    if !is_available("promtool") {
         return;
     }
     for words in ["check config prometheus.yml", "test rules tests.yml"] {
@@ -57,11 +57,11 @@ fn each_alert_fires_only_when_expected() {
 /// A Prometheus server that scrapes a cluster once per second.
 struct Prometheus {
     client: Client,
-    _process: Process,
+    _process: ChildProcess,
 }
 
 impl Prometheus {
-    fn start(cluster: &Cluster) -> Prometheus {
+    fn start(cluster: &DevCluster) -> Prometheus {
         let rules = ["rules.yml", "alerts.yml"].map(|name| deployed("prometheus").join(name));
         let nodes = cluster.nodes().map(|node| cluster.address(node));
         let config = json!({
@@ -84,7 +84,7 @@ impl Prometheus {
                 cluster.dir().join("prometheus").display()
             ))
             .arg(format!("--web.listen-address={address}"));
-        let process = Process::start(command, cluster.dir(), "prometheus");
+        let process = ChildProcess::start(command, cluster.dir(), "prometheus");
         Prometheus {
             client: Client::new(&address),
             _process: process,
@@ -165,7 +165,7 @@ fn lint(node: &mut Client) {
 }
 
 /// The series of a protocol appear with its first request.
-fn requests_of_other_protocols(cluster: &Cluster) {
+fn requests_of_other_protocols(cluster: &DevCluster) {
     let put = json!({"key": "YQ==", "value": "YQ=="});
     assert_eq!(cluster.client(1).post("/v3/kv/put", &put).status, 200);
     let address = ports::zookeeper_address(&cluster.address(1));
@@ -177,14 +177,14 @@ fn requests_of_other_protocols(cluster: &Cluster) {
 
 #[test]
 fn prometheus_finds_all_queried_metrics_and_alerts_on_node_failure() {
-    if !is_here("prometheus") {
+    if !is_available("prometheus") {
         return;
     }
-    let cluster = Cluster::prepare(Options::nodes(3));
+    let cluster = DevCluster::prepare(Options::nodes(3));
     let backups = cluster.dir().join("backups");
     let mut cluster = cluster.with(&format!("backup.to={}", backups.display()));
     cluster.up();
-    let load = Load::start(&cluster, 2);
+    let load = WriteLoad::start(&cluster, 2);
     let mut prometheus = Prometheus::start(&cluster);
     let endpoints = cluster.endpoints();
     run(&format!("lock watched --endpoints {endpoints} -- true")).succeeds();

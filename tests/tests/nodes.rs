@@ -4,28 +4,28 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use caucus_tests::http::Client;
-use caucus_tests::load::Load;
+use caucus_tests::load::WriteLoad;
 use caucus_tests::process::{Finished, run_at};
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// Runs a command against the first three nodes.
-fn at(cluster: &Cluster, words: &str) -> Finished {
+fn at(cluster: &DevCluster, words: &str) -> Finished {
     by(cluster, 1..=3, words)
 }
 
 /// Runs a command against the given nodes, which must remain in the cluster.
-fn by(cluster: &Cluster, nodes: RangeInclusive<u32>, words: &str) -> Finished {
+fn by(cluster: &DevCluster, nodes: RangeInclusive<u32>, words: &str) -> Finished {
     let urls = nodes.map(|node| format!("http://{}", cluster.address(node)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
     run_at(&endpoints, &format!("{words} -o json"))
 }
 
-fn shown(cluster: &Cluster, words: &str) -> Value {
+fn shown(cluster: &DevCluster, words: &str) -> Value {
     at(cluster, words).json()
 }
 
@@ -43,8 +43,8 @@ fn replicas_move_and_nodes_are_removed_under_load() {
         // These timeouts exceed the heartbeat delays that a busy machine causes.
         .set("balance.suspect_after_seconds=5")
         .set("balance.dead_after_seconds=10");
-    let mut cluster = Cluster::start(options);
-    let load = Load::start(&cluster, 3);
+    let mut cluster = DevCluster::start(options);
+    let load = WriteLoad::start(&cluster, 3);
     load.await_progress(20, LIMIT);
     // If the placement group's leader has changed since bootstrap, the new leader does not know every node's format
     // level yet.
@@ -108,7 +108,7 @@ fn replicas_move_and_nodes_are_removed_under_load() {
 }
 
 /// Collects the values of a key from a watch until the value is `null`.
-fn follow(mut watching: Messages, key: &str) -> Vec<Value> {
+fn follow(mut watching: NdjsonMessages, key: &str) -> Vec<Value> {
     let mut values = Vec::new();
     loop {
         let message = watching.expect_next();
@@ -125,11 +125,11 @@ fn follow(mut watching: Messages, key: &str) -> Vec<Value> {
 /// Vnodes move with all their data, transparently to clients.
 #[test]
 fn groups_are_added_and_removed_under_load() {
-    let mut cluster = Cluster::start(Options::nodes(3).set("cluster.groups=2"));
-    let load = Load::start(&cluster, 3);
+    let mut cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=2"));
+    let load = WriteLoad::start(&cluster, 3);
     load.await_progress(20, LIMIT);
     let mut client = cluster.client(1);
-    let watching = Messages::open(&cluster.address(2), "/v1/watch?prefix=/");
+    let watching = NdjsonMessages::open(&cluster.address(2), "/v1/watch?prefix=/");
     let watcher = std::thread::spawn(|| follow(watching, "/counted"));
     let held = json!({"ttl": 3600, "owner": "me"});
     let held = client.post("/v1/locks/trip/acquire", &held).done();
@@ -139,7 +139,7 @@ fn groups_are_added_and_removed_under_load() {
     kv::put(&mut client, "/counted", &json!(1));
     at(&cluster, "group add --count 2").succeeds();
     let share = |group: &Value| group["arc_share"].as_f64().unwrap_or(0.0);
-    let have = |cluster: &Cluster, groups: usize| {
+    let have = |cluster: &DevCluster, groups: usize| {
         let shown = shown(cluster, "rebalance");
         let all = shown["groups"].as_array().expect("groups");
         let is_even = |group: &&Value| (share(group) * groups as f64 - 1.0).abs() <= 0.05;
@@ -175,7 +175,7 @@ fn groups_are_added_and_removed_under_load() {
     at(&cluster, "rebalance resume").succeeds();
     at(&cluster, "vnode move 70000 --to 2").fails(1, &["vnode_not_found"]);
     wait_until("three groups to be balanced", LIMIT, || have(&cluster, 3));
-    plans_are_applied_and_taken_back(&cluster);
+    plans_are_applied_and_undone(&cluster);
     at(&cluster, "rebalance pause").succeeds();
     a_watch_of_one_group_follows_its_key(&cluster, &mut client);
     kv::put(&mut client, "/counted", &json!(3));
@@ -193,7 +193,7 @@ fn groups_are_added_and_removed_under_load() {
 }
 
 /// Applies and undoes rebalance plans. Expects the balanced groups 2, 3 and 4.
-fn plans_are_applied_and_taken_back(cluster: &Cluster) {
+fn plans_are_applied_and_undone(cluster: &DevCluster) {
     let vnodes = |group: u32| {
         let listed = shown(cluster, &format!("vnode list --group {group}"));
         let listed = listed.as_array().expect("vnodes").iter();
@@ -227,10 +227,10 @@ fn plans_are_applied_and_taken_back(cluster: &Cluster) {
 }
 
 /// A single-group watch resumes in the group that its key moves to. Expects the groups 2, 3 and 4.
-fn a_watch_of_one_group_follows_its_key(cluster: &Cluster, client: &mut Client) {
+fn a_watch_of_one_group_follows_its_key(cluster: &DevCluster, client: &mut Client) {
     kv::put(client, "/followed", &json!(0));
     let watch = "/v1/watch?key=/followed&order=group";
-    let watching = Messages::open(&cluster.address(2), watch);
+    let watching = NdjsonMessages::open(&cluster.address(2), watch);
     let watcher = std::thread::spawn(|| follow(watching, "/followed"));
     for value in 1..=3 {
         kv::put(client, "/followed", &json!(value));
@@ -249,21 +249,21 @@ fn a_watch_of_one_group_follows_its_key(cluster: &Cluster, client: &mut Client) 
 #[test]
 fn all_initial_nodes_can_be_replaced() {
     const STAY: RangeInclusive<u32> = 4..=6;
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     for expected in STAY {
         assert_eq!(cluster.join(), expected);
     }
-    let load = Load::start(&cluster, 3);
+    let load = WriteLoad::start(&cluster, 3);
     load.await_progress(20, LIMIT);
     let mut client = cluster.client(5);
-    let watching = Messages::open(&cluster.address(5), "/v1/watch?prefix=/");
+    let watching = NdjsonMessages::open(&cluster.address(5), "/v1/watch?prefix=/");
     let watcher = std::thread::spawn(|| follow(watching, "/counted"));
     let held = json!({"ttl": 3600, "owner": "me"});
     let held = client.post("/v1/locks/trip/acquire", &held).done();
     wait_until("the format level upgrade", LIMIT, || {
         by(&cluster, STAY, "cluster upgrade").code == Some(0)
     });
-    let leader = |cluster: &Cluster| by(cluster, STAY, "group show 0").json()["leader"].clone();
+    let leader = |cluster: &DevCluster| by(cluster, STAY, "group show 0").json()["leader"].clone();
     by(&cluster, STAY, "group add-replica 0 --on 4 --wait").succeeds();
     by(&cluster, STAY, "group transfer-leader 0 --to 4").succeeds();
     wait_until("a joined node to lead the placement group", LIMIT, || {

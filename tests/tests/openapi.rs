@@ -3,14 +3,14 @@
 
 use std::process::Command;
 
-use caucus_tests::{Cluster, Options, say_skipped, sources};
+use caucus_tests::{DevCluster, Options, say_skipped, sources};
 
 /// The exit code of `tests/openapi/check` when schemathesis is unavailable.
 const MISSING: i32 = 77;
 
 #[test]
 fn responses_conform_to_the_openapi_specification() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let check = sources::root().join("tests/openapi/check");
     let url = format!("http://{}", cluster.address(1));
     let done = Command::new(check)

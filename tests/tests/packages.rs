@@ -6,9 +6,9 @@ use std::io::Write;
 use std::process::Stdio;
 use std::time::Duration;
 
-use caucus_tests::process::{Process, command, run};
+use caucus_tests::process::{ChildProcess, command, run};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, kv, packages, say_skipped};
+use caucus_tests::{DevCluster, Options, kv, packages, say_skipped};
 use serde_json::{Value, json};
 
 const IMPORT_LIMIT: Duration = Duration::from_secs(120);
@@ -24,7 +24,7 @@ fn the_package_database_survives_a_killed_node_and_a_restart() {
         "{} packages are too few for the test",
         records.len()
     );
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     import_while_a_node_dies(&mut cluster, &records);
     for node in [2, 3] {
         check(&cluster, node, &records);
@@ -38,7 +38,7 @@ fn the_package_database_survives_a_killed_node_and_a_restart() {
 }
 
 /// The import reads from a pipe, so that the test controls the halfway point.
-fn import_while_a_node_dies(cluster: &mut Cluster, records: &BTreeMap<String, Value>) {
+fn import_while_a_node_dies(cluster: &mut DevCluster, records: &BTreeMap<String, Value>) {
     let lines: Vec<String> = records
         .iter()
         .map(|(key, value)| format!("{}\n", json!({"key": key, "value": value})))
@@ -48,7 +48,7 @@ fn import_while_a_node_dies(cluster: &mut Cluster, records: &BTreeMap<String, Va
     let mut command = command(&format!("kv import - --batch 5 --endpoints {endpoints}"));
     let (reader, mut writer) = std::io::pipe().expect("a pipe");
     command.stdin(Stdio::from(reader));
-    let mut import = Process::start(command, cluster.dir(), "import");
+    let mut import = ChildProcess::start(command, cluster.dir(), "import");
     // The import must have sent part of the first half, not merely buffered it.
     let early = records
         .keys()
@@ -78,7 +78,7 @@ fn import_while_a_node_dies(cluster: &mut Cluster, records: &BTreeMap<String, Va
 }
 
 /// Checks every record through one node, both individually and in a listing.
-fn check(cluster: &Cluster, node: u32, records: &BTreeMap<String, Value>) {
+fn check(cluster: &DevCluster, node: u32, records: &BTreeMap<String, Value>) {
     let mut client = cluster.client(node);
     for (key, value) in records {
         let found = kv::get(&mut client, key).unwrap_or_else(|| panic!("node {node} has no {key}"));
@@ -101,7 +101,7 @@ fn check(cluster: &Cluster, node: u32, records: &BTreeMap<String, Value>) {
 }
 
 /// Checks that `export` returns the records that `import` read.
-fn check_export(cluster: &Cluster, records: &BTreeMap<String, Value>) {
+fn check_export(cluster: &DevCluster, records: &BTreeMap<String, Value>) {
     let endpoints = cluster.endpoints();
     let export = run(&format!(
         "kv export --prefix /packages/ --endpoints {endpoints}"

@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use caucus_power::{Call, Loss, Lost, variable};
+use caucus_power::{FileCall, Loss, Lost, variable};
 use caucus_tests::http::Client;
-use caucus_tests::load::{Ledger, Load};
+use caucus_tests::load::{Ledger, WriteLoad};
 use caucus_tests::random::Random;
 use caucus_tests::wait::{Stopwatch, pause, wait_until};
-use caucus_tests::{Cluster, Options, kv, replicas};
+use caucus_tests::{DevCluster, Options, kv, replicas};
 use serde_json::{Value, json};
 
 const WRITERS: usize = 6;
@@ -24,12 +24,12 @@ const ROUNDS: u64 = 6;
 /// The number of power losses for each cluster of the soak test.
 const SOAK_ROUNDS: u64 = 12;
 /// The file operations that create SST files, rotate a WAL or purge one.
-const STEPS: [(Call, &str); 5] = [
-    (Call::Create, ".sst"),
-    (Call::Sync, ".sst"),
-    (Call::Sync, "MANIFEST"),
-    (Call::Create, ".log"),
-    (Call::Remove, ".log"),
+const STEPS: [(FileCall, &str); 5] = [
+    (FileCall::Create, ".sst"),
+    (FileCall::Sync, ".sst"),
+    (FileCall::Sync, "MANIFEST"),
+    (FileCall::Create, ".log"),
+    (FileCall::Remove, ".log"),
 ];
 /// The size of one filler value.
 const FILLING_BYTES: usize = 32 << 10;
@@ -51,7 +51,7 @@ fn purging() -> Options {
         .set("raft.log_bytes_kept=65536")
 }
 
-fn check_all(cluster: &Cluster, ledgers: &[Ledger]) {
+fn check_all(cluster: &DevCluster, ledgers: &[Ledger]) {
     for node in cluster.nodes() {
         let mut client = cluster.client(node);
         for ledger in ledgers {
@@ -61,7 +61,7 @@ fn check_all(cluster: &Cluster, ledgers: &[Ledger]) {
 }
 
 /// Asserts that every acknowledged write is present and that all replicas are identical.
-fn check_in_the_end(cluster: &Cluster, load: Load) {
+fn check_final_state(cluster: &DevCluster, load: WriteLoad) {
     check_all(cluster, &load.finish());
     let address = |node| (node, cluster.peer_address(node));
     let addresses: Vec<_> = cluster.nodes().map(address).collect();
@@ -69,9 +69,9 @@ fn check_in_the_end(cluster: &Cluster, load: Load) {
 }
 
 /// Cuts and restores power repeatedly under load, at times derived from the seed.
-fn lives(cluster: &mut Cluster, rounds: u64, seed: u64, mut after: impl FnMut(&Cluster)) {
+fn cycle_power(cluster: &mut DevCluster, rounds: u64, seed: u64, mut after: impl FnMut(&DevCluster)) {
     let mut random = Random::nth(seed, 0);
-    let load = Load::start(cluster, WRITERS);
+    let load = WriteLoad::start(cluster, WRITERS);
     let mut all = Lost::default();
     for _ in 0..rounds {
         load.await_progress(1 + random.below(40), LIMIT);
@@ -84,18 +84,18 @@ fn lives(cluster: &mut Cluster, rounds: u64, seed: u64, mut after: impl FnMut(&C
         after(cluster);
     }
     load.await_progress(10, LIMIT);
-    check_in_the_end(cluster, load);
+    check_final_state(cluster, load);
     assert!(all.files > 0, "no file lost any data: {all:?}");
 }
 
 #[test]
 fn all_nodes_lose_power_under_load() {
-    let mut cluster = Cluster::start(options(3));
-    lives(&mut cluster, ROUNDS, 1, |_| {});
+    let mut cluster = DevCluster::start(options(3));
+    cycle_power(&mut cluster, ROUNDS, 1, |_| {});
 }
 
 /// Cuts power to all nodes as soon as one of them reaches the given file operation.
-fn lose_power_at((call, part): (Call, &str), cluster: &mut Cluster, random: &mut Random) {
+fn lose_power_at((call, part): (FileCall, &str), cluster: &mut DevCluster, random: &mut Random) {
     let armed = cluster.power().die_at(call, part, 1 + random.below(4));
     armed.expect("the test directory is writable");
     wait_until(&format!("{call:?} of {part}"), LIMIT, || {
@@ -110,16 +110,16 @@ fn lose_power_at((call, part): (Call, &str), cluster: &mut Cluster, random: &mut
 /// Unflushed state is lost, so the Raft log must still contain its entries.
 #[test]
 fn all_nodes_lose_power_during_a_flush() {
-    let mut cluster = Cluster::start(purging());
+    let mut cluster = DevCluster::start(purging());
     let mut random = Random::nth(6, 0);
-    let load = Load::start(&cluster, WRITERS);
+    let load = WriteLoad::start(&cluster, WRITERS);
     let filling = Filling::start(&cluster);
     for step in STEPS {
         lose_power_at(step, &mut cluster, &mut random);
         load.await_progress(5, LIMIT);
     }
     drop(filling);
-    check_in_the_end(&cluster, load);
+    check_final_state(&cluster, load);
 }
 
 /// Tests clusters in sequence for `SOAK_SECONDS`, with consecutive seeds starting at `SOAK_SEED`. Power is cut at a
@@ -144,9 +144,9 @@ fn soak() {
 }
 
 fn soak_one(seed: u64) {
-    let mut cluster = Cluster::start(purging());
+    let mut cluster = DevCluster::start(purging());
     let mut random = Random::nth(seed, 0);
-    let load = Load::start(&cluster, WRITERS);
+    let load = WriteLoad::start(&cluster, WRITERS);
     let filling = Filling::start(&cluster);
     for _ in 0..SOAK_ROUNDS {
         load.await_progress(1 + random.below(40), LIMIT);
@@ -160,14 +160,14 @@ fn soak_one(seed: u64) {
     }
     load.await_progress(10, LIMIT);
     drop(filling);
-    check_in_the_end(&cluster, load);
+    check_final_state(&cluster, load);
 }
 
 #[test]
 fn each_node_loses_power_in_turn() {
-    let mut cluster = Cluster::start(options(3));
+    let mut cluster = DevCluster::start(options(3));
     let mut random = Random::nth(2, 0);
-    let load = Load::start(&cluster, WRITERS);
+    let load = WriteLoad::start(&cluster, WRITERS);
     for node in cluster.nodes() {
         load.await_progress(1 + random.below(40), LIMIT);
         cluster.lose_power_of(node, Loss::one(&mut random), &mut random);
@@ -175,22 +175,22 @@ fn each_node_loses_power_in_turn() {
         cluster.revive(node);
     }
     load.await_progress(10, LIMIT);
-    check_in_the_end(&cluster, load);
+    check_final_state(&cluster, load);
 }
 
 /// B2: a replica that has no peers to wait for must wait for its own fsync.
 #[test]
 fn b2_single_replica_keeps_acknowledged_writes_after_power_loss() {
-    let mut cluster = Cluster::start(options(1));
-    lives(&mut cluster, ROUNDS, 3, |_| {});
+    let mut cluster = DevCluster::start(options(1));
+    cycle_power(&mut cluster, ROUNDS, 3, |_| {});
 }
 
 /// B3: neither the current revision nor the compacted revision decreases, and no key is lost.
 #[test]
 fn b3_power_loss_during_compaction_does_not_roll_back_revisions() {
-    let mut cluster = Cluster::start(options(1));
+    let mut cluster = DevCluster::start(options(1));
     let compactions = Compactions::start(&cluster);
-    lives(&mut cluster, ROUNDS, 4, |cluster| {
+    cycle_power(&mut cluster, ROUNDS, 4, |cluster| {
         let mut client = cluster.client(1);
         let told = compactions.told();
         let put = kv::put(&mut client, "/compact/b", &json!("after"));
@@ -213,7 +213,7 @@ fn revision(answer: &Value) -> u64 {
 
 /// The results that the cluster has acknowledged so far.
 #[derive(Debug, Clone, Copy, Default)]
-struct Told {
+struct CompactionProgress {
     revision: u64,
     compacted: u64,
     defragmented: u64,
@@ -226,7 +226,7 @@ struct Filling {
 }
 
 impl Filling {
-    fn start(cluster: &Cluster) -> Filling {
+    fn start(cluster: &DevCluster) -> Filling {
         let stop = Arc::new(AtomicBool::new(false));
         let mut client = cluster.client(1);
         let worker = std::thread::spawn({
@@ -261,14 +261,14 @@ impl Drop for Filling {
 
 /// A background client that writes, compacts and defragments continuously.
 struct Compactions {
-    told: Arc<Mutex<Told>>,
+    told: Arc<Mutex<CompactionProgress>>,
     stop: Arc<AtomicBool>,
     worker: JoinHandle<()>,
 }
 
 impl Compactions {
-    fn start(cluster: &Cluster) -> Compactions {
-        let told = Arc::new(Mutex::new(Told::default()));
+    fn start(cluster: &DevCluster) -> Compactions {
+        let told = Arc::new(Mutex::new(CompactionProgress::default()));
         let stop = Arc::new(AtomicBool::new(false));
         let mut client = cluster.client(1);
         let worker = std::thread::spawn({
@@ -284,11 +284,11 @@ impl Compactions {
         Compactions { told, stop, worker }
     }
 
-    fn told(&self) -> Told {
+    fn told(&self) -> CompactionProgress {
         *self.told.lock().expect("the mutex is not poisoned")
     }
 
-    fn finish(self) -> Told {
+    fn finish(self) -> CompactionProgress {
         self.stop.store(true, Ordering::Relaxed);
         self.worker.join().expect("the worker panicked");
         *self.told.lock().expect("the mutex is not poisoned")
@@ -297,9 +297,9 @@ impl Compactions {
 
 /// Runs one round of write, compaction and defragmentation. Returns `None` if the node did not respond or rejected the
 /// write.
-fn compact(client: &mut Client, told: &Mutex<Told>) -> Option<()> {
+fn compact(client: &mut Client, told: &Mutex<CompactionProgress>) -> Option<()> {
     let note =
-        |change: &dyn Fn(&mut Told)| change(&mut told.lock().expect("the mutex is not poisoned"));
+        |change: &dyn Fn(&mut CompactionProgress)| change(&mut told.lock().expect("the mutex is not poisoned"));
     let put = kv::put_once(client, "/compact/a", &json!("again"), &[]).ok()?;
     let written = [200, 201]
         .contains(&put.status)
@@ -328,7 +328,7 @@ fn compact(client: &mut Client, told: &Mutex<Told>) -> Option<()> {
 fn skipped_fsyncs_are_detected() {
     // With large write buffers there is only one WAL, and RocksDB cannot know how long it was.
     let planted = Options::nodes(3).power().env(variable::LIE, ".log");
-    let mut cluster = Cluster::start(planted);
+    let mut cluster = DevCluster::start(planted);
     // Make the initial files durable so that the nodes can restart. Only the acknowledged writes are never synced.
     let data = cluster.dir().join("data");
     cluster
@@ -345,7 +345,7 @@ fn skipped_fsyncs_are_detected() {
             .ok()
     };
     let before: Vec<_> = marks.iter().map(written).collect();
-    let load = Load::start(&cluster, WRITERS);
+    let load = WriteLoad::start(&cluster, WRITERS);
     load.await_progress(20, LIMIT);
     wait_until("the sync markers to be written", LIMIT, || {
         marks

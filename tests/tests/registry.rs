@@ -2,9 +2,9 @@
 
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count, fields};
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 #[test]
 fn service_instance_lifecycle() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
-    let mut seen = Messages::open(&cluster.address(2), "/v1/services/web/watch");
+    let mut seen = NdjsonMessages::open(&cluster.address(2), "/v1/services/web/watch");
     assert_eq!(seen.expect_next()["instances"], json!([]));
     let one = json!({
         "address": "10.0.0.1", "port": 80, "tags": ["blue"], "metadata": {"zone": "a"},
@@ -47,7 +47,7 @@ fn service_instance_lifecycle() {
     let healthy = client.get("/v1/services/web?healthy").done();
     assert_eq!(count(&healthy["instances"]), 1, "{healthy}");
     beat(&mut client, json!({"status": "passing"})).done();
-    dies_slowly(&mut seen);
+    turns_critical_then_expires(&mut seen);
     assert_eq!(
         beat(&mut client, json!({})).problem_code(),
         "instance_not_found"
@@ -64,8 +64,8 @@ fn service_instance_lifecycle() {
 }
 
 /// Without heartbeats, an instance first becomes critical and is then removed.
-fn dies_slowly(seen: &mut Messages) {
-    let statuses = |seen: &mut Messages| {
+fn turns_critical_then_expires(seen: &mut NdjsonMessages) {
+    let statuses = |seen: &mut NdjsonMessages| {
         let message = seen.expect_next();
         let instances = message["instances"].as_array().expect("instances").clone();
         let one = instances
@@ -132,7 +132,7 @@ fn serve(status: Arc<AtomicU16>) -> u16 {
 /// The nodes run health checks, and the checks continue after the checking node is killed.
 #[test]
 fn health_checks_survive_node_failure() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(3);
     let answers = Arc::new(AtomicU16::new(200));
     let port = serve(answers.clone());
@@ -179,9 +179,9 @@ fn health_checks_survive_node_failure() {
 
 #[test]
 fn members_join_in_order() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
-    let mut seen = Messages::open(&cluster.address(3), "/v1/members/db/watch");
+    let mut seen = NdjsonMessages::open(&cluster.address(3), "/v1/members/db/watch");
     assert_eq!(seen.expect_next()["members"], json!([]));
     let mut joined = Vec::new();
     for n in 0..3 {
@@ -212,11 +212,11 @@ fn members_join_in_order() {
     assert_eq!(stale.problem_code(), "member_not_found");
     client.delete("/v1/members/db/m1").done();
     assert_eq!(seen.expect_next()["event"], "left");
-    leaves_by_itself(&mut client, &mut seen);
+    member_expires(&mut client, &mut seen);
 }
 
 /// A member leaves when its TTL expires.
-fn leaves_by_itself(client: &mut Client, seen: &mut Messages) {
+fn member_expires(client: &mut Client, seen: &mut NdjsonMessages) {
     let brief = client.post("/v1/members/db", &json!({"ttl": 1}));
     let brief = brief.json();
     assert_eq!(brief["id"], brief["lease"]);
@@ -237,7 +237,7 @@ fn leaves_by_itself(client: &mut Client, seen: &mut Messages) {
 
 #[test]
 fn barriers_and_counters() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
         single(&cluster, &mut client),
@@ -246,7 +246,7 @@ fn barriers_and_counters() {
     );
 }
 
-fn single(cluster: &Cluster, client: &mut Client) {
+fn single(cluster: &DevCluster, client: &mut Client) {
     client.post("/v1/barriers/b/wait", &json!({})).done();
     client.put("/v1/barriers/b", &Value::Null).done();
     assert_eq!(client.get("/v1/barriers/b").done()["closed"], json!(true));
@@ -256,7 +256,7 @@ fn single(cluster: &Cluster, client: &mut Client) {
         .map(|node| {
             cluster
                 .client(node)
-                .post_beside("/v1/barriers/b/wait", json!({"wait": 60}))
+                .post_in_background("/v1/barriers/b/wait", json!({"wait": 60}))
         })
         .collect();
     assert!(waiting.iter().all(|answers| answers.try_recv().is_err()));
@@ -269,18 +269,18 @@ fn single(cluster: &Cluster, client: &mut Client) {
     }
 }
 
-fn double(cluster: &Cluster, client: &mut Client) {
+fn double(cluster: &DevCluster, client: &mut Client) {
     for _round in 0..2 {
         let ask = json!({"parties": 3, "ttl": 30, "wait": 60});
         let target = "/v1/barriers/d/enter";
         let first: Vec<_> = (1..=2)
-            .map(|node| cluster.client(node).post_beside(target, ask.clone()))
+            .map(|node| cluster.client(node).post_in_background(target, ask.clone()))
             .collect();
         wait_until("two parties to enter", LIMIT, || {
             client.get("/v1/barriers/d").done()["parties"] == json!(2)
         });
         assert!(first.iter().all(|answers| answers.try_recv().is_err()));
-        let third = cluster.client(3).post_beside(target, ask.clone());
+        let third = cluster.client(3).post_in_background(target, ask.clone());
         let mut parties = Vec::new();
         for answers in first.iter().chain([&third]) {
             let entered = answers.recv_timeout(LIMIT).expect("the party enters");
@@ -292,7 +292,7 @@ fn double(cluster: &Cluster, client: &mut Client) {
         let leave = "/v1/barriers/d/leave";
         let leaving: Vec<_> = parties[..2]
             .iter()
-            .map(|party| cluster.client(1).post_beside(leave, party.clone()))
+            .map(|party| cluster.client(1).post_in_background(leave, party.clone()))
             .collect();
         wait_until("one party to remain", LIMIT, || {
             client.get("/v1/barriers/d").done()["parties"] == json!(1)
@@ -319,7 +319,7 @@ fn double(cluster: &Cluster, client: &mut Client) {
     assert_eq!(bad.status, 400);
 }
 
-fn counters(cluster: &Cluster, client: &mut Client) {
+fn counters(cluster: &DevCluster, client: &mut Client) {
     // The numbers have no gaps, whichever client takes them.
     let takers: Vec<_> = (0..4)
         .map(|n| {

@@ -5,23 +5,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use caucus_tests::http::{Answer, Connection};
-use caucus_tests::process::{Process, command};
-use caucus_tests::servers::{Clock, Servers};
+use caucus_tests::http::{HttpResponse, Connection};
+use caucus_tests::process::{ChildProcess, command};
+use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::wait_until;
 
-const CUSTOMERS: usize = 6;
+const CLIENTS: usize = 6;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Clients that send requests continuously. Each uses one connection until the server sends `Connection: close`.
-struct Customers<'a> {
+struct RestartClients<'a> {
     addresses: &'a [String],
     is_over: AtomicBool,
     /// The number of acknowledged writes of each client.
     answered: Vec<AtomicU64>,
 }
 
-impl Customers<'_> {
+impl RestartClients<'_> {
     /// Writes and reads until stopped. Any failed request is an error.
     fn ask(&self, number: usize) -> Result<(), String> {
         let mut at = number;
@@ -60,7 +60,7 @@ impl Customers<'_> {
     }
 
     /// Checks a response and returns whether the server is closing the connection.
-    fn check(&self, at: usize, what: &str, answer: io::Result<Answer>) -> Result<bool, String> {
+    fn check(&self, at: usize, what: &str, answer: io::Result<HttpResponse>) -> Result<bool, String> {
         let answer = answer.map_err(|error| format!("{what} at {}: {error}", self.address(at)))?;
         match answer.status {
             200 | 201 => Ok(answer.header("connection") == Some("close")),
@@ -97,11 +97,11 @@ fn a_rolling_restart_fails_no_request_and_loses_no_event() {
     ];
     let mut watch = command(&watch);
     watch.args(["--endpoints", &urls.join(",")]);
-    let watch = Process::start(watch, servers.dir(), "watch");
-    let customers = Customers {
+    let watch = ChildProcess::start(watch, servers.dir(), "watch");
+    let customers = RestartClients {
         addresses: &addresses,
         is_over: AtomicBool::new(false),
-        answered: (0..CUSTOMERS).map(|_| AtomicU64::new(0)).collect(),
+        answered: (0..CLIENTS).map(|_| AtomicU64::new(0)).collect(),
     };
     let failed: Vec<String> = thread::scope(|scope| {
         let ask = |number| {
@@ -115,12 +115,12 @@ fn a_rolling_restart_fails_no_request_and_loses_no_event() {
                 asked
             })
         };
-        let asking: Vec<_> = (0..CUSTOMERS).map(ask).collect();
+        let asking: Vec<_> = (0..CLIENTS).map(ask).collect();
         for node in servers.nodes() {
             customers.await_progress();
             servers.stop(node);
             customers.await_progress();
-            servers.revive(node, Clock::Right);
+            servers.revive(node, NodeClock::Right);
         }
         customers.await_progress();
         customers.is_over.store(true, Ordering::Relaxed);

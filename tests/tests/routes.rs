@@ -2,8 +2,8 @@
 
 use caucus_tests::http::Client;
 use caucus_tests::process::run;
-use caucus_tests::stream::Messages;
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::stream::NdjsonMessages;
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
 /// Returns the distinct groups that own the keys of one directory.
@@ -24,9 +24,9 @@ fn value(client: &mut Client, key: &str) -> Value {
 
 #[test]
 fn a_rule_spreads_a_directory_that_has_no_keys_yet() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
-    let mut seen = Messages::open(&cluster.address(2), "/v1/watch?prefix=/jobs/");
+    let mut seen = NdjsonMessages::open(&cluster.address(2), "/v1/watch?prefix=/jobs/");
     let empty = client.get("/v1/routes").done();
     assert_eq!(empty, json!({ "version": 0, "routes": [] }));
     assert_eq!(groups(&mut client, "/jobs/").len(), 1);
@@ -44,13 +44,13 @@ fn a_rule_spreads_a_directory_that_has_no_keys_yet() {
     for key in &keys {
         kv::put(&mut other, key, &json!(1));
     }
-    let mut told = Vec::new();
-    while told.len() < keys.len() {
+    let mut received = Vec::new();
+    while received.len() < keys.len() {
         let message = seen.expect_next();
         let changes = message["changes"].as_array().into_iter().flatten();
-        told.extend(changes.map(|change| change["key"].as_str().expect("a key").to_owned()));
+        received.extend(changes.map(|change| change["key"].as_str().expect("a key").to_owned()));
     }
-    assert_eq!(told, keys);
+    assert_eq!(received, keys);
     let listed = client.get("/v1/kv?prefix=/jobs/").done();
     let listed = listed["items"].as_array().expect("items").len();
     assert_eq!(listed, keys.len());
@@ -88,7 +88,7 @@ fn refused(client: &mut Client, route: &str) {
     }
 }
 
-fn commands(cluster: &Cluster) {
+fn commands(cluster: &DevCluster) {
     let endpoints = format!("http://{}", cluster.address(2));
     let caucus = |words: &[&str]| {
         let place = ["--endpoints", &endpoints, "-o", "json"];

@@ -6,14 +6,14 @@ use std::time::Duration;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::strace::{Strace, Sync};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, kv, say_skipped};
+use caucus_tests::{DevCluster, Options, kv, say_skipped};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const GOOD: u32 = 1;
 const SLOW: [u32; 2] = [2, 3];
 
-fn refused(cluster: &Cluster, nodes: &[u32]) -> f64 {
+fn refused(cluster: &DevCluster, nodes: &[u32]) -> f64 {
     let refused = |node: &u32| {
         let scrape = Scrape::of(&mut cluster.client(*node));
         scrape.sum("caucus_raft_proposals_total", &[("result", "refused")])
@@ -23,10 +23,10 @@ fn refused(cluster: &Cluster, nodes: &[u32]) -> f64 {
 
 #[test]
 fn cluster_with_two_slow_disks_of_three_stays_available() {
-    if !Strace::is_here() {
+    if !Strace::is_available() {
         return say_skipped("strace is not installed or not permitted to trace processes");
     }
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     for delay in [400, 800].map(Duration::from_millis) {
         let slowed =
             SLOW.map(|node| Strace::syncs(cluster.pid(node), Sync::Slow(delay), cluster.dir()));

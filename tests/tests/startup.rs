@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use caucus_tests::process::{Process, command, feed, finish, is_alive, run};
+use caucus_tests::process::{ChildProcess, command, feed, finish, is_alive, run};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, kv, ports};
+use caucus_tests::{DevCluster, Options, kv, ports};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -101,7 +101,7 @@ fn an_address_that_is_not_assigned_yet_is_a_transient_failure() {
     // This address is reserved for documentation, so no interface has it. The node only tries to bind it.
     let address = "192.0.2.1:7400";
     let server = command(&["server", "--config", &config, "--listen-client", address]);
-    let mut node = Process::start_nodes(server, dir.path(), "node");
+    let mut node = ChildProcess::start_nodes(server, dir.path(), "node");
     assert_eq!(node.wait(STOP_LIMIT), Some(1), "{}", node.stderr());
     assert!(node.stderr().contains(address), "{}", node.stderr());
 }
@@ -144,7 +144,7 @@ fn seed_with_a_scheme_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let mut join = command("join --seed http://127.0.0.1:7401 --data-dir");
     join.arg(dir.path().join("data"));
-    let mut node = Process::start_nodes(join, dir.path(), "node");
+    let mut node = ChildProcess::start_nodes(join, dir.path(), "node");
     assert_eq!(node.wait(STOP_LIMIT), Some(2), "{}", node.stderr());
     assert!(node.stderr().contains("host:port"), "{}", node.stderr());
 }
@@ -187,7 +187,7 @@ fn config_warnings_are_logged_regardless_of_the_filter() {
     let mut join = command(&["join", "--seed", &seed, "--config", &config]);
     join.args(["--log", "off", "--set", "node.roles=router"]);
     join.env("CAUCUS_DATA_DIR", "secret");
-    let node = Process::start_nodes(join, dir.path(), "node");
+    let node = ChildProcess::start_nodes(join, dir.path(), "node");
     wait_until("the warnings", STOP_LIMIT, || {
         let log = node.stderr();
         log.contains("CAUCUS_DATA_DIR") && log.contains("node.roles: `caucus join` ignores")
@@ -257,7 +257,7 @@ fn with_identity(field: &str) -> (tempfile::TempDir, String) {
 
 #[test]
 fn data_directory_in_use_is_rejected() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let config = cluster.node_dir(1).join("caucus.toml");
     let port = ports::free_base(1);
     let (client, peer) = (
@@ -327,7 +327,7 @@ fn an_import_of_indented_json_stops_at_the_first_line() {
 #[test]
 fn data_survives_a_restart() {
     for nodes in [1, 3] {
-        let mut cluster = Cluster::start(Options::nodes(nodes));
+        let mut cluster = DevCluster::start(Options::nodes(nodes));
         let value = json!({"kept": nodes});
         kv::put(&mut cluster.client(1), "/kept/key", &value);
         for _ in 0..2 {
@@ -351,7 +351,7 @@ fn dev_prints_ready_once_and_stops_its_nodes_on_exit() {
         (Signal::INT, Some(0)),
         (Signal::KILL, None),
     ] {
-        let mut cluster = Cluster::start(Options::nodes(3));
+        let mut cluster = DevCluster::start(Options::nodes(3));
         let expected = format!("ready http://{}\n", cluster.address(1));
         let pids: Vec<u32> = cluster.nodes().map(|node| cluster.pid(node)).collect();
         assert!(pids.iter().all(|pid| is_alive(*pid)));
@@ -367,7 +367,7 @@ fn dev_prints_ready_once_and_stops_its_nodes_on_exit() {
 
 #[test]
 fn dev_does_not_restart_a_dead_node() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let pid = cluster.pid(2);
     cluster.kill(2);
     let dev = cluster.dev();

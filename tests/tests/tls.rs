@@ -7,7 +7,7 @@ use std::time::Duration;
 use caucus_tests::http::Client;
 use caucus_tests::process::{Finished, finish, run};
 use caucus_tests::wait::LIMIT;
-use caucus_tests::{Cluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, say_skipped};
 use caucus_tls::{ClientFiles, Connector, Identity};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -46,7 +46,7 @@ fn cluster_works_with_mutual_tls() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut options = Options::nodes(3).set("tls.client_names=client");
     options.args.push("--tls".to_owned());
-    let cluster = Cluster::prepare(options);
+    let cluster = DevCluster::prepare(options);
     let data = cluster.node_dir(1);
     let data = data
         .parent()
@@ -136,7 +136,7 @@ fn through_etcdctl(endpoints: &str, files: &Files<'_>) {
     assert!(etcdctl(&["member", "list"]).contains("https://127.0.0.1:"));
 }
 
-fn outsiders(cluster: &Cluster, endpoints: &str, files: &Files<'_>, dir: &Path) {
+fn outsiders(cluster: &DevCluster, endpoints: &str, files: &Files<'_>, dir: &Path) {
     let refused = |shown: &[String], why: &str| {
         caucus(endpoints, shown, &["kv", "get", "a"]).fails(1, &[why]);
     };
@@ -168,7 +168,7 @@ fn outsiders(cluster: &Cluster, endpoints: &str, files: &Files<'_>, dir: &Path) 
 }
 
 /// New certificates apply to new connections. An open connection keeps working.
-fn new_certificates(cluster: &Cluster, files: &Files<'_>) {
+fn new_certificates(cluster: &DevCluster, files: &Files<'_>) {
     let address = cluster.address(1);
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     runtime.block_on(async {

@@ -2,9 +2,9 @@
 
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count};
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ fn publish(client: &mut Client, topic: &str, values: impl IntoIterator<Item = Va
 
 #[test]
 fn topics_keep_messages_in_order() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
         pages(&cluster, &mut client),
@@ -35,8 +35,8 @@ fn topics_keep_messages_in_order() {
     );
 }
 
-fn pages(cluster: &Cluster, client: &mut Client) {
-    let mut live = Messages::open(&cluster.address(2), "/v1/topics/t/subscribe?from=last");
+fn pages(cluster: &DevCluster, client: &mut Client) {
+    let mut live = NdjsonMessages::open(&cluster.address(2), "/v1/topics/t/subscribe?from=last");
     let first = publish(client, "t", (0..5).map(|n| json!(n)));
     assert_fields(&first, &json!({"first": 0, "last": 4}));
     let headers = [("content-type", "text/plain")];
@@ -54,7 +54,7 @@ fn pages(cluster: &Cluster, client: &mut Client) {
     let keyed = client.get("/v1/topics/t/messages?key=k").done();
     assert_eq!(count(&keyed["messages"]), 1);
     // A subscriber that reconnects resumes after the last message that it received.
-    let mut back = Messages::open_after(
+    let mut back = NdjsonMessages::open_after(
         &cluster.address(3),
         "/v1/topics/t/subscribe?from=first",
         Some(3),
@@ -125,7 +125,7 @@ fn consumers(client: &mut Client) {
 
 /// Each message is delivered to one member. A message that is not acknowledged in time is redelivered to another
 /// member.
-fn shared(cluster: &Cluster, client: &mut Client) {
+fn shared(cluster: &DevCluster, client: &mut Client) {
     publish(client, "s", (0..40).map(|n| json!(n)));
     let base = "/v1/topics/s/consumers/workers";
     client.put(base, &json!({"shared": true})).done();
@@ -227,7 +227,7 @@ fn bad_input(client: &mut Client) {
 /// reported offset, without gaps. A subscriber that reconnects receives each message once, in order.
 #[test]
 fn messages_survive_node_failures() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let publishers: Vec<_> = (0..4)
         .map(|n| {
             let mut clients: Vec<Client> =
@@ -257,7 +257,7 @@ fn messages_survive_node_failures() {
     let mut last = None;
     for node in [1, 2] {
         cluster.kill(node);
-        let mut stream = Messages::open_after(
+        let mut stream = NdjsonMessages::open_after(
             &cluster.address(3),
             "/v1/topics/f/subscribe?from=first",
             last,
@@ -278,7 +278,7 @@ fn messages_survive_node_failures() {
         said.keys().copied().collect::<Vec<u64>>(),
         (0..300).collect::<Vec<u64>>()
     );
-    let mut stream = Messages::open_after(
+    let mut stream = NdjsonMessages::open_after(
         &cluster.address(1),
         "/v1/topics/f/subscribe?from=first",
         last,

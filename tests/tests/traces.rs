@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
@@ -40,7 +40,7 @@ fn request_joins_the_trace_of_its_client() {
     let collector = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = collector.local_addr().expect("an address");
     let endpoint = format!("traces.endpoint=http://{address}");
-    let cluster = Cluster::start(Options::nodes(1).set(&endpoint));
+    let cluster = DevCluster::start(Options::nodes(1).set(&endpoint));
     let mut client = cluster.client(1);
     // The client does not trace this request, and the node is not configured to sample it.
     kv::put(&mut client, "/a", &1.into());

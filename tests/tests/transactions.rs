@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_tests::http::Client;
 use caucus_tests::wait::{pause, wait_until};
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
 const ACCOUNTS: u64 = 12;
@@ -39,7 +39,7 @@ struct Teller {
 }
 
 impl Teller {
-    fn new(cluster: &Cluster, turn: usize) -> Teller {
+    fn new(cluster: &DevCluster, turn: usize) -> Teller {
         Teller {
             clients: cluster.nodes().map(|node| cluster.client(node)).collect(),
             turn,
@@ -83,7 +83,7 @@ fn spawn(
 
 #[test]
 fn the_bank_keeps_its_money_while_nodes_are_killed() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     for number in 0..ACCOUNTS {
         kv::put(&mut client, &account(number), &json!(OPENING));
@@ -156,7 +156,7 @@ fn the_bank_keeps_its_money_while_nodes_are_killed() {
 
 #[test]
 fn transaction_branches_and_historical_reads() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let body = json!({
         "if": [{"key": "/a/b/c", "version": 0}, {"prefix": "/x/", "count": 0}],
@@ -203,7 +203,7 @@ fn transaction_branches_and_historical_reads() {
 
 #[test]
 fn invalid_transaction_changes_nothing() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     kv::put(&mut client, "/text/a", &json!("no number"));
     let many: Vec<Value> = (0..1025)
@@ -245,7 +245,7 @@ fn invalid_transaction_changes_nothing() {
 /// further pages are rejected, and retained data is still readable.
 #[test]
 fn pages_of_one_revision_until_it_is_compacted() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let key = |n: u64| format!("/pages/{n:02}/key");
     let mut revision = 0;

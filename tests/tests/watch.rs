@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use caucus_tests::http::Client;
 use caucus_tests::kv::{self, encoded};
-use caucus_tests::stream::{Messages, Stream};
+use caucus_tests::stream::{NdjsonMessages, ResponseLines};
 use caucus_tests::wait::{pause, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);
 
 /// Asserts that the next message contains exactly the expected keys and values. Returns its revision.
 #[track_caller]
-fn expect_changes(watching: &mut Messages, expected: &[(&str, Value)]) -> u64 {
+fn expect_changes(watching: &mut NdjsonMessages, expected: &[(&str, Value)]) -> u64 {
     let message = watching.expect_next();
     assert_eq!(message["event"], "changes", "{message}");
     let changes = message["changes"].as_array().expect("changes");
@@ -40,12 +40,12 @@ fn expect_changes(watching: &mut Messages, expected: &[(&str, Value)]) -> u64 {
 
 #[test]
 fn watches_deliver_the_requested_changes() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
         state_and_then_changes(&cluster, &mut client),
         filters(&cluster, &mut client),
-        the_past(&cluster, &mut client),
+        historical_revisions(&cluster, &mut client),
         bad_requests(&cluster),
         server_sent_events(&cluster, &mut client),
     );
@@ -53,12 +53,12 @@ fn watches_deliver_the_requested_changes() {
 
 /// A watch over several groups delivers the initial state and then every change, without gaps. The changes of a
 /// transaction arrive in one message.
-fn state_and_then_changes(cluster: &Cluster, client: &mut Client) {
+fn state_and_then_changes(cluster: &DevCluster, client: &mut Client) {
     let key = |n: u32| format!("/w/{n}/k");
     for n in 0..20 {
         kv::put(client, &key(n), &json!(n));
     }
-    let mut watching = Messages::open(&cluster.address(2), "/v1/watch?prefix=/w/&initial&previous");
+    let mut watching = NdjsonMessages::open(&cluster.address(2), "/v1/watch?prefix=/w/&initial&previous");
     let mut state = BTreeMap::new();
     let synced = loop {
         let message = watching.expect_next();
@@ -98,15 +98,15 @@ fn state_and_then_changes(cluster: &Cluster, client: &mut Client) {
     }
 }
 
-fn filters(cluster: &Cluster, client: &mut Client) {
+fn filters(cluster: &DevCluster, client: &mut Client) {
     let address = cluster.address(3);
-    let mut puts = Messages::open(&address, "/v1/watch?prefix=/f/&only=put&keys_only");
-    let mut deletes = Messages::open(&address, "/v1/watch?prefix=/f/&only=delete&previous");
-    let mut changed = Messages::open(&address, "/v1/watch?prefix=/f/&changed");
-    let mut direct = Messages::open(&address, "/v1/watch?prefix=/f/&depth=1");
+    let mut puts = NdjsonMessages::open(&address, "/v1/watch?prefix=/f/&only=put&keys_only");
+    let mut deletes = NdjsonMessages::open(&address, "/v1/watch?prefix=/f/&only=delete&previous");
+    let mut changed = NdjsonMessages::open(&address, "/v1/watch?prefix=/f/&changed");
+    let mut direct = NdjsonMessages::open(&address, "/v1/watch?prefix=/f/&depth=1");
     let glob = encoded("/f/*/x.{yaml,json}");
-    let mut globbed = Messages::open(&address, &format!("/v1/watch?prefix=/f/&glob={glob}"));
-    let mut one = Messages::open(&address, &format!("/v1/watch?key={}", encoded("/f/a")));
+    let mut globbed = NdjsonMessages::open(&address, &format!("/v1/watch?prefix=/f/&glob={glob}"));
+    let mut one = NdjsonMessages::open(&address, &format!("/v1/watch?key={}", encoded("/f/a")));
     kv::put(client, "/f/a", &json!(1));
     kv::put(client, "/f/a", &json!(1));
     kv::put(client, "/f/b/x.yaml", &json!(2));
@@ -132,39 +132,39 @@ fn filters(cluster: &Cluster, client: &mut Client) {
 }
 
 /// A watch can start at a historical revision. A compacted revision is reported, never silently skipped.
-fn the_past(cluster: &Cluster, client: &mut Client) {
+fn historical_revisions(cluster: &DevCluster, client: &mut Client) {
     let mut revisions = Vec::new();
     for n in 0..5 {
         let put = kv::put(client, &format!("/p/{n}/k"), &json!(n));
         revisions.push(put["revision"].as_u64().expect("a number"));
     }
     let from = |revision: u64| format!("/v1/watch?prefix=/p/&from={revision}");
-    let mut watching = Messages::open(&cluster.address(1), &from(revisions[1]));
+    let mut watching = NdjsonMessages::open(&cluster.address(1), &from(revisions[1]));
     for (n, revision) in revisions.iter().enumerate().skip(1) {
         let key = format!("/p/{n}/k");
         let told = expect_changes(&mut watching, &[(&key, json!(n))]);
         assert_eq!(told, *revision);
     }
     let target = "/v1/watch?prefix=/p/&initial";
-    let mut resumed = Messages::open_after(&cluster.address(2), target, Some(revisions[3]));
+    let mut resumed = NdjsonMessages::open_after(&cluster.address(2), target, Some(revisions[3]));
     expect_changes(&mut resumed, &[("/p/4/k", json!(4))]);
     let body = json!({ "revision": revisions[2] });
     let compacted = client.post("/v1/compact", &body);
     assert_eq!(compacted.status, 200, "{}", compacted.text());
-    let mut cut = Messages::open(&cluster.address(3), &from(revisions[1]));
+    let mut cut = NdjsonMessages::open(&cluster.address(3), &from(revisions[1]));
     let end = cut.expect_next();
     assert_eq!(end["event"], "end");
     assert_eq!(end["code"], "compacted");
     assert_eq!(end["compact_revision"], json!(revisions[2]));
     assert_eq!(cut.message().expect("failed to read the stream"), None);
-    let mut kept = Messages::open(&cluster.address(3), &from(revisions[2]));
+    let mut kept = NdjsonMessages::open(&cluster.address(3), &from(revisions[2]));
     expect_changes(&mut kept, &[("/p/2/k", json!(2))]);
     expect_changes(&mut kept, &[("/p/3/k", json!(3))]);
     kv::put(client, "/p/9/k", &json!(9));
     expect_changes(&mut watching, &[("/p/9/k", json!(9))]);
 }
 
-fn bad_requests(cluster: &Cluster) {
+fn bad_requests(cluster: &DevCluster) {
     let mut client = cluster.client(1);
     let cases = [
         ("key=a&prefix=b", "bad_query_value"),
@@ -194,8 +194,8 @@ fn bad_requests(cluster: &Cluster) {
     assert_eq!(posted.problem_code(), "method_not_allowed");
 }
 
-fn server_sent_events(cluster: &Cluster, client: &mut Client) {
-    let opened = Stream::open(
+fn server_sent_events(cluster: &DevCluster, client: &mut Client) {
+    let opened = ResponseLines::open(
         &cluster.address(1),
         ("GET", "/v1/watch?prefix=/s/&progress=1"),
         &[],
@@ -226,15 +226,15 @@ fn server_sent_events(cluster: &Cluster, client: &mut Client) {
 }
 
 /// A watch client that reconnects whenever its stream ends and records the changes that it receives.
-struct Watcher {
+struct ResumingWatcher {
     seen: BTreeMap<u64, Value>,
     last: Option<u64>,
 }
 
-impl Watcher {
+impl ResumingWatcher {
     fn start(addresses: &[String], turn: usize, query: String) -> JoinHandle<BTreeMap<u64, Value>> {
         let addresses = addresses.to_vec();
-        let watcher = Watcher {
+        let watcher = ResumingWatcher {
             seen: BTreeMap::new(),
             last: None,
         };
@@ -246,12 +246,12 @@ impl Watcher {
         loop {
             let address = &addresses[turn % addresses.len()];
             turn += 1;
-            let Ok(Ok(mut watching)) = Messages::try_open(address, query, self.last) else {
+            let Ok(Ok(mut watching)) = NdjsonMessages::try_open(address, query, self.last) else {
                 pause();
                 continue;
             };
             // The timeout exceeds a leader failover. If the stream is silent for longer, switch to another node.
-            watching.set_patience(Duration::from_secs(6));
+            watching.set_response_timeout(Duration::from_secs(6));
             while let Ok(Some(message)) = watching.message() {
                 if self.take(&message) {
                     return self.seen;
@@ -291,7 +291,7 @@ fn key(number: u64) -> String {
 
 /// Runs puts, deletes and transactions over two directories until `stop` is set.
 fn writer(
-    cluster: &Cluster,
+    cluster: &DevCluster,
     number: u64,
     stop: &Arc<AtomicBool>,
 ) -> (Arc<AtomicU64>, JoinHandle<()>) {
@@ -368,7 +368,7 @@ fn owed(
 
 #[test]
 fn nothing_is_lost_or_told_twice_while_nodes_are_killed() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let first = kv::put(&mut client, &key(0), &json!("first"));
     let from = first["revision"].as_u64().expect("a number") + 1;
@@ -382,7 +382,7 @@ fn nothing_is_lost_or_told_twice_while_nodes_are_killed() {
     let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
     let queries = queries.into_iter().enumerate();
     let watchers: Vec<_> = queries
-        .map(|(turn, query)| Watcher::start(&addresses, turn, query))
+        .map(|(turn, query)| ResumingWatcher::start(&addresses, turn, query))
         .collect();
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..3).map(|n| writer(&cluster, n * 7, &stop)).collect();
@@ -451,10 +451,10 @@ fn told(seen: &BTreeMap<u64, Value>) -> BTreeMap<u64, Vec<String>> {
 
 #[test]
 fn slow_reader_loses_no_event_and_is_not_buffered() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
-    let mut slow = Messages::open(&cluster.address(1), "/v1/watch?prefix=/slow/");
-    let mut quick = Messages::open(&cluster.address(1), "/v1/watch?prefix=/slow/");
+    let mut slow = NdjsonMessages::open(&cluster.address(1), "/v1/watch?prefix=/slow/");
+    let mut quick = NdjsonMessages::open(&cluster.address(1), "/v1/watch?prefix=/slow/");
     let value = "x".repeat(100_000);
     const WRITES: u64 = 400;
     for n in 0..WRITES {
@@ -480,7 +480,7 @@ fn slow_reader_loses_no_event_and_is_not_buffered() {
             assert_eq!(message["code"], "lagging", "{message}");
             let resume = message["resume"].as_u64().expect("a revision");
             let query = format!("/v1/watch?prefix=/slow/&from={resume}");
-            slow = Messages::open(&cluster.address(1), &query);
+            slow = NdjsonMessages::open(&cluster.address(1), &query);
             continue;
         }
         assert_eq!(message["changes"][0]["value"][0], json!(n), "{message}");

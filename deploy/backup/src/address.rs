@@ -13,7 +13,7 @@ pub(crate) enum Address {
 
 impl Address {
     pub(crate) fn parse(text: &str) -> Result<Address, Error> {
-        let bad = |why: &str| Error::BadPlace {
+        let bad = |why: &str| Error::InvalidDestination {
             place: text.to_owned(),
             why: why.to_owned(),
         };
@@ -23,7 +23,7 @@ impl Address {
                 .split_once('/')
                 .is_none_or(|(first, _)| first.contains([':', '@']))
         {
-            return Err(Error::BadPlace {
+            return Err(Error::InvalidDestination {
                 place: format!("{scheme}://…@{host}"),
                 why: "credentials belong in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
             });

@@ -4,7 +4,7 @@ use crate::{Error, Kind, Manifest};
 
 /// The point in history to restore to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub enum RestorePoint {
     /// The newest state that was backed up.
     Latest,
     /// The state just after this revision.
@@ -24,11 +24,11 @@ pub struct Chain {
 
 impl Chain {
     /// Returns the shortest chain to a state. `all` contains the backups of one cluster, ordered by name.
-    pub(crate) fn to(all: &[Manifest], when: When) -> Result<Chain, Error> {
+    pub(crate) fn to(all: &[Manifest], when: RestorePoint) -> Result<Chain, Error> {
         let reached = |until: u64| move |backup: &&Manifest| backup.revision <= until;
         let last = match when {
-            When::Latest | When::Revision(_) => all.len().checked_sub(1),
-            When::Time(time_ms) => all.iter().rposition(|backup| backup.time_ms <= time_ms),
+            RestorePoint::Latest | RestorePoint::Revision(_) => all.len().checked_sub(1),
+            RestorePoint::Time(time_ms) => all.iter().rposition(|backup| backup.time_ms <= time_ms),
         };
         let Some(last) = last else {
             return Err(Error::NoBackup(
@@ -43,8 +43,8 @@ impl Chain {
         };
         let all = &all[..=last];
         let until = match when {
-            When::Revision(revision) => revision,
-            When::Latest | When::Time(_) => all[last].revision,
+            RestorePoint::Revision(revision) => revision,
+            RestorePoint::Latest | RestorePoint::Time(_) => all[last].revision,
         };
         let fulls = || all.iter().filter(|backup| backup.kind == Kind::Full);
         let full = fulls().rfind(reached(until));

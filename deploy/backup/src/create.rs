@@ -13,9 +13,9 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::task::JoinHandle;
 
-use crate::manifest::{self, FORMAT, Manifest, Part, sha256};
-use crate::under_way::{Begun, Claim, Interrupted};
-use crate::{Chain, Error, Inventory, Key, Kind, Name, Place, When, part};
+use crate::manifest::{self, FORMAT, Manifest, BackupPart, sha256};
+use crate::claim::{PartialBackup, Claim, Interrupted};
+use crate::{Chain, Error, Inventory, Key, Kind, BackupName, Destination, RestorePoint, part};
 
 /// Higher than any revision: no change follows it, so a read returns little but the cluster's ID.
 const LAST_REVISION: u64 = u64::MAX >> 1;
@@ -43,7 +43,7 @@ pub struct Contents {
 
 /// The reason that a cluster rejected a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refused {
+pub enum SourceError {
     /// The requested revision has been compacted.
     Compacted,
     /// Any other failure.
@@ -51,14 +51,14 @@ pub enum Refused {
 }
 
 /// The cluster to back up.
-pub trait Source: Send + Sync {
+pub trait BackupSource: Send + Sync {
     /// Starts a read.
-    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, Refused>>;
+    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, SourceError>>;
 }
 
 /// The options for creating a backup.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct BackupOptions {
     /// Whether to create a full backup even if an incremental one would suffice.
     pub full: bool,
     /// The encryption key.
@@ -84,45 +84,45 @@ pub struct Created {
 /// # Errors
 ///
 /// See [`Error`]. The next call resumes from the parts that were written.
-pub async fn create(place: &Place, source: &dyn Source, wish: &Wish) -> Result<Created, Error> {
+pub async fn create(place: &Destination, source: &dyn BackupSource, backup_options: &BackupOptions) -> Result<Created, Error> {
     let mut writer = [0; 16];
     rand::fill(&mut writer)
         .map_err(|_| Error::Cluster("the system's random number generator failed".to_owned()))?;
-    let destination = (place, wish.key.as_deref());
-    let mut claim = Claim::take(destination, sha256(&writer), (wish.now_ms)()).await?;
-    let mut making = Making {
+    let destination = (place, backup_options.key.as_deref());
+    let mut claim = Claim::take(destination, sha256(&writer), (backup_options.now_ms)()).await?;
+    let mut backup_writer = BackupWriter {
         place,
         source,
-        wish,
+        backup_options,
         cluster: String::new(),
         inventory: Inventory::default(),
         begun: None,
     };
-    match making.all(&mut claim).await {
+    match backup_writer.all(&mut claim).await {
         Ok(made) => {
             claim.end().await?;
             Ok(made)
         }
         Err(error) => {
             // The original error is more useful than a failure to release the claim.
-            _ = claim.give_up(making.begun).await;
+            _ = claim.abandon(backup_writer.begun).await;
             Err(error)
         }
     }
 }
 
-struct Making<'a> {
-    place: &'a Place,
-    source: &'a dyn Source,
-    wish: &'a Wish,
+struct BackupWriter<'a> {
+    place: &'a Destination,
+    source: &'a dyn BackupSource,
+    backup_options: &'a BackupOptions,
     /// The ID of the source.
     cluster: String,
     inventory: Inventory,
     /// The progress of the current backup.
-    begun: Option<Begun>,
+    begun: Option<PartialBackup>,
 }
 
-impl Making<'_> {
+impl BackupWriter<'_> {
     async fn all(&mut self, claim: &mut Claim<'_>) -> Result<Created, Error> {
         let mut made = Created::default();
         self.inventory = self.place.list().await?;
@@ -144,17 +144,17 @@ impl Making<'_> {
         let (mut revision, mut is_full) = (None, false);
         if let Some(base) = self.base(&mut made.warnings) {
             match self.changes(claim, &base).await? {
-                Changed::Made(changes) => {
+                IncrementalOutcome::Made(changes) => {
                     revision = Some(changes.revision);
                     made.backups.push(*changes);
                 }
-                Changed::Nothing => {
+                IncrementalOutcome::Nothing => {
                     (revision, is_full) = (Some(base.revision), base.kind == Kind::Full);
                 }
-                Changed::Forgotten => {}
+                IncrementalOutcome::BaseCompacted => {}
             }
         }
-        if revision.is_none() || self.wish.full && !is_full {
+        if revision.is_none() || self.backup_options.full && !is_full {
             let ask = Ask {
                 revision,
                 ..Ask::default()
@@ -178,12 +178,12 @@ impl Making<'_> {
             }
             return None;
         };
-        let key = self.wish.key.as_deref();
+        let key = self.backup_options.key.as_deref();
         let has_same_key = |link: &Manifest| match key {
             Some(key) => link.is_signed_by(key),
             None => link.key.is_none(),
         };
-        let why = match (Chain::to(own, When::Latest), last.key.as_deref(), key) {
+        let why = match (Chain::to(own, RestorePoint::Latest), last.key.as_deref(), key) {
             (Ok(chain), ..) if chain.links().iter().all(has_same_key) => return Some(last.clone()),
             (_, Some(_), None) => "is encrypted, but no key was given: this one is NOT encrypted",
             (_, Some(mark), Some(key)) if mark != key.mark() => {
@@ -204,7 +204,7 @@ impl Making<'_> {
         claim: &mut Claim<'_>,
         interrupted: Interrupted,
     ) -> Result<Option<Manifest>, Error> {
-        let Begun { manifest, last } = &interrupted.begun;
+        let PartialBackup { manifest, last } = &interrupted.begun;
         let mut ask = Ask {
             revision: Some(manifest.revision),
             after: None,
@@ -225,7 +225,7 @@ impl Making<'_> {
             && contents.cluster == manifest.cluster
         {
             return self
-                .go_on(claim, interrupted.begun, contents)
+                .continue_backup(claim, interrupted.begun, contents)
                 .await
                 .map(Some);
         }
@@ -233,26 +233,26 @@ impl Making<'_> {
         Ok(None)
     }
 
-    async fn changes(&mut self, claim: &mut Claim<'_>, base: &Manifest) -> Result<Changed, Error> {
+    async fn changes(&mut self, claim: &mut Claim<'_>, base: &Manifest) -> Result<IncrementalOutcome, Error> {
         let ask = Ask {
             after: Some(base.revision),
             ..Ask::default()
         };
         let contents = match self.source.read(ask).await {
             Ok(contents) => contents,
-            Err(Refused::Compacted) => return Ok(Changed::Forgotten),
-            Err(Refused::Other(why)) => return Err(Error::Cluster(why)),
+            Err(SourceError::Compacted) => return Ok(IncrementalOutcome::BaseCompacted),
+            Err(SourceError::Other(why)) => return Err(Error::Cluster(why)),
         };
         match contents.revision.cmp(&base.revision) {
             Ordering::Less => Err(Error::Cluster(format!(
                 "the cluster is at revision {}, behind its backup {}: if its disks were rolled back, use a new destination",
                 contents.revision, base.id
             ))),
-            Ordering::Equal => Ok(Changed::Nothing),
+            Ordering::Equal => Ok(IncrementalOutcome::Nothing),
             Ordering::Greater => {
                 let after = Some(base.revision);
                 let made = self.write(claim, Kind::Changes, after, contents).await?;
-                Ok(Changed::Made(Box::new(made)))
+                Ok(IncrementalOutcome::Made(Box::new(made)))
             }
         }
     }
@@ -268,33 +268,33 @@ impl Making<'_> {
             let why = "the endpoints belong to different clusters";
             return Err(Error::Cluster(why.to_owned()));
         }
-        let mut name = Name::new(kind, contents.revision, &contents.cluster);
+        let mut name = BackupName::new(kind, contents.revision, &contents.cluster);
         // An existing backup is never overwritten, and the new one sorts after it.
         name.number = self.inventory.next_number(&name);
         let manifest = Manifest {
             id: name.to_string(),
-            ..begin(kind, after, &contents, self.wish)
+            ..begin(kind, after, &contents, self.backup_options)
         };
         // Any parts in the folder belong to an interrupted backup that cannot be resumed.
         self.place.sweep(&manifest.id).await?;
         let last = String::new();
-        self.go_on(claim, Begun { manifest, last }, contents).await
+        self.continue_backup(claim, PartialBackup { manifest, last }, contents).await
     }
 
-    async fn go_on(
+    async fn continue_backup(
         &mut self,
         claim: &mut Claim<'_>,
-        begun: Begun,
+        begun: PartialBackup,
         contents: Contents,
     ) -> Result<Manifest, Error> {
-        let mut parts = Parts::new(contents, self.wish.key.clone(), begun);
+        let mut parts = PartSplitter::new(contents, self.backup_options.key.clone(), begun);
         let before = parts.begun.manifest.parts.len();
         let written = self.write_parts(claim, &mut parts).await;
         self.begun = (parts.begun.manifest.parts.len() > before).then(|| parts.begun.clone());
         written?;
         let mut manifest = parts.begun.manifest;
         let name = format!("{}/{}", manifest.id, manifest::FILE);
-        let file = manifest.finish(self.wish.key.as_deref());
+        let file = manifest.finish(self.backup_options.key.as_deref());
         self.place
             .put(&name, file.map_err(Error::internal)?)
             .await?;
@@ -302,46 +302,46 @@ impl Making<'_> {
         Ok(manifest)
     }
 
-    async fn write_parts(&self, claim: &mut Claim<'_>, parts: &mut Parts) -> Result<(), Error> {
+    async fn write_parts(&self, claim: &mut Claim<'_>, parts: &mut PartSplitter) -> Result<(), Error> {
         while let Some(mut file) = parts.next().await? {
             let name = format!("{}/{}", parts.begun.manifest.id, file.part.file);
             let bytes = std::mem::take(&mut file.bytes);
             self.place.put(&name, bytes).await?;
             parts.written(file);
-            claim.show(&parts.begun, (self.wish.now_ms)()).await?;
+            claim.heartbeat(&parts.begun, (self.backup_options.now_ms)()).await?;
         }
         Ok(())
     }
 }
 
-enum Changed {
+enum IncrementalOutcome {
     Made(Box<Manifest>),
     Nothing,
-    Forgotten,
+    BaseCompacted,
 }
 
-fn refused(refused: Refused) -> Error {
+fn refused(refused: SourceError) -> Error {
     Error::Cluster(match refused {
-        Refused::Compacted => {
+        SourceError::Compacted => {
             "the revision of this backup has been compacted: try again".to_owned()
         }
-        Refused::Other(why) => why,
+        SourceError::Other(why) => why,
     })
 }
 
-fn begin(kind: Kind, after: Option<u64>, contents: &Contents, wish: &Wish) -> Manifest {
+fn begin(kind: Kind, after: Option<u64>, contents: &Contents, backup_options: &BackupOptions) -> Manifest {
     Manifest {
-        id: Name::new(kind, contents.revision, &contents.cluster).to_string(),
+        id: BackupName::new(kind, contents.revision, &contents.cluster).to_string(),
         format: FORMAT,
         cluster: contents.cluster.clone(),
         kind,
         after,
         revision: contents.revision,
-        time_ms: (wish.now_ms)(),
-        release: wish.release.clone(),
+        time_ms: (backup_options.now_ms)(),
+        release: backup_options.release.clone(),
         entries: 0,
         bytes: 0,
-        key: wish.key.as_ref().map(|key| key.mark().to_owned()),
+        key: backup_options.key.as_ref().map(|key| key.mark().to_owned()),
         parts: Vec::new(),
         mac: None,
     }
@@ -354,13 +354,13 @@ fn begin(kind: Kind, after: Option<u64>, contents: &Contents, wish: &Wish) -> Ma
 /// See [`Error`]. After an error, the output is not a valid backup.
 pub async fn write_tar(
     out: impl std::io::Write,
-    source: &dyn Source,
-    wish: &Wish,
+    source: &dyn BackupSource,
+    backup_options: &BackupOptions,
 ) -> Result<Manifest, Error> {
     let contents = source.read(Ask::default()).await.map_err(refused)?;
-    let manifest = begin(Kind::Full, None, &contents, wish);
+    let manifest = begin(Kind::Full, None, &contents, backup_options);
     let last = String::new();
-    let mut parts = Parts::new(contents, wish.key.clone(), Begun { manifest, last });
+    let mut parts = PartSplitter::new(contents, backup_options.key.clone(), PartialBackup { manifest, last });
     let mut archive = tar::Builder::new(out);
     let output = |error: std::io::Error| Error::Output(error.to_string());
     let mut append = |name: String, time_ms: u64, bytes: &[u8]| {
@@ -377,7 +377,7 @@ pub async fn write_tar(
         parts.written(file);
     }
     let mut manifest = parts.begun.manifest;
-    let file = manifest.finish(wish.key.as_deref());
+    let file = manifest.finish(backup_options.key.as_deref());
     let name = format!("{}/{}", manifest.id, manifest::FILE);
     append(name, manifest.time_ms, &file.map_err(Error::internal)?).map_err(output)?;
     let mut out = archive.into_inner().map_err(output)?;
@@ -386,10 +386,10 @@ pub async fn write_tar(
 }
 
 /// Splits the incoming stream into parts. One part is packed while the next one is received.
-struct Parts {
+struct PartSplitter {
     contents: Contents,
     key: Option<Arc<Key>>,
-    begun: Begun,
+    begun: PartialBackup,
     arrived: BytesMut,
     /// The complete entries that are not packed yet.
     entries: BytesMut,
@@ -405,17 +405,17 @@ struct Parts {
 
 /// A packed part that is ready to be written.
 struct File {
-    part: Part,
+    part: BackupPart,
     bytes: Vec<u8>,
     /// The number of entries and their uncompressed size in bytes.
     entries: (u64, u64),
-    /// The value of [`Begun::last`] once this part is written.
+    /// The value of [`PartialBackup::last`] once this part is written.
     last: String,
 }
 
-impl Parts {
-    fn new(contents: Contents, key: Option<Arc<Key>>, begun: Begun) -> Parts {
-        Parts {
+impl PartSplitter {
+    fn new(contents: Contents, key: Option<Arc<Key>>, begun: PartialBackup) -> PartSplitter {
+        PartSplitter {
             contents,
             key,
             parts: begun.manifest.parts.len(),

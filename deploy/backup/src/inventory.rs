@@ -3,7 +3,7 @@
 //! Clocks never determine the order of two backups. The backups of one cluster are ordered by revision, and the backups
 //! of different clusters are not ordered at all.
 
-use crate::{Chain, Error, Kind, Manifest, Name, When};
+use crate::{Chain, Error, Kind, Manifest, BackupName, RestorePoint};
 
 /// A folder with a backup's name whose manifest cannot be used.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Inventory {
                 Err(unreadable) => inventory.unreadable.push(unreadable),
             }
         }
-        all.sort_by_cached_key(|backup| (backup.cluster.clone(), Name::parse(&backup.id)));
+        all.sort_by_cached_key(|backup| (backup.cluster.clone(), BackupName::parse(&backup.id)));
         let mut clusters: Vec<&[Manifest]> = all.chunk_by(same_cluster).collect();
         // This order is only for display.
         clusters.sort_by_key(|backups| backups[0].time_ms);
@@ -101,11 +101,11 @@ impl Inventory {
     }
 
     /// The number for a new backup with the revision, kind and cluster of `first`.
-    pub(crate) fn next_number(&self, first: &Name) -> u32 {
-        let names = self.names().filter_map(Name::parse);
+    pub(crate) fn next_number(&self, first: &BackupName) -> u32 {
+        let names = self.names().filter_map(BackupName::parse);
         let taken = names.filter_map(|name| {
             let number = name.number;
-            (Name { number: 1, ..name } == *first).then_some(number)
+            (BackupName { number: 1, ..name } == *first).then_some(number)
         });
         taken.max().map_or(1, |number| number.saturating_add(1))
     }
@@ -118,7 +118,7 @@ impl Inventory {
     pub fn chain_to(&self, name: &str) -> Result<Chain, Error> {
         let backups = self.of(&self.named(name)?.cluster);
         let mut up_to = backups.split_inclusive(|backup| backup.id == name);
-        Chain::to(up_to.next().unwrap_or_default(), When::Latest)
+        Chain::to(up_to.next().unwrap_or_default(), RestorePoint::Latest)
     }
 
     /// The chain to a state. `cluster` is the start of a cluster ID; without it, only one cluster may have that state.
@@ -126,7 +126,7 @@ impl Inventory {
     /// # Errors
     ///
     /// [`Error::SeveralClusters`], [`Error::NewestUnreadable`], or no chain reaches the state.
-    pub fn chain(&self, cluster: Option<&str>, when: When) -> Result<Chain, Error> {
+    pub fn chain(&self, cluster: Option<&str>, when: RestorePoint) -> Result<Chain, Error> {
         if self.backups.is_empty() {
             let cause = self.unreadable.last().map(|one| one.error.clone());
             return Err(cause.unwrap_or_else(|| Error::NoBackup("there".to_owned())));
@@ -139,13 +139,13 @@ impl Inventory {
         // Falling back to an older backup loses data, so it requires that backup's name.
         let last = chain.last();
         let is_newer = |one: &&Unreadable| {
-            Name::parse(&one.name).is_some_and(|name| {
+            BackupName::parse(&one.name).is_some_and(|name| {
                 last.cluster.starts_with(&name.cluster) && name.revision > last.revision
             })
         };
         let is_newest = match when {
-            When::Latest | When::Time(_) => backups.last() == Some(last),
-            When::Revision(_) => false,
+            RestorePoint::Latest | RestorePoint::Time(_) => backups.last() == Some(last),
+            RestorePoint::Revision(_) => false,
         };
         match self.unreadable.iter().rfind(is_newer) {
             Some(newer) if is_newest => Err(Error::NewestUnreadable {
@@ -156,13 +156,13 @@ impl Inventory {
         }
     }
 
-    fn only_cluster(&self, when: When) -> Result<&[Manifest], Error> {
+    fn only_cluster(&self, when: RestorePoint) -> Result<&[Manifest], Error> {
         let mut clusters: Vec<&[Manifest]> = self.clusters().collect();
         if clusters.len() > 1 {
             clusters.retain(|backups| match when {
-                When::Latest => true,
-                When::Time(time_ms) => backups.iter().any(|backup| backup.time_ms <= time_ms),
-                When::Revision(revision) => {
+                RestorePoint::Latest => true,
+                RestorePoint::Time(time_ms) => backups.iter().any(|backup| backup.time_ms <= time_ms),
+                RestorePoint::Revision(revision) => {
                     (backups[0].revision..=backups[backups.len() - 1].revision).contains(&revision)
                 }
             });

@@ -27,7 +27,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! This crate does not connect to a cluster. The caller provides a [`Source`] for a backup and a [`Target`] for a
+//! This crate does not connect to a cluster. The caller provides a [`BackupSource`] for a backup and a [`RestoreTarget`] for a
 //! restore.
 
 mod address;
@@ -39,24 +39,24 @@ mod manifest;
 mod name;
 mod part;
 mod pipeline;
-mod place;
-mod rehearsal;
+mod destination;
+mod dry_run;
 mod restore;
 mod s3;
 mod seal;
 #[cfg(test)]
 mod tests;
-mod under_way;
+mod claim;
 mod verify;
 
-pub use chain::{Chain, When};
-pub use create::{Ask, Contents, Created, Refused, Source, Wish, create, write_tar};
+pub use chain::{Chain, RestorePoint};
+pub use create::{Ask, Contents, Created, SourceError, BackupSource, BackupOptions, create, write_tar};
 pub use inventory::{Inventory, Unreadable, expired};
 pub use manifest::{Kind, Manifest};
-pub use name::Name;
-pub use place::Place;
-pub use rehearsal::Rehearsal;
-pub use restore::{Restored, Target, Where, exceeded_limit, restore, write};
+pub use name::BackupName;
+pub use destination::Destination;
+pub use dry_run::DryRun;
+pub use restore::{Restored, RestoreTarget, KeySelection, exceeded_limit, restore, write};
 pub use seal::{Key, Keyring};
 pub use verify::verify;
 
@@ -68,7 +68,7 @@ const SHOWN_KEY_BYTES: usize = 200;
 pub enum Error {
     /// The address is neither a folder nor a bucket.
     #[error("`{place}` is not a backup destination: {why}; give a folder or s3://BUCKET/PREFIX")]
-    BadPlace {
+    InvalidDestination {
         /// The address as it was given.
         place: String,
         /// The reason.
@@ -135,7 +135,7 @@ pub enum Error {
     },
     /// The content of a file differs from what was written.
     #[error("the backup {backup} is corrupt: its file {file} {why}")]
-    Damaged {
+    Corrupt {
         /// The backup's ID.
         backup: String,
         /// The file.
@@ -177,7 +177,7 @@ pub enum Error {
         "another backup is in progress in this destination (last heartbeat {ago_s} s ago): wait for it \
          to finish; an interrupted backup can be resumed after a minute"
     )]
-    UnderWay {
+    InProgress {
         /// Seconds since the last heartbeat of that backup.
         ago_s: u64,
     },

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::{Error, Key, Name};
+use crate::{Error, Key, BackupName};
 
 /// The file name of the manifest. No part has this name.
 pub(crate) const FILE: &str = "manifest.json";
@@ -62,7 +62,7 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The parts, in read order.
-    pub parts: Vec<Part>,
+    pub parts: Vec<BackupPart>,
     /// Absent from unencrypted backups, and from encrypted ones of earlier releases.
     #[serde(skip)]
     pub(crate) mac: Option<Mac>,
@@ -77,7 +77,7 @@ pub(crate) struct Mac {
 
 /// A file of entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct BackupPart {
     /// The file name.
     pub file: String,
     /// The file size in bytes.
@@ -133,8 +133,8 @@ impl Manifest {
         })
     }
 
-    pub(crate) fn damaged(&self, why: impl Into<String>) -> Error {
-        Error::Damaged {
+    pub(crate) fn corrupt(&self, why: impl Into<String>) -> Error {
+        Error::Corrupt {
             backup: self.id.clone(),
             file: FILE.to_owned(),
             why: why.into(),
@@ -143,21 +143,21 @@ impl Manifest {
 
     /// Whether the name agrees with the kind, the revision and the cluster.
     pub(crate) fn is_well_named(&self) -> bool {
-        let expected = Name::new(self.kind, self.revision, &self.cluster);
-        Name::parse(&self.id).is_some_and(|name| Name { number: 1, ..name } == expected)
+        let expected = BackupName::new(self.kind, self.revision, &self.cluster);
+        BackupName::parse(&self.id).is_some_and(|name| BackupName { number: 1, ..name } == expected)
     }
 
     /// Parses and validates a manifest file. `backup` is the name of the folder that contains the file.
     pub(crate) fn from_file(backup: &str, file: &[u8]) -> Result<Manifest, Error> {
-        let damaged = |why: String| Error::Damaged {
+        let corrupt = |why: String| Error::Corrupt {
             backup: backup.to_owned(),
             file: FILE.to_owned(),
             why,
         };
         let signed: Signed<'_> = serde_json::from_slice(file)
-            .map_err(|error| damaged(format!("is not a manifest: {error}")))?;
+            .map_err(|error| corrupt(format!("is not a manifest: {error}")))?;
         if sha256(signed.manifest.get().as_bytes()) != signed.sha256 {
-            return Err(damaged("has a checksum mismatch".to_owned()));
+            return Err(corrupt("has a checksum mismatch".to_owned()));
         }
         /// The fields that all format versions share.
         #[derive(Deserialize)]
@@ -166,7 +166,7 @@ impl Manifest {
         }
         let text = signed.manifest.get();
         let common: Common =
-            serde_json::from_str(text).map_err(|error| damaged(error.to_string()))?;
+            serde_json::from_str(text).map_err(|error| corrupt(error.to_string()))?;
         if common.format > FORMAT {
             return Err(Error::Newer {
                 backup: backup.to_owned(),
@@ -175,9 +175,9 @@ impl Manifest {
             });
         }
         let mut manifest: Manifest =
-            serde_json::from_str(text).map_err(|error| damaged(error.to_string()))?;
+            serde_json::from_str(text).map_err(|error| corrupt(error.to_string()))?;
         if manifest.id != backup || !manifest.is_well_named() {
-            return Err(damaged(format!("belongs to the backup {}", manifest.id)));
+            return Err(corrupt(format!("belongs to the backup {}", manifest.id)));
         }
         manifest.mac = signed.mac.map(|digits| Mac {
             text: text.to_owned(),

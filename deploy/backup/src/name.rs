@@ -10,7 +10,7 @@ const REVISION_DIGITS: usize = 20;
 
 /// The name of a backup. Within one cluster, the order of names is the order in which the backups were made.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name {
+pub struct BackupName {
     pub(crate) revision: u64,
     pub(crate) kind: Kind,
     /// Starts at 1. A new key requires a second full backup of the same revision.
@@ -19,9 +19,9 @@ pub struct Name {
     pub(crate) cluster: String,
 }
 
-impl Name {
-    pub(crate) fn new(kind: Kind, revision: u64, cluster: &str) -> Name {
-        Name {
+impl BackupName {
+    pub(crate) fn new(kind: Kind, revision: u64, cluster: &str) -> BackupName {
+        BackupName {
             revision,
             kind,
             number: 1,
@@ -30,7 +30,7 @@ impl Name {
     }
 
     /// Returns `None` if the text is not the name of a backup.
-    pub fn parse(text: &str) -> Option<Name> {
+    pub fn parse(text: &str) -> Option<BackupName> {
         let mut words = text.split('-');
         let revision = words.next()?.parse().ok()?;
         let kind = match words.next()? {
@@ -38,7 +38,7 @@ impl Name {
             "changes" => Kind::Changes,
             _ => return None,
         };
-        let mut name = Name::new(kind, revision, words.next()?);
+        let mut name = BackupName::new(kind, revision, words.next()?);
         if let Some(number) = words.next() {
             name.number = number.parse().ok()?;
         }
@@ -47,7 +47,7 @@ impl Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (revision, kind) = (self.revision, self.kind.as_str());
         write!(f, "{revision:0REVISION_DIGITS$}-{kind}-{}", self.cluster)?;

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use bytes::BytesMut;
 use caucus_api::backup::{self, Entry};
 
-use crate::manifest::{Manifest, Part, sha256};
+use crate::manifest::{Manifest, BackupPart, sha256};
 use crate::{Error, Key};
 
 /// The target size of a part before compression. A few parts are in memory at a time.
@@ -29,14 +29,14 @@ pub(crate) fn pack(
     (backup, number): (&str, usize),
     entries: &[u8],
     key: Option<&Key>,
-) -> Result<(Part, Vec<u8>), Error> {
+) -> Result<(BackupPart, Vec<u8>), Error> {
     let mut bytes = zstd::bulk::compress(entries, LEVEL).map_err(Error::internal)?;
     let mut file = format!("{number:06}.zst");
     if let Some(key) = key {
         file.push_str(".sealed");
         bytes = key.seal(&format!("{backup}/{file}"), [MAC_REQUIRED, &bytes].concat())?;
     }
-    let part = Part {
+    let part = BackupPart {
         file,
         bytes: bytes.len() as u64,
         sha256: sha256(&bytes),
@@ -47,48 +47,48 @@ pub(crate) fn pack(
 /// Verifies and decodes a part, and returns its entries.
 pub(crate) fn unpack(
     of: &Manifest,
-    part: &Part,
+    part: &BackupPart,
     bytes: Vec<u8>,
     key: Option<&Key>,
 ) -> Result<Vec<Entry>, Error> {
-    let damaged = |why: &str| Error::Damaged {
+    let corrupt = |why: &str| Error::Corrupt {
         backup: of.id.clone(),
         file: part.file.clone(),
         why: why.to_owned(),
     };
     if bytes.len() as u64 != part.bytes {
-        return Err(damaged(&format!(
+        return Err(corrupt(&format!(
             "has {} bytes instead of {}",
             bytes.len(),
             part.bytes
         )));
     }
     if sha256(&bytes) != part.sha256 {
-        return Err(damaged("does not match the checksum in the manifest"));
+        return Err(corrupt("does not match the checksum in the manifest"));
     }
     let bytes = match key {
         Some(key) => {
             let opened = key.open(&format!("{}/{}", of.id, part.file), bytes);
-            opened.ok_or_else(|| damaged("cannot be decrypted"))?
+            opened.ok_or_else(|| corrupt("cannot be decrypted"))?
         }
         None => bytes,
     };
     if bytes.starts_with(MAC_REQUIRED) && !of.has_mac() {
-        return Err(of.damaged("was modified: its MAC is missing"));
+        return Err(of.corrupt("was modified: its MAC is missing"));
     }
     let mut entries = Vec::new();
     let unpacking = zstd::stream::Decoder::new(&bytes[..]).map_err(Error::internal)?;
     let read = unpacking.take(BYTES_MAX + 1).read_to_end(&mut entries);
     if read.is_err() || entries.len() as u64 > BYTES_MAX {
-        return Err(damaged("cannot be decompressed"));
+        return Err(corrupt("cannot be decompressed"));
     }
     let mut rest = BytesMut::from(bytes::Bytes::from(entries));
     let mut found = Vec::new();
-    while let Some(entry) = backup::take(&mut rest).map_err(|error| damaged(&error.to_string()))? {
+    while let Some(entry) = backup::take(&mut rest).map_err(|error| corrupt(&error.to_string()))? {
         found.push(entry);
     }
     match rest.is_empty() {
         true => Ok(found),
-        false => Err(damaged("ends in the middle of an entry")),
+        false => Err(corrupt("ends in the middle of an entry")),
     }
 }

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 
-use crate::{Error, Target};
+use crate::{Error, RestoreTarget};
 
 /// A request is closed at this size.
 const BATCH_BYTES: usize = 256 << 10;
@@ -42,14 +42,14 @@ impl Batch {
 
 /// A sliding window of requests. No key is in two of them, so the changes of a key arrive in order.
 pub(crate) struct Pipeline<'a> {
-    target: &'a dyn Target,
+    target: &'a dyn RestoreTarget,
     /// Each request resolves to its keys.
     requests: FuturesUnordered<BoxFuture<'a, Result<Vec<Bytes>, String>>>,
     keys: HashSet<Bytes>,
 }
 
 impl<'a> Pipeline<'a> {
-    pub(crate) fn new(target: &'a dyn Target) -> Pipeline<'a> {
+    pub(crate) fn new(target: &'a dyn RestoreTarget) -> Pipeline<'a> {
         Pipeline {
             target,
             requests: FuturesUnordered::new(),

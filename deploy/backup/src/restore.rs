@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use crate::pipeline::{Batch, Pipeline};
-use crate::{Chain, Error, Keyring, Place, verify};
+use crate::{Chain, Error, Keyring, Destination, verify};
 
 /// Changes are collected up to this size, and only the last change of each key is written.
 const ROUND_BYTES: usize = 8 << 20;
@@ -29,7 +29,7 @@ const UNKNOWN_TTL_S: u64 = 60;
 const LEASES: usize = 64;
 
 /// The cluster that a backup is restored into.
-pub trait Target: Send + Sync {
+pub trait RestoreTarget: Send + Sync {
     /// Puts and deletes keys. Each key appears at most once.
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>>;
     /// Grants a lease with this ID, or with another ID if this one is taken. Returns the granted ID.
@@ -40,14 +40,14 @@ pub trait Target: Send + Sync {
 
 /// The keys to restore and their target prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Where {
+pub struct KeySelection {
     /// Only keys with this prefix are restored.
     pub prefix: Bytes,
     /// The replacement for the prefix; `None` leaves the keys unchanged.
     pub to: Option<Bytes>,
 }
 
-impl Where {
+impl KeySelection {
     fn place(&self, key: &Bytes) -> Option<Bytes> {
         let rest = key.strip_prefix(&self.prefix[..])?;
         Some(match &self.to {
@@ -89,10 +89,10 @@ pub struct Restored {
 ///
 /// See [`Error`]. After an error, the restore may be partially written.
 pub async fn restore(
-    (place, chain): (&Place, &Chain),
+    (place, chain): (&Destination, &Chain),
     keys: &Keyring,
-    wanted: &Where,
-    target: &dyn Target,
+    wanted: &KeySelection,
+    target: &dyn RestoreTarget,
 ) -> Result<Restored, Error> {
     let entries = verify::entries(place, chain.links(), keys)?;
     write((entries, chain.until), wanted, target).await
@@ -106,8 +106,8 @@ pub async fn restore(
 /// See [`Error`]. After an error, the entries may be partially written.
 pub async fn write(
     (entries, until): (impl Stream<Item = Result<Vec<Entry>, Error>>, u64),
-    wanted: &Where,
-    target: &dyn Target,
+    wanted: &KeySelection,
+    target: &dyn RestoreTarget,
 ) -> Result<Restored, Error> {
     let mut writing = Writing {
         target,
@@ -144,9 +144,9 @@ pub async fn write(
 }
 
 struct Writing<'a> {
-    target: &'a dyn Target,
+    target: &'a dyn RestoreTarget,
     pipeline: Pipeline<'a>,
-    wanted: &'a Where,
+    wanted: &'a KeySelection,
     until: u64,
     /// The TTL of each lease, by original ID.
     ttls: HashMap<u64, u64>,
@@ -286,7 +286,7 @@ pub fn exceeded_limit(key: &[u8], value_bytes: usize) -> Option<String> {
 }
 
 /// Sends keepalives until one fails, and returns that error.
-async fn keep_alive(target: &dyn Target, leases: Vec<u64>) -> String {
+async fn keep_alive(target: &dyn RestoreTarget, leases: Vec<u64>) -> String {
     loop {
         if let Err(error) = target.keep_alive(leases.clone()).await {
             return error;

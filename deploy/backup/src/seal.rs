@@ -116,7 +116,7 @@ impl Keyring {
         };
         match self.keys.iter().find(|key| key.mark() == mark) {
             Some(key) if backup.has_mac() && !backup.is_signed_by(key) => {
-                Err(backup.damaged("was modified: its MAC is wrong"))
+                Err(backup.corrupt("was modified: its MAC is wrong"))
             }
             Some(key) => Ok(Some(key)),
             None if self.keys.is_empty() => Err(Error::NeedsKey(id())),

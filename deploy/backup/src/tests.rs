@@ -18,11 +18,11 @@ use futures::future::BoxFuture;
 use super::*;
 use crate::create::Contents;
 
-type Keys = BTreeMap<Bytes, (Bytes, u64)>;
+type KeyContents = BTreeMap<Bytes, (Bytes, u64)>;
 
 /// A fake cluster with a complete history. Each revision changes one key.
 #[derive(Clone, Default)]
-struct Store {
+struct FakeStore {
     cluster: &'static str,
     changes: Vec<(Bytes, Option<Bytes>)>,
     compacted: u64,
@@ -30,7 +30,7 @@ struct Store {
     cut: Option<usize>,
 }
 
-impl Store {
+impl FakeStore {
     fn put(&mut self, key: u64, value: Vec<u8>) {
         let key = Bytes::from(format!("/{}/{key}", key % 3));
         self.changes.push((key, Some(value.into())));
@@ -45,8 +45,8 @@ impl Store {
         self.changes.len() as u64
     }
 
-    fn at(&self, revision: u64) -> Keys {
-        let mut keys = Keys::new();
+    fn at(&self, revision: u64) -> KeyContents {
+        let mut keys = KeyContents::new();
         for (at, (key, value)) in self.changes.iter().take(revision as usize).enumerate() {
             match value {
                 Some(value) => _ = keys.insert(key.clone(), (value.clone(), at as u64 + 1)),
@@ -71,11 +71,11 @@ fn item(key: &Bytes, value: &Bytes, revision: u64) -> Entry {
     }))
 }
 
-impl Source for Store {
-    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, Refused>> {
+impl BackupSource for FakeStore {
+    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, SourceError>> {
         let revision = ask.revision.unwrap_or(self.revision());
         if ask.after.unwrap_or(revision) < self.compacted {
-            return async { Err(Refused::Compacted) }.boxed();
+            return async { Err(SourceError::Compacted) }.boxed();
         }
         let mut entries = vec![Entry::from(EntryKind::Lease(Lease { id: 1, ttl_s: 10 }))];
         match ask.after {
@@ -120,9 +120,9 @@ impl Source for Store {
 }
 
 #[derive(Default)]
-struct Restoring(Mutex<Keys>);
+struct Restoring(Mutex<KeyContents>);
 
-impl Target for Restoring {
+impl RestoreTarget for Restoring {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
         let mut entries = BytesMut::from(entries);
         let mut keys = self.0.lock().unwrap();
@@ -157,8 +157,8 @@ fn now_ms() -> u64 {
     NOW_MS.fetch_add(1000, Ordering::Relaxed)
 }
 
-fn wish(full: bool, key: Option<&Arc<Key>>) -> Wish {
-    Wish {
+fn backup_options(full: bool, key: Option<&Arc<Key>>) -> BackupOptions {
+    BackupOptions {
         full,
         key: key.cloned(),
         release: "test".to_owned(),
@@ -177,32 +177,32 @@ fn keyring(keys: &[&Arc<Key>]) -> Keyring {
     }
 }
 
-fn temporary() -> (tempfile::TempDir, Place) {
+fn temporary() -> (tempfile::TempDir, Destination) {
     let folder = tempfile::tempdir().unwrap();
-    let place = Place::open(folder.path().to_str().unwrap()).unwrap();
+    let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
     (folder, place)
 }
 
 /// Returns the new backups.
-async fn create(place: &Place, store: &Store, wish: &Wish) -> Result<Vec<Manifest>, Error> {
-    Ok(crate::create(place, store, wish).await?.backups)
+async fn create(place: &Destination, store: &FakeStore, backup_options: &BackupOptions) -> Result<Vec<Manifest>, Error> {
+    Ok(crate::create(place, store, backup_options).await?.backups)
 }
 
 /// Changes a key and makes a backup; returns the last new one.
-async fn advance(place: &Place, store: &mut Store, wish: &Wish) -> Manifest {
+async fn advance(place: &Destination, store: &mut FakeStore, backup_options: &BackupOptions) -> Manifest {
     store.put(store.revision(), vec![7; 10]);
-    create(place, store, wish).await.unwrap().pop().unwrap()
+    create(place, store, backup_options).await.unwrap().pop().unwrap()
 }
 
-async fn restored(place: &Place, when: When, key: Option<&Arc<Key>>) -> Result<Keys, Error> {
+async fn restored(place: &Destination, when: RestorePoint, key: Option<&Arc<Key>>) -> Result<KeyContents, Error> {
     let chain = place.list().await?.chain(None, when)?;
     restored_from(place, &chain, &keyring(key.as_slice())).await
 }
 
-async fn restored_from(place: &Place, chain: &Chain, keys: &Keyring) -> Result<Keys, Error> {
-    let (rehearsal, target) = (Rehearsal::default(), Restoring::default());
-    let planned = restore((place, chain), keys, &Where::default(), &rehearsal).await?;
-    let done = restore((place, chain), keys, &Where::default(), &target).await?;
+async fn restored_from(place: &Destination, chain: &Chain, keys: &Keyring) -> Result<KeyContents, Error> {
+    let (rehearsal, target) = (DryRun::default(), Restoring::default());
+    let planned = restore((place, chain), keys, &KeySelection::default(), &rehearsal).await?;
+    let done = restore((place, chain), keys, &KeySelection::default(), &target).await?;
     let restored = target.0.into_inner().unwrap();
     assert_eq!((planned, rehearsal.keys()), (done, restored.len() as u64));
     Ok(restored)
@@ -224,9 +224,9 @@ async fn any_revision_can_be_restored_from_full_and_incremental_backups() {
     for seed in 0..8 {
         let mut next = numbers(seed);
         let folder = tempfile::tempdir().unwrap();
-        let place = Place::open(folder.path().to_str().unwrap()).unwrap();
+        let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
         let key = (seed % 2 == 0).then(|| key("k"));
-        let mut store = Store::default();
+        let mut store = FakeStore::default();
         let mut first = 0;
         for round in 0..12 {
             for _ in 0..next(30) {
@@ -235,7 +235,7 @@ async fn any_revision_can_be_restored_from_full_and_incremental_backups() {
                     _ => store.put(next(20), vec![next(250) as u8; next(5000) as usize]),
                 }
             }
-            let made = create(&place, &store, &wish(next(4) == 0, key.as_ref()))
+            let made = create(&place, &store, &backup_options(next(4) == 0, key.as_ref()))
                 .await
                 .unwrap();
             if round == 0 {
@@ -246,20 +246,20 @@ async fn any_revision_can_be_restored_from_full_and_incremental_backups() {
         }
         for _ in 0..20 {
             let until = first + next(store.revision() - first + 1);
-            let keys = restored(&place, When::Revision(until), key.as_ref())
+            let keys = restored(&place, RestorePoint::Revision(until), key.as_ref())
                 .await
                 .unwrap();
             assert!(keys == store.at(until), "seed {seed}, revision {until}");
         }
-        let latest = restored(&place, When::Latest, key.as_ref()).await.unwrap();
+        let latest = restored(&place, RestorePoint::Latest, key.as_ref()).await.unwrap();
         assert!(latest == store.at(store.revision()));
-        let early = restored(&place, When::Revision(first.saturating_sub(1)), None).await;
+        let early = restored(&place, RestorePoint::Revision(first.saturating_sub(1)), None).await;
         assert!(first == 0 || matches!(early, Err(Error::NoBackup(_))));
     }
 }
 
-fn large() -> Store {
-    let mut store = Store::default();
+fn large() -> FakeStore {
+    let mut store = FakeStore::default();
     let mut next = numbers(1);
     for number in 0..30 {
         let value = (0..1 << 20).map(|_| next(256) as u8);
@@ -271,23 +271,23 @@ fn large() -> Store {
 #[tokio::test]
 async fn interrupted_backup_is_resumed() {
     let folder = tempfile::tempdir().unwrap();
-    let place = Place::open(folder.path().to_str().unwrap()).unwrap();
+    let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
     let mut store = large();
     store.cut = Some(20 << 20);
-    let cut = create(&place, &store, &wish(true, None)).await;
+    let cut = create(&place, &store, &backup_options(true, None)).await;
     assert!(matches!(cut, Err(Error::Cluster(_))), "{cut:?}");
     assert_eq!(place.list().await.unwrap().backups(), []);
 
     store.cut = None;
     store.put(3, vec![1]);
-    let made = create(&place, &store, &wish(false, None)).await.unwrap();
+    let made = create(&place, &store, &backup_options(false, None)).await.unwrap();
     let revisions: Vec<_> = made.iter().map(|made| (made.kind, made.revision)).collect();
     assert_eq!(revisions, [(Kind::Full, 30), (Kind::Changes, 31)]);
     // The parts that were already written were not read again.
     assert!(made[0].entries < 30 + 10, "{}", made[0].entries);
-    assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(31));
+    assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(31));
     assert_eq!(
-        create(&place, &store, &wish(false, None)).await.unwrap(),
+        create(&place, &store, &backup_options(false, None)).await.unwrap(),
         []
     );
 }
@@ -295,15 +295,15 @@ async fn interrupted_backup_is_resumed() {
 #[tokio::test]
 async fn concurrent_backup_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
-    let place = Place::open(folder.path().to_str().unwrap()).unwrap();
+    let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
     let store = large();
-    let wish = wish(true, None);
-    let (one, other) = tokio::join!(create(&place, &store, &wish), create(&place, &store, &wish));
+    let backup_options = backup_options(true, None);
+    let (one, other) = tokio::join!(create(&place, &store, &backup_options), create(&place, &store, &backup_options));
     let made = u8::from(one.is_ok()) + u8::from(other.is_ok());
     assert_eq!(made, 1);
     let refused = one.err().or(other.err());
     assert!(
-        matches!(refused, Some(Error::UnderWay { .. })),
+        matches!(refused, Some(Error::InProgress { .. })),
         "{refused:?}"
     );
 }
@@ -311,18 +311,18 @@ async fn concurrent_backup_is_rejected() {
 #[tokio::test]
 async fn corrupt_file_is_reported_and_fails_the_restore() {
     let folder = tempfile::tempdir().unwrap();
-    let place = Place::open(folder.path().to_str().unwrap()).unwrap();
-    let mut store = Store::default();
+    let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
+    let mut store = FakeStore::default();
     for number in 0..20 {
         store.put(number, vec![number as u8; 100]);
     }
     let (right, wrong) = (key("a"), key("b"));
-    let made = create(&place, &store, &wish(true, Some(&right)))
+    let made = create(&place, &store, &backup_options(true, Some(&right)))
         .await
         .unwrap();
     let backup = folder.path().join(&made[0].id);
     let told = async |key: Option<&Arc<Key>>| {
-        let failed = restored(&place, When::Latest, key).await;
+        let failed = restored(&place, RestorePoint::Latest, key).await;
         failed.expect_err("the restore should fail").to_string()
     };
     assert!(told(None).await.contains("--key-file"));
@@ -353,7 +353,7 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
         );
         std::fs::write(&file, &whole).unwrap();
     }
-    assert!(restored(&place, When::Latest, Some(&right)).await.is_ok());
+    assert!(restored(&place, RestorePoint::Latest, Some(&right)).await.is_ok());
 
     let mut newer = Manifest {
         format: manifest::FORMAT + 1,
@@ -366,30 +366,30 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
 
 #[tokio::test]
 async fn unpacked_archive_is_a_valid_destination() {
-    let mut store = Store::default();
+    let mut store = FakeStore::default();
     store.put(1, vec![7; 1000]);
     let mut archive = Vec::new();
-    let made = write_tar(&mut archive, &store, &wish(true, None))
+    let made = write_tar(&mut archive, &store, &backup_options(true, None))
         .await
         .unwrap();
     let folder = tempfile::tempdir().unwrap();
     tar::Archive::new(&archive[..])
         .unpack(folder.path())
         .unwrap();
-    let place = Place::open(folder.path().to_str().unwrap()).unwrap();
+    let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
     assert_eq!(place.list().await.unwrap().backups(), [made]);
-    assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(1));
+    assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(1));
 }
 
 #[tokio::test]
 async fn deleting_a_backup_keeps_the_others() {
     let folder = tempfile::tempdir().unwrap();
-    let place = Place::open(folder.path().to_str().unwrap()).unwrap();
-    let mut store = Store::default();
+    let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
+    let mut store = FakeStore::default();
     store.put(1, vec![7; 1000]);
-    let first = create(&place, &store, &wish(true, None)).await.unwrap();
+    let first = create(&place, &store, &backup_options(true, None)).await.unwrap();
     store.put(2, vec![7; 1000]);
-    let second = create(&place, &store, &wish(true, None)).await.unwrap();
+    let second = create(&place, &store, &backup_options(true, None)).await.unwrap();
     place.remove(&first[0].id).await.unwrap();
     assert_eq!(place.list().await.unwrap().backups(), second);
     for wrong in [&*first[0].id, "", "../x", "x"] {

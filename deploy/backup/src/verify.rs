@@ -5,17 +5,17 @@ use std::sync::Arc;
 use caucus_api::backup::Entry;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
-use crate::manifest::Part;
-use crate::{Error, Key, Keyring, Manifest, Place, part};
+use crate::manifest::BackupPart;
+use crate::{Error, Key, Keyring, Manifest, Destination, part};
 
 /// The number of parts that are read and unpacked concurrently while an earlier part is processed.
 const READS: usize = 3;
 
 /// Reads and verifies one part, and returns its entries.
 async fn read(
-    place: &Place,
+    place: &Destination,
     of: Arc<Manifest>,
-    part: &Part,
+    part: &BackupPart,
     key: Option<&Arc<Key>>,
 ) -> Result<Vec<Entry>, Error> {
     let found = place.get(&format!("{}/{}", of.id, part.file)).await?;
@@ -32,7 +32,7 @@ async fn read(
 /// Returns the verified entries of the backups, part by part. All keys and manifests are checked before the first part
 /// is read.
 pub(crate) fn entries<'a>(
-    place: &'a Place,
+    place: &'a Destination,
     backups: &'a [Manifest],
     keys: &'a Keyring,
 ) -> Result<impl Stream<Item = Result<Vec<Entry>, Error>> + 'a, Error> {
@@ -58,7 +58,7 @@ pub(crate) fn entries<'a>(
         }
         (backup, None) => match std::mem::take(&mut count) {
             found if found == backup.entries => Ok(Vec::new()),
-            found => Err(backup.damaged(format!(
+            found => Err(backup.corrupt(format!(
                 "lists {} entries, but the parts contain {found}",
                 backup.entries
             ))),
@@ -71,7 +71,7 @@ pub(crate) fn entries<'a>(
 /// # Errors
 ///
 /// The error of the first backup that cannot be restored.
-pub async fn verify(place: &Place, backups: &[Manifest], keys: &Keyring) -> Result<(), Error> {
+pub async fn verify(place: &Destination, backups: &[Manifest], keys: &Keyring) -> Result<(), Error> {
     let entries = entries(place, backups, keys)?;
     entries.try_for_each(|_| async { Ok(()) }).await
 }

@@ -25,7 +25,7 @@ pub struct Args {
 
     /// The system and the protocol under load.
     #[arg(long, value_enum, default_value = "caucus")]
-    pub(super) target: Target,
+    pub(super) target: BenchTarget,
 
     /// Comma-separated server addresses. Connections are distributed round-robin.
     #[arg(long, value_delimiter = ',', required = true)]
@@ -167,7 +167,7 @@ pub(super) enum Workload {
 /// The system and the protocol under load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Target {
+pub(super) enum BenchTarget {
     /// Caucus over HTTP/1.1 and JSON.
     Caucus,
     /// etcd's JSON gateway over HTTP/1.1.
@@ -257,10 +257,10 @@ impl Args {
             );
         }
         let only_here = matches!(self.workload, Workload::Batch | Workload::Publish);
-        if only_here && self.target != Target::Caucus {
+        if only_here && self.target != BenchTarget::Caucus {
             return refuse("the batch and publish workloads need --target caucus");
         }
-        if self.workload == Workload::Lock && self.target == Target::EtcdJson {
+        if self.workload == Workload::Lock && self.target == BenchTarget::EtcdJson {
             return refuse("the lock workload does not support --target etcd-json");
         }
         if self.workload.is_scenario() && self.rate.is_some() {
@@ -269,7 +269,7 @@ impl Args {
         if matches!(self.workload, Workload::Lock | Workload::Publish) {
             self.skip_preload = true;
         }
-        if self.workload.is_grpc_only() && self.target != Target::EtcdGrpc {
+        if self.workload.is_grpc_only() && self.target != BenchTarget::EtcdGrpc {
             return refuse(
                 "transactions, listings, watchers, waiters and leases need --target etcd-grpc",
             );
@@ -282,8 +282,8 @@ impl Args {
             return refuse("the txn2 workload needs at least two --directories");
         }
         let connections = self.connections.unwrap_or(match self.target {
-            Target::EtcdGrpc => 4 * self.endpoints.len(),
-            Target::Caucus | Target::EtcdJson | Target::Zookeeper => self.clients,
+            BenchTarget::EtcdGrpc => 4 * self.endpoints.len(),
+            BenchTarget::Caucus | BenchTarget::EtcdJson | BenchTarget::Zookeeper => self.clients,
         });
         // A client of the pods workload uses all connections in turn.
         let connections = match self.workload == Workload::Pods {
@@ -316,10 +316,10 @@ impl Args {
         if self.duration.is_zero() || options.compact_interval.is_zero() {
             return refuse("--duration and --compact-interval must be greater than 0");
         }
-        if matches!(self.target, Target::EtcdJson | Target::Zookeeper) {
+        if matches!(self.target, BenchTarget::EtcdJson | BenchTarget::Zookeeper) {
             return refuse("the kubernetes workload requires etcd's gRPC API");
         }
-        self.target = Target::EtcdGrpc;
+        self.target = BenchTarget::EtcdGrpc;
         Ok(())
     }
 
@@ -345,10 +345,10 @@ impl Args {
             return refuse("the operations fill and churn do not support --rate");
         }
         if self.workload == Workload::Pods {
-            if matches!(self.target, Target::EtcdJson | Target::Zookeeper) {
+            if matches!(self.target, BenchTarget::EtcdJson | BenchTarget::Zookeeper) {
                 return refuse("the pods workload requires etcd's gRPC API");
             }
-            self.target = Target::EtcdGrpc;
+            self.target = BenchTarget::EtcdGrpc;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use caucus_tls::{Connector, Stream, explain};
 use http::HeaderValue;
 
 use super::args::Args;
-use super::error::Failure;
+use super::error::RequestFailure;
 
 /// A server's address, and the TLS connector if the server uses TLS.
 #[derive(Debug, Clone)]
@@ -20,18 +20,18 @@ pub(super) struct Dial {
 }
 
 /// Returns the TLS connector. It is built once per run, because all connections use the same protocol.
-fn connector(args: &Args, protocol: &str) -> Result<Arc<Connector>, Failure> {
+fn connector(args: &Args, protocol: &str) -> Result<Arc<Connector>, RequestFailure> {
     if let Some(opened) = args.connector.get() {
         return Ok(opened.clone());
     }
     let opened = Connector::open(args.tls.files(), vec![protocol.as_bytes().to_vec()]);
-    let opened = opened.map_err(|error| Failure::Broken(error.to_string()))?;
+    let opened = opened.map_err(|error| RequestFailure::Broken(error.to_string()))?;
     Ok(args.connector.get_or_init(|| Arc::new(opened)).clone())
 }
 
 impl Dial {
     /// Parses an endpoint. `protocol` is the ALPN protocol to negotiate.
-    pub(super) fn new(args: &Args, endpoint: &str, protocol: &str) -> Result<Dial, Failure> {
+    pub(super) fn new(args: &Args, endpoint: &str, protocol: &str) -> Result<Dial, RequestFailure> {
         let endpoint = endpoint.trim_end_matches('/');
         let secure = endpoint.strip_prefix("https://");
         let tls = match secure {

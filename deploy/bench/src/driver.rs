@@ -8,44 +8,44 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::{JoinSet, LocalSet};
 
-use super::args::{Args, Target};
-use super::error::{Error, Failure};
+use super::args::{Args, BenchTarget};
+use super::error::{Error, RequestFailure};
 use super::etcd_grpc::EtcdGrpc;
 use super::http::{Caucus, EtcdGateway, HttpConnection};
-use super::keyspace::{Keyspace, Random};
-use super::process::Reading;
+use super::keyspace::{Keyspace, SplitMix64};
+use super::process::UsageSample;
 use super::tally::Tally;
-use super::target::Connection;
+use super::target::BenchConnection;
 use super::workload::Requests;
 use super::zookeeper::Session;
 
 /// The backoff after a broken connection, so that the load generator does not spin while a server is down.
-const PAUSE_AFTER_BREAK: Duration = Duration::from_millis(50);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The request timeout before and after the load phase. Requests under load have no timeout, because a timer per
 /// request would cost more than it is worth.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The measured window, which all threads share.
 #[derive(Debug, Clone, Copy)]
-struct Schedule {
+struct MeasuredWindow {
     from: Instant,
     until: Instant,
 }
 
 /// The results of a run.
 #[derive(Debug)]
-pub(super) struct Outcome {
+pub(super) struct BenchOutcome {
     /// The combined results of all clients.
     pub(super) tally: Tally,
     /// The resources used inside the measured window.
-    pub(super) used: Reading,
+    pub(super) used: UsageSample,
     /// Additional named metrics.
     pub(super) figures: Vec<(&'static str, f64)>,
 }
 
 /// Connects, preloads the keys, applies the load and measures it.
-pub(super) async fn drive(args: Arc<Args>) -> Result<Outcome, Error> {
+pub(super) async fn drive(args: Arc<Args>) -> Result<BenchOutcome, Error> {
     let keyspace = Arc::new(Keyspace::new(&args));
     let (prepared, mut preparations) = mpsc::unbounded_channel();
     let (start, schedule) = watch::channel(None);
@@ -61,23 +61,23 @@ pub(super) async fn drive(args: Arc<Args>) -> Result<Outcome, Error> {
         threads.spawn_blocking(move || thread.run());
     }
     for _ in 0..args.threads() {
-        let answer = preparations.recv().await;
-        answer.unwrap_or_else(|| Err(Error::Thread("the thread exited early".to_owned())))?;
+        let response = preparations.recv().await;
+        response.unwrap_or_else(|| Err(Error::Thread("the thread exited early".to_owned())))?;
     }
 
     let from = Instant::now() + args.warmup;
     let until = from + args.duration;
-    start.send_replace(Some(Schedule { from, until }));
+    start.send_replace(Some(MeasuredWindow { from, until }));
     tokio::time::sleep_until(from.into()).await;
-    let before = Reading::take(&args.pids)?;
+    let before = UsageSample::take(&args.pids)?;
     tokio::time::sleep_until(until.into()).await;
-    let after = Reading::take(&args.pids)?;
+    let after = UsageSample::take(&args.pids)?;
 
     let mut tally = Tally::new();
     while let Some(result) = threads.join_next().await {
         tally.merge(result.map_err(|error| Error::Thread(error.to_string()))??);
     }
-    Ok(Outcome {
+    Ok(BenchOutcome {
         tally,
         used: after.since(&before),
         figures: Vec::new(),
@@ -91,7 +91,7 @@ struct LoadThread {
     keyspace: Arc<Keyspace>,
     number: usize,
     prepared: mpsc::UnboundedSender<Result<(), Error>>,
-    schedule: watch::Receiver<Option<Schedule>>,
+    schedule: watch::Receiver<Option<MeasuredWindow>>,
 }
 
 impl LoadThread {
@@ -103,15 +103,15 @@ impl LoadThread {
         let local = LocalSet::new();
         local.block_on(&runtime, async {
             match self.args.target {
-                Target::Caucus => self.load::<HttpConnection<Caucus>>().await,
-                Target::EtcdJson => self.load::<HttpConnection<EtcdGateway>>().await,
-                Target::EtcdGrpc => self.load::<EtcdGrpc>().await,
-                Target::Zookeeper => self.load::<Session>().await,
+                BenchTarget::Caucus => self.load::<HttpConnection<Caucus>>().await,
+                BenchTarget::EtcdJson => self.load::<HttpConnection<EtcdGateway>>().await,
+                BenchTarget::EtcdGrpc => self.load::<EtcdGrpc>().await,
+                BenchTarget::Zookeeper => self.load::<Session>().await,
             }
         })
     }
 
-    async fn load<C: Connection>(mut self) -> Result<Tally, Error> {
+    async fn load<C: BenchConnection>(mut self) -> Result<Tally, Error> {
         let clients = match self.prepare::<C>().await {
             Ok(clients) => clients,
             Err(error) => {
@@ -132,12 +132,12 @@ impl LoadThread {
     }
 
     /// Opens this thread's connections, assigns them to its clients, and preloads its share of the keys.
-    async fn prepare<C: Connection>(&self) -> Result<Vec<Rc<Mutex<C>>>, Error> {
+    async fn prepare<C: BenchConnection>(&self) -> Result<Vec<Rc<Mutex<C>>>, Error> {
         let args = &self.args;
         let mut connections = Vec::new();
         for number in (self.number..args.connections()).step_by(args.threads()) {
             let endpoint = &args.endpoints[number % args.endpoints.len()];
-            let opened = in_time(C::open(args, endpoint)).await;
+            let opened = with_timeout(C::open(args, endpoint)).await;
             let opened = opened.map_err(|failure| prepare_error(endpoint, &failure))?;
             connections.push(Rc::new(Mutex::new(opened)));
         }
@@ -157,17 +157,17 @@ impl LoadThread {
     }
 
     /// Writes every key of this thread once.
-    async fn preload<C: Connection>(&self, clients: &[Rc<Mutex<C>>]) -> Result<(), Error> {
+    async fn preload<C: BenchConnection>(&self, clients: &[Rc<Mutex<C>>]) -> Result<(), Error> {
         let mut writers = JoinSet::new();
         for (local, client) in clients.iter().enumerate() {
             let (client, keyspace) = (Rc::clone(client), Arc::clone(&self.keyspace));
             let first = self.number + local * self.args.threads();
             let step = self.args.clients;
             writers.spawn_local(async move {
-                let mut random = Random::new(first as u64);
+                let mut random = SplitMix64::new(first as u64);
                 for index in (first..keyspace.len()).step_by(step) {
                     let pair = keyspace.pair(index, &mut random);
-                    in_time(client.lock().await.preload(pair)).await?;
+                    with_timeout(client.lock().await.preload(pair)).await?;
                 }
                 Ok(())
             });
@@ -180,10 +180,10 @@ impl LoadThread {
     }
 
     /// Runs the loop of every client until the schedule ends.
-    async fn measure<C: Connection>(
+    async fn measure<C: BenchConnection>(
         &self,
         clients: Vec<Rc<Mutex<C>>>,
-        schedule: Schedule,
+        schedule: MeasuredWindow,
     ) -> Tally {
         let tally = Rc::new(RefCell::new(Tally::new()));
         let mut loops = JoinSet::new();
@@ -193,7 +193,7 @@ impl LoadThread {
             let number = self.number + local * self.args.threads();
             loops.spawn_local(async move {
                 let requests = Requests::new(&args, &keyspace, number);
-                let pace = Pace::new(&args, number);
+                let pace = RequestPacer::new(&args, number);
                 request_on(&client, requests, schedule, pace, &tally).await;
             });
         }
@@ -203,7 +203,7 @@ impl LoadThread {
                 client.lock().await.close().await;
             }
         };
-        let deadline = schedule.until + ANSWER_TIMEOUT;
+        let deadline = schedule.until + RESPONSE_TIMEOUT;
         let timely = tokio::time::timeout_at(deadline.into(), drained).await;
         if timely.is_err() {
             for _ in 0..loops.len() {
@@ -217,15 +217,15 @@ impl LoadThread {
 }
 
 /// The send times of a rate-limited client.
-struct Pace {
+struct RequestPacer {
     next: Instant,
     every: Duration,
 }
 
-impl Pace {
-    fn new(args: &Args, client: usize) -> Option<Pace> {
+impl RequestPacer {
+    fn new(args: &Args, client: usize) -> Option<RequestPacer> {
         let all_every = Duration::from_secs(1) / args.rate?;
-        Some(Pace {
+        Some(RequestPacer {
             next: Instant::now() + all_every * client as u32,
             every: all_every * args.clients as u32,
         })
@@ -245,11 +245,11 @@ impl Pace {
 }
 
 /// Runs one client's closed loop until the schedule ends.
-async fn request_on<C: Connection>(
+async fn request_on<C: BenchConnection>(
     client: &Mutex<C>,
     mut requests: Requests<'_>,
-    schedule: Schedule,
-    mut pace: Option<Pace>,
+    schedule: MeasuredWindow,
+    mut pace: Option<RequestPacer>,
     tally: &RefCell<Tally>,
 ) {
     let mut sent = Instant::now();
@@ -278,9 +278,9 @@ async fn request_on<C: Connection>(
                     .borrow_mut()
                     .record_failure(failure.message(), measured);
                 match failure {
-                    Failure::Refused(_) => {}
-                    Failure::Broken(_) => {
-                        tokio::time::sleep(PAUSE_AFTER_BREAK).await;
+                    RequestFailure::Refused(_) => {}
+                    RequestFailure::Broken(_) => {
+                        tokio::time::sleep(RECONNECT_BACKOFF).await;
                         sent = Instant::now();
                     }
                 }
@@ -289,7 +289,7 @@ async fn request_on<C: Connection>(
     }
 }
 
-fn prepare_error(endpoint: &str, failure: &Failure) -> Error {
+fn prepare_error(endpoint: &str, failure: &RequestFailure) -> Error {
     Error::Prepare {
         endpoint: endpoint.to_owned(),
         cause: failure.message().to_owned(),
@@ -297,7 +297,7 @@ fn prepare_error(endpoint: &str, failure: &Failure) -> Error {
 }
 
 /// Applies the timeout to a request of the preparation phase.
-async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, work).await;
-    answer.unwrap_or_else(|_| Err(Failure::Broken("no response within 10 s".to_owned())))
+async fn with_timeout<T>(work: impl Future<Output = Result<T, RequestFailure>>) -> Result<T, RequestFailure> {
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, work).await;
+    response.unwrap_or_else(|_| Err(RequestFailure::Broken("no response within 10 s".to_owned())))
 }

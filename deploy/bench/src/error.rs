@@ -18,7 +18,7 @@ pub(crate) enum Error {
     },
     /// No request succeeded in the measured window.
     #[error("no request succeeded; first error: {0}")]
-    NoAnswer(String),
+    NoSuccess(String),
     /// Requests of the pods workload failed.
     #[error("{count} failures; the first: {first}")]
     Failures {
@@ -54,24 +54,24 @@ impl From<Error> for Fatal {
 
 /// The failure of one request.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum RequestFailure {
     /// The server returned an error. The connection is still usable.
     Refused(String),
     /// The connection is closed or violated the protocol. The next request reconnects.
     Broken(String),
 }
 
-impl Failure {
+impl RequestFailure {
     /// Returns the error message.
     pub(super) fn message(&self) -> &str {
         match self {
-            Failure::Refused(message) | Failure::Broken(message) => message,
+            RequestFailure::Refused(message) | RequestFailure::Broken(message) => message,
         }
     }
 }
 
-impl From<std::io::Error> for Failure {
+impl From<std::io::Error> for RequestFailure {
     fn from(error: std::io::Error) -> Self {
-        Failure::Broken(error.to_string())
+        RequestFailure::Broken(error.to_string())
     }
 }

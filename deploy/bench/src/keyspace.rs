@@ -7,7 +7,7 @@ const POOL_BYTES: usize = 64 * 1024;
 
 /// One key and the value to be written to it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pair<'a> {
+pub(super) struct BenchPair<'a> {
     /// The full key, beginning with a slash.
     pub(super) key: &'a str,
     /// The value, which contains only characters that no protocol has to escape.
@@ -16,7 +16,7 @@ pub(super) struct Pair<'a> {
 
 /// The keys of a listing.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Listing<'a> {
+pub(super) struct BenchListing<'a> {
     /// The common prefix of all keys, with a trailing slash.
     pub(super) prefix: &'a str,
     /// The expected number of keys.
@@ -41,7 +41,7 @@ impl Keyspace {
             .map(|index| format!("{}/{}/{index}", args.key_prefix, index % args.directories))
             .collect();
         let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let mut random = Random::new(0);
+        let mut random = SplitMix64::new(0);
         let pool = (0..POOL_BYTES + args.value_size)
             .map(|_| char::from(letters[random.below(letters.len())]))
             .collect();
@@ -60,22 +60,22 @@ impl Keyspace {
     }
 
     /// Returns the key at an index below [`Keyspace::len`], with a random value from the pool.
-    pub(super) fn pair(&self, index: usize, random: &mut Random) -> Pair<'_> {
+    pub(super) fn pair(&self, index: usize, random: &mut SplitMix64) -> BenchPair<'_> {
         let start = random.below(POOL_BYTES);
-        Pair {
+        BenchPair {
             key: &self.keys[index],
             value: &self.pool[start..start + self.value_size],
         }
     }
 
     /// Returns a uniformly random key with a value.
-    pub(super) fn any_pair(&self, random: &mut Random) -> Pair<'_> {
+    pub(super) fn any_pair(&self, random: &mut SplitMix64) -> BenchPair<'_> {
         let index = random.below(self.keys.len());
         self.pair(index, random)
     }
 
     /// Returns two random keys from different directories. There must be at least two directories.
-    pub(super) fn any_two(&self, random: &mut Random) -> [Pair<'_>; 2] {
+    pub(super) fn any_two(&self, random: &mut SplitMix64) -> [BenchPair<'_>; 2] {
         let first = random.below(self.keys.len());
         let second = loop {
             let index = random.below(self.keys.len());
@@ -87,8 +87,8 @@ impl Keyspace {
     }
 
     /// Returns a listing that covers exactly the keys of the run.
-    pub(super) fn listing(&self) -> Listing<'_> {
-        Listing {
+    pub(super) fn listing(&self) -> BenchListing<'_> {
+        BenchListing {
             prefix: &self.prefix,
             keys: self.keys.len(),
         }
@@ -97,15 +97,15 @@ impl Keyspace {
 
 /// SplitMix64, a small, fast and deterministic random number generator.
 #[derive(Debug)]
-pub(super) struct Random {
+pub(super) struct SplitMix64 {
     state: u64,
 }
 
-impl Random {
+impl SplitMix64 {
     /// Creates a generator with a distinct sequence for each seed. The seed is mixed, so that one sequence does not run
     /// into the start of another; clients would otherwise follow each other through the same keys.
     pub(super) fn new(seed: u64) -> Self {
-        Random { state: mix(seed) }
+        SplitMix64 { state: mix(seed) }
     }
 
     /// Returns a random number below `bound`.
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn random_numbers_cover_the_range_below_the_bound() {
-        let mut random = Random::new(7);
+        let mut random = SplitMix64::new(7);
         let mut seen = [false; 10];
         for _ in 0..1000 {
             seen[random.below(10)] = true;
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn sequences_of_different_seeds_do_not_overlap() {
         let numbers = |seed| {
-            let mut random = Random::new(seed);
+            let mut random = SplitMix64::new(seed);
             (0..100).map(move |_| random.below(usize::MAX))
         };
         let all: std::collections::HashSet<usize> = (0..50).flat_map(numbers).collect();
@@ -157,7 +157,7 @@ mod tests {
             pool: "x".repeat(POOL_BYTES + 1),
             value_size: 1,
         };
-        let mut random = Random::new(3);
+        let mut random = SplitMix64::new(3);
         for _ in 0..100 {
             let [one, other] = keyspace.any_two(&mut random);
             assert_ne!(one.key[..4], other.key[..4]);
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn seeds_give_different_sequences() {
         let draw = |seed| {
-            let mut random = Random::new(seed);
+            let mut random = SplitMix64::new(seed);
             (0..8).map(|_| random.below(1 << 30)).collect::<Vec<_>>()
         };
         assert_eq!(draw(1), draw(1));

@@ -42,7 +42,7 @@ use std::sync::Arc;
 
 use caucus_cli::fatal::Fatal;
 use caucus_cli::json::value_of;
-use caucus_cli::output::{Form, print_bytes};
+use caucus_cli::output::{OutputFormat, print_bytes};
 use caucus_cli::run::on_one_core;
 
 pub use args::Args;
@@ -76,10 +76,10 @@ async fn measure(args: Args) -> Result<(), Error> {
         true => scenario::drive(&args).await?,
         false => driver::drive(Arc::clone(&args)).await?,
     };
-    let report = report::Report::new(&args, &outcome);
+    let report = report::BenchReport::new(&args, &outcome);
     print(args.output, report.to_table(), report.to_json());
     match report.requests {
-        0 => Err(Error::NoAnswer(report.first_error.unwrap_or_default())),
+        0 => Err(Error::NoSuccess(report.first_error.unwrap_or_default())),
         _ => Ok(()),
     }
 }
@@ -88,7 +88,7 @@ fn print(output: args::Output, table: String, json: String) {
     let text = match output {
         args::Output::Table => table,
         args::Output::Json => json + "\n",
-        args::Output::Yaml => Form::Yaml.text(&value_of(&json)),
+        args::Output::Yaml => OutputFormat::Yaml.text(&value_of(&json)),
     };
     // A closed standard output is not an error.
     _ = print_bytes(text.as_bytes());

@@ -23,7 +23,7 @@ pub(super) struct Usage {
 
 /// A sample of resource usage, or the difference between two samples.
 #[derive(Debug, Default)]
-pub(super) struct Reading {
+pub(super) struct UsageSample {
     /// The server processes, in the order of `--pids`.
     pub(super) servers: Vec<Usage>,
     /// CPU seconds of this process, the load generator.
@@ -32,12 +32,12 @@ pub(super) struct Reading {
     pub(super) machine_cpu_seconds: f64,
 }
 
-impl Reading {
+impl UsageSample {
     /// Takes a sample.
     pub(super) fn take(pids: &[u32]) -> Result<Self, Error> {
         let read = |&pid| read_one(pid).map_err(|cause| Error::Process { pid, cause });
         let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-        Ok(Reading {
+        Ok(UsageSample {
             servers: pids.iter().map(read).collect::<Result<_, _>>()?,
             own_cpu_seconds: read_one(std::process::id()).map_or(0.0, |usage| usage.cpu_seconds),
             machine_cpu_seconds: parse_machine_cpu_seconds(&stat).unwrap_or(0.0),
@@ -45,13 +45,13 @@ impl Reading {
     }
 
     /// Returns the CPU usage since an earlier sample. The memory figures are those of this sample.
-    pub(super) fn since(&self, before: &Reading) -> Self {
+    pub(super) fn since(&self, before: &UsageSample) -> Self {
         let servers = self.servers.iter().zip(&before.servers);
         let used = |(after, before): (&Usage, &Usage)| Usage {
             cpu_seconds: after.cpu_seconds - before.cpu_seconds,
             ..*after
         };
-        Reading {
+        UsageSample {
             servers: servers.map(used).collect(),
             own_cpu_seconds: self.own_cpu_seconds - before.own_cpu_seconds,
             machine_cpu_seconds: self.machine_cpu_seconds - before.machine_cpu_seconds,

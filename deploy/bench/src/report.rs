@@ -5,14 +5,14 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use super::args::{Args, Target, Workload};
-use super::driver::Outcome;
+use super::args::{Args, BenchTarget, Workload};
+use super::driver::BenchOutcome;
 use super::tally::Tally;
 
 /// The measurements and parameters of a run.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
-    target: Target,
+pub(super) struct BenchReport {
+    target: BenchTarget,
     workload: Workload,
     endpoints: Vec<String>,
     clients: usize,
@@ -76,22 +76,22 @@ struct Servers {
     rss_bytes_max: u64,
     /// The CPU time of everything but the servers and the load generator, which disturbs the measurement.
     others_cpu_s: f64,
-    processes: Vec<Process>,
+    processes: Vec<ProcessUsage>,
 }
 
 #[derive(Debug, Serialize)]
-struct Process {
+struct ProcessUsage {
     pid: u32,
     cpu_s: f64,
     rss_bytes_max: u64,
 }
 
-impl Report {
+impl BenchReport {
     /// Builds the report and computes the rates.
-    pub(super) fn new(args: &Args, outcome: &Outcome) -> Self {
+    pub(super) fn new(args: &Args, outcome: &BenchOutcome) -> Self {
         let tally = &outcome.tally;
         let duration_s = args.duration.as_secs_f64();
-        Report {
+        BenchReport {
             target: args.target,
             workload: args.workload,
             endpoints: args.endpoints.clone(),
@@ -204,8 +204,8 @@ impl Report {
 
     fn clients_text(&self) -> String {
         let multiplexed = match self.target {
-            Target::Caucus | Target::EtcdJson | Target::Zookeeper => "one request each at a time",
-            Target::EtcdGrpc => "multiplexed",
+            BenchTarget::Caucus | BenchTarget::EtcdJson | BenchTarget::Zookeeper => "one request each at a time",
+            BenchTarget::EtcdGrpc => "multiplexed",
         };
         let (connections, threads) = (self.connections, self.threads);
         format!(
@@ -215,10 +215,10 @@ impl Report {
     }
 }
 
-fn servers(outcome: &Outcome) -> Option<Servers> {
+fn servers(outcome: &BenchOutcome) -> Option<Servers> {
     let processes = outcome.used.servers.iter();
     let processes: Vec<_> = processes
-        .map(|usage| Process {
+        .map(|usage| ProcessUsage {
             pid: usage.pid,
             cpu_s: usage.cpu_seconds,
             rss_bytes_max: usage.rss_bytes_max,
@@ -253,7 +253,7 @@ pub(super) fn milliseconds(microseconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::{Reading, Usage};
+    use crate::process::{UsageSample, Usage};
     use clap::Parser;
     use std::time::Duration;
 
@@ -263,7 +263,7 @@ mod tests {
         args: Args,
     }
 
-    fn report(options: &str) -> Report {
+    fn report(options: &str) -> BenchReport {
         let line = CommandLine::parse_from(options.split_ascii_whitespace());
         let args = line.args.validate().expect("the options are valid");
         let mut tally = Tally::new();
@@ -277,18 +277,18 @@ mod tests {
             rss_bytes_max: 1 << 20,
         };
         let servers = args.pids.iter().map(|&pid| usage(pid)).collect();
-        let used = Reading {
+        let used = UsageSample {
             servers,
             own_cpu_seconds: 1.0,
             machine_cpu_seconds: 2.5,
         };
         let figures = vec![("rss_bytes_a_watcher", 4096.0)];
-        let outcome = Outcome {
+        let outcome = BenchOutcome {
             tally,
             used,
             figures,
         };
-        Report::new(&args, &outcome)
+        BenchReport::new(&args, &outcome)
     }
 
     #[test]

@@ -1,23 +1,23 @@
 //! The interface between the driver and a protocol.
 
 use super::args::Args;
-use super::error::Failure;
-use super::keyspace::Pair;
+use super::error::RequestFailure;
+use super::keyspace::BenchPair;
 use super::workload::Request;
 
 /// One connection to one server, with one request in flight.
-pub(super) trait Connection: Sized + 'static {
+pub(super) trait BenchConnection: Sized + 'static {
     /// Opens the connection.
-    async fn open(args: &Args, endpoint: &str) -> Result<Self, Failure>;
+    async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure>;
 
     /// Returns another handle to the same connection, if the protocol multiplexes requests.
     fn share(&self) -> Option<Self>;
 
-    /// Sends a request and waits for its response. After [`Failure::Broken`], the next call reconnects.
-    async fn execute(&mut self, request: &Request<'_>) -> Result<(), Failure>;
+    /// Sends a request and waits for its response. After [`RequestFailure::Broken`], the next call reconnects.
+    async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure>;
 
     /// Creates the key before the load starts.
-    async fn preload(&mut self, pair: Pair<'_>) -> Result<(), Failure> {
+    async fn preload(&mut self, pair: BenchPair<'_>) -> Result<(), RequestFailure> {
         self.execute(&Request::Put(pair)).await
     }
 

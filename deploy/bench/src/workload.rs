@@ -1,25 +1,25 @@
 //! The sequence of requests that a client sends.
 
 use super::args::{Args, Workload};
-use super::keyspace::{Keyspace, Listing, Pair, Random};
+use super::keyspace::{Keyspace, BenchListing, BenchPair, SplitMix64};
 
 /// One request of one client.
 #[derive(Debug)]
 pub(super) enum Request<'a> {
     /// Write one key.
-    Put(Pair<'a>),
+    Put(BenchPair<'a>),
     /// Read one key.
-    Get(Pair<'a>),
+    Get(BenchPair<'a>),
     /// Write many keys independently.
-    Batch(Vec<Pair<'a>>),
+    Batch(Vec<BenchPair<'a>>),
     /// Atomically write the keys if all of them exist, and read them otherwise.
-    Txn(Vec<Pair<'a>>),
+    Txn(Vec<BenchPair<'a>>),
     /// Read all keys with a prefix.
-    List(Listing<'a>),
+    List(BenchListing<'a>),
     /// Acquire and release the uncontended lock with this number.
     Lock(usize),
     /// Publish these values in one request to the topic with this number.
-    Publish(usize, Vec<Pair<'a>>),
+    Publish(usize, Vec<BenchPair<'a>>),
 }
 
 impl Request<'_> {
@@ -40,7 +40,7 @@ impl Request<'_> {
 #[derive(Debug)]
 pub(super) struct Requests<'a> {
     keyspace: &'a Keyspace,
-    random: Random,
+    random: SplitMix64,
     workload: Workload,
     mix: usize,
     batch_size: usize,
@@ -53,7 +53,7 @@ impl<'a> Requests<'a> {
     pub(super) fn new(args: &Args, keyspace: &'a Keyspace, client: usize) -> Self {
         Requests {
             keyspace,
-            random: Random::new(1 + client as u64),
+            random: SplitMix64::new(1 + client as u64),
             workload: args.workload,
             mix: usize::from(args.mix),
             batch_size: args.batch_size,
@@ -88,7 +88,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    fn pair(&mut self) -> Pair<'a> {
+    fn pair(&mut self) -> BenchPair<'a> {
         self.keyspace.any_pair(&mut self.random)
     }
 }

@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::ask::AskArgs;
+use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
@@ -16,27 +16,27 @@ use crate::text;
 #[derive(Debug, Subcommand)]
 pub enum Auth {
     /// Show whether authentication is enabled, and the current user.
-    Status(AskArgs),
+    Status(ClientArgs),
     /// Enable authentication.
     #[command(after_help = "The user root must exist first:
   caucus user set root --roles root --new-password-from FILE")]
-    Enable(AskArgs),
+    Enable(ClientArgs),
     /// Disable authentication. Users and roles are kept.
-    Disable(AskArgs),
+    Disable(ClientArgs),
 }
 
 /// `caucus user`.
 #[derive(Debug, Subcommand)]
 pub enum User {
     /// List all users.
-    List(AskArgs),
+    List(ClientArgs),
     /// Show a user.
     Get {
         /// The user name.
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Create or update a user. Omitted settings are unchanged.
     #[command(
@@ -63,7 +63,7 @@ pub enum User {
         new_password_from: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Delete a user, which also ends the user's open streams.
     Delete {
@@ -71,7 +71,7 @@ pub enum User {
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
 }
 
@@ -79,14 +79,14 @@ pub enum User {
 #[derive(Debug, Subcommand)]
 pub enum Role {
     /// List all roles.
-    List(AskArgs),
+    List(ClientArgs),
     /// Show a role.
     Get {
         /// The role name.
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Create a role, or replace its permissions, duty and limits.
     #[command(after_help = "Examples:
@@ -117,10 +117,10 @@ pub enum Role {
         no_compact: bool,
         /// The limits to set.
         #[command(flatten)]
-        limits: Limits,
+        limits: RoleLimits,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Delete a role and revoke it from all users.
     Delete {
@@ -128,13 +128,13 @@ pub enum Role {
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
 }
 
 /// The per-node limits for each user with the role. An omitted limit means unlimited.
 #[derive(Debug, clap::Args)]
-pub struct Limits {
+pub struct RoleLimits {
     /// The maximum number of requests per second, per user and node.
     #[arg(long, value_name = "COUNT")]
     requests_per_s: Option<u32>,
@@ -146,7 +146,7 @@ pub struct Limits {
     leases: Option<u32>,
 }
 
-impl Limits {
+impl RoleLimits {
     fn described(&self) -> Value {
         json!({ "requests_per_s": self.requests_per_s, "watches": self.watches, "leases": self.leases })
     }
@@ -156,7 +156,7 @@ impl Limits {
 #[derive(Debug, Subcommand)]
 pub enum Quota {
     /// List all quotas and their usage.
-    List(AskArgs),
+    List(ClientArgs),
     /// Set the quota on a prefix.
     #[command(after_help = "Example:
   caucus quota set /app/ --keys 10000 --bytes 67108864")]
@@ -171,7 +171,7 @@ pub enum Quota {
         bytes: Option<u64>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Remove the quota on a prefix.
     Remove {
@@ -179,7 +179,7 @@ pub enum Quota {
         prefix: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
 }
 
@@ -299,8 +299,8 @@ pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
         ),
     };
     let endpoints = target.cluster.connect()?;
-    let mut answer = endpoints.send_for_json(&ask).await?;
-    target.output.print(&answer["quotas"].take())
+    let mut response = endpoints.send_for_json(&ask).await?;
+    target.output.print(&response["quotas"].take())
 }
 
 /// Parses a prefix argument. A final `*` means "all keys with this prefix", as in `caucus txn`. Other patterns are not
@@ -316,10 +316,10 @@ fn key_prefix(argument: &str) -> &str {
 }
 
 /// Prints the list field `name` of the response, one item per line.
-async fn list(target: AskArgs, name: &str) -> Result<(), Fatal> {
+async fn list(target: ClientArgs, name: &str) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
-    let mut answer = endpoints.send_for_json(&get(format!("/v1/{name}"))).await?;
-    target.output.print(&answer[name].take())
+    let mut response = endpoints.send_for_json(&get(format!("/v1/{name}"))).await?;
+    target.output.print(&response[name].take())
 }
 
 /// Reads a password from the first line of a file, without the line ending.

@@ -4,7 +4,7 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
-use crate::ask::AskArgs;
+use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, listed};
 use crate::fatal::Fatal;
 
@@ -28,7 +28,7 @@ pub struct Args {
     keep: Option<u64>,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Compacts, and prints the result.

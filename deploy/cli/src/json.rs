@@ -15,7 +15,7 @@ pub(crate) const LEVELS_MAX: usize = 64;
 
 /// The top level of a JSON value.
 #[derive(Debug)]
-pub(crate) enum Shape<'a> {
+pub(crate) enum JsonShape<'a> {
     /// An object's fields, in their original order.
     Object(Vec<(String, &'a RawValue)>),
     /// An array's items.
@@ -26,25 +26,25 @@ pub(crate) enum Shape<'a> {
     Plain(&'a str),
 }
 
-impl<'a> Shape<'a> {
-    pub(crate) fn of(raw: &'a RawValue) -> Shape<'a> {
+impl<'a> JsonShape<'a> {
+    pub(crate) fn of(raw: &'a RawValue) -> JsonShape<'a> {
         let text = raw.get();
         let shape = match text.as_bytes().first() {
-            Some(b'{') => serde_json::from_str(text).map(|Fields(fields)| Shape::Object(fields)),
-            Some(b'[') => serde_json::from_str(text).map(Shape::Array),
-            Some(b'"') => serde_json::from_str(text).map(Shape::Text),
-            _ => Ok(Shape::Plain(text)),
+            Some(b'{') => serde_json::from_str(text).map(|OrderedFields(fields)| JsonShape::Object(fields)),
+            Some(b'[') => serde_json::from_str(text).map(JsonShape::Array),
+            Some(b'"') => serde_json::from_str(text).map(JsonShape::Text),
+            _ => Ok(JsonShape::Plain(text)),
         };
         // `"\ud800"` is valid JSON but not valid Unicode.
-        shape.unwrap_or(Shape::Plain(text))
+        shape.unwrap_or(JsonShape::Plain(text))
     }
 
     /// Whether the value is a scalar or an empty container.
     pub(crate) fn is_leaf(&self) -> bool {
         match self {
-            Shape::Object(fields) => fields.is_empty(),
-            Shape::Array(items) => items.is_empty(),
-            Shape::Text(_) | Shape::Plain(_) => true,
+            JsonShape::Object(fields) => fields.is_empty(),
+            JsonShape::Array(items) => items.is_empty(),
+            JsonShape::Text(_) | JsonShape::Plain(_) => true,
         }
     }
 }
@@ -56,13 +56,13 @@ pub(crate) fn field<'a>(fields: &[(String, &'a RawValue)], name: &str) -> Option
 }
 
 /// The fields of an object, in their order.
-struct Fields<'a>(Vec<(String, &'a RawValue)>);
+struct OrderedFields<'a>(Vec<(String, &'a RawValue)>);
 
-impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
+impl<'de: 'a, 'a> Deserialize<'de> for OrderedFields<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct InOrder;
         impl<'de> Visitor<'de> for InOrder {
-            type Value = Fields<'de>;
+            type Value = OrderedFields<'de>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
             }
@@ -71,7 +71,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
                 while let Some(field) = map.next_entry()? {
                     fields.push(field);
                 }
-                Ok(Fields(fields))
+                Ok(OrderedFields(fields))
             }
         }
         deserializer.deserialize_map(InOrder)
@@ -288,12 +288,12 @@ mod tests {
         let object = object.with_some("n", None::<&str>).end();
         assert_eq!(object.get(), r#"{"z":1.0,"a":"t"}"#);
         assert_eq!(Object::default().end().get(), "{}");
-        let Shape::Object(fields) = Shape::of(&object) else {
+        let JsonShape::Object(fields) = JsonShape::of(&object) else {
             panic!("expected an object");
         };
         assert_eq!(field(&fields, "z").map(RawValue::get), Some("1.0"));
         let half = RawValue::from_string(r#""\ud800""#.to_owned()).unwrap();
-        assert!(matches!(Shape::of(&half), Shape::Plain(r#""\ud800""#)));
+        assert!(matches!(JsonShape::of(&half), JsonShape::Plain(r#""\ud800""#)));
     }
 
     #[test]

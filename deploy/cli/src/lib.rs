@@ -7,7 +7,7 @@
 )]
 
 pub mod access;
-mod ask;
+mod client_args;
 pub mod backup;
 pub mod clock;
 pub mod cluster;

@@ -11,107 +11,107 @@ use crate::{access, backup, cluster, compact, endpoints, kv, ready, recipes, txn
 
 /// Runs `caucus kv`.
 pub fn kv(command: kv::Command) -> Result<(), Fatal> {
-    on_one_core(kv::run(command))
+    block_on_main_thread(kv::run(command))
 }
 
 /// Runs `caucus txn`.
 pub fn txn(args: txn::Args) -> Result<(), Fatal> {
-    on_one_core(txn::run(args))
+    block_on_main_thread(txn::run(args))
 }
 
 /// Runs `caucus watch`.
 pub fn watch(args: watch::Args) -> Result<(), Fatal> {
-    on_one_core(watch::run(args))
+    block_on_main_thread(watch::run(args))
 }
 
 /// Runs `caucus compact`.
 pub fn compact(args: compact::Args) -> Result<(), Fatal> {
-    on_one_core(compact::run(args))
+    block_on_main_thread(compact::run(args))
 }
 
 /// Runs `caucus backup`.
 pub fn backup(command: backup::Command) -> Result<(), Fatal> {
-    on_one_core(backup::run(command))
+    block_on_main_thread(backup::run(command))
 }
 
 /// Runs `caucus restore`.
 pub fn restore(args: backup::RestoreArgs) -> Result<(), Fatal> {
-    on_one_core(backup::restore(args))
+    block_on_main_thread(backup::restore(args))
 }
 
 /// Runs `caucus ready`.
 pub fn ready(cluster: endpoints::Cluster) -> Result<(), Fatal> {
-    on_one_core(ready::run(cluster))
+    block_on_main_thread(ready::run(cluster))
 }
 
 /// Runs `caucus cluster`.
 pub fn cluster(args: cluster::Args) -> Result<(), Fatal> {
-    on_one_core(cluster::run(args))
+    block_on_main_thread(cluster::run(args))
 }
 
 /// Runs `caucus node`.
 pub fn node(command: cluster::Node) -> Result<(), Fatal> {
-    on_one_core(cluster::node(command))
+    block_on_main_thread(cluster::node(command))
 }
 
 /// Runs `caucus group`.
 pub fn group(command: cluster::Group) -> Result<(), Fatal> {
-    on_one_core(cluster::group(command))
+    block_on_main_thread(cluster::group(command))
 }
 
 /// Runs `caucus vnode`.
 pub fn vnode(command: cluster::Vnode) -> Result<(), Fatal> {
-    on_one_core(cluster::vnode(command))
+    block_on_main_thread(cluster::vnode(command))
 }
 
 /// Runs `caucus ring`.
 pub fn ring(command: cluster::Ring) -> Result<(), Fatal> {
-    on_one_core(cluster::ring(command))
+    block_on_main_thread(cluster::ring(command))
 }
 
 /// Runs `caucus route`.
 pub fn route(command: cluster::route::Route) -> Result<(), Fatal> {
-    on_one_core(cluster::route::run(command))
+    block_on_main_thread(cluster::route::run(command))
 }
 
 /// Runs `caucus rebalance`.
 pub fn rebalance(args: cluster::rebalance::Rebalance) -> Result<(), Fatal> {
-    on_one_core(cluster::rebalance::rebalance(args))
+    block_on_main_thread(cluster::rebalance::rebalance(args))
 }
 
 /// Runs `caucus top`.
 pub fn top(args: cluster::rebalance::Top) -> Result<(), Fatal> {
-    on_one_core(cluster::rebalance::top(args))
+    block_on_main_thread(cluster::rebalance::top(args))
 }
 
 /// Runs `caucus auth`.
 pub fn auth(command: access::Auth) -> Result<(), Fatal> {
-    on_one_core(access::auth(command))
+    block_on_main_thread(access::auth(command))
 }
 
 /// Runs `caucus user`.
 pub fn user(command: access::User) -> Result<(), Fatal> {
-    on_one_core(access::user(command))
+    block_on_main_thread(access::user(command))
 }
 
 /// Runs `caucus role`.
 pub fn role(command: access::Role) -> Result<(), Fatal> {
-    on_one_core(access::role(command))
+    block_on_main_thread(access::role(command))
 }
 
 /// Runs `caucus quota`.
 pub fn quota(command: access::Quota) -> Result<(), Fatal> {
-    on_one_core(access::quota(command))
+    block_on_main_thread(access::quota(command))
 }
 
 /// Runs a subcommand of `caucus config` that reads or publishes values.
 pub fn config(command: recipes::config::Command) -> Result<(), Fatal> {
-    on_one_core(recipes::config::run(command))
+    block_on_main_thread(recipes::config::run(command))
 }
 
 /// Runs the command of any other recipe.
 pub fn recipe(command: recipes::Command) -> Result<(), Fatal> {
-    exit_code(on_one_core(recipes::run(command))?)
+    exit_code(block_on_main_thread(recipes::run(command))?)
 }
 
 /// Propagates the exit code of a child command.
@@ -125,7 +125,7 @@ fn exit_code(code: u8) -> Result<(), Fatal> {
 
 /// Runs a future on the main thread only. `dev` relies on this: the kernel kills its children when the *thread* that
 /// started them exits.
-pub fn on_one_core<T>(future: impl Future<Output = T>) -> T {
+pub fn block_on_main_thread<T>(future: impl Future<Output = T>) -> T {
     // The future is boxed, because `block_on` would otherwise instantiate its code at each place where it polls.
     let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
     let runtime = tokio::runtime::Builder::new_current_thread()

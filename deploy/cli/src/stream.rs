@@ -5,11 +5,11 @@ use caucus_sdk::Lines;
 use serde_json::value::RawValue;
 
 use crate::endpoints::{Endpoints, Error};
-use crate::json::{Shape, field};
+use crate::json::{JsonShape, field};
 
 /// A message stream from one node.
 #[derive(Debug)]
-pub(crate) struct Messages {
+pub(crate) struct MessageStream {
     lines: Lines,
     endpoint: String,
 }
@@ -23,14 +23,14 @@ pub(crate) struct Message {
     pub(crate) text: Box<RawValue>,
 }
 
-impl Messages {
+impl MessageStream {
     /// Opens the stream at the current endpoint, resuming after the revision `last`.
     pub(crate) async fn open(
         endpoints: &Endpoints,
         path: &str,
         last: Option<u64>,
-    ) -> Result<Messages, Error> {
-        Ok(Messages {
+    ) -> Result<MessageStream, Error> {
+        Ok(MessageStream {
             endpoint: endpoints.base(endpoints.in_use()).to_owned(),
             lines: Lines::open(endpoints, path, last).await?,
         })
@@ -84,7 +84,7 @@ impl Message {
     /// Parses a line. Returns `None` if it is not a Caucus message.
     pub(crate) fn of(line: &str) -> Option<Message> {
         let text: Box<RawValue> = serde_json::from_str(line).ok()?;
-        let Shape::Object(fields) = Shape::of(&text) else {
+        let JsonShape::Object(fields) = JsonShape::of(&text) else {
             return None;
         };
         let event = serde_json::from_str(field(&fields, "event")?.get()).ok()?;
@@ -94,9 +94,9 @@ impl Message {
 
     /// Returns a numeric field.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        match Shape::of(&self.text) {
-            Shape::Object(fields) => serde_json::from_str(field(&fields, name)?.get()).ok(),
-            Shape::Array(_) | Shape::Text(_) | Shape::Plain(_) => None,
+        match JsonShape::of(&self.text) {
+            JsonShape::Object(fields) => serde_json::from_str(field(&fields, name)?.get()).ok(),
+            JsonShape::Array(_) | JsonShape::Text(_) | JsonShape::Plain(_) => None,
         }
     }
 }
@@ -131,7 +131,7 @@ mod tests {
                      {\"event\":\"changes\",\"revision\":7,\"changes\":[{\"value\":\"Z\xfcrich\"}]}\n\
                      {\"event\":\"changes\",\"revision\":8,\"changes\":[]}\n";
         let endpoints = node(sent).await;
-        let mut messages = Messages::open(&endpoints, "/v1/watch", None).await.unwrap();
+        let mut messages = MessageStream::open(&endpoints, "/v1/watch", None).await.unwrap();
         assert_eq!(messages.revision(), Some(5));
         let mut revisions = Vec::new();
         while let Some(message) = messages.next().await.unwrap() {
@@ -144,9 +144,9 @@ mod tests {
     #[tokio::test]
     async fn end_message_and_foreign_response_are_errors() {
         let sent = b"{\"event\":\"end\",\"code\":\"compacted\",\"retryable\":false}\n";
-        let mut ended = Messages::open(&node(sent).await, "/", None).await.unwrap();
+        let mut ended = MessageStream::open(&node(sent).await, "/", None).await.unwrap();
         assert_eq!(ended.next().await.unwrap_err().code(), Some("compacted"));
-        let mut page = Messages::open(&node(b"<html>\n").await, "/", None).await;
+        let mut page = MessageStream::open(&node(b"<html>\n").await, "/", None).await;
         let error = page.as_mut().unwrap().next().await.unwrap_err();
         assert!(error.is_retryable(), "{error}");
     }

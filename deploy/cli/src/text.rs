@@ -140,7 +140,7 @@ pub(crate) struct LineReader<R> {
 
 /// One line, including its terminator.
 #[derive(Debug)]
-pub(crate) struct Line<'a> {
+pub(crate) struct TextLine<'a> {
     /// The length of the line in the file, in bytes.
     pub(crate) length: usize,
     /// The decoded text, or the decoding error.
@@ -157,7 +157,7 @@ impl<R: AsyncBufRead + Unpin> LineReader<R> {
     }
 
     /// Returns the next line, or `None` at the end of the input.
-    pub(crate) async fn next(&mut self) -> io::Result<Option<Line<'_>>> {
+    pub(crate) async fn next(&mut self) -> io::Result<Option<TextLine<'_>>> {
         self.line.clear();
         let (mut encoding, mut mark) = (self.encoding, 0);
         loop {
@@ -173,7 +173,7 @@ impl<R: AsyncBufRead + Unpin> LineReader<R> {
         }
         self.encoding = encoding;
         let encoding = encoding.unwrap_or(Encoding::Utf8);
-        Ok((!self.line.is_empty()).then(|| Line {
+        Ok((!self.line.is_empty()).then(|| TextLine {
             length: self.line.len(),
             text: encoding.decode(&self.line[mark..]),
         }))

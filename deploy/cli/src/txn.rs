@@ -7,7 +7,7 @@ use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::ask::AskArgs;
+use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
@@ -49,12 +49,12 @@ pub struct Args {
     idempotency_key: Option<String>,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// The field of the response that determines the exit code.
 #[derive(Deserialize)]
-struct Done {
+struct TxnVerdict {
     succeeded: bool,
 }
 
@@ -74,20 +74,20 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         ask = ask.header(header, name)?;
     }
     let endpoints = args.target.cluster.connect()?;
-    let answer = endpoints.send_for_text(&ask.body(body)).await?;
-    args.target.output.print(&answer)?;
-    let done: Option<Done> = serde_json::from_str(answer.get()).ok();
+    let response = endpoints.send_for_text(&ask.body(body)).await?;
+    args.target.output.print(&response)?;
+    let done: Option<TxnVerdict> = serde_json::from_str(response.get()).ok();
     match args.check && done.is_some_and(|done| !done.succeeded) {
         true => Err(Fatal::failed("the transaction's conditions did not hold")),
         false => Ok(()),
     }
 }
 
-type Written = Box<RawValue>;
+type RawJson = Box<RawValue>;
 
-fn of_short_forms(args: &Args) -> Result<Written, String> {
+fn of_short_forms(args: &Args) -> Result<RawJson, String> {
     let compares = args.compares.iter().map(|text| compare(text));
-    let operations = |texts: &[String]| -> Result<Vec<Written>, String> {
+    let operations = |texts: &[String]| -> Result<Vec<RawJson>, String> {
         texts.iter().map(|text| operation(text)).collect()
     };
     let (then, otherwise) = (operations(&args.then)?, operations(&args.otherwise)?);
@@ -99,7 +99,7 @@ fn of_short_forms(args: &Args) -> Result<Written, String> {
 }
 
 /// Parses `FIELD(KEY) IS VALUE`.
-fn compare(text: &str) -> Result<Written, String> {
+fn compare(text: &str) -> Result<RawJson, String> {
     const FIELDS: [&str; 6] = [
         "version",
         "create_revision",
@@ -144,7 +144,7 @@ fn key_and_rest(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Parses `VERB KEY [REST]`. Everything after the single space that follows the key is the value.
-fn operation(text: &str) -> Result<Written, String> {
+fn operation(text: &str) -> Result<RawJson, String> {
     let mut words = text.trim_start().splitn(3, ' ');
     let (verb, key) = (words.next().unwrap_or_default(), words.next());
     let key = key.ok_or_else(|| format!("`{text}` has no key"))?;

@@ -6,10 +6,10 @@ use serde_json::value::RawValue;
 
 use crate::endpoints::{Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
-use crate::json::{self, Shape};
+use crate::json::{self, JsonShape};
 use crate::kv::encoded;
 use crate::output::{self, cell, print_bytes};
-use crate::stream::{Message, Messages};
+use crate::stream::{Message, MessageStream};
 
 /// The delay before a closed stream is reopened.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -77,12 +77,12 @@ pub struct Args {
 
     /// The output format.
     #[arg(short, long, value_enum, default_value = "text")]
-    output: Form,
+    output: OutputFormat,
 }
 
 /// The output format of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Form {
+enum OutputFormat {
     /// One line per change: revision, type, key and value; `table` is an alias.
     #[value(alias = "table")]
     Text,
@@ -96,7 +96,7 @@ enum Form {
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let path = path(&args);
-    let mut shown = Shown {
+    let mut shown = WatchPrinter {
         form: args.output,
         progress: args.progress.is_some(),
         initial: args.initial,
@@ -148,8 +148,8 @@ fn path(args: &Args) -> String {
 }
 
 /// Reads one stream to its end. Returns whether the watch is finished.
-async fn attempt(endpoints: &Endpoints, path: &str, shown: &mut Shown) -> Result<bool, Error> {
-    let mut messages = Messages::open(endpoints, path, shown.last).await?;
+async fn attempt(endpoints: &Endpoints, path: &str, shown: &mut WatchPrinter) -> Result<bool, Error> {
+    let mut messages = MessageStream::open(endpoints, path, shown.last).await?;
     // Record the start revision, so that nothing is missed if the stream breaks before the first message. An incomplete
     // initial state is requested again in full.
     if !shown.initial {
@@ -164,8 +164,8 @@ async fn attempt(endpoints: &Endpoints, path: &str, shown: &mut Shown) -> Result
 }
 
 /// Prints the messages of a watch and tracks its position.
-struct Shown {
-    form: Form,
+struct WatchPrinter {
+    form: OutputFormat,
     /// Whether to print progress notifications.
     progress: bool,
     initial: bool,
@@ -175,7 +175,7 @@ struct Shown {
     last: Option<u64>,
 }
 
-impl Shown {
+impl WatchPrinter {
     /// Prints a message. Returns whether the watch is finished.
     fn show(&mut self, message: &Message) -> bool {
         if message.event != "state" {
@@ -185,9 +185,9 @@ impl Shown {
             return false;
         }
         let text = match self.form {
-            Form::Json => output::Form::Json.message(&message.text),
-            Form::Yaml => output::Form::Yaml.message(&message.text),
-            Form::Text => text(message),
+            OutputFormat::Json => output::OutputFormat::Json.message(&message.text),
+            OutputFormat::Yaml => output::OutputFormat::Yaml.message(&message.text),
+            OutputFormat::Text => text(message),
         };
         if print_bytes(text.as_bytes()).is_err() {
             // Standard output is closed.
@@ -199,25 +199,25 @@ impl Shown {
 }
 
 /// The fields of an object.
-type Fields<'a> = Vec<(String, &'a RawValue)>;
+type ObjectFields<'a> = Vec<(String, &'a RawValue)>;
 
-fn fields(object: &RawValue) -> Fields<'_> {
-    match Shape::of(object) {
-        Shape::Object(fields) => fields,
-        Shape::Array(_) | Shape::Text(_) | Shape::Plain(_) => Vec::new(),
+fn fields(object: &RawValue) -> ObjectFields<'_> {
+    match JsonShape::of(object) {
+        JsonShape::Object(fields) => fields,
+        JsonShape::Array(_) | JsonShape::Text(_) | JsonShape::Plain(_) => Vec::new(),
     }
 }
 
-fn changes(message: &Message) -> Vec<Fields<'_>> {
+fn changes(message: &Message) -> Vec<ObjectFields<'_>> {
     let fields = fields(&message.text);
-    match json::field(&fields, "changes").map(Shape::of) {
-        Some(Shape::Array(changes)) => changes.into_iter().map(self::fields).collect(),
+    match json::field(&fields, "changes").map(JsonShape::of) {
+        Some(JsonShape::Array(changes)) => changes.into_iter().map(self::fields).collect(),
         _ => Vec::new(),
     }
 }
 
 /// Formats a field for display. Binary data is shown in base64.
-fn column(fields: &Fields<'_>, name: &str) -> String {
+fn column(fields: &ObjectFields<'_>, name: &str) -> String {
     let encoded = || {
         Some(format!(
             "base64:{}",
@@ -231,7 +231,7 @@ fn column(fields: &Fields<'_>, name: &str) -> String {
 /// Formats a message as human-readable lines.
 fn text(message: &Message) -> String {
     let revision = message.number("revision").unwrap_or(0);
-    let line = |event: &str, of: &Fields<'_>| {
+    let line = |event: &str, of: &ObjectFields<'_>| {
         let columns = [event.to_owned(), column(of, "key"), column(of, "value")];
         let previous = json::field(of, "previous").map(fields);
         let previous = previous.map(|previous| format!("\twas {}", column(&previous, "value")));

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use caucus_backup::{Error, exceeded_limit};
 use caucus_cli::endpoints::{Cluster, client_files};
 use caucus_cli::fatal::Fatal;
-use caucus_cli::output::Form;
+use caucus_cli::output::OutputFormat;
 use caucus_etcd::check::MAX_REQUEST_BYTES;
 use caucus_etcd::etcdserverpb::RangeRequest;
 use caucus_etcd::mvccpb::KeyValue;
@@ -29,7 +29,7 @@ use tonic::Code;
 
 use super::snapshot;
 use super::state::State;
-use super::store::{Refused, Store, put_request};
+use super::store::{PutFailure, EtcdStore, put_request};
 
 /// The number of keys per page. Larger pages are not faster to read, and increase the work that is repeated after an
 /// interruption.
@@ -101,7 +101,7 @@ pub struct Args {
 
     /// The output format of the summary.
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Form,
+    output: OutputFormat,
 }
 
 /// The certificate and key files for a source that uses TLS.
@@ -129,7 +129,7 @@ impl SourceTls {
 /// Runs the import. Fails if any key could not be copied.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     if let Some(file) = &args.snapshot {
-        let wanted = snapshot::Wanted {
+        let wanted = snapshot::SnapshotImport {
             file,
             prefix: &args.prefix,
             dry_run: args.dry_run,
@@ -137,7 +137,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         let imported = snapshot::run(wanted, &args.cluster).await?;
         return args.output.print(&imported);
     }
-    let source = Store::new(&args.from, args.from_tls.files())?;
+    let source = EtcdStore::new(&args.from, args.from_tls.files())?;
     let first = source.range(&count(&args.prefix, 0)).await;
     let first = first.map_err(|status| source.failure(&status))?;
     let header = first.header.unwrap_or_default();
@@ -146,7 +146,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         Some(path) => State::resume(path, new)?,
         None => new,
     };
-    let target = Store::target(&args.cluster)?;
+    let target = EtcdStore::target(&args.cluster)?;
     if first.count == 0 && !args.prefix.is_empty() {
         let prefix = &args.prefix;
         eprintln!("warning: the source has no keys with the prefix `{prefix}`");
@@ -169,8 +169,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
             counted.map_or(first.count, |counted| counted.count)
         }
     };
-    let mut copy = Copy {
-        progress: Progress::new(u64::try_from(total).unwrap_or(0), args.quiet),
+    let mut copy = EtcdImport {
+        progress: ImportProgress::new(u64::try_from(total).unwrap_or(0), args.quiet),
         args,
         source,
         target,
@@ -183,7 +183,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 /// Reads the keys that remain to be copied, and fails on the first one that the cluster would reject for its size.
-async fn check_limits(args: &Args, source: &Store, mut state: State) -> Result<(), Fatal> {
+async fn check_limits(args: &Args, source: &EtcdStore, mut state: State) -> Result<(), Fatal> {
     loop {
         let page = RangeRequest {
             limit: PAGE_KEYS,
@@ -237,16 +237,16 @@ fn range(prefix: &str, from: Vec<u8>) -> RangeRequest {
     }
 }
 
-struct Copy {
+struct EtcdImport {
     args: Args,
-    source: Store,
-    target: Store,
+    source: EtcdStore,
+    target: EtcdStore,
     state: State,
     failed: u64,
-    progress: Progress,
+    progress: ImportProgress,
 }
 
-impl Copy {
+impl EtcdImport {
     async fn all(&mut self) -> Result<(), Fatal> {
         loop {
             let page = RangeRequest {
@@ -306,12 +306,12 @@ impl Copy {
         let patience = Duration::from_secs(self.args.patience);
         let (target, parallel) = (&self.target, usize::from(self.args.parallel));
         let puts = futures::stream::iter(wanted).map(|pair| target.put(pair, patience));
-        let done: Vec<Result<(), Refused>> = puts.buffer_unordered(parallel).collect().await;
+        let done: Vec<Result<(), PutFailure>> = puts.buffer_unordered(parallel).collect().await;
         let mut copied = 0;
         for put in done {
             match put {
                 Ok(()) => copied += 1,
-                Err(Refused {
+                Err(PutFailure {
                     key,
                     status,
                     is_final: true,
@@ -367,7 +367,7 @@ impl Copy {
 }
 
 /// The progress display: a bar on a terminal, and periodic lines otherwise.
-struct Progress {
+struct ImportProgress {
     bar: ProgressBar,
     total: u64,
     quiet: bool,
@@ -375,8 +375,8 @@ struct Progress {
     said: std::cell::Cell<Instant>,
 }
 
-impl Progress {
-    fn new(total: u64, quiet: bool) -> Progress {
+impl ImportProgress {
+    fn new(total: u64, quiet: bool) -> ImportProgress {
         let is_seen = std::io::stderr().is_terminal();
         let bar = match quiet || !is_seen {
             true => ProgressBar::hidden(),
@@ -384,7 +384,7 @@ impl Progress {
         };
         let template = "{bar:40} {pos}/{len} keys {per_sec} {eta}";
         let style = ProgressStyle::with_template(template).expect("the template is valid");
-        Progress {
+        ImportProgress {
             bar: bar.with_style(style),
             total,
             quiet,

@@ -8,17 +8,17 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use bytes::Bytes;
 use caucus_api::backup::{Deleted, Entry, Kind, Lease};
 use caucus_api::shard::{Item, Record};
-use caucus_backup::{Error, Where};
+use caucus_backup::{Error, KeySelection};
 use caucus_cli::backup::Restoration;
 use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
-use caucus_etcd::bolt::{Broken, Database, LeaseRecord, Pairs};
+use caucus_etcd::bolt::{BoltError, Database, LeaseRecord, BucketIter};
 use caucus_etcd::mvccpb::KeyValue;
 use prost::Message as _;
 use serde_json::Value;
 
 /// The number of entries in one batch.
-const TOGETHER: usize = 1000;
+const BATCH_SIZE: usize = 1000;
 /// Formats in which snapshots are often stored: the offset of the magic number, the number, and the name.
 const ARCHIVES: [(usize, &[u8], &str); 6] = [
     (0, b"PK\x03\x04", "zip"),
@@ -30,7 +30,7 @@ const ARCHIVES: [(usize, &[u8], &str); 6] = [
 ];
 
 /// The options of a snapshot import.
-pub(super) struct Wanted<'a> {
+pub(super) struct SnapshotImport<'a> {
     pub(super) file: &'a Path,
     /// The prefix of the keys to import.
     pub(super) prefix: &'a str,
@@ -39,7 +39,7 @@ pub(super) struct Wanted<'a> {
 }
 
 /// Imports the snapshot and returns a summary.
-pub(super) async fn run(wanted: Wanted<'_>, cluster: &Cluster) -> Result<Value, Fatal> {
+pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result<Value, Fatal> {
     let named =
         |why: &dyn std::fmt::Display| Fatal::setup(format!("{}: {why}", wanted.file.display()));
     let database = open(wanted.file).map_err(|why| named(&why))?;
@@ -49,7 +49,7 @@ pub(super) async fn run(wanted: Wanted<'_>, cluster: &Cluster) -> Result<Value, 
     }
     let restoration = Restoration {
         source: &wanted.file.display().to_string(),
-        wanted: Where {
+        wanted: KeySelection {
             prefix: wanted.prefix.to_owned().into(),
             to: None,
         },
@@ -61,11 +61,11 @@ pub(super) async fn run(wanted: Wanted<'_>, cluster: &Cluster) -> Result<Value, 
         dry_run: wanted.dry_run,
     };
     let done = restoration.run(cluster, async |into, target| {
-        let broken = |error: Broken| Error::Cluster(named(&error).message);
+        let broken = |error: BoltError| Error::Cluster(named(&error).message);
         let entries = of(&database).map_err(broken)?;
         let mut entries = entries.map(|entry| entry.map(|(_, entry)| entry).map_err(broken));
         let some = std::iter::from_fn(|| {
-            let some: Result<Vec<Entry>, Error> = entries.by_ref().take(TOGETHER).collect();
+            let some: Result<Vec<Entry>, Error> = entries.by_ref().take(BATCH_SIZE).collect();
             some.map(|some| (!some.is_empty()).then_some(some))
                 .transpose()
         });
@@ -132,13 +132,13 @@ fn check(file: &mut File) -> Result<(), String> {
 /// Returns the leases, followed by the changes in revision order.
 fn of(
     database: &Database,
-) -> Result<impl Iterator<Item = Result<(u64, Entry), Broken>> + '_, Broken> {
-    let missing = || Broken::NoDatabase;
+) -> Result<impl Iterator<Item = Result<(u64, Entry), BoltError>> + '_, BoltError> {
+    let missing = || BoltError::NoDatabase;
     let keys = database.bucket("key")?.ok_or_else(missing)?;
     let leases = database.bucket("lease")?;
     let leases = leases.into_iter().flatten().map(|pair| {
         let (_, value) = pair?;
-        let lease = LeaseRecord::decode(&value[..]).map_err(|_| Broken::NoDatabase)?;
+        let lease = LeaseRecord::decode(&value[..]).map_err(|_| BoltError::NoDatabase)?;
         let lease = Lease {
             id: lease.id as u64,
             ttl_s: lease.ttl.max(1) as u64,
@@ -148,16 +148,16 @@ fn of(
     Ok(leases.chain(changes(keys)))
 }
 
-fn changes(keys: Pairs<'_>) -> impl Iterator<Item = Result<(u64, Entry), Broken>> + '_ {
-    let one = |pair: Result<(Vec<u8>, Vec<u8>), Broken>| {
+fn changes(keys: BucketIter<'_>) -> impl Iterator<Item = Result<(u64, Entry), BoltError>> + '_ {
+    let one = |pair: Result<(Vec<u8>, Vec<u8>), BoltError>| {
         let (at, value) = pair?;
         let revision = at.first_chunk().map(|main| u64::from_be_bytes(*main));
-        let revision = revision.ok_or(Broken::NoDatabase)?;
+        let revision = revision.ok_or(BoltError::NoDatabase)?;
         if value.is_empty() {
             // An empty value is a placeholder that only advances the revision.
             return Ok(None);
         }
-        let pair = KeyValue::decode(&value[..]).map_err(|_| Broken::NoDatabase)?;
+        let pair = KeyValue::decode(&value[..]).map_err(|_| BoltError::NoDatabase)?;
         let key: Bytes = pair.key;
         let kind = match at.get(17) {
             Some(b't') => Kind::Deleted(Deleted { key, revision }),

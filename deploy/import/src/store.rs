@@ -23,13 +23,13 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 /// The maximum response size, which matches that of etcd's own client.
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 const USERS_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A key that could not be written.
-pub(super) struct Refused {
+pub(super) struct PutFailure {
     pub(super) key: Vec<u8>,
     pub(super) status: Status,
     /// Whether the error is permanent.
@@ -37,7 +37,7 @@ pub(super) struct Refused {
 }
 
 /// A client of one store.
-pub(super) struct Store {
+pub(super) struct EtcdStore {
     urls: Vec<String>,
     channels: Vec<Channel>,
     /// The `authorization` header for Caucus.
@@ -46,9 +46,9 @@ pub(super) struct Store {
     at: AtomicUsize,
 }
 
-impl Store {
+impl EtcdStore {
     /// Creates a client that connects lazily. `files` apply to `https://` addresses.
-    pub(super) fn new(urls: &[String], files: ClientFiles) -> Result<Store, Fatal> {
+    pub(super) fn new(urls: &[String], files: ClientFiles) -> Result<EtcdStore, Fatal> {
         let urls = listed(urls);
         if urls.is_empty() {
             return Err(Fatal::setup(
@@ -78,7 +78,7 @@ impl Store {
             let dialer = Dialer(tls.clone().filter(|_| url.starts_with("https://")));
             Ok(endpoint.connect_with_connector_lazy(dialer))
         };
-        Ok(Store {
+        Ok(EtcdStore {
             channels: urls.iter().map(channel).collect::<Result<_, Fatal>>()?,
             urls,
             authorization: None,
@@ -87,14 +87,14 @@ impl Store {
     }
 
     /// Creates a client for the target cluster, with the user's credentials.
-    pub(super) fn target(cluster: &Cluster) -> Result<Store, Fatal> {
+    pub(super) fn target(cluster: &Cluster) -> Result<EtcdStore, Fatal> {
         let endpoints = cluster.connect()?;
         let urls = (0..endpoints.len()).map(|index| endpoints.base(index).to_owned());
         let header = cluster.credentials(&endpoints)?;
         let header = header.map(|(user, password)| caucus_sdk::authorization(&user, &password));
-        Ok(Store {
+        Ok(EtcdStore {
             authorization: header.and_then(|header| header.as_bytes().try_into().ok()),
-            ..Store::new(&urls.collect::<Vec<_>>(), cluster.tls.files())?
+            ..EtcdStore::new(&urls.collect::<Vec<_>>(), cluster.tls.files())?
         })
     }
 
@@ -111,7 +111,7 @@ impl Store {
     }
 
     fn client(&self, at: usize) -> KvClient<Channel> {
-        KvClient::new(self.channel(at)).max_decoding_message_size(ANSWER_BYTES_MAX)
+        KvClient::new(self.channel(at)).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// The number of users; 0 if the store does not report them.
@@ -131,8 +131,8 @@ impl Store {
             let at = self.at.load(Ordering::Relaxed);
             let mut client = self.client(at);
             match client.range(self.request(request.clone())).await {
-                Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) if may_pass(&status) => last = status,
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) if is_retryable(&status) => last = status,
                 Err(status) => return Err(status),
             }
             self.leave(at);
@@ -140,7 +140,7 @@ impl Store {
         Err(last)
     }
 
-    pub(super) async fn put(&self, pair: KeyValue, patience: Duration) -> Result<(), Refused> {
+    pub(super) async fn put(&self, pair: KeyValue, retry_timeout: Duration) -> Result<(), PutFailure> {
         let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
         loop {
             let at = self.at.load(Ordering::Relaxed);
@@ -149,9 +149,9 @@ impl Store {
                 Ok(_) => return Ok(()),
                 Err(status) => status,
             };
-            let passes = may_pass(&status);
-            if !passes || begun.elapsed() >= patience {
-                return Err(Refused {
+            let passes = is_retryable(&status);
+            if !passes || begun.elapsed() >= retry_timeout {
+                return Err(PutFailure {
                     key: pair.key.to_vec(),
                     status,
                     is_final: !passes,
@@ -191,7 +191,7 @@ pub(super) fn put_request(pair: &KeyValue) -> PutRequest {
 }
 
 /// Whether the error is retryable, later or at another address.
-fn may_pass(status: &Status) -> bool {
+fn is_retryable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unknown

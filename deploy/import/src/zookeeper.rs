@@ -17,18 +17,18 @@ use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{Deleted, Entry, Kind};
 use caucus_api::shard::{Directory, Item, Record, Znode, ZnodeAcl};
 use caucus_api::znode;
-use caucus_backup::Target as _;
+use caucus_backup::RestoreTarget as _;
 use caucus_cli::backup::{Remote, begin};
 use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
-use caucus_cli::output::Form;
-use caucus_zookeeper::client::{Client, Reply};
-use caucus_zookeeper::{Acl, Answer, Auth, Code, Path, Read, Request, Stat};
+use caucus_cli::output::OutputFormat;
+use caucus_zookeeper::client::{Client, ZkReply};
+use caucus_zookeeper::{Acl, ZkResponse, Auth, Code, Path, Read, Request, Stat};
 use serde_json::json;
 
 const SESSION_MS: i32 = 30_000;
 /// The number of znodes whose reads are pipelined.
-const TOGETHER: usize = 64;
+const BATCH_SIZE: usize = 64;
 /// The size at which a write batch is sent.
 const BODY_BYTES: usize = 1 << 20;
 /// The delay between passes over a source that is still changing.
@@ -79,25 +79,25 @@ pub struct Args {
 
     /// The output format of the summary.
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Form,
+    output: OutputFormat,
 }
 
 /// The versions of a copied znode: its `mzxid`, its ACL version, its child version and the number of copied children.
-type Seen = [i64; 4];
+type ZnodeVersions = [i64; 4];
 
-struct Copy {
+struct ZookeeperImport {
     args: Args,
     remote: Remote,
     root: Bytes,
-    seen: BTreeMap<String, Seen>,
+    seen: BTreeMap<String, ZnodeVersions>,
     body: BytesMut,
     /// The paths whose entries are in `body`.
-    pending: Vec<(String, Option<Seen>)>,
+    pending: Vec<(String, Option<ZnodeVersions>)>,
     ephemeral: usize,
 }
 
 /// A znode of the source.
-struct Node {
+struct SourceZnode {
     data: Option<Bytes>,
     acl: Vec<Acl>,
     children: Vec<String>,
@@ -122,7 +122,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         let newest = u64::try_from(newest(&mut source).await.map_err(Fatal::failed)?).unwrap_or(0);
         begin(&endpoints, Some(newest), &String::from_utf8_lossy(&root)).await?;
     }
-    let mut copy = Copy {
+    let mut copy = ZookeeperImport {
         remote: Remote::new(endpoints),
         root,
         seen,
@@ -148,12 +148,12 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
                 last = Instant::now();
                 tokio::time::sleep(PAUSE).await;
             }
-            Err(Trouble::Source(error)) if last.elapsed().as_secs() < copy.args.patience => {
+            Err(PassError::Source(error)) if last.elapsed().as_secs() < copy.args.patience => {
                 copy.say(&format!("{error}; trying another server"));
                 source = open(&copy.args).await?;
             }
-            Err(Trouble::Source(error)) => return Err(Fatal::failed(error)),
-            Err(Trouble::Fatal(fatal)) => return Err(fatal),
+            Err(PassError::Source(error)) => return Err(Fatal::failed(error)),
+            Err(PassError::Fatal(fatal)) => return Err(fatal),
         }
     };
     copy.args.output.print(&json!({
@@ -171,20 +171,20 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     }
 }
 
-enum Trouble {
+enum PassError {
     /// A retryable error from the source.
     Source(String),
     Fatal(Fatal),
 }
 
-impl From<std::io::Error> for Trouble {
-    fn from(error: std::io::Error) -> Trouble {
-        Trouble::Source(format!("the source: {error}"))
+impl From<std::io::Error> for PassError {
+    fn from(error: std::io::Error) -> PassError {
+        PassError::Source(format!("the source: {error}"))
     }
 }
 
 /// Loads the znodes that an earlier run has copied.
-fn known(args: &Args) -> Result<BTreeMap<String, Seen>, Fatal> {
+fn known(args: &Args) -> Result<BTreeMap<String, ZnodeVersions>, Fatal> {
     let Some(file) = args.resume.as_ref().filter(|file| file.exists()) else {
         return Ok(BTreeMap::new());
     };
@@ -196,7 +196,7 @@ fn known(args: &Args) -> Result<BTreeMap<String, Seen>, Fatal> {
         .split_inclusive('\n')
         .filter(|line| line.ends_with('\n'))
     {
-        let entry = serde_json::from_str::<(String, Option<Seen>)>(line.trim_end());
+        let entry = serde_json::from_str::<(String, Option<ZnodeVersions>)>(line.trim_end());
         match entry.map_err(|_| bad("not an import state file"))? {
             (path, Some(known)) => _ = seen.insert(path, known),
             (path, None) => _ = seen.remove(&path),
@@ -236,7 +236,7 @@ async fn newest(source: &mut Client) -> std::io::Result<i64> {
     Ok(source.call(Request::Sync(Path { path })).await?.zxid)
 }
 
-impl Copy {
+impl ZookeeperImport {
     fn say(&self, what: &str) {
         if !self.args.quiet {
             eprintln!("{what}");
@@ -244,15 +244,15 @@ impl Copy {
     }
 
     /// Traverses all znodes breadth-first, and copies the changes.
-    async fn pass(&mut self, source: &mut Client) -> Result<Pass, Trouble> {
+    async fn pass(&mut self, source: &mut Client) -> Result<Pass, PassError> {
         self.ephemeral = 0;
         let mut pass = Pass::default();
         let mut queue = VecDeque::from(["/".to_owned()]);
         let mut there = HashMap::new();
         // Child counts are written only after it is known which children are copied.
-        let mut parents: Vec<(String, Node)> = Vec::new();
+        let mut parents: Vec<(String, SourceZnode)> = Vec::new();
         while !queue.is_empty() {
-            let some: Vec<String> = queue.drain(..queue.len().min(TOGETHER)).collect();
+            let some: Vec<String> = queue.drain(..queue.len().min(BATCH_SIZE)).collect();
             for (path, node) in read(source, some).await? {
                 if node.stat.ephemeral_owner != 0 {
                     self.ephemeral += 1;
@@ -298,12 +298,12 @@ impl Copy {
         Ok(pass)
     }
 
-    async fn put(&mut self, path: &str, node: &Node, now: Seen) -> Result<(), Trouble> {
+    async fn put(&mut self, path: &str, node: &SourceZnode, now: ZnodeVersions) -> Result<(), PassError> {
         let acl = acl(&node.acl).ok_or_else(|| {
             let why = format!(
                 "{path}: its ACL is hidden: use --auth with a user who has admin permission on it"
             );
-            Trouble::Fatal(Fatal::failed(why))
+            PassError::Fatal(Fatal::failed(why))
         })?;
         // This znode lists the source's servers, and clients would connect to them.
         let data = node.data.clone().filter(|_| path != "/zookeeper/config");
@@ -347,7 +347,7 @@ impl Copy {
         self.flush_if_full().await
     }
 
-    async fn remove(&mut self, path: String) -> Result<(), Trouble> {
+    async fn remove(&mut self, path: String) -> Result<(), PassError> {
         self.add(znode::directory(&self.root, path.as_bytes()), None);
         self.add(znode::key(&self.root, path.as_bytes()), None);
         self.pending.push((path, None));
@@ -362,7 +362,7 @@ impl Copy {
         Entry::from(kind).append(&mut self.body);
     }
 
-    async fn flush_if_full(&mut self) -> Result<(), Trouble> {
+    async fn flush_if_full(&mut self) -> Result<(), PassError> {
         match self.body.len() >= BODY_BYTES {
             true => self.flush().await,
             false => Ok(()),
@@ -370,11 +370,11 @@ impl Copy {
     }
 
     /// Writes the buffered entries, and then records them in the state file.
-    async fn flush(&mut self) -> Result<(), Trouble> {
+    async fn flush(&mut self) -> Result<(), PassError> {
         if self.body.is_empty() {
             return Ok(());
         }
-        let failed = |why: String| Trouble::Fatal(Fatal::failed(why));
+        let failed = |why: String| PassError::Fatal(Fatal::failed(why));
         let body = self.body.split().freeze();
         self.remote.write(body).await.map_err(failed)?;
         let done = std::mem::take(&mut self.pending);
@@ -404,7 +404,7 @@ impl Copy {
 }
 
 /// Reads znodes, and skips those that have been deleted in the meantime.
-async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, Node)>, Trouble> {
+async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, SourceZnode)>, PassError> {
     for path in &paths {
         let read = || Read {
             path: path.clone(),
@@ -420,14 +420,14 @@ async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, No
         let (acl, children) = (source.answer().await?, source.answer().await?);
         match (acl.answer, children.answer, source.answer().await?) {
             (
-                Ok(Answer::Acl(acl, _)),
-                Ok(Answer::Children(children, _)),
-                Reply {
-                    answer: Ok(Answer::Data(data, stat)),
+                Ok(ZkResponse::Acl(acl, _)),
+                Ok(ZkResponse::Children(children, _)),
+                ZkReply {
+                    answer: Ok(ZkResponse::Data(data, stat)),
                     ..
                 },
             ) => {
-                let node = Node {
+                let node = SourceZnode {
                     data,
                     acl,
                     children,
@@ -441,7 +441,7 @@ async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, No
                 let why = format!(
                     "{path} cannot be read: use --auth with a user who has read permission on it"
                 );
-                return Err(Trouble::Fatal(Fatal::failed(why)));
+                return Err(PassError::Fatal(Fatal::failed(why)));
             }
         }
     }

@@ -18,7 +18,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::Settings;
+use crate::NodeSettings;
 
 /// The `record` of [`keys::node`] that stores [`KnownNodes`]. This value is persisted and must never change.
 const KNOWN_NODES: u8 = 2;
@@ -67,7 +67,7 @@ pub(crate) struct AddressBook {
 
 impl AddressBook {
     /// Loads the addresses of the initial placement members and the persisted addresses.
-    pub(crate) fn open(settings: &Settings, engine: Arc<dyn Engine>) -> Result<AddressBook, Error> {
+    pub(crate) fn open(settings: &NodeSettings, engine: Arc<dyn Engine>) -> Result<AddressBook, Error> {
         let known = match engine.get(Space::State, &keys::node(KNOWN_NODES))? {
             Some(stored) => KnownNodes::decode(stored).map_err(|error| Error::Corruption {
                 context: format!("cannot decode the stored node addresses: {error}"),

@@ -80,7 +80,7 @@ impl Dispatch {
 
     /// Redirects a request to a node with a placement replica. Nodes without such a replica do this so that any node
     /// can serve as the seed for a joining node.
-    fn point_to_placement(&self, link: &Arc<Link>, question: &Frame) {
+    fn redirect_to_placement(&self, link: &Arc<Link>, question: &Frame) {
         let known = self.client.addrs();
         // Rotate through the addresses, because one of the nodes may be down.
         let count = known.len().max(1) as u64;
@@ -90,12 +90,12 @@ impl Dispatch {
             message: "this node has no replica of the placement group".to_owned(),
             leader_addr: named.unwrap_or_default(),
         };
-        let answer = Response {
+        let response = Response {
             body: Some(PlacementResponseBody::Error(error)),
             ..Response::default()
         };
         // A send fails only if the requester has already closed the link.
-        let _ = link.send_now(question.reply(answer.encode_to_vec().into()));
+        let _ = link.send_now(question.reply(response.encode_to_vec().into()));
     }
 }
 
@@ -129,7 +129,7 @@ impl Handler for Dispatch {
                 self.learn_address(link, &frame);
                 match &*self.placement.now() {
                     Some(placement) => placement.frame(link, frame),
-                    None => self.point_to_placement(link, &frame),
+                    None => self.redirect_to_placement(link, &frame),
                 }
             }
             Some(Service::Hello) | None => {

@@ -15,7 +15,7 @@
 mod catch_up;
 mod directory;
 mod dispatch;
-mod others;
+mod remote_groups;
 mod own_placement;
 mod parts;
 mod placement;
@@ -23,5 +23,5 @@ mod registration;
 mod reports;
 mod running;
 
-pub use parts::{Error, Parts, Random, Roles, Settings, Surroundings};
+pub use parts::{Error, NodeParts, RandomSource, Roles, NodeSettings, NodeHooks};
 pub use running::{Node, Serving};

@@ -15,13 +15,13 @@ use caucus_client::PlacementClient;
 use caucus_placement::Placement;
 use caucus_raft::Host;
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
-use caucus_shard::{Activations, follow_changes};
+use caucus_shard::{PlacementReporter, follow_changes};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::{Error, Settings, Surroundings, placement};
+use crate::{Error, NodeSettings, NodeHooks, placement};
 
 const GROUP: u32 = GroupId::PLACEMENT.0;
 /// The retry delay after a replica failed to start or its membership could not be determined.
@@ -50,20 +50,20 @@ impl OwnPlacement {
 }
 
 /// Starts and removes the local placement replica.
-pub(crate) struct PlacementLife {
+pub(crate) struct PlacementLifecycle {
     pub(crate) node: NodeId,
-    pub(crate) settings: Settings,
-    pub(crate) surroundings: Surroundings,
+    pub(crate) settings: NodeSettings,
+    pub(crate) hooks: NodeHooks,
     pub(crate) host: Arc<Host>,
     pub(crate) client: PlacementClient,
     pub(crate) own: Arc<OwnPlacement>,
-    pub(crate) activations: Arc<dyn Activations>,
+    pub(crate) activations: Arc<dyn PlacementReporter>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     pub(crate) tasks: TaskTracker,
     pub(crate) shutdown: CancellationToken,
 }
 
-impl PlacementLife {
+impl PlacementLifecycle {
     /// Runs until shutdown.
     pub(crate) async fn run(self) {
         let shutdown = self.shutdown.clone();
@@ -83,11 +83,11 @@ impl PlacementLife {
             let is_settled = match map {
                 Some(map) => {
                     self.release_restartable(&end).await;
-                    self.let_go(&map, &end).await && self.take_up(&map, &mut end, &mut logged).await
+                    self.remove_departed(&map, &end).await && self.start_assigned(&map, &mut end, &mut logged).await
                 }
                 None => true,
             };
-            let patience = match is_settled {
+            let retry_after = match is_settled {
                 true => Duration::MAX,
                 false => RETRY_AFTER,
             };
@@ -98,13 +98,13 @@ impl PlacementLife {
                     () = self.host.restart_due() => Ok(()),
                 }
             };
-            if let Ok(Err(_)) = timeout(patience, changed).await {
+            if let Ok(Err(_)) = timeout(retry_after, changed).await {
                 return;
             }
         }
     }
 
-    /// Releases the replica if a full disk has stopped it, so that `take_up` starts it again.
+    /// Releases the replica if a full disk has stopped it, so that `start_assigned` starts it again.
     async fn release_restartable(&self, end: &CancellationToken) {
         let Some(own) = self.own.now().clone() else {
             return;
@@ -138,17 +138,17 @@ impl PlacementLife {
 
     /// Removes each local replica that the map no longer lists, once the group confirms that it is not a member.
     /// Returns `false` if a retry is needed.
-    async fn let_go(&self, map: &ClusterMap, end: &CancellationToken) -> bool {
+    async fn remove_departed(&self, map: &ClusterMap, end: &CancellationToken) -> bool {
         for replica in self.stored() {
             if !map.has_lost(GroupId::PLACEMENT, ReplicaId(replica)) {
                 continue;
             }
-            let question = PlacementRequestBody::FindMember(FindMember { replica });
-            let asked = self
+            let request = PlacementRequestBody::FindMember(FindMember { replica });
+            let response = self
                 .client
-                .ask(question, Instant::now() + FIND_WITHIN)
+                .ask(request, Instant::now() + FIND_WITHIN)
                 .await;
-            let Ok(PlacementResponseBody::MemberIs(MemberIs { is_member: false })) = asked else {
+            let Ok(PlacementResponseBody::MemberIs(MemberIs { is_member: false })) = response else {
                 return false;
             };
             let own = self.own.now().clone();
@@ -168,7 +168,7 @@ impl PlacementLife {
 
     /// Starts the replica that the map assigns to this node. Returns `false` if the start failed. `logged` is the last
     /// error, so that retries do not repeat it in the log.
-    async fn take_up(
+    async fn start_assigned(
         &self,
         map: &ClusterMap,
         end: &mut CancellationToken,
@@ -181,15 +181,15 @@ impl PlacementLife {
             return true;
         }
         let change = map.under_way().replicas.get(&GroupId::PLACEMENT);
-        let is_born = change.is_some_and(|change| change.joins == Some(replica));
+        let is_joining = change.is_some_and(|change| change.joins == Some(replica));
         // A replica that may have voted and has lost its state must not vote again.
-        if !is_born && !self.stored().contains(&replica.0) {
+        if !is_joining && !self.stored().contains(&replica.0) {
             return true;
         }
         *end = self.shutdown.child_token();
         match placement::start(
             &self.settings,
-            &self.surroundings,
+            &self.hooks,
             replica.0,
             &self.host,
             end,
@@ -226,7 +226,7 @@ fn stored(host: &Host) -> Vec<u64> {
 
 /// Returns the placement replica to start with: the stored one, or that of an initial member, whose replica ID equals
 /// its node ID. Returns `None` if the node has no replica, or its replica has moved to another node.
-pub(crate) fn first_replica(settings: &Settings, host: &Host) -> Result<Option<u64>, Error> {
+pub(crate) fn first_replica(settings: &NodeSettings, host: &Host) -> Result<Option<u64>, Error> {
     if !settings.roles.placement {
         return Ok(None);
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_api::placement::HealthSummary;
 use caucus_engine::{Engine, Stats};
 use caucus_peer::{Listener, Net};
-use caucus_placement::planner::Limits;
+use caucus_placement::planner::PlannerLimits;
 use caucus_placement::{Bootstrap, Voter, liveness};
 use caucus_raft::HostError;
 use caucus_router::{Retention, RouterOptions};
@@ -41,7 +41,7 @@ pub struct Roles {
 
 /// The operator's settings.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct NodeSettings {
     /// The cluster name. Only nodes with the same name communicate.
     pub cluster_name: String,
     /// The node ID; `None` if the cluster assigns it.
@@ -73,17 +73,17 @@ pub struct Settings {
     /// The heartbeat timeouts after which a node receives no new replicas, and after which its replicas are replaced.
     pub liveness: liveness::Options,
     /// The limits on concurrent moves.
-    pub limits: Limits,
+    pub limits: PlannerLimits,
 }
 
 /// A function that fills a slice with random bytes or returns an error.
-pub type Random = Arc<dyn Fn(&mut [u8]) -> Result<(), String> + Send + Sync>;
+pub type RandomSource = Arc<dyn Fn(&mut [u8]) -> Result<(), String> + Send + Sync>;
 
 /// The callbacks that the hosting process provides.
 #[derive(Clone)]
-pub struct Surroundings {
+pub struct NodeHooks {
     /// Fills a slice with random bytes.
-    pub random: Random,
+    pub random: RandomSource,
     /// Receives the engine's statistics about once a second.
     pub on_stats: Arc<dyn Fn(&Stats) + Send + Sync>,
     /// Receives the health of the cluster about once a second.
@@ -93,9 +93,9 @@ pub struct Surroundings {
 }
 
 /// The dependencies from which a node is built.
-pub struct Parts {
+pub struct NodeParts {
     /// The operator's settings.
-    pub settings: Settings,
+    pub settings: NodeSettings,
     /// The storage engine that all replicas share.
     pub engine: Arc<dyn Engine>,
     /// The file that stores the sync marks; `None` disables them.
@@ -109,7 +109,7 @@ pub struct Parts {
     /// The listener of the peer port.
     pub listener: Box<dyn Listener>,
     /// The callbacks of the hosting process.
-    pub surroundings: Surroundings,
+    pub hooks: NodeHooks,
     /// The token that shuts the node down.
     pub shutdown: CancellationToken,
 }

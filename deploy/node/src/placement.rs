@@ -10,17 +10,17 @@ use caucus_api::placement::{
     AccountsSince, Activate, Ask, ChangeIs, ChangeNews, MoveNews, Request, Retire, RulesNews,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{Leading, PlacementClient, PlacementError, Roster};
+use caucus_client::{Leading, PlacementClient, PlacementError, AuthCache};
 use caucus_placement::{Placement, PlacementParts};
 use caucus_raft::Host;
 use caucus_ring::{GroupId, NodeId};
-use caucus_shard::{Activations, RevisionSource};
+use caucus_shard::{PlacementReporter, RevisionSource};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::own_placement::OwnPlacement;
-use crate::{Error, Settings, Surroundings};
+use crate::{Error, NodeSettings, NodeHooks};
 
 /// The timeout of a revision request. The waiting batch retries much sooner.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,8 +32,8 @@ const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts a placement replica on this node.
 pub(crate) async fn start(
-    settings: &Settings,
-    surroundings: &Surroundings,
+    settings: &NodeSettings,
+    hooks: &NodeHooks,
     replica: u64,
     host: &Arc<Host>,
     shutdown: &CancellationToken,
@@ -50,7 +50,7 @@ pub(crate) async fn start(
         begun.map_err(|error| Error::System(error.to_string()))?;
     }
     let mut random = [0; 16];
-    (surroundings.random)(&mut random).map_err(Error::System)?;
+    (hooks.random)(&mut random).map_err(Error::System)?;
     Ok(Placement::start(PlacementParts {
         group,
         view,
@@ -71,7 +71,7 @@ pub(crate) async fn follow_leader(own: Arc<Placement>, client: PlacementClient) 
     loop {
         let now = *leadership.borrow_and_update();
         if let Some(node) = now.leader {
-            client.hear(Leading {
+            client.observe(Leading {
                 node,
                 term: now.term,
             });
@@ -98,15 +98,15 @@ pub(crate) async fn ask_placement(
 ) -> Result<PlacementResponseBody, PlacementError> {
     let deadline = Instant::now() + limit;
     let here = own.now().clone();
-    if let Ok(Some(answer)) = timeout_at(deadline, ask_own(here.as_deref(), &question)).await {
-        return Ok(answer);
+    if let Ok(Some(response)) = timeout_at(deadline, ask_own(here.as_deref(), &question)).await {
+        return Ok(response);
     }
     client.ask(question, deadline).await
 }
 
 /// Returns this node's cache of users and roles, which is fed by the placement group.
-pub(crate) fn roster(node: NodeId, own: Arc<OwnPlacement>, client: PlacementClient) -> Roster {
-    Roster::new(Arc::new(move |version, wait| {
+pub(crate) fn roster(node: NodeId, own: Arc<OwnPlacement>, client: PlacementClient) -> AuthCache {
+    AuthCache::new(Arc::new(move |version, wait| {
         let (own, client) = (own.clone(), client.clone());
         Box::pin(async move {
             let question = PlacementRequestBody::AccountsSince(AccountsSince {
@@ -137,25 +137,25 @@ async fn ask_own(
     };
     match own.handle(request).await.body {
         Some(PlacementResponseBody::Error(_)) | None => None,
-        Some(answer) => Some(answer),
+        Some(response) => Some(response),
     }
 }
 
 /// The data groups' interface to the placement group.
-pub(crate) struct Oracle {
+pub(crate) struct PlacementProxy {
     pub(crate) own: Arc<OwnPlacement>,
     pub(crate) client: PlacementClient,
 }
 
-impl RevisionSource for Oracle {
+impl RevisionSource for PlacementProxy {
     fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
         let question = PlacementRequestBody::Ask(Ask {
             count,
             ..Ask::default()
         });
-        let answer = self.ask_placement(question, ASK_TIMEOUT);
+        let response = self.ask_placement(question, ASK_TIMEOUT);
         Box::pin(async move {
-            match answer.await {
+            match response.await {
                 Ok(PlacementResponseBody::Granted(granted)) if granted.count == count => {
                     Some(granted.first)
                 }
@@ -169,23 +169,23 @@ impl RevisionSource for Oracle {
     }
 }
 
-impl Activations for Oracle {
+impl PlacementReporter for PlacementProxy {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
         let question = PlacementRequestBody::Activate(Activate { group });
-        let answer = self.ask_placement(question, ACTIVATE_TIMEOUT);
-        Box::pin(async move { matches!(answer.await, Ok(PlacementResponseBody::Activated(_))) })
+        let response = self.ask_placement(question, ACTIVATE_TIMEOUT);
+        Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
     }
 
     fn wants_change(&self, group: u32, number: u64) -> BoxFuture<'static, bool> {
-        let answer = self.tell_of_change(group, number, false);
-        Box::pin(async move { answer.await.is_some_and(|change| change.is_wanted) })
+        let response = self.report_change(group, number, false);
+        Box::pin(async move { response.await.is_some_and(|change| change.is_wanted) })
     }
 
     fn end_change(&self, group: u32, number: u64) -> BoxFuture<'static, ()> {
-        let answer = self.tell_of_change(group, number, true);
+        let response = self.report_change(group, number, true);
         Box::pin(async move {
             // The notification is repeated as long as the map lists the change.
-            _ = answer.await;
+            _ = response.await;
         })
     }
 
@@ -193,7 +193,7 @@ impl Activations for Oracle {
         self.note(PlacementRequestBody::Retire(Retire { group, epoch }))
     }
 
-    fn tell_of_rules(&self, news: RulesNews) -> BoxFuture<'static, bool> {
+    fn report_rules(&self, news: RulesNews) -> BoxFuture<'static, bool> {
         self.note(PlacementRequestBody::RulesNews(news))
     }
 
@@ -202,9 +202,9 @@ impl Activations for Oracle {
             r#move: number,
             step: step.into(),
         });
-        let answer = self.ask_placement(question, MOVE_TIMEOUT);
+        let response = self.ask_placement(question, MOVE_TIMEOUT);
         Box::pin(async move {
-            match answer.await {
+            match response.await {
                 Ok(PlacementResponseBody::MoveIs(is)) => Some(is.state()),
                 Ok(_) | Err(_) => None,
             }
@@ -212,14 +212,14 @@ impl Activations for Oracle {
     }
 }
 
-impl Oracle {
+impl PlacementProxy {
     /// Sends a notification to the placement group, and returns whether it was acknowledged.
     fn note(&self, news: PlacementRequestBody) -> BoxFuture<'static, bool> {
-        let answer = self.ask_placement(news, CHANGE_TIMEOUT);
-        Box::pin(async move { matches!(answer.await, Ok(PlacementResponseBody::Activated(_))) })
+        let response = self.ask_placement(news, CHANGE_TIMEOUT);
+        Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
     }
 
-    fn tell_of_change(
+    fn report_change(
         &self,
         group: u32,
         number: u64,
@@ -230,9 +230,9 @@ impl Oracle {
             number,
             is_done,
         });
-        let answer = self.ask_placement(question, CHANGE_TIMEOUT);
+        let response = self.ask_placement(question, CHANGE_TIMEOUT);
         async move {
-            match answer.await {
+            match response.await {
                 Ok(PlacementResponseBody::ChangeIs(change)) => Some(change),
                 Ok(_) | Err(_) => None,
             }

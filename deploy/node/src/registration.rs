@@ -15,7 +15,7 @@ use caucus_raft::Host;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use crate::{Error, Settings};
+use crate::{Error, NodeSettings};
 
 /// The timeout of one attempt. Attempts are repeated until the placement group responds.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// A node's registration request and the client that sends it.
 pub(crate) struct Registration {
-    question: Register,
+    request: Register,
     /// The ID that the node requests; 0 lets the cluster assign one.
     requested: AtomicU32,
     /// Whether the node may abandon its configured ID, because it has never stored anything under that ID.
@@ -37,12 +37,12 @@ pub(crate) struct Registration {
 
 impl Registration {
     pub(crate) fn new(
-        settings: &Settings,
+        settings: &NodeSettings,
         storage_id: Bytes,
         client: PlacementClient,
         peers: Arc<Peers>,
     ) -> Registration {
-        let question = Register {
+        let request = Register {
             node: settings.node.map_or(0, NonZeroU32::get),
             storage_id,
             peer_addr: settings.peer_addr.clone(),
@@ -55,9 +55,9 @@ impl Registration {
         };
         let has_registered = !peers.cluster_id().is_empty();
         Registration {
-            requested: AtomicU32::new(question.node),
+            requested: AtomicU32::new(request.node),
             may_rejoin: AtomicBool::new(settings.rejoin_after_data_loss && !has_registered),
-            question,
+            request,
             client,
             peers,
         }
@@ -76,11 +76,11 @@ impl Registration {
 
     async fn attempt(&self, limit: Duration) -> Result<Option<(NodeId, Bytes)>, Error> {
         let node = self.requested.load(Ordering::Relaxed);
-        let question = PlacementRequestBody::Register(Register {
+        let request = PlacementRequestBody::Register(Register {
             node,
-            ..self.question.clone()
+            ..self.request.clone()
         });
-        match self.client.ask(question, Instant::now() + limit).await {
+        match self.client.ask(request, Instant::now() + limit).await {
             Ok(PlacementResponseBody::Registered(Registered { node: 0, .. })) => {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }
@@ -123,7 +123,7 @@ impl Registration {
     /// [`Error::Refused`] if the group has registered this node with a different storage ID.
     pub(crate) async fn admit(
         &self,
-        settings: &Settings,
+        settings: &NodeSettings,
         host: &Host,
         replica: u64,
     ) -> Result<bool, Error> {
@@ -137,7 +137,7 @@ impl Registration {
 
     async fn await_admission(
         &self,
-        settings: &Settings,
+        settings: &NodeSettings,
         host: &Host,
         replica: u64,
     ) -> Result<bool, Error> {
@@ -151,7 +151,7 @@ impl Registration {
         }
         let others = settings.voters.iter().filter(|v| v.replica != replica);
         let others: Vec<(u64, String)> = others.map(|v| (v.replica, v.peer_addr.clone())).collect();
-        let mut is_said = false;
+        let mut has_warned = false;
         loop {
             if host.is_first_start(group, &others, FIRST_TIMEOUT).await {
                 return Ok(true);
@@ -162,7 +162,7 @@ impl Registration {
             if self.requested.load(Ordering::Relaxed) == 0 {
                 return Ok(false);
             }
-            if !std::mem::replace(&mut is_said, true) {
+            if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(
                     "nothing is stored on this node; waiting for more placement group members to \
                      confirm that no vote or write was lost"

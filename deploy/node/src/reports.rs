@@ -8,7 +8,7 @@ use caucus_api::placement::{
     About, Contact, HealthSummary, Leads, Load, ReplicaAbout, Report, Reported,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{PlacementClient, Roster};
+use caucus_client::{PlacementClient, AuthCache};
 use caucus_engine::{Engine, SpaceState, Stats};
 use caucus_raft::{Group, Host};
 use caucus_ring::{FormatLevel, NodeId};
@@ -17,7 +17,7 @@ use caucus_shard::Shard;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::Surroundings;
+use crate::NodeHooks;
 use crate::catch_up::CatchUp;
 use crate::own_placement::OwnPlacement;
 use crate::placement::ask_placement;
@@ -34,12 +34,12 @@ const PLACEMENT_LOST_AFTER: Duration = Duration::from_millis(1900);
 pub(crate) struct Reporter {
     pub(crate) node: NodeId,
     pub(crate) client: PlacementClient,
-    pub(crate) roster: Roster,
+    pub(crate) roster: AuthCache,
     pub(crate) own: Arc<OwnPlacement>,
     pub(crate) shard: Option<Shard>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) host: Arc<Host>,
-    pub(crate) surroundings: Surroundings,
+    pub(crate) hooks: NodeHooks,
     pub(crate) router: Router,
     /// Cancelled when the node begins to shut down.
     pub(crate) leaving: CancellationToken,
@@ -71,7 +71,7 @@ impl Reporter {
         for number in 1_u32.. {
             tick.tick().await;
             let stats = self.engine.stats();
-            (self.surroundings.on_stats)(&stats);
+            (self.hooks.on_stats)(&stats);
             if let Some(shard) = &self.shard {
                 shard.gauge();
             }
@@ -86,7 +86,7 @@ impl Reporter {
             if self.report(&stats, load).await {
                 delivered = Instant::now();
             } else if delivered.elapsed() >= PLACEMENT_LOST_AFTER {
-                (self.surroundings.on_health)(&HealthSummary::without_placement());
+                (self.hooks.on_health)(&HealthSummary::without_placement());
             }
         }
     }
@@ -121,7 +121,7 @@ impl Reporter {
             level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
             corruption: stats.corruption.clone().unwrap_or_default(),
-            backup_failure: (self.surroundings.backup_failure)().unwrap_or_default(),
+            backup_failure: (self.hooks.backup_failure)().unwrap_or_default(),
             catching_up: self.is_catching_up.load(Ordering::Relaxed),
         }
     }
@@ -129,7 +129,7 @@ impl Reporter {
     /// Returns whether the placement leader has responded.
     async fn report(&self, stats: &Stats, load: Option<Load>) -> bool {
         let led = self.shard.as_ref().map(Shard::led).unwrap_or_default();
-        let lead = |led: &caucus_shard::Led| Leads {
+        let lead = |led: &caucus_shard::LedGroup| Leads {
             group: led.group,
             term: led.term,
             replica: led.replica,
@@ -141,8 +141,8 @@ impl Reporter {
             load,
             ..Report::default()
         };
-        let question = PlacementRequestBody::Report(report);
-        match ask_placement(&self.own, &self.client, question, REPORT_EVERY).await {
+        let request = PlacementRequestBody::Report(report);
+        match ask_placement(&self.own, &self.client, request, REPORT_EVERY).await {
             Ok(PlacementResponseBody::Reported(reported)) => {
                 self.follow(*reported).await;
                 true
@@ -156,9 +156,9 @@ impl Reporter {
     }
 
     async fn follow(&self, reported: Reported) {
-        self.roster.hear(reported.accounts);
+        self.roster.observe(reported.accounts);
         // A leader of an earlier release sends no summary.
-        (self.surroundings.on_health)(&reported.health.unwrap_or_default());
+        (self.hooks.on_health)(&reported.health.unwrap_or_default());
         if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {
             shard.hand_over(wanted).await;
         }

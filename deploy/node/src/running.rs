@@ -9,7 +9,7 @@ use bytes::Bytes;
 use caucus_api::Groups;
 use caucus_client::{
     LinksOptions, MapFollower, MapFollowerOptions, Maps, NodeLinks, PlacementClient,
-    PlacementOptions, Roster,
+    PlacementOptions, AuthCache,
 };
 use caucus_engine::Engine;
 use caucus_peer::{Hello, Peers, PeersOptions, ServerOptions};
@@ -27,20 +27,20 @@ use tokio_util::task::TaskTracker;
 use crate::catch_up::CatchUp;
 use crate::directory::AddressBook;
 use crate::dispatch::Dispatch;
-use crate::others::Others;
-use crate::own_placement::{OwnPlacement, PlacementLife, first_replica};
-use crate::placement::{self, Oracle};
+use crate::remote_groups::RemoteGroups;
+use crate::own_placement::{OwnPlacement, PlacementLifecycle, first_replica};
+use crate::placement::{self, PlacementProxy};
 use crate::registration::Registration;
 use crate::reports::Reporter;
-use crate::{Error, Parts, Settings, Surroundings};
+use crate::{Error, NodeParts, NodeSettings, NodeHooks};
 
 /// The maximum number of inbound links from other nodes.
 const PEER_LINKS_MAX: usize = 4096;
 
 /// A node whose peer port is open. Its placement replica runs, if it has one.
 pub struct Node {
-    settings: Settings,
-    surroundings: Surroundings,
+    settings: NodeSettings,
+    hooks: NodeHooks,
     registration: Registration,
     shutdown: CancellationToken,
     /// Cancelled when the node begins to transfer its leaderships before a stop.
@@ -60,10 +60,10 @@ pub struct Serving {
     /// The router, which serves client requests.
     pub router: Router,
     /// The cache of users, roles and permissions.
-    pub roster: Roster,
+    pub roster: AuthCache,
     /// The data groups on this node.
     pub shard: Option<Shard>,
-    others: Arc<Others>,
+    others: Arc<RemoteGroups>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
 }
 
@@ -93,14 +93,14 @@ impl Node {
     ///
     /// The stored state is unusable, or the system provides no random bytes. [`Error::Refused`] as for
     /// [`Node::register`].
-    pub fn start(parts: Parts) -> BoxFuture<'static, Result<Node, Error>> {
+    pub fn start(parts: NodeParts) -> BoxFuture<'static, Result<Node, Error>> {
         Box::pin(Node::start_parts(parts))
     }
 
-    async fn start_parts(parts: Parts) -> Result<Node, Error> {
-        let Parts {
+    async fn start_parts(parts: NodeParts) -> Result<Node, Error> {
+        let NodeParts {
             settings,
-            surroundings,
+            hooks,
             shutdown,
             engine,
             ..
@@ -149,10 +149,10 @@ impl Node {
         let registration =
             Registration::new(&settings, parts.storage_id, client.clone(), peers.clone());
         let place = (&host, &registration);
-        placement.set(take_place(&settings, &surroundings, place, &shutdown).await?);
+        placement.set(start_placement_replica(&settings, &hooks, place, &shutdown).await?);
         Ok(Node {
             settings,
-            surroundings,
+            hooks,
             registration,
             shutdown,
             leaving: CancellationToken::new(),
@@ -190,9 +190,9 @@ impl Node {
         let book = self.book.clone();
         self.tasks
             .spawn(book.follow(maps.subscribe(), self.shutdown.clone()));
-        let others = Arc::new(Others::default());
+        let others = Arc::new(RemoteGroups::default());
         let with_shard = self.settings.roles.shard;
-        let oracle = Arc::new(Oracle {
+        let oracle = Arc::new(PlacementProxy {
             own: self.placement.clone(),
             client: self.client.clone(),
         });
@@ -212,7 +212,7 @@ impl Node {
             shard: shard.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
-            surroundings: self.surroundings.clone(),
+            hooks: self.hooks.clone(),
             router: router.clone(),
             leaving: self.leaving.clone(),
             is_catching_up: AtomicBool::new(true),
@@ -221,7 +221,7 @@ impl Node {
         self.tasks
             .spawn(reporter.run(catch_up, self.shutdown.clone()));
         others.set(Some(router.clone()));
-        self.compact_by_itself(node, &router);
+        self.start_auto_compaction(node, &router);
         Ok(Serving {
             router,
             roster,
@@ -233,9 +233,9 @@ impl Node {
 
     /// Transfers the leadership of all local groups to other nodes, and returns the number of leaderships that remain
     /// after `limit`. Call this before [`Node::stop`] if other nodes keep running.
-    pub fn give_up_leads(&self, limit: Duration) -> BoxFuture<'_, usize> {
+    pub fn transfer_all_leaderships(&self, limit: Duration) -> BoxFuture<'_, usize> {
         self.leaving.cancel();
-        self.host.give_up_leads(Instant::now() + limit)
+        self.host.transfer_all_leaderships(Instant::now() + limit)
     }
 
     /// Shuts the node down gracefully and makes all writes durable.
@@ -267,7 +267,7 @@ impl Node {
     }
 
     /// Starts auto-compaction if the settings enable it.
-    fn compact_by_itself(&self, node: NodeId, router: &Router) {
+    fn start_auto_compaction(&self, node: NodeId, router: &Router) {
         let keeps = self.settings.keeps;
         if keeps.is_on() {
             let (router, shutdown) = (router.clone(), self.shutdown.clone());
@@ -280,11 +280,11 @@ impl Node {
     }
 
     /// Spawns the task that starts and removes the local placement replica.
-    fn follow_placement(&self, node: NodeId, maps: &Maps, activations: Arc<Oracle>) {
-        let life = PlacementLife {
+    fn follow_placement(&self, node: NodeId, maps: &Maps, activations: Arc<PlacementProxy>) {
+        let life = PlacementLifecycle {
             node,
             settings: self.settings.clone(),
-            surroundings: self.surroundings.clone(),
+            hooks: self.hooks.clone(),
             host: self.host.clone(),
             client: self.client.clone(),
             own: self.placement.clone(),
@@ -300,8 +300,8 @@ impl Node {
         &self,
         node: NodeId,
         maps: &Maps,
-        others: Arc<Others>,
-        oracle: Arc<Oracle>,
+        others: Arc<RemoteGroups>,
+        oracle: Arc<PlacementProxy>,
     ) -> Shard {
         let shard = Shard::start(ShardParts {
             node,
@@ -326,7 +326,7 @@ impl Node {
         shard: Option<Shard>,
     ) -> Result<Router, Error> {
         let mut session = [0; 8];
-        (self.surroundings.random)(&mut session).map_err(Error::System)?;
+        (self.hooks.random)(&mut session).map_err(Error::System)?;
         let local = shard.map(|shard| (node, Arc::new(shard) as Arc<dyn Groups>));
         let links = NodeLinks::new(
             self.peers.clone(),
@@ -341,9 +341,9 @@ impl Node {
 
 /// Starts the node's placement replica if it has one and is admitted. Returns `None` otherwise, or if shutdown comes
 /// first.
-async fn take_place(
-    settings: &Settings,
-    surroundings: &Surroundings,
+async fn start_placement_replica(
+    settings: &NodeSettings,
+    hooks: &NodeHooks,
     (host, registration): (&Arc<Host>, &Registration),
     shutdown: &CancellationToken,
 ) -> Result<Option<Arc<Placement>>, Error> {
@@ -357,10 +357,10 @@ async fn take_place(
     if !admitted? {
         return Ok(None);
     }
-    let started = placement::start(settings, surroundings, replica, host, shutdown);
+    let started = placement::start(settings, hooks, replica, host, shutdown);
     match started.await {
         // The other members continue without this replica, and the local data groups keep running.
-        Err(Error::Host(error @ HostError::InDoubt { .. })) if settings.voters.len() > 1 => {
+        Err(Error::Host(error @ HostError::Quarantined { .. })) if settings.voters.len() > 1 => {
             tracing::error!(%error, "failed to start the placement replica");
             Ok(None)
         }

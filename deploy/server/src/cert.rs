@@ -16,9 +16,9 @@ use time::{Duration, OffsetDateTime};
 use crate::config::{PeerTls, Tls};
 
 /// The validity of the CA, which must outlast the certificates that it signs.
-const AUTHORITY_DAYS: i64 = 3650;
+const CA_VALIDITY_DAYS: i64 = 3650;
 /// The time by which certificates are backdated to allow for clock skew.
-const EARLIER: Duration = Duration::DAY;
+const BACKDATE: Duration = Duration::DAY;
 
 /// Generate certificates for development and testing, and a CA to sign them if none exists.
 #[derive(Debug, clap::Args)]
@@ -84,7 +84,7 @@ pub(crate) fn make(
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs() as i64);
     let now = OffsetDateTime::from_unix_timestamp(now).map_err(Fatal::failed)?;
-    let authority = authority(dir, now)?;
+    let ca_issuer = ca_issuer(dir, now)?;
     let until = now + valid;
 
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
@@ -101,27 +101,27 @@ pub(crate) fn make(
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    write(dir, "node", &node, &authority)?;
+    write(dir, "node", &node, &ca_issuer)?;
     let mut user = signed(client, Vec::new(), (now, until))?;
     user.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    write(dir, "client", &user, &authority)
+    write(dir, "client", &user, &ca_issuer)
 }
 
-fn authority(dir: &Path, now: OffsetDateTime) -> Result<Issuer<'static, KeyPair>, Fatal> {
+fn ca_issuer(dir: &Path, now: OffsetDateTime) -> Result<Issuer<'static, KeyPair>, Fatal> {
     let (cert, key) = (dir.join("ca.crt"), dir.join("ca.key"));
     if cert.exists() || key.exists() {
         let read = |file: &Path| fs::read_to_string(file).map_err(|error| failed(file, error));
         let pair = KeyPair::from_pem(&read(&key)?).map_err(|error| failed(&key, error))?;
         return Issuer::from_ca_cert_pem(&read(&cert)?, pair).map_err(|error| failed(&cert, error));
     }
-    let until = now + Duration::days(AUTHORITY_DAYS);
+    let until = now + Duration::days(CA_VALIDITY_DAYS);
     let mut params = signed("Caucus laboratory", Vec::new(), (now, until))?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let pair = KeyPair::generate().map_err(Fatal::failed)?;
     let made = params.self_signed(&pair).map_err(Fatal::failed)?;
-    keep(&key, &pair.serialize_pem(), true)?;
-    keep(&cert, &made.pem(), false)?;
+    write_atomically(&key, &pair.serialize_pem(), true)?;
+    write_atomically(&cert, &made.pem(), false)?;
     Ok(Issuer::new(params, pair))
 }
 
@@ -134,7 +134,7 @@ fn signed(
         Fatal::setup(format!("--host: invalid host name or IP address: {error}"))
     })?;
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (from - EARLIER, until);
+    (params.not_before, params.not_after) = (from - BACKDATE, until);
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }
@@ -143,20 +143,20 @@ fn write(
     dir: &Path,
     name: &str,
     params: &CertificateParams,
-    authority: &Issuer<'static, KeyPair>,
+    ca_issuer: &Issuer<'static, KeyPair>,
 ) -> Result<(), Fatal> {
     let pair = KeyPair::generate().map_err(Fatal::failed)?;
-    let made: Certificate = params.signed_by(&pair, authority).map_err(Fatal::failed)?;
-    keep(
+    let made: Certificate = params.signed_by(&pair, ca_issuer).map_err(Fatal::failed)?;
+    write_atomically(
         &dir.join(format!("{name}.key")),
         &pair.serialize_pem(),
         true,
     )?;
-    keep(&dir.join(format!("{name}.crt")), &made.pem(), false)
+    write_atomically(&dir.join(format!("{name}.crt")), &made.pem(), false)
 }
 
 /// Writes a file atomically, because nodes may be reading it.
-fn keep(file: &Path, text: &str, is_secret: bool) -> Result<(), Fatal> {
+fn write_atomically(file: &Path, text: &str, is_secret: bool) -> Result<(), Fatal> {
     let new = file.with_extension("new");
     let mode = if is_secret { 0o600 } else { 0o644 };
     let mut options = fs::OpenOptions::new();

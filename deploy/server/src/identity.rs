@@ -16,7 +16,7 @@ use caucus_ring::FormatLevel;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
-use crate::config::{Checked, Engine};
+use crate::config::{ValidatedConfig, Engine};
 
 /// The format level of a new directory. The level then follows the cluster's, so that a release that cannot read the
 /// data refuses to open the directory.
@@ -67,7 +67,7 @@ pub(crate) enum Error {
     Missing(PathBuf),
     /// The identity file is corrupt.
     #[error("{path}: {message}")]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// The defect that was found.
@@ -93,7 +93,7 @@ impl Error {
             | Error::NewerFormat { .. }
             | Error::InUse(_)
             | Error::Missing(_)
-            | Error::Damaged { .. } => true,
+            | Error::Corrupt { .. } => true,
             // Other errors may be transient, such as a full disk or a file system that is not mounted yet.
             Error::System { cause, .. } => matches!(
                 cause.kind(),
@@ -108,7 +108,7 @@ impl Error {
 
 /// The content of `IDENTITY`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Identity {
+struct DataDirIdentity {
     format: u32,
     engine: Engine,
     cluster_name: String,
@@ -125,14 +125,14 @@ struct Identity {
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
-    identity: Identity,
+    identity: DataDirIdentity,
     /// The lock, which the operating system releases when the process exits for any reason.
     _lock: File,
 }
 
 impl DataDir {
     /// Locks the directory and reads or creates its identity.
-    pub(crate) fn open(config: &Checked) -> Result<DataDir, Error> {
+    pub(crate) fn open(config: &ValidatedConfig) -> Result<DataDir, Error> {
         let path = config.node.data_dir.clone();
         let system = |cause| Error::System {
             dir: path.clone(),
@@ -182,7 +182,7 @@ impl DataDir {
 
     /// Records that the directory may contain data of this format level.
     pub(crate) fn raise(&mut self, level: u32) -> Result<(), Error> {
-        let next = Identity {
+        let next = DataDirIdentity {
             format: level.max(self.identity.format),
             ..self.identity.clone()
         };
@@ -213,7 +213,7 @@ impl DataDir {
                 expected: cluster_id,
             });
         }
-        let next = Identity {
+        let next = DataDirIdentity {
             node: Some(node),
             cluster_id: Some(cluster_id),
             ..self.identity.clone()
@@ -245,7 +245,7 @@ fn lock(dir: &Path) -> Result<File, Error> {
     }
 }
 
-fn read(dir: &Path) -> Result<Option<Identity>, Error> {
+fn read(dir: &Path) -> Result<Option<DataDirIdentity>, Error> {
     /// The field that every format has.
     #[derive(Deserialize)]
     struct Format {
@@ -263,29 +263,29 @@ fn read(dir: &Path) -> Result<Option<Identity>, Error> {
             });
         }
     };
-    let damaged = |message: String| Error::Damaged {
+    let corrupt = |message: String| Error::Corrupt {
         path: path.clone(),
         message,
     };
     let Format { format } =
-        serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+        serde_json::from_str(&text).map_err(|error| corrupt(error.to_string()))?;
     if format > FormatLevel::LATEST.number() {
         return Err(Error::NewerFormat {
             dir: dir.to_owned(),
             found: format,
         });
     }
-    let identity: Identity =
-        serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+    let identity: DataDirIdentity =
+        serde_json::from_str(&text).map_err(|error| corrupt(error.to_string()))?;
     match from_hex(&identity.storage_id) {
         Some(id) if id.len() == 16 => Ok(Some(identity)),
-        _ => Err(damaged(
+        _ => Err(corrupt(
             "storage_id is not 16 bytes in hexadecimal".to_owned(),
         )),
     }
 }
 
-fn check(dir: &Path, mut found: Identity, config: &Checked) -> Result<Identity, Error> {
+fn check(dir: &Path, mut found: DataDirIdentity, config: &ValidatedConfig) -> Result<DataDirIdentity, Error> {
     if found.cluster_name != config.cluster.name {
         return Err(Error::OtherCluster {
             dir: dir.to_owned(),
@@ -313,11 +313,11 @@ fn check(dir: &Path, mut found: Identity, config: &Checked) -> Result<Identity, 
     }
 }
 
-fn create(dir: &Path, config: &Checked) -> Result<Identity, Error> {
+fn create(dir: &Path, config: &ValidatedConfig) -> Result<DataDirIdentity, Error> {
     if dir.join(STORE).exists() {
         return Err(Error::Missing(dir.to_owned()));
     }
-    let identity = Identity {
+    let identity = DataDirIdentity {
         format: FIRST_FORMAT,
         engine: config.storage.engine,
         cluster_name: config.cluster.name.clone(),
@@ -345,7 +345,7 @@ fn make(path: &Path) -> io::Result<()> {
 }
 
 /// Replaces the identity file atomically and durably.
-fn write(dir: &Path, identity: &Identity) -> Result<(), Error> {
+fn write(dir: &Path, identity: &DataDirIdentity) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
         let temporary = dir.join("IDENTITY.new");
         let mut file = File::create(&temporary)?;

@@ -5,7 +5,7 @@ use caucus_ring::FormatLevel;
 use super::*;
 use crate::config::Layers;
 
-fn config(dir: &Path, assignments: &[&str]) -> Checked {
+fn config(dir: &Path, assignments: &[&str]) -> ValidatedConfig {
     let mut layers = Layers::reference()
         .set("node.data_dir", dir.to_str().unwrap(), "test")
         .unwrap()
@@ -96,7 +96,7 @@ fn mismatched_or_corrupt_identity_is_rejected() {
     fs::write(&identity, unheard_of).unwrap();
     assert!(matches!(refused(&[]), Error::NewerFormat { found, .. } if found == newer));
     fs::write(&identity, "{\"format\": 1").unwrap();
-    assert!(matches!(refused(&[]), Error::Damaged { .. }));
+    assert!(matches!(refused(&[]), Error::Corrupt { .. }));
     fs::remove_file(&identity).unwrap();
     fs::create_dir(dir.path().join(STORE)).unwrap();
     assert!(matches!(refused(&[]), Error::Missing(_)));
@@ -113,7 +113,7 @@ fn memory_engine_gets_a_new_identity_at_every_start() {
 
 #[test]
 fn identity_file_format_is_stable() {
-    let identity = Identity {
+    let identity = DataDirIdentity {
         format: 1,
         engine: Engine::RocksDb,
         cluster_name: "c".to_owned(),

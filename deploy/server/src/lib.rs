@@ -18,16 +18,16 @@ mod node;
 pub mod server;
 
 use caucus_cli::fatal::Fatal;
-use caucus_cli::run::on_one_core;
+use caucus_cli::run::block_on_main_thread;
 
 /// Runs `caucus dev`.
 pub fn run_dev(args: dev::Args) -> Result<(), Fatal> {
-    on_one_core(dev::run(args))
+    block_on_main_thread(dev::run(args))
 }
 
 /// Runs `caucus doctor`.
 pub fn run_doctor(args: doctor::Args) -> Result<(), Fatal> {
-    on_one_core(doctor::run(args))
+    block_on_main_thread(doctor::run(args))
 }
 
 /// Allows or disables transparent huge pages. The allocator requests 2 MiB pages and uses little of most of them, which

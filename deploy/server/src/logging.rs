@@ -4,13 +4,13 @@ use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
 
-use crate::config::{Log, LogFormat};
+use crate::config::{LogConfig, LogFormat};
 
 /// The target of warnings about the configuration. They pass any filter, because the filter may be their subject.
 const CONFIG_TARGET: &str = "caucus::config";
 
 /// Installs the subscriber of a node's process, and logs the warnings about its configuration; called once.
-pub(crate) fn start(log: &Log, warnings: &[String]) {
+pub(crate) fn start(log: &LogConfig, warnings: &[String]) {
     let filter = EnvFilter::try_new(log.normalized_filter());
     let directive = format!("{CONFIG_TARGET}=warn").parse();
     let filter = filter

@@ -107,7 +107,7 @@ pub enum ConfigCommand {
 /// Runs a node until it receives a stop signal.
 pub fn run(args: Args) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
-        end_with(parent)?;
+        exit_with_parent(parent)?;
     }
     serve(layers(args.config)?)
 }
@@ -115,7 +115,7 @@ pub fn run(args: Args) -> Result<(), Fatal> {
 /// Runs a node that discovers the cluster through seed nodes and has its ID assigned.
 pub fn join(args: JoinArgs) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
-        end_with(parent)?;
+        exit_with_parent(parent)?;
     }
     let seeds = listed(&args.seed).join(",");
     let layers = layers(args.config)?
@@ -148,7 +148,7 @@ fn check(args: ConfigArgs) -> Result<(), Fatal> {
 }
 
 fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {
-    let mut layers = config::surroundings(args.config.as_deref())?;
+    let mut layers = config::file_and_environment(args.config.as_deref())?;
     let named = [
         ("--data-dir", "node.data_dir", args.data_dir),
         ("--zone", "node.zone", args.zone),
@@ -206,7 +206,7 @@ fn serve(layers: Layers) -> Result<(), Fatal> {
     let ended = runtime.block_on(Box::pin(async {
         let stop = node::Stop::default();
         stop_on_signal(stop.clone()).map_err(Fatal::failed)?;
-        tokio::spawn(supervisor::show_life());
+        tokio::spawn(supervisor::run_watchdog());
         Ok(node::run(config, stop).await?)
     }) as BoxFuture<'_, Result<(), Fatal>>);
     // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
@@ -224,7 +224,7 @@ fn stop_on_signal(stop: node::Stop) -> std::io::Result<()> {
             _ = interrupt.recv() => stop.now.cancel(),
             _ = terminate.recv() => stop.leave.cancel(),
         }
-        supervisor::tell_stopping();
+        supervisor::notify_stopping();
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
@@ -235,7 +235,7 @@ fn stop_on_signal(stop: node::Stop) -> std::io::Result<()> {
 }
 
 /// Makes the kernel kill this process when its parent exits for any reason.
-pub(crate) fn end_with(parent: i32) -> Result<(), Fatal> {
+pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Fatal> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(Fatal::failed)?;
     // The parent may have exited before the death signal was set.
     match getppid() == Pid::from_raw(parent) {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::state::{Part, part_of};
+use crate::state::{NameBucket, bucket_of};
 use crate::{
-    Access, Accounts, Change, Duty, Forbidden, Limits, NewRole, NewUser, Permission, Quota, ROOT,
-    Role, RoleOf, Settled, User,
+    Access, Accounts, Change, ClusterPrivilege, PermissionRevocation, UserLimits, NewRole, NewUser, Permission, Quota, ROOT,
+    Role, RoleBinding, UserSpec, User,
 };
 
 /// The maximum length of a user or role name.
@@ -60,7 +60,7 @@ pub enum Refusal {
     NoRootRole,
     /// The change would remove the `root` user or its `root` role while authentication is enabled.
     #[error("cannot remove the user `root` or its role `root` while authentication is enabled")]
-    RootStays,
+    RootRequired,
     /// The key is empty, or the range end is not after its start.
     #[error("the key range is empty")]
     EmptyRange,
@@ -83,7 +83,7 @@ impl Refusal {
         Refusal::NotPermitted,
         Refusal::NoRootUser,
         Refusal::NoRootRole,
-        Refusal::RootStays,
+        Refusal::RootRequired,
         Refusal::EmptyRange,
         Refusal::TooMany,
     ];
@@ -100,7 +100,7 @@ impl Refusal {
             Refusal::NotPermitted => "permission_not_granted",
             Refusal::NoRootUser => "no_root_user",
             Refusal::NoRootRole => "no_root_role",
-            Refusal::RootStays => "root_stays",
+            Refusal::RootRequired => "root_stays",
             Refusal::EmptyRange => "empty_range",
             Refusal::TooMany => "too_many_accounts",
         }
@@ -125,7 +125,7 @@ impl Accounts {
     pub fn apply_in(&mut self, format: RoleFormat, change: Change) -> Result<bool, Refusal> {
         let version = self.head.version + 1;
         let has_changed = match change {
-            Change::TurnOn(secret) => {
+            Change::EnableAuth(secret) => {
                 let root = self.user(ROOT).ok_or(Refusal::NoRootUser)?;
                 if !has_root(&root.roles) {
                     return Err(Refusal::NoRootRole);
@@ -136,7 +136,7 @@ impl Accounts {
                 }
                 was_off
             }
-            Change::TurnOff(()) => std::mem::take(&mut self.head.is_on),
+            Change::DisableAuth(()) => std::mem::take(&mut self.head.is_on),
             Change::AddUser(user) => self.add_user(user, version)?,
             Change::SetPassword(NewUser { name, password }) => {
                 let mut user = self.user(&name).ok_or(Refusal::NoUser)?.clone();
@@ -150,13 +150,13 @@ impl Accounts {
             Change::SetUser(settled) => self.settle(settled, version)?,
             Change::DeleteUser(name) => {
                 if self.head.is_on && name == ROOT {
-                    return Err(Refusal::RootStays);
+                    return Err(Refusal::RootRequired);
                 }
                 self.user(&name).ok_or(Refusal::NoUser)?;
                 self.part(&name, version).users.remove(&name).is_some()
             }
-            Change::GrantRole(RoleOf { user, role }) => self.grant(user, role, version)?,
-            Change::RevokeRole(RoleOf { user, role }) => self.revoke(user, &role, version)?,
+            Change::GrantRole(RoleBinding { user, role }) => self.grant(user, role, version)?,
+            Change::RevokeRole(RoleBinding { user, role }) => self.revoke(user, &role, version)?,
             Change::AddRole(name) => {
                 check_name(&name)?;
                 if self.role(&name).is_some() {
@@ -205,7 +205,7 @@ impl Accounts {
         let wanted = set.role.unwrap_or_default();
         let mut role = Role {
             duty: wanted.duty,
-            limits: wanted.limits.filter(|limits| *limits != Limits::default()),
+            limits: wanted.limits.filter(|limits| *limits != UserLimits::default()),
             compact: wanted.compact,
             ..Role::default()
         };
@@ -215,8 +215,8 @@ impl Accounts {
         self.put_role(set.name, role, format, version)
     }
 
-    fn settle(&mut self, settled: Settled, version: u64) -> Result<bool, Refusal> {
-        let Settled {
+    fn settle(&mut self, settled: UserSpec, version: u64) -> Result<bool, Refusal> {
+        let UserSpec {
             name,
             password,
             mut roles,
@@ -228,7 +228,7 @@ impl Accounts {
             return Err(Refusal::NoRole);
         }
         if self.head.is_on && name == ROOT && !has_root(&roles) {
-            return Err(Refusal::RootStays);
+            return Err(Refusal::RootRequired);
         }
         let before = self.user(&name);
         let user = match (before, password) {
@@ -258,7 +258,7 @@ impl Accounts {
 
     fn revoke(&mut self, name: String, role: &str, version: u64) -> Result<bool, Refusal> {
         if self.head.is_on && name == ROOT && role == ROOT {
-            return Err(Refusal::RootStays);
+            return Err(Refusal::RootRequired);
         }
         let mut user = self.user(&name).ok_or(Refusal::NoUser)?.clone();
         let place = user.roles.iter().position(|has| has == role);
@@ -268,7 +268,7 @@ impl Accounts {
 
     fn delete_role(&mut self, name: &str, version: u64) -> Result<bool, Refusal> {
         if self.head.is_on && name == ROOT {
-            return Err(Refusal::RootStays);
+            return Err(Refusal::RootRequired);
         }
         self.role(name).ok_or(Refusal::NoRole)?;
         self.part(name, version).roles.remove(name);
@@ -285,7 +285,7 @@ impl Accounts {
 
     fn forbid(
         &mut self,
-        forbidden: &Forbidden,
+        forbidden: &PermissionRevocation,
         format: RoleFormat,
         version: u64,
     ) -> Result<bool, Refusal> {
@@ -353,8 +353,8 @@ impl Accounts {
     }
 
     /// Returns the bucket that holds `name` for modification, and marks it as changed at `version`.
-    fn part(&mut self, name: &str, version: u64) -> &mut Part {
-        let part = Arc::make_mut(&mut self.parts[part_of(name)]);
+    fn part(&mut self, name: &str, version: u64) -> &mut NameBucket {
+        let part = Arc::make_mut(&mut self.parts[bucket_of(name)]);
         part.version = version;
         part
     }
@@ -394,6 +394,6 @@ fn permit(role: &mut Role, permission: Permission) -> Result<(), Refusal> {
         Err(_) if role.permissions.len() >= PERMISSIONS_MAX => return Err(Refusal::TooMany),
         Err(place) => role.permissions.insert(place, permission),
     }
-    role.duty = Duty::try_from(role.duty).unwrap_or(Duty::None) as i32;
+    role.duty = ClusterPrivilege::try_from(role.duty).unwrap_or(ClusterPrivilege::None) as i32;
     Ok(())
 }

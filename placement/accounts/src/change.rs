@@ -9,7 +9,7 @@ use crate::{Permission, Quota, Role};
 
 /// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Message)]
-pub struct Changing {
+pub struct ChangeEnvelope {
     /// `None` if the change comes from a later release and is unknown to this one.
     #[prost(
         oneof = "Change",
@@ -24,10 +24,10 @@ pub struct Changing {
 pub enum Change {
     /// Enables authentication, with the secret that signs tokens.
     #[prost(bytes = "bytes", tag = "1")]
-    TurnOn(Bytes),
+    EnableAuth(Bytes),
     /// Disables authentication.
     #[prost(message, tag = "2")]
-    TurnOff(()),
+    DisableAuth(()),
     /// Creates a user that does not exist yet.
     #[prost(message, tag = "3")]
     AddUser(NewUser),
@@ -36,16 +36,16 @@ pub enum Change {
     SetPassword(NewUser),
     /// Creates or replaces a user.
     #[prost(message, tag = "5")]
-    SetUser(Settled),
+    SetUser(UserSpec),
     /// Deletes the named user.
     #[prost(string, tag = "6")]
     DeleteUser(String),
     /// Grants a role to a user. A no-op if the user already has the role.
     #[prost(message, tag = "7")]
-    GrantRole(RoleOf),
+    GrantRole(RoleBinding),
     /// Revokes a role from a user.
     #[prost(message, tag = "8")]
-    RevokeRole(RoleOf),
+    RevokeRole(RoleBinding),
     /// Creates the named role, which must not exist yet.
     #[prost(string, tag = "9")]
     AddRole(String),
@@ -60,7 +60,7 @@ pub enum Change {
     Permit(Permission),
     /// Revokes a permission from a role.
     #[prost(message, tag = "13")]
-    Forbid(Forbidden),
+    Forbid(PermissionRevocation),
     /// Sets the quota on a prefix. A quota without limits removes the existing one.
     #[prost(message, tag = "14")]
     SetQuota(Quota),
@@ -81,7 +81,7 @@ pub struct NewUser {
 /// The desired state of a user, for [`Change::SetUser`].
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
-pub struct Settled {
+pub struct UserSpec {
     /// The user name.
     #[prost(string, tag = "1")]
     pub name: String,
@@ -95,7 +95,7 @@ pub struct Settled {
 
 /// A role to grant to or revoke from a user.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct RoleOf {
+pub struct RoleBinding {
     /// The user name.
     #[prost(string, tag = "1")]
     pub user: String,
@@ -117,7 +117,7 @@ pub struct NewRole {
 
 /// A permission to revoke from a role, identified by its exact range.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Forbidden {
+pub struct PermissionRevocation {
     /// The role name.
     #[prost(string, tag = "1")]
     pub role: String,
@@ -133,8 +133,8 @@ impl Change {
     /// Returns the operation name and its target, without secrets.
     pub fn told(&self) -> (&'static str, &str) {
         match self {
-            Change::TurnOn(_) => ("auth_enable", ""),
-            Change::TurnOff(()) => ("auth_disable", ""),
+            Change::EnableAuth(_) => ("auth_enable", ""),
+            Change::DisableAuth(()) => ("auth_disable", ""),
             Change::AddUser(user) => ("user_add", &user.name),
             Change::SetPassword(user) => ("user_password", &user.name),
             Change::SetUser(user) => ("user_set", &user.name),
@@ -167,7 +167,7 @@ impl fmt::Debug for NewUser {
     }
 }
 
-impl fmt::Debug for Settled {
+impl fmt::Debug for UserSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} with {:?}", self.name, self.roles)
     }

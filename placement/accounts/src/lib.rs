@@ -7,14 +7,14 @@
 //! ```
 //!
 //! ```
-//! use caucus_accounts::{Access, Accounts, Change, NewUser, Permission, RoleOf};
+//! use caucus_accounts::{Access, Accounts, Change, NewUser, Permission, RoleBinding};
 //!
 //! let mut accounts = Accounts::default();
 //! let role = || "reader".to_owned();
 //! accounts.apply(Change::AddRole(role()))?;
 //! accounts.apply(Change::Permit(Permission::below("reader", b"/app/", Access::Read)))?;
 //! accounts.apply(Change::AddUser(NewUser { name: "ann".to_owned(), password: String::new() }))?;
-//! accounts.apply(Change::GrantRole(RoleOf { user: "ann".to_owned(), role: role() }))?;
+//! accounts.apply(Change::GrantRole(RoleBinding { user: "ann".to_owned(), role: role() }))?;
 //!
 //! let permissions = accounts.rights("ann").expect("the user exists");
 //! assert!(permissions.may(Access::Read, b"/app/a"));
@@ -29,7 +29,7 @@
 
 mod apply;
 mod change;
-mod rights;
+mod permissions;
 mod state;
 
 #[cfg(test)]
@@ -38,9 +38,9 @@ mod tests;
 pub use apply::{
     NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, Refusal, RoleFormat, USERS_MAX,
 };
-pub use change::{Change, Changing, Forbidden, NewRole, NewUser, RoleOf, Settled};
-pub use rights::Rights;
-pub use state::{Access, Accounts, Duty, Limits, News, Permission, Quota, Role, User};
+pub use change::{Change, ChangeEnvelope, PermissionRevocation, NewRole, NewUser, RoleBinding, UserSpec};
+pub use permissions::EffectivePermissions;
+pub use state::{Access, Accounts, ClusterPrivilege, UserLimits, AccountsDelta, Permission, Quota, Role, User};
 
 /// The name of the superuser and of its role.
 pub const ROOT: &str = "root";

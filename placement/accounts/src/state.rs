@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of hash buckets. Only changed buckets are written and sent, because 10,000 users take 1 to 2 MB. This
 /// number and the hash that assigns names to buckets must never change.
-pub(crate) const PARTS: usize = 64;
+pub(crate) const BUCKETS: usize = 64;
 
 /// The access that a permission grants. The numbers match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -27,7 +27,7 @@ pub enum Access {
 /// A role's privilege beyond key access. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
-pub enum Duty {
+pub enum ClusterPrivilege {
     /// No privilege.
     None = 0,
     /// Read the cluster status.
@@ -108,12 +108,12 @@ pub struct Role {
     /// The permissions, sorted by key, with at most one per range.
     #[prost(message, repeated, tag = "1")]
     pub permissions: Vec<Permission>,
-    /// The role's privilege, a [`Duty`].
-    #[prost(enumeration = "Duty", tag = "2")]
+    /// The role's privilege, a [`ClusterPrivilege`].
+    #[prost(enumeration = "ClusterPrivilege", tag = "2")]
     pub duty: i32,
     /// The limits that apply to each user with this role.
     #[prost(message, optional, tag = "3")]
-    pub limits: Option<Limits>,
+    pub limits: Option<UserLimits>,
     /// The compaction privilege. `None` in a stored role: the role predates the privilege, see [`Role::compacts`]. `None` in
     /// [`Change::SetRole`](crate::Change::SetRole): the role keeps its current value.
     #[prost(bool, optional, tag = "4")]
@@ -135,7 +135,7 @@ impl Role {
 
 /// Limits per user and node. 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Limits {
+pub struct UserLimits {
     /// The maximum number of requests per second.
     #[prost(uint32, tag = "1")]
     pub requests: u32,
@@ -163,7 +163,7 @@ pub struct Quota {
 
 /// The users and roles whose names hash to the same bucket.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Part {
+pub(crate) struct NameBucket {
     /// The accounts version at the bucket's last change.
     #[prost(uint64, tag = "1")]
     pub(crate) version: u64,
@@ -176,7 +176,7 @@ pub(crate) struct Part {
 /// All account state except users and roles.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
-pub(crate) struct Head {
+pub(crate) struct AccountsHeader {
     /// Increases with each change.
     #[prost(uint64, tag = "1")]
     pub(crate) version: u64,
@@ -190,7 +190,7 @@ pub(crate) struct Head {
     pub(crate) quotas: Vec<Quota>,
 }
 
-impl fmt::Debug for Head {
+impl fmt::Debug for AccountsHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "version {}, on: {}", self.version, self.is_on)
     }
@@ -198,14 +198,14 @@ impl fmt::Debug for Head {
 
 /// The changes to the accounts since some version.
 #[derive(Clone, PartialEq, Message)]
-pub struct News {
+pub struct AccountsDelta {
     #[prost(message, optional, tag = "1")]
-    head: Option<Head>,
+    head: Option<AccountsHeader>,
     #[prost(btree_map = "uint32, message", tag = "2")]
-    parts: BTreeMap<u32, Part>,
+    parts: BTreeMap<u32, NameBucket>,
 }
 
-impl News {
+impl AccountsDelta {
     /// Returns the accounts version after these changes.
     pub fn version(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.version)
@@ -215,22 +215,22 @@ impl News {
 /// Users, roles, quotas and the authentication setting. Clones share unchanged buckets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accounts {
-    pub(crate) head: Head,
-    pub(crate) parts: Vec<Arc<Part>>,
+    pub(crate) head: AccountsHeader,
+    pub(crate) parts: Vec<Arc<NameBucket>>,
 }
 
 impl Default for Accounts {
     fn default() -> Accounts {
         Accounts {
-            head: Head::default(),
-            parts: vec![Arc::default(); PARTS],
+            head: AccountsHeader::default(),
+            parts: vec![Arc::default(); BUCKETS],
         }
     }
 }
 
 /// Returns the bucket index of a name.
-pub(crate) fn part_of(name: &str) -> usize {
-    (xxh3_64(name.as_bytes()) % PARTS as u64) as usize
+pub(crate) fn bucket_of(name: &str) -> usize {
+    (xxh3_64(name.as_bytes()) % BUCKETS as u64) as usize
 }
 
 impl Accounts {
@@ -256,12 +256,12 @@ impl Accounts {
 
     /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
-        self.parts[part_of(name)].users.get(name)
+        self.parts[bucket_of(name)].users.get(name)
     }
 
     /// Looks up a role by name.
     pub fn role(&self, name: &str) -> Option<&Role> {
-        self.parts[part_of(name)].roles.get(name)
+        self.parts[bucket_of(name)].roles.get(name)
     }
 
     /// Returns all user names, sorted.
@@ -285,19 +285,19 @@ impl Accounts {
     }
 
     /// Returns the changes since a version, or the full state for version 0.
-    pub fn news(&self, since: u64) -> News {
+    pub fn news(&self, since: u64) -> AccountsDelta {
         let parts = self.parts.iter().enumerate();
         let changed = parts.filter(|(_, part)| part.version > since);
-        News {
+        AccountsDelta {
             head: Some(self.head.clone()),
             parts: changed
-                .map(|(number, part)| (number as u32, Part::clone(part)))
+                .map(|(number, part)| (number as u32, NameBucket::clone(part)))
                 .collect(),
         }
     }
 
     /// Applies the changes since [`version`](Self::version).
-    pub fn take(&mut self, news: News) {
+    pub fn take(&mut self, news: AccountsDelta) {
         self.head = news.head.unwrap_or_default();
         for (number, part) in news.parts {
             if let Some(known) = self.parts.get_mut(number as usize) {
@@ -316,7 +316,7 @@ impl Accounts {
     }
 
     /// The maximum number of storage records.
-    pub const RECORDS: u8 = PARTS as u8 + 1;
+    pub const RECORDS: u8 = BUCKETS as u8 + 1;
 
     /// Decodes the output of [`records`](Self::records). Fails if a record is malformed.
     pub fn read(
@@ -325,10 +325,10 @@ impl Accounts {
         let mut accounts = Accounts::default();
         for (number, record) in records {
             match number.checked_sub(1) {
-                None => accounts.head = Head::decode(record)?,
+                None => accounts.head = AccountsHeader::decode(record)?,
                 Some(part) => {
                     if let Some(known) = accounts.parts.get_mut(usize::from(part)) {
-                        *known = Arc::new(Part::decode(record)?);
+                        *known = Arc::new(NameBucket::decode(record)?);
                     }
                 }
             }

@@ -12,8 +12,8 @@ fn named(name: &str) -> NewUser {
     }
 }
 
-fn role_of(user: &str, role: &str) -> RoleOf {
-    RoleOf {
+fn role_of(user: &str, role: &str) -> RoleBinding {
+    RoleBinding {
         user: user.to_owned(),
         role: role.to_owned(),
     }
@@ -25,7 +25,7 @@ fn guarded() -> Accounts {
     let first = [
         Change::AddUser(named(ROOT)),
         Change::GrantRole(role_of(ROOT, ROOT)),
-        Change::TurnOn("secret".into()),
+        Change::EnableAuth("secret".into()),
     ];
     for change in first {
         assert_eq!(accounts.apply(change), Ok(true));
@@ -36,30 +36,30 @@ fn guarded() -> Accounts {
 #[test]
 fn root_cannot_be_locked_out() {
     let mut accounts = Accounts::default();
-    let on = || Change::TurnOn("secret".into());
+    let on = || Change::EnableAuth("secret".into());
     assert_eq!(accounts.apply(on()), Err(Refusal::NoRootUser));
     accounts.apply(Change::AddUser(named(ROOT))).unwrap();
     assert_eq!(accounts.apply(on()), Err(Refusal::NoRootRole));
     let mut accounts = guarded();
-    let bare = Settled {
+    let bare = UserSpec {
         name: ROOT.to_owned(),
-        ..Settled::default()
+        ..UserSpec::default()
     };
     for change in [
         Change::DeleteUser(ROOT.to_owned()),
         Change::RevokeRole(role_of(ROOT, ROOT)),
         Change::SetUser(bare.clone()),
     ] {
-        assert_eq!(accounts.apply(change), Err(Refusal::RootStays));
+        assert_eq!(accounts.apply(change), Err(Refusal::RootRequired));
     }
-    assert_eq!(accounts.apply(Change::TurnOff(())), Ok(true));
+    assert_eq!(accounts.apply(Change::DisableAuth(())), Ok(true));
     assert_eq!(accounts.apply(Change::SetUser(bare)), Ok(true));
 }
 
 #[test]
 fn strictest_role_limit_applies_except_to_root() {
     let mut accounts = guarded();
-    let limits = |requests, watches| Limits {
+    let limits = |requests, watches| UserLimits {
         requests,
         watches,
         leases: 0,
@@ -148,7 +148,7 @@ fn password_change_invalidates_older_tokens() {
 fn debug_output_omits_secrets() {
     let mut accounts = guarded();
     accounts.apply(Change::AddUser(named("a"))).unwrap();
-    let change = Changing {
+    let change = ChangeEnvelope {
         change: Some(Change::AddUser(named("a"))),
     };
     let shown = format!(
@@ -167,7 +167,7 @@ fn debug_output_omits_secrets() {
 fn change_encoding_is_stable() {
     let permit = Permission::below("r", b"/a/", Access::ReadWrite);
     let changing = |change| {
-        Changing {
+        ChangeEnvelope {
             change: Some(change),
         }
         .encode_to_vec()
@@ -180,7 +180,7 @@ fn change_encoding_is_stable() {
         changing(Change::Permit(permit)),
         b"\x62\x0f\x0a\x01r\x12\x03/a/\x1a\x03/a0\x20\x02"
     );
-    assert_eq!(state::part_of("root"), 55);
+    assert_eq!(state::bucket_of("root"), 55);
 }
 
 const NAMES: [&str; 3] = ["a", "b", "root"];
@@ -201,7 +201,7 @@ fn permission() -> impl Strategy<Value = Permission> {
 
 fn change() -> impl Strategy<Value = Change> {
     let name = || prop::sample::select(&NAMES[..]).prop_map(str::to_owned);
-    let both = || (name(), name()).prop_map(|(user, role)| RoleOf { user, role });
+    let both = || (name(), name()).prop_map(|(user, role)| RoleBinding { user, role });
     prop_oneof![
         1 => name().prop_map(|name| Change::AddUser(named(&name))),
         1 => name().prop_map(Change::DeleteUser),
@@ -209,8 +209,8 @@ fn change() -> impl Strategy<Value = Change> {
         1 => name().prop_map(Change::DeleteRole),
         1 => both().prop_map(Change::GrantRole),
         1 => both().prop_map(Change::RevokeRole),
-        1 => Just(Change::TurnOn("s".into())),
-        1 => Just(Change::TurnOff(())),
+        1 => Just(Change::EnableAuth("s".into())),
+        1 => Just(Change::DisableAuth(())),
         4 => permission().prop_map(Change::Permit),
     ]
 }
@@ -290,7 +290,7 @@ proptest! {
             stored.extend(accounts.records(before.version()));
             if hears {
                 let news = accounts.news(heard.version()).encode_to_vec();
-                heard.take(News::decode(&news[..]).unwrap());
+                heard.take(AccountsDelta::decode(&news[..]).unwrap());
                 prop_assert_eq!(&heard, &accounts);
             }
         }
@@ -343,7 +343,7 @@ fn legacy_roles_keep_compaction_and_no_role_gains_it_implicitly() {
     assert!(!compacts(&accounts, "reader"));
     let permit = |role| Change::Permit(Permission::below(role, b"/x/", Access::Write));
     let admin = Role {
-        duty: Duty::Admin as i32,
+        duty: ClusterPrivilege::Admin as i32,
         ..Role::default()
     };
     for (change, role, expected) in [

@@ -39,7 +39,7 @@ pub use lease::{lease_key, parse_lease_key};
 pub use map::wire;
 pub use map::{
     ClusterMap, DecodeError, Group, GroupState, MapContent, MapError, NextRules, Node, PlannedMove,
-    Replica, ReplicaChange, ReplicaRole, Roles, RulesChange, UnderWay, VnodeMove,
+    Replica, ReplicaChange, ReplicaRole, Roles, RulesChange, PendingChanges, VnodeMove,
 };
 pub use range::route_range;
 pub use ring::{Ring, RingError, VNODES_DEFAULT, VNODES_MAX, VNODES_MIN};

@@ -16,7 +16,7 @@ pub const VNODES_MIN: u32 = 2;
 pub const VNODES_MAX: u32 = 65536;
 
 /// The minimum number of lookup sectors per vnode. At least seven in eight sectors contain no point.
-const SECTORS_A_VNODE: u32 = 8;
+const SECTORS_PER_VNODE: u32 = 8;
 
 /// An invalid number of vnodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -128,7 +128,7 @@ fn numbers(vnodes: u32) -> impl Iterator<Item = Vnode> + use<> {
 
 /// Builds the sector table from sorted points.
 fn sectors(points: &[(u64, Vnode)]) -> Vec<Vnode> {
-    let count = (points.len() as u32 * SECTORS_A_VNODE).next_power_of_two();
+    let count = (points.len() as u32 * SECTORS_PER_VNODE).next_power_of_two();
     let begins = (0..u64::from(count)).map(|sector| sector << (u64::BITS - count.ilog2()));
     let mut ahead = points.iter().peekable();
     let firsts = begins.map(|begin| {

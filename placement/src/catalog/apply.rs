@@ -3,16 +3,16 @@
 use caucus_accounts::RoleFormat;
 use caucus_ring::FormatLevel;
 
-use super::change::{Change, Verdict};
-use super::state::Cluster;
+use super::change::{Change, HandlerResult};
+use super::state::CatalogCluster;
 use super::{
-    Answer, Catalog, Changed, Command, Effect, Outcome, Refusal, ceiling, groups, init, leaving,
+    CommandOutput, Catalog, ChangedRecords, Command, Effect, CatalogOutcome, Refusal, ceiling, groups, init, leaving,
     level, moves, nodes, plan, replicas, rules,
 };
 
 impl Catalog {
     /// Applies one entry of the log. Deterministic; never panics.
-    pub fn apply(&mut self, command: Command) -> Outcome {
+    pub fn apply(&mut self, command: Command) -> CatalogOutcome {
         let verdict = match command {
             Command::InitCluster(init) => init::init_cluster(&mut self.cluster, init),
             Command::RegisterNode(node) => self.on_cluster(|c| nodes::register(c, node)),
@@ -44,9 +44,9 @@ impl Catalog {
         };
         let outcome = match verdict {
             Ok((answer, change)) => self.record(answer, change),
-            Err(refusal) => Outcome {
+            Err(refusal) => CatalogOutcome {
                 answer: Err(refusal),
-                changed: Changed::default(),
+                changed: ChangedRecords::default(),
                 effects: Vec::new(),
             },
         };
@@ -55,23 +55,23 @@ impl Catalog {
     }
 
     /// The only place where the epoch advances.
-    fn record(&mut self, answer: Answer, change: Change) -> Outcome {
+    fn record(&mut self, answer: CommandOutput, change: Change) -> CatalogOutcome {
         let (changed, effects) = match change {
-            Change::Nothing => (Changed::default(), Vec::new()),
+            Change::Nothing => (ChangedRecords::default(), Vec::new()),
             Change::Map => {
                 self.epoch = self.epoch.next();
                 let effect = Effect::MapChanged { epoch: self.epoch };
-                (Changed::CATALOG, vec![effect])
+                (ChangedRecords::CATALOG, vec![effect])
             }
-            Change::Hidden => (Changed::CATALOG, Vec::new()),
+            Change::Hidden => (ChangedRecords::CATALOG, Vec::new()),
             Change::Ceiling => {
                 let ceiling = self.ceiling;
                 let effect = Effect::CeilingRaised { ceiling };
-                (Changed::CEILING, vec![effect])
+                (ChangedRecords::CEILING, vec![effect])
             }
-            Change::Accounts => (Changed::ACCOUNTS, Vec::new()),
+            Change::Accounts => (ChangedRecords::ACCOUNTS, Vec::new()),
         };
-        Outcome {
+        CatalogOutcome {
             answer: Ok(answer),
             changed,
             effects,
@@ -79,7 +79,7 @@ impl Catalog {
     }
 
     /// Requires format level 3, because older nodes would not enforce permissions.
-    fn change_accounts(&mut self, change: caucus_accounts::Change) -> Verdict {
+    fn change_accounts(&mut self, change: caucus_accounts::Change) -> HandlerResult {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
         level::needs(cluster, FormatLevel::Accounts)?;
         let format = match cluster.under_way.supports(FormatLevel::Privileges) {
@@ -91,10 +91,10 @@ impl Catalog {
             false => Change::Nothing,
         };
         let version = self.accounts.version();
-        Ok((Answer::Accounts { version }, changed))
+        Ok((CommandOutput::Accounts { version }, changed))
     }
 
-    fn on_cluster(&mut self, verb: impl FnOnce(&mut Cluster) -> Verdict) -> Verdict {
+    fn on_cluster(&mut self, verb: impl FnOnce(&mut CatalogCluster) -> HandlerResult) -> HandlerResult {
         let cluster = self.cluster.as_mut().ok_or(Refusal::NotInitialized)?;
         let done = verb(cluster)?;
         plan::prune(cluster);

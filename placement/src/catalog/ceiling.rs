@@ -2,11 +2,11 @@
 
 use caucus_ring::Revision;
 
-use super::Answer;
-use super::change::{Change, Verdict};
+use super::CommandOutput;
+use super::change::{Change, HandlerResult};
 
 /// Raises the ceiling. This also works before the cluster is initialized.
-pub(super) fn raise(ceiling: &mut Revision, to: Revision) -> Verdict {
+pub(super) fn raise(ceiling: &mut Revision, to: Revision) -> HandlerResult {
     let change = if to > *ceiling {
         *ceiling = to;
         Change::Ceiling
@@ -14,5 +14,5 @@ pub(super) fn raise(ceiling: &mut Revision, to: Revision) -> Verdict {
         // A late proposal from a deposed leader. Lowering the ceiling would grant revisions twice.
         Change::Nothing
     };
-    Ok((Answer::Ceiling { ceiling: *ceiling }, change))
+    Ok((CommandOutput::Ceiling { ceiling: *ceiling }, change))
 }

@@ -1,9 +1,9 @@
 //! The result that a command handler returns to `Catalog::apply`.
 
-use super::{Answer, Refusal};
+use super::{CommandOutput, Refusal};
 
 /// The result of a command handler. Handlers validate before they modify, so a rejected command leaves no trace.
-pub(super) type Verdict = Result<(Answer, Change), Refusal>;
+pub(super) type HandlerResult = Result<(CommandOutput, Change), Refusal>;
 
 /// The part of the state that a command changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use caucus_accounts::Change as AccountsChange;
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Replica, Revision, Roles, RuleEntry};
 
-use super::{GroupRecord, Settings, StorageUuid};
+use super::{GroupRecord, ClusterSettings, StorageUuid};
 
 /// One entry of the placement group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,7 +134,7 @@ pub enum NodeChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitCluster {
     /// The immutable cluster settings.
-    pub settings: Settings,
+    pub settings: ClusterSettings,
     /// The members of the placement group, preferred leader first. Their nodes may
     /// register later.
     pub placement: Vec<Replica>,

@@ -2,12 +2,12 @@
 
 use caucus_ring::{Group, GroupId, GroupState, ReplicaId, VnodeSet};
 
-use super::change::{Change, Verdict, bounds};
+use super::change::{Change, HandlerResult, bounds};
 use super::init::{GROUPS_MAX, members};
-use super::state::Cluster;
-use super::{Answer, GroupFault, GroupRecord, Refusal};
+use super::state::CatalogCluster;
+use super::{CommandOutput, GroupFault, GroupRecord, Refusal};
 
-pub(super) fn create(cluster: &mut Cluster, records: Vec<GroupRecord>) -> Verdict {
+pub(super) fn create(cluster: &mut CatalogCluster, records: Vec<GroupRecord>) -> HandlerResult {
     let total = cluster.groups.len() as u64 + records.len() as u64;
     bounds(
         "the number of new groups",
@@ -30,10 +30,10 @@ pub(super) fn create(cluster: &mut Cluster, records: Vec<GroupRecord>) -> Verdic
         cluster.groups.insert(record.id, group);
     }
     (cluster.next_group, cluster.next_replica) = next;
-    Ok((Answer::GroupsCreated, Change::Map))
+    Ok((CommandOutput::GroupsCreated, Change::Map))
 }
 
-pub(super) fn activate(cluster: &mut Cluster, id: GroupId) -> Verdict {
+pub(super) fn activate(cluster: &mut CatalogCluster, id: GroupId) -> HandlerResult {
     let group = cluster
         .groups
         .get_mut(&id)
@@ -43,11 +43,11 @@ pub(super) fn activate(cluster: &mut Cluster, id: GroupId) -> Verdict {
         GroupState::Active => Change::Nothing,
     };
     group.state = GroupState::Active;
-    Ok((Answer::GroupActivated, change))
+    Ok((CommandOutput::GroupActivated, change))
 }
 
 /// Validates all records and returns the next free ids.
-fn check(cluster: &Cluster, records: &[GroupRecord]) -> Result<(GroupId, ReplicaId), Refusal> {
+fn check(cluster: &CatalogCluster, records: &[GroupRecord]) -> Result<(GroupId, ReplicaId), Refusal> {
     // The first groups must own all vnodes, and later groups none.
     let mut free = match cluster.groups.is_empty() {
         true => VnodeSet::full(cluster.settings.vnodes),
@@ -69,7 +69,7 @@ fn check(cluster: &Cluster, records: &[GroupRecord]) -> Result<(GroupId, Replica
 
 /// Validates one record. Ids increase within a command, so comparing with the next free id also detects duplicates.
 fn check_one(
-    cluster: &Cluster,
+    cluster: &CatalogCluster,
     record: &GroupRecord,
     (next_group, mut next_replica): (GroupId, ReplicaId),
     free: &VnodeSet,

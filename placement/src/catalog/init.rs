@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_ring::{
-    GroupId, NodeId, Replica, ReplicaId, RingError, Rules, UnderWay, VNODES_MAX, VNODES_MIN,
+    GroupId, NodeId, Replica, ReplicaId, RingError, Rules, PendingChanges, VNODES_MAX, VNODES_MIN,
 };
 
-use super::change::{Change, Verdict, bounds};
+use super::change::{Change, HandlerResult, bounds};
 use super::nodes::NODE_ID_MAX;
-use super::state::Cluster;
-use super::{Answer, GroupFault, InitCluster, Refusal, Settings};
+use super::state::CatalogCluster;
+use super::{CommandOutput, GroupFault, InitCluster, Refusal, ClusterSettings};
 
 /// The maximum number of data groups.
 pub const GROUPS_MAX: u32 = 4096;
 /// The maximum number of replicas per group.
 pub const REPLICAS_PER_GROUP_MAX: u32 = 7;
 
-pub(super) fn init_cluster(cluster: &mut Option<Cluster>, init: InitCluster) -> Verdict {
+pub(super) fn init_cluster(cluster: &mut Option<CatalogCluster>, init: InitCluster) -> HandlerResult {
     let cluster_id = init.settings.cluster_id;
-    let answer = Answer::Initialized { cluster_id };
+    let answer = CommandOutput::Initialized { cluster_id };
     if let Some(existing) = cluster {
         // Compare only the immutable settings. A repeated proposal is not an error.
         if existing.settings == init.settings {
@@ -32,7 +32,7 @@ pub(super) fn init_cluster(cluster: &mut Option<Cluster>, init: InitCluster) -> 
     Ok((answer, Change::Map))
 }
 
-fn create(init: InitCluster) -> Result<Cluster, Refusal> {
+fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
     check_settings(&init.settings)?;
     check_placement(&init.placement)?;
     let rules = Rules::new(u64::from(!init.rules.is_empty()), init.rules)?;
@@ -48,7 +48,7 @@ fn create(init: InitCluster) -> Result<Cluster, Refusal> {
         .map(|replica| replica.id.0)
         .max()
         .unwrap_or(0);
-    Ok(Cluster {
+    Ok(CatalogCluster {
         owners: vec![GroupId::PLACEMENT; init.settings.vnodes as usize],
         settings: init.settings,
         rules,
@@ -59,13 +59,13 @@ fn create(init: InitCluster) -> Result<Cluster, Refusal> {
         next_node: NodeId(node + 1),
         next_group: GroupId(1),
         next_replica: ReplicaId(replica + 1),
-        under_way: UnderWay::default(),
+        under_way: PendingChanges::default(),
         next_change: 1,
         removed: BTreeSet::new(),
     })
 }
 
-fn check_settings(settings: &Settings) -> Result<(), Refusal> {
+fn check_settings(settings: &ClusterSettings) -> Result<(), Refusal> {
     if !(VNODES_MIN..=VNODES_MAX).contains(&settings.vnodes) {
         return Err(Refusal::Ring(RingError {
             vnodes: settings.vnodes,

@@ -7,7 +7,7 @@ use caucus_ring::{ClusterMap, Epoch, GroupId, Replica, ReplicaRole};
 
 use super::Catalog;
 use super::init::members;
-use super::state::Cluster;
+use super::state::CatalogCluster;
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +36,7 @@ impl Catalog {
     }
 }
 
-impl Cluster {
+impl CatalogCluster {
     fn check_nodes(&self) -> Result<(), Violation> {
         let mut storages = BTreeSet::new();
         for (id, record) in &self.nodes {

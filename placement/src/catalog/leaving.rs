@@ -2,15 +2,15 @@
 
 use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaRole};
 
-use super::change::{Change, Verdict};
+use super::change::{Change, HandlerResult};
 use super::command::NodeChange;
-use super::state::Cluster;
-use super::{Answer, Refusal, level};
+use super::state::CatalogCluster;
+use super::{CommandOutput, Refusal, level};
 
-pub(super) fn change(cluster: &mut Cluster, node: NodeId, change: NodeChange) -> Verdict {
+pub(super) fn change(cluster: &mut CatalogCluster, node: NodeId, change: NodeChange) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     if change == NodeChange::Remove && cluster.removed.contains(&node) {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     }
     if !cluster.nodes.contains_key(&node) {
         return Err(Refusal::UnknownNode(node));
@@ -40,11 +40,11 @@ pub(super) fn change(cluster: &mut Cluster, node: NodeId, change: NodeChange) ->
             cluster.removed.insert(node)
         }
     };
-    Ok((Answer::Done, Change::of_map(has_changed)))
+    Ok((CommandOutput::Done, Change::of_map(has_changed)))
 }
 
 /// Checks that the replacement is another node that is not draining and can host data replicas.
-fn check_heir(cluster: &Cluster, node: NodeId, heir: NodeId) -> Result<(), Refusal> {
+fn check_heir(cluster: &CatalogCluster, node: NodeId, heir: NodeId) -> Result<(), Refusal> {
     if !cluster.nodes.contains_key(&heir) {
         return Err(Refusal::UnknownNode(heir));
     }
@@ -57,11 +57,11 @@ fn check_heir(cluster: &Cluster, node: NodeId, heir: NodeId) -> Result<(), Refus
     } else {
         return Ok(());
     };
-    Err(Refusal::BadHeir { node, heir, why })
+    Err(Refusal::BadReplacement { node, heir, why })
 }
 
 /// Checks that enough nodes remain for the voters of the node's groups.
-fn check_rest(cluster: &Cluster, node: NodeId) -> Result<(), Refusal> {
+fn check_rest(cluster: &CatalogCluster, node: NodeId) -> Result<(), Refusal> {
     let is_drained = |id: &NodeId| *id == node || cluster.under_way.draining.contains(id);
     let voters = |group: &Group| {
         let replicas = group.replicas.iter();
@@ -90,7 +90,7 @@ fn check_rest(cluster: &Cluster, node: NodeId) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_unused(cluster: &Cluster, node: NodeId) -> Result<(), Refusal> {
+fn check_unused(cluster: &CatalogCluster, node: NodeId) -> Result<(), Refusal> {
     let in_groups = cluster.groups.values();
     let replicas = in_groups.filter(|group| group.replica_on(node).is_some());
     let replicas = replicas.count();

@@ -2,13 +2,13 @@
 
 use caucus_ring::FormatLevel;
 
-use super::change::{Change, Verdict};
-use super::state::Cluster;
-use super::{Answer, Refusal};
+use super::change::{Change, HandlerResult};
+use super::state::CatalogCluster;
+use super::{CommandOutput, Refusal};
 
 /// Raises the format level. The proposer must have verified that all nodes support `to`. The catalog cannot check this,
 /// because a replica on an older release would drop the levels that nodes report.
-pub(super) fn raise(cluster: &mut Cluster, to: u32) -> Verdict {
+pub(super) fn raise(cluster: &mut CatalogCluster, to: u32) -> HandlerResult {
     // A replica on a release without format levels cannot decode this command, and stops at it.
     if to > FormatLevel::LATEST.number() {
         return Err(Refusal::Level {
@@ -19,11 +19,11 @@ pub(super) fn raise(cluster: &mut Cluster, to: u32) -> Verdict {
     let level = &mut cluster.under_way.level;
     let change = Change::of_map(to > *level);
     *level = to.max(*level);
-    Ok((Answer::Done, change))
+    Ok((CommandOutput::Done, change))
 }
 
 /// Rejects a node whose release does not support the cluster's level.
-pub(super) fn needed(cluster: &Cluster, can: u32) -> Result<(), Refusal> {
+pub(super) fn needed(cluster: &CatalogCluster, can: u32) -> Result<(), Refusal> {
     let level = cluster.under_way.level;
     match can >= level {
         true => Ok(()),
@@ -32,7 +32,7 @@ pub(super) fn needed(cluster: &Cluster, can: u32) -> Result<(), Refusal> {
 }
 
 /// Rejects a command that needs a higher level than the cluster's.
-pub(super) fn needs(cluster: &Cluster, needed: FormatLevel) -> Result<(), Refusal> {
+pub(super) fn needs(cluster: &CatalogCluster, needed: FormatLevel) -> Result<(), Refusal> {
     let (needed, level) = (needed.number(), cluster.under_way.level);
     match level >= needed {
         true => Ok(()),

@@ -11,18 +11,18 @@
 
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeMove, VnodeSet};
 
-use super::change::{Change, Verdict, bounds};
+use super::change::{Change, HandlerResult, bounds};
 use super::command::{MoveStep, RetireGroup};
-use super::state::Cluster;
-use super::{Answer, MoveState, Refusal, level};
+use super::state::CatalogCluster;
+use super::{CommandOutput, MoveState, Refusal, level};
 
 /// The maximum number of vnodes per move. All of them are frozen at the same time.
 pub const MOVED_VNODES_MAX: usize = 256;
 
 pub(super) fn begin(
-    cluster: &mut Cluster,
+    cluster: &mut CatalogCluster,
     PlannedMove { from, to, vnodes }: PlannedMove,
-) -> Verdict {
+) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     for id in [from, to] {
         let group = cluster.groups.get(&id).ok_or(Refusal::UnknownGroup(id))?;
@@ -33,7 +33,7 @@ pub(super) fn begin(
     let same = |known: &VnodeMove| (known.from, known.to, &known.vnodes) == (from, to, &vnodes);
     let moves = &cluster.under_way.moves;
     if let Some((number, _)) = moves.iter().find(|(_, known)| same(known)) {
-        return Ok((Answer::Moving(*number), Change::Nothing));
+        return Ok((CommandOutput::Moving(*number), Change::Nothing));
     }
     bounds(
         "the number of vnodes",
@@ -43,7 +43,7 @@ pub(super) fn begin(
     )?;
     let owner = |vnode: caucus_ring::Vnode| cluster.owners.get(usize::from(vnode.0)).copied();
     if vnodes.iter().all(|vnode| owner(vnode) == Some(to)) {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     }
     if let Some(vnode) = vnodes.iter().find(|vnode| owner(*vnode) != Some(from)) {
         return Err(Refusal::NotOwner { vnode, group: from });
@@ -67,23 +67,23 @@ pub(super) fn begin(
         is_flipped: false,
     };
     cluster.under_way.moves.insert(number, begun);
-    Ok((Answer::Moving(number), Change::Map))
+    Ok((CommandOutput::Moving(number), Change::Map))
 }
 
-pub(super) fn step(cluster: &mut Cluster, number: u64, step: MoveStep) -> Verdict {
+pub(super) fn step(cluster: &mut CatalogCluster, number: u64, step: MoveStep) -> HandlerResult {
     let Some(known) = cluster.under_way.moves.get_mut(&number) else {
-        return Ok((Answer::MoveIs(MoveState::Over), Change::Nothing));
+        return Ok((CommandOutput::MoveIs(MoveState::Over), Change::Nothing));
     };
     match (step, known.is_flipped) {
         (MoveStep::Flip, false) => {
             known.is_flipped = true;
             let (to, vnodes) = (known.to, known.vnodes.clone());
             own(cluster, to, &vnodes);
-            Ok((Answer::MoveIs(MoveState::Flipped), Change::Map))
+            Ok((CommandOutput::MoveIs(MoveState::Flipped), Change::Map))
         }
         (MoveStep::Abort, false) | (MoveStep::End, true) => {
             cluster.under_way.moves.remove(&number);
-            Ok((Answer::MoveIs(MoveState::Over), Change::Map))
+            Ok((CommandOutput::MoveIs(MoveState::Over), Change::Map))
         }
         (MoveStep::Again, false) => {
             let next = cluster.next_change;
@@ -93,26 +93,26 @@ pub(super) fn step(cluster: &mut Cluster, number: u64, step: MoveStep) -> Verdic
                 .under_way
                 .moves
                 .extend(known.map(|known| (next, known)));
-            Ok((Answer::MoveIs(MoveState::Over), Change::Map))
+            Ok((CommandOutput::MoveIs(MoveState::Over), Change::Map))
         }
         (MoveStep::Flip | MoveStep::Abort | MoveStep::Again, true) => {
-            Ok((Answer::MoveIs(MoveState::Flipped), Change::Nothing))
+            Ok((CommandOutput::MoveIs(MoveState::Flipped), Change::Nothing))
         }
-        (MoveStep::End, false) => Ok((Answer::MoveIs(MoveState::Begun), Change::Nothing)),
+        (MoveStep::End, false) => Ok((CommandOutput::MoveIs(MoveState::Begun), Change::Nothing)),
     }
 }
 
-fn own(cluster: &mut Cluster, group: GroupId, vnodes: &VnodeSet) {
+fn own(cluster: &mut CatalogCluster, group: GroupId, vnodes: &VnodeSet) {
     for vnode in vnodes.iter() {
         cluster.owners[usize::from(vnode.0)] = group;
     }
 }
 
 /// Marks a group to be emptied of its vnodes, or cancels that.
-pub(super) fn empty(cluster: &mut Cluster, group: GroupId, is_emptied: bool) -> Verdict {
+pub(super) fn empty(cluster: &mut CatalogCluster, group: GroupId, is_emptied: bool) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     if is_emptied && is_retired(cluster, group) {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     }
     if !cluster.groups.contains_key(&group) {
         return Err(Refusal::UnknownGroup(group));
@@ -126,16 +126,16 @@ pub(super) fn empty(cluster: &mut Cluster, group: GroupId, is_emptied: bool) -> 
         true => emptying.insert(group),
         false => emptying.remove(&group),
     };
-    Ok((Answer::Done, Change::of_map(has_changed)))
+    Ok((CommandOutput::Done, Change::of_map(has_changed)))
 }
 
 /// Removes an emptied group. The proposer found the group empty at the given epoch, so an unchanged epoch proves that
 /// no vnode has returned since.
-pub(super) fn retire(cluster: &mut Cluster, retire: RetireGroup, now: Epoch) -> Verdict {
+pub(super) fn retire(cluster: &mut CatalogCluster, retire: RetireGroup, now: Epoch) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     let RetireGroup { group, epoch } = retire;
     if is_retired(cluster, group) {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     }
     let state = cluster.groups.get(&group).map(|group| group.state);
     let is_free =
@@ -145,16 +145,16 @@ pub(super) fn retire(cluster: &mut Cluster, retire: RetireGroup, now: Epoch) -> 
     }
     cluster.under_way.emptying.remove(&group);
     cluster.groups.remove(&group);
-    Ok((Answer::Done, Change::Map))
+    Ok((CommandOutput::Done, Change::Map))
 }
 
 /// Whether a group has been removed. Group ids are never reused.
-fn is_retired(cluster: &Cluster, group: GroupId) -> bool {
+fn is_retired(cluster: &CatalogCluster, group: GroupId) -> bool {
     (GroupId(1)..cluster.next_group).contains(&group) && !cluster.groups.contains_key(&group)
 }
 
-pub(super) fn pause(cluster: &mut Cluster, is_paused: bool) -> Verdict {
+pub(super) fn pause(cluster: &mut CatalogCluster, is_paused: bool) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     let before = std::mem::replace(&mut cluster.under_way.is_paused, is_paused);
-    Ok((Answer::Done, Change::of_map(before != is_paused)))
+    Ok((CommandOutput::Done, Change::of_map(before != is_paused)))
 }

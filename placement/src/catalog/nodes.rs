@@ -2,9 +2,9 @@
 
 use caucus_ring::{Node, NodeId};
 
-use super::change::{Change, Verdict, bounds};
-use super::state::Cluster;
-use super::{Answer, NodeRecord, Refusal, RegisterNode, StorageUuid, level};
+use super::change::{Change, HandlerResult, bounds};
+use super::state::CatalogCluster;
+use super::{CommandOutput, NodeRecord, Refusal, RegisterNode, StorageUuid, level};
 
 /// The maximum number of nodes.
 pub const NODES_MAX: usize = 1024;
@@ -15,7 +15,7 @@ pub const ADDRESS_BYTES_MAX: usize = 255;
 /// The maximum length of a zone name.
 pub const ZONE_BYTES_MAX: usize = 63;
 
-pub(super) fn register(cluster: &mut Cluster, register: RegisterNode) -> Verdict {
+pub(super) fn register(cluster: &mut CatalogCluster, register: RegisterNode) -> HandlerResult {
     if cluster.removed.contains(&register.id) {
         return Err(Refusal::Removed(register.id));
     }
@@ -33,7 +33,7 @@ pub(super) fn register(cluster: &mut Cluster, register: RegisterNode) -> Verdict
         },
         storage: register.storage,
     };
-    let answer = Answer::Registered { node: id };
+    let answer = CommandOutput::Registered { node: id };
     if cluster.nodes.get(&id) == Some(&record) {
         return Ok((answer, Change::Nothing));
     }
@@ -44,7 +44,7 @@ pub(super) fn register(cluster: &mut Cluster, register: RegisterNode) -> Verdict
 
 /// Determines the node's id. A storage is permanently bound to one id, so a registration whose response was lost is
 /// safe to retry.
-fn identify(cluster: &Cluster, claimed: NodeId, storage: StorageUuid) -> Result<NodeId, Refusal> {
+fn identify(cluster: &CatalogCluster, claimed: NodeId, storage: StorageUuid) -> Result<NodeId, Refusal> {
     let known = cluster
         .nodes
         .values()
@@ -113,7 +113,7 @@ fn check_texts(register: &RegisterNode) -> Result<(), Refusal> {
 }
 
 /// Checks that the node has a role, and keeps the roles that its replicas need.
-fn check_roles(cluster: &Cluster, id: NodeId, register: &RegisterNode) -> Result<(), Refusal> {
+fn check_roles(cluster: &CatalogCluster, id: NodeId, register: &RegisterNode) -> Result<(), Refusal> {
     let roles = register.roles;
     let has_data = cluster
         .groups

@@ -8,11 +8,11 @@ use super::StorageUuid;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct CatalogOutcome {
     /// The result for the proposer.
-    pub answer: Result<Answer, Refusal>,
+    pub answer: Result<CommandOutput, Refusal>,
     /// The stored values that have to be written.
-    pub changed: Changed,
+    pub changed: ChangedRecords,
     /// The effects for the leader to perform. Followers ignore them.
     pub effects: Vec<Effect>,
 }
@@ -20,7 +20,7 @@ pub struct Outcome {
 /// The stored values that a command changed. They are stored separately because the ceiling changes constantly and the
 /// catalog is large.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Changed {
+pub struct ChangedRecords {
     /// Whether the output of [`Catalog::encode`](super::Catalog::encode) changed.
     pub catalog: bool,
     /// Whether [`Catalog::ceiling`](super::Catalog::ceiling) increased.
@@ -29,28 +29,28 @@ pub struct Changed {
     pub accounts: bool,
 }
 
-impl Changed {
-    const NOTHING: Changed = Changed {
+impl ChangedRecords {
+    const NOTHING: ChangedRecords = ChangedRecords {
         catalog: false,
         ceiling: false,
         accounts: false,
     };
-    pub(super) const CATALOG: Changed = Changed {
+    pub(super) const CATALOG: ChangedRecords = ChangedRecords {
         catalog: true,
-        ..Changed::NOTHING
+        ..ChangedRecords::NOTHING
     };
-    pub(super) const CEILING: Changed = Changed {
+    pub(super) const CEILING: ChangedRecords = ChangedRecords {
         ceiling: true,
-        ..Changed::NOTHING
+        ..ChangedRecords::NOTHING
     };
-    pub(super) const ACCOUNTS: Changed = Changed {
+    pub(super) const ACCOUNTS: ChangedRecords = ChangedRecords {
         accounts: true,
-        ..Changed::NOTHING
+        ..ChangedRecords::NOTHING
     };
 }
 
-impl std::ops::BitOrAssign for Changed {
-    fn bitor_assign(&mut self, other: Changed) {
+impl std::ops::BitOrAssign for ChangedRecords {
+    fn bitor_assign(&mut self, other: ChangedRecords) {
         self.catalog |= other.catalog;
         self.ceiling |= other.ceiling;
         self.accounts |= other.accounts;
@@ -74,7 +74,7 @@ pub enum Effect {
 
 /// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CommandOutput {
     /// The change to users or roles is in effect.
     Accounts {
         /// The resulting accounts version.
@@ -274,7 +274,7 @@ pub enum Refusal {
     },
     /// The given node cannot be the replacement.
     #[error("node {heir} cannot replace node {node}: it {why}")]
-    BadHeir {
+    BadReplacement {
         /// The node to replace.
         node: NodeId,
         /// The proposed replacement.

@@ -5,18 +5,18 @@
 
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeSet};
 
-use super::change::{Change, Verdict};
+use super::change::{Change, HandlerResult};
 use super::command::Plan;
-use super::state::Cluster;
-use super::{Answer, Refusal, level};
+use super::state::CatalogCluster;
+use super::{CommandOutput, Refusal, level};
 
 /// Replaces the current plan. The new plan must be valid for the current catalog.
-pub(super) fn replace(cluster: &mut Cluster, plan: Plan, now: Epoch) -> Verdict {
+pub(super) fn replace(cluster: &mut CatalogCluster, plan: Plan, now: Epoch) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     let Plan { epoch, mut moves } = plan;
     moves.retain(|planned| !planned.vnodes.is_empty());
     if moves == cluster.under_way.planned {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     }
     if !moves.is_empty() {
         if epoch != now {
@@ -28,10 +28,10 @@ pub(super) fn replace(cluster: &mut Cluster, plan: Plan, now: Epoch) -> Verdict 
         check(cluster, &moves)?;
     }
     cluster.under_way.planned = moves;
-    Ok((Answer::Done, Change::Map))
+    Ok((CommandOutput::Done, Change::Map))
 }
 
-fn check(cluster: &Cluster, moves: &[PlannedMove]) -> Result<(), Refusal> {
+fn check(cluster: &CatalogCluster, moves: &[PlannedMove]) -> Result<(), Refusal> {
     let mut seen = VnodeSet::new();
     for planned in moves {
         for id in [planned.from, planned.to] {
@@ -61,7 +61,7 @@ fn check(cluster: &Cluster, moves: &[PlannedMove]) -> Result<(), Refusal> {
 }
 
 /// Removes from the plan the moves that have started, and those that other commands have made impossible.
-pub(super) fn prune(cluster: &mut Cluster) {
+pub(super) fn prune(cluster: &mut CatalogCluster) {
     let (under_way, owners) = (&mut cluster.under_way, &cluster.owners);
     if under_way.planned.is_empty() {
         return;

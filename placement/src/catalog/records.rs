@@ -45,7 +45,7 @@ pub struct GroupRecord {
 
 /// Settings that are fixed when the cluster is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct ClusterSettings {
     /// The id of the cluster.
     pub cluster_id: ClusterId,
     /// The number of vnodes in the ring.

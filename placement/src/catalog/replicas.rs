@@ -14,14 +14,14 @@ use caucus_ring::{
     FormatLevel, Group, GroupId, GroupState, NodeId, Replica, ReplicaChange, ReplicaId, ReplicaRole,
 };
 
-use super::change::{Change, Verdict};
+use super::change::{Change, HandlerResult};
 use super::command::{ChangeId, ChangeReplicas};
 use super::init::members;
 use super::level;
-use super::state::Cluster;
-use super::{Answer, GroupFault, Refusal};
+use super::state::CatalogCluster;
+use super::{CommandOutput, GroupFault, Refusal};
 
-pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
+pub(super) fn change(cluster: &mut CatalogCluster, wanted: ChangeReplicas) -> HandlerResult {
     let ChangeReplicas {
         group: id,
         to,
@@ -33,7 +33,7 @@ pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
     if let Some(known) = cluster.under_way.replicas.get(&id) {
         let is_same = node_of(known.joins) == to && node_of(known.leaves) == from;
         return match is_same {
-            true => Ok((Answer::Changing(known.number), Change::Nothing)),
+            true => Ok((CommandOutput::Changing(known.number), Change::Nothing)),
             false => Err(Refusal::Changing(id)),
         };
     }
@@ -43,7 +43,7 @@ pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
     let has_one = |node: NodeId| group.replica_on(node).is_some();
     if from.is_none_or(|from| !has_one(from)) && to.is_none_or(has_one) {
         // The change is already in effect.
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     }
     let fault = |fault| Refusal::Group { group: id, fault };
     let leaves = from.map(|from| group.replica_on(from).ok_or(GroupFault::NoReplicaOn(from)));
@@ -69,11 +69,11 @@ pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
     }
     cluster.under_way.replicas.insert(id, change);
     cluster.set_replicas(id, replicas);
-    Ok((Answer::Changing(change.number), Change::Map))
+    Ok((CommandOutput::Changing(change.number), Change::Map))
 }
 
 /// Validates the destination node and returns its new learner replica.
-fn joining(cluster: &Cluster, group: &Group, node: NodeId) -> Result<Replica, GroupFault> {
+fn joining(cluster: &CatalogCluster, group: &Group, node: NodeId) -> Result<Replica, GroupFault> {
     if group.replica_on(node).is_some() {
         return Err(GroupFault::NodeTwice(node));
     }
@@ -100,7 +100,7 @@ fn joining(cluster: &Cluster, group: &Group, node: NodeId) -> Result<Replica, Gr
     }
 }
 
-pub(super) fn undo(cluster: &mut Cluster, ChangeId { group, number }: ChangeId) -> Verdict {
+pub(super) fn undo(cluster: &mut CatalogCluster, ChangeId { group, number }: ChangeId) -> HandlerResult {
     let known = cluster.under_way.replicas.get_mut(&group);
     match known.filter(|known| known.number == number && known.joins.is_some()) {
         Some(known) => {
@@ -110,18 +110,18 @@ pub(super) fn undo(cluster: &mut Cluster, ChangeId { group, number }: ChangeId) 
                 leaves: known.joins,
             };
             cluster.next_change += 1;
-            Ok((Answer::Changing(cluster.next_change - 1), Change::Map))
+            Ok((CommandOutput::Changing(cluster.next_change - 1), Change::Map))
         }
         // The change has already completed or been rolled back.
-        None => Ok((Answer::Done, Change::Nothing)),
+        None => Ok((CommandOutput::Done, Change::Nothing)),
     }
 }
 
-pub(super) fn end(cluster: &mut Cluster, ChangeId { group: id, number }: ChangeId) -> Verdict {
+pub(super) fn end(cluster: &mut CatalogCluster, ChangeId { group: id, number }: ChangeId) -> HandlerResult {
     let known = cluster.under_way.replicas.get(&id).copied();
     let known = known.filter(|known| known.number == number);
     let (Some(change), Some(group)) = (known, cluster.group(id)) else {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     };
     let mut replicas = group.replicas;
     let place = |id: Option<ReplicaId>| {
@@ -143,5 +143,5 @@ pub(super) fn end(cluster: &mut Cluster, ChangeId { group: id, number }: ChangeI
     }
     cluster.set_replicas(id, replicas);
     cluster.under_way.replicas.remove(&id);
-    Ok((Answer::Done, Change::Map))
+    Ok((CommandOutput::Done, Change::Map))
 }

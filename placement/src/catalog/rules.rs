@@ -13,23 +13,23 @@
 
 use caucus_ring::{FormatLevel, GroupId, Revision, Ring, Rules, RulesChange};
 
-use super::change::{Change, Verdict};
+use super::change::{Change, HandlerResult};
 use super::command::RulesStep;
-use super::state::Cluster;
-use super::{Answer, Refusal, SetRules, level};
+use super::state::CatalogCluster;
+use super::{CommandOutput, Refusal, SetRules, level};
 
-pub(super) fn set(cluster: &mut Cluster, set: SetRules) -> Verdict {
+pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult {
     let current = cluster.rules.version();
     let version = current + 1;
     let rules = Rules::new(version, set.entries)?;
     if let Some(change) = &cluster.under_way.rules.change {
         return match change.rules == rules {
-            true => Ok((Answer::RulesSet { version }, Change::Nothing)),
+            true => Ok((CommandOutput::RulesSet { version }, Change::Nothing)),
             false => Err(Refusal::OtherRules),
         };
     }
     if rules.entries() == cluster.rules.entries() {
-        return Ok((Answer::RulesSet { version: current }, Change::Nothing));
+        return Ok((CommandOutput::RulesSet { version: current }, Change::Nothing));
     }
     if set.expected_version != current {
         return Err(Refusal::RulesVersion {
@@ -39,7 +39,7 @@ pub(super) fn set(cluster: &mut Cluster, set: SetRules) -> Verdict {
     }
     if cluster.groups.is_empty() {
         cluster.rules = rules;
-        return Ok((Answer::RulesSet { version }, Change::Map));
+        return Ok((CommandOutput::RulesSet { version }, Change::Map));
     }
     level::needs(cluster, FormatLevel::Moves)?;
     let ring = Ring::shared(cluster.settings.vnodes)?;
@@ -52,18 +52,18 @@ pub(super) fn set(cluster: &mut Cluster, set: SetRules) -> Verdict {
     };
     let next = &mut cluster.under_way.rules;
     (next.change, next.refused) = (Some(change), None);
-    Ok((Answer::RulesSet { version }, Change::Map))
+    Ok((CommandOutput::RulesSet { version }, Change::Map))
 }
 
 /// Advances a rule change. A step for a version that is not pending is stale and ignored; its sender learns the outcome
 /// from the map.
-pub(super) fn step(cluster: &mut Cluster, version: u64, step: RulesStep) -> Verdict {
+pub(super) fn step(cluster: &mut CatalogCluster, version: u64, step: RulesStep) -> HandlerResult {
     let next = &mut cluster.under_way.rules;
     let Some(change) = &mut next.change else {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     };
     if change.rules.version() != version {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     }
     let refused = match step {
         RulesStep::Done {
@@ -72,7 +72,7 @@ pub(super) fn step(cluster: &mut Cluster, version: u64, step: RulesStep) -> Verd
             highest,
         } => {
             if is_closed != change.is_closing {
-                return Ok((Answer::Done, Change::Nothing));
+                return Ok((CommandOutput::Done, Change::Nothing));
             }
             // Moving vnodes would have to be scanned twice.
             if let Some(number) = cluster.under_way.moves.keys().next() {
@@ -80,17 +80,17 @@ pub(super) fn step(cluster: &mut Cluster, version: u64, step: RulesStep) -> Verd
             }
             change.since = change.since.max(highest);
             if !change.done.insert(group) {
-                return Ok((Answer::Done, Change::Nothing));
+                return Ok((CommandOutput::Done, Change::Nothing));
             }
             let owner = |vnode: caucus_ring::Vnode| cluster.owners.get(usize::from(vnode.0));
             let has_done = |group: &GroupId| change.done.contains(group);
             if !change.vnodes.iter().filter_map(owner).all(has_done) {
-                return Ok((Answer::Done, Change::Hidden));
+                return Ok((CommandOutput::Done, Change::Hidden));
             }
             if !is_closed {
                 change.is_closing = true;
                 change.done.clear();
-                return Ok((Answer::Done, Change::Map));
+                return Ok((CommandOutput::Done, Change::Map));
             }
             None
         }
@@ -98,7 +98,7 @@ pub(super) fn step(cluster: &mut Cluster, version: u64, step: RulesStep) -> Verd
         RulesStep::GiveUp => Some(Vec::new()),
     };
     let Some(change) = next.change.take() else {
-        return Ok((Answer::Done, Change::Nothing));
+        return Ok((CommandOutput::Done, Change::Nothing));
     };
     if refused.is_none() {
         next.since = change.since;
@@ -107,5 +107,5 @@ pub(super) fn step(cluster: &mut Cluster, version: u64, step: RulesStep) -> Verd
         cluster.rules = Rules::new(version, cluster.rules.entries().to_vec())?;
     }
     next.refused = refused;
-    Ok((Answer::Done, Change::Map))
+    Ok((CommandOutput::Done, Change::Map))
 }

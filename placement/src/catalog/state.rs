@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_accounts::Accounts;
 use caucus_ring::{
     ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, NodeId, Replica, ReplicaId,
-    Revision, Rules, UnderWay,
+    Revision, Rules, PendingChanges,
 };
 
-use super::{NodeRecord, Settings};
+use super::{NodeRecord, ClusterSettings};
 
 /// The size of the placement group, unless there are fewer nodes or an operator adds members.
 const PLACEMENT_REPLICAS: usize = 3;
@@ -19,7 +19,7 @@ pub struct Catalog {
     /// Increases by one with each command that changes the cluster map. 0 only before the cluster is initialized.
     pub(super) epoch: Epoch,
     /// `None` only before the cluster is initialized.
-    pub(super) cluster: Option<Cluster>,
+    pub(super) cluster: Option<CatalogCluster>,
     /// An upper bound on all revisions ever granted. It never decreases and is stored separately.
     pub(super) ceiling: Revision,
     /// Users and roles. They are stored separately and are not part of the map.
@@ -28,8 +28,8 @@ pub struct Catalog {
 
 /// The catalog state other than the epoch, the ceiling and the accounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Cluster {
-    pub(super) settings: Settings,
+pub(super) struct CatalogCluster {
+    pub(super) settings: ClusterSettings,
     pub(super) rules: Rules,
     /// No two nodes share a storage.
     pub(super) nodes: BTreeMap<NodeId, NodeRecord>,
@@ -44,14 +44,14 @@ pub(super) struct Cluster {
     pub(super) next_group: GroupId,
     /// Like `next_node`, for replicas.
     pub(super) next_replica: ReplicaId,
-    pub(super) under_way: UnderWay,
+    pub(super) under_way: PendingChanges,
     /// Greater than the number of every membership change and vnode move.
     pub(super) next_change: u64,
     /// The nodes that were removed from the cluster. They may still be running, unaware of their removal.
     pub(super) removed: BTreeSet<NodeId>,
 }
 
-impl Cluster {
+impl CatalogCluster {
     /// Looks up a data group or the placement group.
     pub(super) fn group(&self, id: GroupId) -> Option<Group> {
         match id {
@@ -134,7 +134,7 @@ impl Catalog {
     }
 
     /// Returns the settings that were fixed at creation.
-    pub fn settings(&self) -> Option<&Settings> {
+    pub fn settings(&self) -> Option<&ClusterSettings> {
         self.cluster.as_ref().map(|cluster| &cluster.settings)
     }
 
@@ -185,9 +185,9 @@ impl Catalog {
     }
 
     /// Returns the changes in progress. Before the cluster is initialized, there are none and the level is 1.
-    pub fn under_way(&self) -> UnderWay {
+    pub fn under_way(&self) -> PendingChanges {
         let cluster = self.cluster.as_ref();
-        cluster.map_or_else(UnderWay::default, |cluster| cluster.under_way.clone())
+        cluster.map_or_else(PendingChanges::default, |cluster| cluster.under_way.clone())
     }
 
     /// Returns the owner of each vnode, indexed by vnode.
@@ -236,7 +236,7 @@ impl Catalog {
             groups: cluster.groups.values().cloned().collect(),
             placement: cluster.group(GroupId::PLACEMENT)?,
             owners: cluster.owners.clone(),
-            under_way: UnderWay {
+            under_way: PendingChanges {
                 next_replica: cluster.next_replica,
                 next_group: cluster.next_group,
                 rules,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_accounts::Changing;
+use caucus_accounts::ChangeEnvelope;
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::{AccountsSince, Operated, Response};
 use caucus_ring::NodeId;
@@ -13,36 +13,36 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{told, word};
-use crate::catalog::{Answer, Command};
-use crate::requests::{invalid, said, unavailable};
+use crate::catalog::{CommandOutput, Command};
+use crate::requests::{invalid, response_of, unavailable};
 use crate::service::Placement;
 
 /// The maximum time that a request waits for an accounts change.
-const NEWS_WAIT_MAX: Duration = Duration::from_secs(10);
+const ACCOUNTS_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A node that has not acknowledged a change within this time is partitioned or stalled.
-const HEARD_WITHIN: Duration = Duration::from_secs(4);
+const ACK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The accounts version that each node reports it is enforcing.
 #[derive(Debug)]
-pub(crate) struct Heard(watch::Sender<BTreeMap<NodeId, u64>>);
+pub(crate) struct AckedAccountVersions(watch::Sender<BTreeMap<NodeId, u64>>);
 
-impl Default for Heard {
-    fn default() -> Heard {
-        Heard(watch::Sender::new(BTreeMap::new()))
+impl Default for AckedAccountVersions {
+    fn default() -> AckedAccountVersions {
+        AckedAccountVersions(watch::Sender::new(BTreeMap::new()))
     }
 }
 
 impl Placement {
     /// Applies an accounts change and returns the new version once every live node enforces it. A revoked permission is
     /// therefore gone when the response arrives.
-    pub(super) async fn change_accounts(&self, asked: &Bytes) -> Response {
-        let change = Changing::decode(asked.clone()).ok();
+    pub(super) async fn change_accounts(&self, request: &Bytes) -> Response {
+        let change = ChangeEnvelope::decode(request.clone()).ok();
         let Some(change) = change.and_then(|changing| changing.change) else {
             return invalid("unknown change to users or roles".to_owned());
         };
         match self.try_propose(&Command::ChangeAccounts(change)).await {
-            Ok(Ok(Answer::Accounts { version })) => {
-                self.heard_by_all(version).await;
+            Ok(Ok(CommandOutput::Accounts { version })) => {
+                self.wait_for_acks(version).await;
                 told(Operated {
                     change: version,
                     ..Operated::default()
@@ -54,7 +54,7 @@ impl Placement {
         }
     }
 
-    async fn heard_by_all(&self, version: u64) {
+    async fn wait_for_acks(&self, version: u64) {
         let catalog = self.view.catalog();
         let health = self.reports.health(self.group.leadership().term, &catalog);
         let nodes = catalog.nodes().map(|record| &record.node);
@@ -65,7 +65,7 @@ impl Placement {
             let has_heard = |node| heard.get(node).is_some_and(|heard| *heard >= version);
             nodes.iter().all(has_heard)
         });
-        if timeout(HEARD_WITHIN, all).await.is_err() {
+        if timeout(ACK_TIMEOUT, all).await.is_err() {
             tracing::warn!(
                 version,
                 "timed out waiting for all nodes to acknowledge a change to users or roles"
@@ -85,12 +85,12 @@ impl Placement {
                 .0
                 .send_if_modified(|heard| heard.insert(node, since.version) != Some(since.version));
         }
-        let wait = Duration::from_millis(since.wait_ms.into()).min(NEWS_WAIT_MAX);
+        let wait = Duration::from_millis(since.wait_ms.into()).min(ACCOUNTS_WAIT_MAX);
         let mut accounts = self.view.watch_accounts();
         let newer = accounts.wait_for(|accounts| accounts.version() > since.version);
         // After a timeout, the response reports no changes.
         _ = timeout(wait, newer).await;
         let news = self.view.accounts().news(since.version);
-        said(PlacementResponseBody::Accounts(news.encode_to_vec().into()))
+        response_of(PlacementResponseBody::Accounts(news.encode_to_vec().into()))
     }
 }

@@ -18,17 +18,17 @@ use caucus_raft::TransferError;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 
 use crate::catalog::{
-    Answer, ChangeId, ChangeReplicas, Command, GroupFault, MoveState, MoveStep, NodeChange, Refusal,
+    CommandOutput, ChangeId, ChangeReplicas, Command, GroupFault, MoveState, MoveStep, NodeChange, Refusal,
 };
 use crate::planner;
-use crate::requests::{invalid, said, unavailable};
+use crate::requests::{invalid, response_of, unavailable};
 use crate::service::Placement;
 
 /// The timeout for the election in a leadership transfer.
-const VOTES_WITHIN: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A rejection: the machine-readable error code and the message.
-type Refused = (&'static str, String);
+type OperatorRejection = (&'static str, String);
 
 impl Placement {
     pub(crate) async fn operate(&self, operate: Operate) -> Response {
@@ -46,24 +46,24 @@ impl Placement {
         };
         let command = match &operation {
             Operation::Upgrade(_) => self.upgrade(term),
-            Operation::MoveReplica(asked) => self.move_replica(asked, term),
-            Operation::Node(asked) => match self.change_node(asked, term) {
+            Operation::MoveReplica(request) => self.move_replica(request, term),
+            Operation::Node(request) => match self.change_node(request, term) {
                 Some(command) => command,
                 None => return invalid("unknown node change".to_owned()),
             },
-            Operation::TransferLead(asked) => return self.transfer_lead(asked.to).await,
-            Operation::MoveVnodes(asked) => self.move_vnodes(asked),
+            Operation::TransferLead(request) => return self.transfer_lead(request.to).await,
+            Operation::MoveVnodes(request) => self.move_vnodes(request),
             Operation::AddGroups(count) => self.add_groups(*count, term),
-            Operation::EmptyGroup(asked) => {
-                Ok(Command::EmptyGroup(GroupId(asked.group), !asked.undo))
+            Operation::EmptyGroup(request) => {
+                Ok(Command::EmptyGroup(GroupId(request.group), !request.undo))
             }
             Operation::Pause(is_paused) => Ok(Command::Pause(*is_paused)),
             Operation::Forecast(_) => return self.forecast(term),
             Operation::Explain(_) => return self.explain(term),
             Operation::Abort(_) => Ok(Command::Pause(true)),
-            Operation::Plan(asked) => return self.plan(asked.clone(), term).await,
-            Operation::SetRoute(asked) => return self.set_route(asked).await,
-            Operation::ChangeAccounts(asked) => return self.change_accounts(asked).await,
+            Operation::Plan(request) => return self.plan(request.clone(), term).await,
+            Operation::SetRoute(request) => return self.set_route(request).await,
+            Operation::ChangeAccounts(request) => return self.change_accounts(request).await,
         };
         let command = match command {
             Ok(command) => command,
@@ -73,7 +73,7 @@ impl Placement {
         let is_done = matches!(&response.body, Some(PlacementResponseBody::Operated(done)) if done.refusal.is_empty());
         let followed = match operation {
             _ if !is_done => Ok(()),
-            Operation::Abort(_) => self.take_back().await,
+            Operation::Abort(_) => self.abort_moves().await,
             // Rebalancing has just become possible. Without this call the groups would stay imbalanced for minutes.
             Operation::Pause(false) | Operation::EmptyGroup(EmptyGroup { undo: true, .. })
                 if self.limits.is_auto =>
@@ -95,11 +95,11 @@ impl Placement {
                 Ok(answer) => answer,
                 Err(response) => return response,
             },
-            None => Ok(Answer::Done),
+            None => Ok(CommandOutput::Done),
         };
         tracing::info!(?command, ?answer, "operator requested a change");
         let change = match answer {
-            Ok(Answer::Changing(change) | Answer::Moving(change)) => change,
+            Ok(CommandOutput::Changing(change) | CommandOutput::Moving(change)) => change,
             Ok(_) => 0,
             Err(refusal) => return self.refused((word(&refusal), refusal.to_string())),
         };
@@ -110,7 +110,7 @@ impl Placement {
         })
     }
 
-    fn refused(&self, (refusal, detail): Refused) -> Response {
+    fn refused(&self, (refusal, detail): OperatorRejection) -> Response {
         told(Operated {
             level: self.view.catalog().under_way().level,
             refusal: refusal.to_owned(),
@@ -123,7 +123,7 @@ impl Placement {
     async fn transfer_lead(&self, to: u32) -> Response {
         let leadership = self.group.leadership();
         let own = leadership.leader.unwrap_or(0);
-        let answer = |handed: Result<u32, Refused>| {
+        let answer = |handed: Result<u32, OperatorRejection>| {
             let (leader, (refusal, detail)) = match handed {
                 Ok(leader) => (leader, ("", String::new())),
                 Err(refused) => (own, refused),
@@ -138,15 +138,15 @@ impl Placement {
         if to != 0 && to == own {
             return answer(Ok(own));
         }
-        let heirs = self.group.heirs();
-        let Some(heir) = heirs.iter().find(|heir| to == 0 || heir.node == to) else {
+        let transfer_targets = self.group.transfer_targets();
+        let Some(heir) = transfer_targets.iter().find(|heir| to == 0 || heir.node == to) else {
             let detail = match to {
                 0 => "the placement group has no other replica".to_owned(),
                 to => format!("node {to} has no voter in the placement group"),
             };
             return answer(Err(("bad_target", detail)));
         };
-        let handed = self.group.transfer_lead(heir.replica, VOTES_WITHIN).await;
+        let handed = self.group.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await;
         let refused = |error: TransferError| {
             let word = match error {
                 TransferError::NotLeader | TransferError::Untaken | TransferError::Stopped(_) => {
@@ -161,15 +161,15 @@ impl Placement {
         answer(handed.map(|now| now.leader.unwrap_or(0)).map_err(refused))
     }
 
-    fn move_replica(&self, asked: &MoveReplica, term: u64) -> Result<Command, Refused> {
+    fn move_replica(&self, request: &MoveReplica, term: u64) -> Result<Command, OperatorRejection> {
         let named = |node: u32| Some(NodeId(node)).filter(|node| node.0 != 0);
-        let (to, from) = (named(asked.to), named(asked.from));
+        let (to, from) = (named(request.to), named(request.from));
         let catalog = self.view.catalog();
         let usable = self.reports.health(term, &catalog).usable;
         let silent = to.filter(|to| catalog.node(*to).is_some() && !usable.contains(to));
         match silent {
             None => Ok(Command::ChangeReplicas(ChangeReplicas {
-                group: GroupId(asked.group),
+                group: GroupId(request.group),
                 to,
                 from,
             })),
@@ -180,7 +180,7 @@ impl Placement {
         }
     }
 
-    fn add_groups(&self, count: u32, term: u64) -> Result<Command, Refused> {
+    fn add_groups(&self, count: u32, term: u64) -> Result<Command, OperatorRejection> {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         let groups = planner::more_groups(&catalog, &health.usable, count as usize);
@@ -188,7 +188,7 @@ impl Placement {
     }
 
     /// Handles a progress report from the source group of a move. The response always carries the move's current state.
-    pub(crate) async fn hear_of_move(&self, news: MoveNews) -> Response {
+    pub(crate) async fn handle_move_report(&self, news: MoveNews) -> Response {
         let step = match news.step() {
             Step::None => None,
             Step::Flip => Some(MoveStep::Flip),
@@ -200,7 +200,7 @@ impl Placement {
             Some(step) => {
                 let command = Command::StepMove(news.r#move, step);
                 match self.try_propose(&command).await {
-                    Ok(Ok(Answer::MoveIs(state))) => state,
+                    Ok(Ok(CommandOutput::MoveIs(state))) => state,
                     Ok(Ok(_)) => {
                         return unavailable("the catalog returned an unexpected result type");
                     }
@@ -220,14 +220,14 @@ impl Placement {
             MoveState::Flipped => move_is::State::Flipped,
             MoveState::Over => move_is::State::Over,
         };
-        said(PlacementResponseBody::MoveIs(MoveIs {
+        response_of(PlacementResponseBody::MoveIs(MoveIs {
             state: state.into(),
         }))
     }
 
     /// Builds the command that raises the format level. Every node must have reported support for it, because an absent
     /// node may return with an older release.
-    fn upgrade(&self, term: u64) -> Result<Command, Refused> {
+    fn upgrade(&self, term: u64) -> Result<Command, OperatorRejection> {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         let (mut silent, mut older) = (Vec::new(), Vec::new());
@@ -259,16 +259,16 @@ impl Placement {
     }
 
     /// Builds the command for a node change, or returns `None` if this release does not know the change.
-    fn change_node(&self, asked: &LeavingNode, term: u64) -> Option<Result<Command, Refused>> {
-        let node = NodeId(asked.node);
-        let change = match asked.change() {
+    fn change_node(&self, request: &LeavingNode, term: u64) -> Option<Result<Command, OperatorRejection>> {
+        let node = NodeId(request.node);
+        let change = match request.change() {
             Change::Drain => NodeChange::Drain,
-            Change::Replace => NodeChange::Replace(NodeId(asked.heir)),
+            Change::Replace => NodeChange::Replace(NodeId(request.heir)),
             Change::Add => NodeChange::Add,
             Change::Remove => NodeChange::Remove,
             Change::None => return None,
         };
-        if change != NodeChange::Remove || !asked.is_dead {
+        if change != NodeChange::Remove || !request.is_dead {
             return Some(Ok(Command::ChangeNode(node, change)));
         }
         let catalog = self.view.catalog();
@@ -292,14 +292,14 @@ impl Placement {
 
     /// Handles a group leader's report on a membership change. Before each step, the leader checks that the change is
     /// still current and that no other leader has completed it.
-    pub(crate) async fn hear_of_change(&self, news: ChangeNews) -> Response {
+    pub(crate) async fn handle_change_report(&self, news: ChangeNews) -> Response {
         let id = ChangeId {
             group: GroupId(news.group),
             number: news.number,
         };
         if news.is_done {
             return match self.try_propose(&Command::EndReplicas(id)).await {
-                Ok(Ok(_)) => said(PlacementResponseBody::ChangeIs(ChangeIs::default())),
+                Ok(Ok(_)) => response_of(PlacementResponseBody::ChangeIs(ChangeIs::default())),
                 Ok(Err(refusal)) => unavailable(&refusal.to_string()),
                 Err(response) => response,
             };
@@ -309,14 +309,14 @@ impl Placement {
         }
         let under_way = self.view.catalog().under_way();
         let current = under_way.replicas.get(&id.group);
-        said(PlacementResponseBody::ChangeIs(ChangeIs {
+        response_of(PlacementResponseBody::ChangeIs(ChangeIs {
             is_wanted: current.is_some_and(|change| change.number == id.number),
         }))
     }
 }
 
 fn told(operated: Operated) -> Response {
-    said(PlacementResponseBody::Operated(Box::new(operated)))
+    response_of(PlacementResponseBody::Operated(Box::new(operated)))
 }
 
 fn named(nodes: &[NodeId]) -> String {

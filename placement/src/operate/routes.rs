@@ -3,47 +3,47 @@
 use caucus_api::placement::{Operated, Response, RulesNews, SetRoute};
 use caucus_ring::{GroupId, Revision, RuleEntry, wire};
 
-use super::{Refused, told, word};
-use crate::catalog::{Answer, Command, Refusal, RulesStep, SetRules};
+use super::{OperatorRejection, told, word};
+use crate::catalog::{CommandOutput, Command, Refusal, RulesStep, SetRules};
 use crate::requests::{invalid, unavailable};
 use crate::service::Placement;
 
 /// The maximum number of attempts when the rules are being changed concurrently.
-const TURNS_MAX: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 
 impl Placement {
     /// Sets or removes the rule for a prefix. Returns the version that the rules will have once the change is in force.
-    pub(super) async fn set_route(&self, asked: &SetRoute) -> Response {
+    pub(super) async fn set_route(&self, request: &SetRoute) -> Response {
         let rule = wire::RuleEntry {
-            prefix: asked.prefix.to_vec(),
-            kind: asked.kind,
-            segments: asked.segments,
+            prefix: request.prefix.to_vec(),
+            kind: request.kind,
+            segments: request.segments,
         };
-        let rule: Option<RuleEntry> = match asked.kind {
+        let rule: Option<RuleEntry> = match request.kind {
             0 => None,
             _ => match rule.try_into() {
                 Ok(rule) => Some(rule),
                 Err(_) => return invalid("unknown routing rule kind".to_owned()),
             },
         };
-        for _ in 0..TURNS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let catalog = self.view.catalog();
             let Some(rules) = catalog.rules() else {
                 return unavailable("the cluster is not initialized yet");
             };
             let current = rules.version();
-            if let Some(wanted) = asked.version.filter(|wanted| *wanted != current) {
+            if let Some(wanted) = request.version.filter(|wanted| *wanted != current) {
                 return self.refused(other_version(current, wanted));
             }
             let others = rules.entries().iter();
-            let others = others.filter(|entry| entry.prefix != *asked.prefix);
+            let others = others.filter(|entry| entry.prefix != *request.prefix);
             let set = Command::SetRules(SetRules {
                 expected_version: current,
                 entries: others.cloned().chain(rule.clone()).collect(),
             });
             match self.try_propose(&set).await {
                 Err(response) => return response,
-                Ok(Ok(Answer::RulesSet { version })) => {
+                Ok(Ok(CommandOutput::RulesSet { version })) => {
                     return told(Operated {
                         level: catalog.under_way().level,
                         change: version,
@@ -61,7 +61,7 @@ impl Placement {
     }
 
     /// Handles a group's progress report on a pending rule change.
-    pub(crate) async fn hear_of_rules(&self, news: RulesNews) -> Response {
+    pub(crate) async fn handle_rules_report(&self, news: RulesNews) -> Response {
         let step = match news.found.is_empty() {
             true => RulesStep::Done {
                 is_closed: news.is_closed,
@@ -74,7 +74,7 @@ impl Placement {
     }
 }
 
-fn other_version(current: u64, wanted: u64) -> Refused {
+fn other_version(current: u64, wanted: u64) -> OperatorRejection {
     let why = format!("the routing rules are at version {current}, not {wanted}");
     ("other_version", why)
 }

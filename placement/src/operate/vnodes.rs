@@ -6,7 +6,7 @@ use caucus_api::PlacementResponseBody;
 use caucus_api::placement::{self, Held, MoveReplica, MoveVnodes, Operated, Response};
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
 
-use super::{Refused, told, word};
+use super::{OperatorRejection, told, word};
 use crate::catalog::{Catalog, Command, MoveStep, Plan, Refusal};
 use crate::planner;
 use crate::service::Placement;
@@ -61,7 +61,7 @@ impl Placement {
         told(Operated {
             level: catalog.under_way().level,
             epoch: catalog.epoch().0,
-            planned: forecast.moves.iter().map(told_move).collect(),
+            planned: forecast.moves.iter().map(encode_move).collect(),
             planned_replicas: replicas.collect(),
             detail: forecast.waits_for.unwrap_or_default().to_owned(),
             ..Operated::default()
@@ -69,15 +69,15 @@ impl Placement {
     }
 
     /// Applies the given plan, or computes and applies a new one.
-    pub(super) async fn plan(&self, asked: placement::Plan, term: u64) -> Response {
-        let made = match asked.epoch {
+    pub(super) async fn plan(&self, request: placement::Plan, term: u64) -> Response {
+        let made = match request.epoch {
             0 => match self.even_out(term).await {
                 Ok(made) => made,
                 Err(response) => return response,
             },
             epoch => {
-                let moves = asked.moves.iter().map(planned_move);
-                let moves = moves.collect::<Result<Vec<PlannedMove>, Refused>>();
+                let moves = request.moves.iter().map(planned_move);
+                let moves = moves.collect::<Result<Vec<PlannedMove>, OperatorRejection>>();
                 let epoch = Epoch(epoch);
                 moves.map(|moves| Plan { epoch, moves })
             }
@@ -86,9 +86,9 @@ impl Placement {
             Ok(plan) => plan,
             Err(refused) => return self.refused(refused),
         };
-        let planned = plan.moves.iter().map(told_move).collect();
+        let planned = plan.moves.iter().map(encode_move).collect();
         // A plan computed here is already in the catalog and needs no second proposal.
-        let command = (asked.epoch != 0).then_some(Command::Plan(plan));
+        let command = (request.epoch != 0).then_some(Command::Plan(plan));
         let mut response = self.done(command).await;
         if let Some(PlacementResponseBody::Operated(operated)) = &mut response.body
             && operated.refusal.is_empty()
@@ -100,7 +100,7 @@ impl Placement {
     }
 
     /// Computes and commits a plan that balances the groups, and returns it.
-    pub(super) async fn even_out(&self, term: u64) -> Result<Result<Plan, Refused>, Response> {
+    pub(super) async fn even_out(&self, term: u64) -> Result<Result<Plan, OperatorRejection>, Response> {
         for _ in 0..PLANS_MAX {
             let catalog = self.view.catalog();
             let weights = self.reports.health(term, &catalog).weights;
@@ -124,7 +124,7 @@ impl Placement {
 
     /// Clears the plan and aborts the moves that have not flipped. No new moves may be starting. Groups learn of the
     /// abort from the next map.
-    pub(super) async fn take_back(&self) -> Result<(), Response> {
+    pub(super) async fn abort_moves(&self) -> Result<(), Response> {
         let under_way = self.view.catalog().under_way();
         let nothing = Command::Plan(Plan {
             epoch: Epoch(0),
@@ -139,14 +139,14 @@ impl Placement {
     }
 
     /// Builds the command that moves vnodes from one group to another.
-    pub(super) fn move_vnodes(&self, asked: &MoveVnodes) -> Result<Command, Refused> {
+    pub(super) fn move_vnodes(&self, request: &MoveVnodes) -> Result<Command, OperatorRejection> {
         let catalog = self.view.catalog();
         let mut moved = BTreeMap::<GroupId, VnodeSet>::new();
-        for vnode in &asked.vnodes {
+        for vnode in &request.vnodes {
             let (vnode, owner) = owned(&catalog, *vnode)?;
             moved.entry(owner).or_default().insert(vnode);
         }
-        let to = GroupId(asked.to);
+        let to = GroupId(request.to);
         if catalog.under_way().emptying.contains(&to) {
             let detail = format!(
                 "group {to} is being removed: cancel the removal with `caucus group remove {to} --undo`"
@@ -172,7 +172,7 @@ impl Placement {
     }
 }
 
-fn owned(catalog: &Catalog, vnode: u32) -> Result<(Vnode, GroupId), Refused> {
+fn owned(catalog: &Catalog, vnode: u32) -> Result<(Vnode, GroupId), OperatorRejection> {
     let number = u16::try_from(vnode).ok();
     let owner = number.and_then(|number| catalog.owners().get(usize::from(number)));
     match (number, owner) {
@@ -181,11 +181,11 @@ fn owned(catalog: &Catalog, vnode: u32) -> Result<(Vnode, GroupId), Refused> {
     }
 }
 
-fn no_vnode(vnode: u32) -> Refused {
+fn no_vnode(vnode: u32) -> OperatorRejection {
     ("vnode_not_found", format!("there is no vnode {vnode}"))
 }
 
-fn told_move(planned: &PlannedMove) -> placement::PlannedMove {
+fn encode_move(planned: &PlannedMove) -> placement::PlannedMove {
     placement::PlannedMove {
         from: planned.from.0,
         to: planned.to.0,
@@ -193,7 +193,7 @@ fn told_move(planned: &PlannedMove) -> placement::PlannedMove {
     }
 }
 
-fn planned_move(told: &placement::PlannedMove) -> Result<PlannedMove, Refused> {
+fn planned_move(told: &placement::PlannedMove) -> Result<PlannedMove, OperatorRejection> {
     let vnodes = told.vnodes.iter();
     let vnodes = vnodes.map(|vnode| {
         u16::try_from(*vnode)

@@ -36,7 +36,7 @@ pub fn assign_beside(
     if nodes.is_empty() {
         return vec![Vec::new(); groups];
     }
-    let mut board = Board::new(nodes);
+    let mut board = ReplicaAssignment::new(nodes);
     others.iter().for_each(|members| board.note(members));
     let mut assigned: Vec<Vec<usize>> = (0..groups).map(|_| board.members(replicas)).collect();
     lead_evenly(&mut assigned, board.nodes.len());
@@ -45,7 +45,7 @@ pub fn assign_beside(
 }
 
 /// The replicas assigned so far. Nodes are identified by index.
-struct Board<'c> {
+struct ReplicaAssignment<'c> {
     nodes: Vec<&'c Candidate>,
     /// The number of replicas on each node.
     held: Vec<usize>,
@@ -53,10 +53,10 @@ struct Board<'c> {
     shared: Vec<Vec<usize>>,
 }
 
-impl<'c> Board<'c> {
-    fn new(nodes: Vec<&'c Candidate>) -> Board<'c> {
+impl<'c> ReplicaAssignment<'c> {
+    fn new(nodes: Vec<&'c Candidate>) -> ReplicaAssignment<'c> {
         let count = nodes.len();
-        Board {
+        ReplicaAssignment {
             nodes,
             held: vec![0; count],
             shared: vec![vec![0; count]; count],

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, VnodeSet};
 
-use super::{Limits, Weights, even, rebalance};
+use super::{PlannerLimits, Weights, even, rebalance};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
 
 /// The moves that lead to a balanced cluster, if nothing else changes.
@@ -23,7 +23,7 @@ pub fn forecast(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
     weights: &Weights,
-    limits: Limits,
+    limits: PlannerLimits,
 ) -> Forecast {
     let mut future = settled(catalog);
     let mut replicas = Vec::new();
@@ -39,7 +39,7 @@ pub fn forecast(
         replicas.push(change);
     }
     let mut moves = BTreeMap::<(GroupId, GroupId), VnodeSet>::new();
-    while let Some(command) = rebalance(&future, Limits::default(), weights, true) {
+    while let Some(command) = rebalance(&future, PlannerLimits::default(), weights, true) {
         if let Command::BeginMove(begin) = &command {
             let step = moves.entry((begin.from, begin.to)).or_default();
             step.union_with(&begin.vnodes);

@@ -6,15 +6,15 @@ use caucus_ring::{Group, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, Ring,
 
 use super::assign::{Candidate, assign, assign_beside};
 use super::spread::by_weight;
-use super::{Plan, PlannedGroup, Step};
-use crate::catalog::{Catalog, Command, GROUPS_MAX, GroupRecord, Settings};
+use super::{PlacementPlan, PlannedGroup, PlacementStep};
+use crate::catalog::{Catalog, Command, GROUPS_MAX, GroupRecord, ClusterSettings};
 
 /// The default number of data groups per shard node.
 pub const GROUPS_PER_NODE_DEFAULT: usize = 2;
 
 /// The reason why groups cannot be planned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unplannable {
+pub enum PlanningError {
     /// The cluster is not initialized.
     #[error("the cluster is not initialized yet")]
     NotInitialized,
@@ -28,15 +28,15 @@ pub enum Unplannable {
 
 /// Plans the initial groups on the `usable` shard nodes. The settings determine the number of groups and replicas
 /// (fewer replicas if there are fewer nodes). The groups divide the ring evenly by arc length.
-pub fn initial(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Result<Plan, Unplannable> {
-    let settings = catalog.settings().ok_or(Unplannable::NotInitialized)?;
-    let ring = Ring::shared(settings.vnodes).map_err(|_| Unplannable::NotInitialized)?;
+pub fn initial(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Result<PlacementPlan, PlanningError> {
+    let settings = catalog.settings().ok_or(PlanningError::NotInitialized)?;
+    let ring = Ring::shared(settings.vnodes).map_err(|_| PlanningError::NotInitialized)?;
     if catalog.groups().next().is_some() {
-        return Err(Unplannable::GroupsExist);
+        return Err(PlanningError::GroupsExist);
     }
     let candidates = candidates(catalog, usable);
     if candidates.is_empty() {
-        return Err(Unplannable::NoShardNode);
+        return Err(PlanningError::NoShardNode);
     }
     let groups = group_count(settings, candidates.len());
     let assigned = assign(&candidates, groups, settings.replication as usize);
@@ -46,9 +46,9 @@ pub fn initial(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Result<Plan, Unp
         record: GroupRecord { vnodes, ..record },
         arc,
     });
-    Ok(Plan {
+    Ok(PlacementPlan {
         basis: catalog.epoch(),
-        steps: vec![Step::CreateGroups(planned.collect())],
+        steps: vec![PlacementStep::CreateGroups(planned.collect())],
     })
 }
 
@@ -57,13 +57,13 @@ pub fn more_groups(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
     count: usize,
-) -> Result<Command, Unplannable> {
-    let settings = catalog.settings().ok_or(Unplannable::NotInitialized)?;
+) -> Result<Command, PlanningError> {
+    let settings = catalog.settings().ok_or(PlanningError::NotInitialized)?;
     let draining = catalog.under_way().draining;
     let mut candidates = candidates(catalog, usable);
     candidates.retain(|candidate| !draining.contains(&candidate.node));
     if candidates.is_empty() {
-        return Err(Unplannable::NoShardNode);
+        return Err(PlanningError::NoShardNode);
     }
     let nodes = |group: &Group| group.replicas.iter().map(|replica| replica.node).collect();
     let others: Vec<Vec<NodeId>> = catalog.groups().map(nodes).collect();
@@ -106,7 +106,7 @@ fn candidates(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Vec<Candidate> {
         .collect()
 }
 
-fn group_count(settings: &Settings, nodes: usize) -> usize {
+fn group_count(settings: &ClusterSettings, nodes: usize) -> usize {
     let wanted = match settings.groups_wanted {
         0 => nodes.saturating_mul(GROUPS_PER_NODE_DEFAULT),
         wanted => wanted as usize,

@@ -1,6 +1,6 @@
 //! The planner, which decides where replicas and vnodes belong.
 //!
-//! The planner is a pure, deterministic function from the catalog and the usable nodes to a [`Plan`]. A plan is a
+//! The planner is a pure, deterministic function from the catalog and the usable nodes to a [`PlacementPlan`]. A plan is a
 //! value: it can be printed, costed, rejected, or executed later by the controller, one step at a time.
 //!
 //! Each kind of plan has its own file: [`initial`], [`repair()`], [`even()`] and [`rebalance()`], which uses
@@ -25,16 +25,16 @@ mod weights;
 pub use even::even;
 pub use explain::{Held, explain, heaviest};
 pub use forecast::{Forecast, forecast};
-pub use initial::{GROUPS_PER_NODE_DEFAULT, Unplannable, initial, more_groups};
+pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leads::lead;
-pub use plan::{Cost, Plan, PlannedGroup, Step};
+pub use plan::{Cost, PlacementPlan, PlannedGroup, PlacementStep};
 pub use rebalance::{balance, is_uneven, rebalance};
 pub use repair::repair;
 pub use weights::{VnodeLoad, Weights};
 
 /// The limits on concurrent rebalancing work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct PlannerLimits {
     /// Whether replicas and vnodes are rebalanced automatically. If not, only operator requests and repairs after a
     /// node loss move data.
     pub is_auto: bool,
@@ -44,9 +44,9 @@ pub struct Limits {
     pub replica_changes: usize,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
+impl Default for PlannerLimits {
+    fn default() -> PlannerLimits {
+        PlannerLimits {
             is_auto: true,
             moves: 2,
             replica_changes: 2,

@@ -8,16 +8,16 @@ use crate::catalog::{Command, GroupRecord};
 
 /// Steps that are decided but not yet executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct PlacementPlan {
     /// The catalog epoch that the plan was computed from. The catalog rejects steps that have become stale.
     pub basis: Epoch,
     /// The steps in execution order. Each is one command.
-    pub steps: Vec<Step>,
+    pub steps: Vec<PlacementStep>,
 }
 
 /// One idempotent step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum PlacementStep {
     /// Creates data groups with a single command.
     CreateGroups(Vec<PlannedGroup>),
 }
@@ -44,7 +44,7 @@ pub struct Cost {
     pub leader_moves: u64,
 }
 
-impl Plan {
+impl PlacementPlan {
     /// Whether the plan has no steps.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
@@ -54,17 +54,17 @@ impl Plan {
     pub fn cost(&self) -> Cost {
         self.steps
             .iter()
-            .map(Step::cost)
+            .map(PlacementStep::cost)
             .fold(Cost::default(), Cost::plus)
     }
 }
 
-impl Step {
+impl PlacementStep {
     /// Returns the cost of the step.
     pub fn cost(&self) -> Cost {
         match self {
             // New groups are empty, and their arcs had no owner: nothing is copied.
-            Step::CreateGroups(groups) => {
+            PlacementStep::CreateGroups(groups) => {
                 let replicas = groups
                     .iter()
                     .map(|group| group.record.replicas.len() as u64)
@@ -80,7 +80,7 @@ impl Step {
     /// Returns the catalog command for the step.
     pub fn command(&self) -> Command {
         match self {
-            Step::CreateGroups(groups) => {
+            PlacementStep::CreateGroups(groups) => {
                 Command::CreateGroups(groups.iter().map(|group| group.record.clone()).collect())
             }
         }
@@ -100,7 +100,7 @@ impl Cost {
     }
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for PlacementPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "plan from epoch {}: {}", self.basis, self.cost())?;
         for (index, step) in self.steps.iter().enumerate() {
@@ -110,10 +110,10 @@ impl fmt::Display for Plan {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for PlacementStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::CreateGroups(groups) => {
+            PlacementStep::CreateGroups(groups) => {
                 write!(f, "create {} groups", groups.len())?;
                 groups
                     .iter()
@@ -130,7 +130,7 @@ impl fmt::Display for PlannedGroup {
             write!(f, " {}", replica.node)?;
         }
         let vnodes = self.record.vnodes.len();
-        write!(f, ", {vnodes} vnodes, {} of the ring", Share(self.arc))
+        write!(f, ", {vnodes} vnodes, {} of the ring", RingPercent(self.arc))
     }
 }
 
@@ -146,15 +146,15 @@ impl fmt::Display for Cost {
         write!(
             f,
             "{} of the ring and {leader_moves} leaders to move",
-            Share(*arc)
+            RingPercent(*arc)
         )
     }
 }
 
 /// Formats an arc length as a percentage with two decimals.
-struct Share(u128);
+struct RingPercent(u128);
 
-impl fmt::Display for Share {
+impl fmt::Display for RingPercent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Integer arithmetic, rounded to nearest, gives the same output on all platforms.
         let hundredths = (self.0.saturating_mul(10_000).saturating_add(1 << 63)) >> 64;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use caucus_ring::{FormatLevel, GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
 
-use super::{Limits, Weights};
+use super::{PlannerLimits, Weights};
 use crate::catalog::{Catalog, Command, Plan};
 
 /// Groups are balanced when each is within `1 / EVEN` of the mean.
@@ -14,30 +14,30 @@ const UNEVEN: u64 = 10;
 
 /// The load of one group once the moves in progress have completed.
 #[derive(Default)]
-struct Share {
+struct GroupShare {
     sum: u64,
     /// The movable vnodes, heaviest first.
     vnodes: Vec<(u64, Vnode)>,
 }
 
 /// The load distribution over groups.
-struct Shares {
+struct GroupShares {
     /// The groups that keep vnodes.
-    stay: BTreeMap<GroupId, Share>,
+    stay: BTreeMap<GroupId, GroupShare>,
     /// The groups that are being emptied.
-    leave: BTreeMap<GroupId, Share>,
+    leave: BTreeMap<GroupId, GroupShare>,
     /// The target load of each group in `stay`.
     mean: u64,
 }
 
-impl Shares {
+impl GroupShares {
     /// Computes the distribution, or returns `None` if no group can take vnodes.
-    fn of(catalog: &Catalog, weights: &Weights) -> Option<Shares> {
+    fn of(catalog: &Catalog, weights: &Weights) -> Option<GroupShares> {
         let under_way = catalog.under_way();
         let active = catalog.groups();
         let active = active.filter(|group| group.state == GroupState::Active);
         let (mut leave, mut stay): (BTreeMap<_, _>, BTreeMap<_, _>) = active
-            .map(|group| (group.id, Share::default()))
+            .map(|group| (group.id, GroupShare::default()))
             .partition(|(group, _)| under_way.emptying.contains(group));
         let mut total = 0;
         for (vnode, owner) in (0..).map(Vnode).zip(catalog.owners()) {
@@ -57,7 +57,7 @@ impl Shares {
             share.vnodes.sort_unstable_by(|one, other| other.cmp(one));
         }
         let mean = total.checked_div(stay.len() as u64)?;
-        Some(Shares { stay, leave, mean })
+        Some(GroupShares { stay, leave, mean })
     }
 
     /// Whether a remaining group deviates from the mean by more than `1 / part`.
@@ -110,8 +110,8 @@ impl Shares {
 /// twice. The result is empty if the groups are balanced.
 pub fn balance(catalog: &Catalog, weights: &Weights) -> Vec<PlannedMove> {
     let mut moves = BTreeMap::<(GroupId, GroupId), VnodeSet>::new();
-    let mut shares = Shares::of(catalog, weights);
-    while let Some((from, to, vnode)) = shares.as_mut().and_then(Shares::even_out) {
+    let mut shares = GroupShares::of(catalog, weights);
+    while let Some((from, to, vnode)) = shares.as_mut().and_then(GroupShares::even_out) {
         moves.entry((from, to)).or_default().insert(vnode);
     }
     let moves = moves.into_iter();
@@ -122,14 +122,14 @@ pub fn balance(catalog: &Catalog, weights: &Weights) -> Vec<PlannedMove> {
 
 /// Whether a group deviates enough from its share to need rebalancing if that persists.
 pub fn is_uneven(catalog: &Catalog, weights: &Weights) -> bool {
-    Shares::of(catalog, weights).is_some_and(|shares| shares.is_off(UNEVEN))
+    GroupShares::of(catalog, weights).is_some_and(|shares| shares.is_off(UNEVEN))
 }
 
 /// Returns the next rebalancing command, if any: a planned move, a move out of a group that is being emptied, or a new
 /// plan when one is due or a group has no vnodes yet.
 pub fn rebalance(
     catalog: &Catalog,
-    limits: Limits,
+    limits: PlannerLimits,
     weights: &Weights,
     is_due: bool,
 ) -> Option<Command> {
@@ -177,7 +177,7 @@ fn next(catalog: &Catalog, weights: &Weights) -> Option<PlannedMove> {
     let under_way = catalog.under_way();
     let is_idle = |group: &GroupId| under_way.move_of(*group).is_none();
     if !under_way.emptying.is_empty() {
-        let shares = Shares::of(catalog, weights)?;
+        let shares = GroupShares::of(catalog, weights)?;
         let mut emptied = shares.leave.iter();
         let emptied = emptied.find(|(group, share)| is_idle(group) && !share.vnodes.is_empty());
         let to = shares.stay.iter().filter(|(group, _)| is_idle(group));

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId};
 
-use super::Limits;
+use super::PlannerLimits;
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
 
 /// A group that needs another replica.
-struct Lacking<'c> {
+struct RepairCandidate<'c> {
     group: &'c Group,
     /// The number of replicas on live nodes.
     live: usize,
@@ -27,7 +27,7 @@ pub fn repair(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
     dead: &BTreeSet<NodeId>,
-    limits: Limits,
+    limits: PlannerLimits,
 ) -> Option<Command> {
     let under_way = catalog.under_way();
     if !under_way.supports(FormatLevel::Moves) {
@@ -66,16 +66,16 @@ pub fn repair(
         let from = nodes().filter(goes).max_by_key(|node| dead.contains(node));
         let has_few = group.replicas.len() < catalog.replicas_wanted(group.id);
         let has_lost = from.is_none_or(|from| dead.contains(&from));
-        (from.is_some() || has_few).then_some(Lacking {
+        (from.is_some() || has_few).then_some(RepairCandidate {
             group,
             live,
             from,
             waits: group.id == GroupId::PLACEMENT && !has_lost,
         })
     };
-    let mut lacking: Vec<Lacking<'_>> = groups().filter_map(lacking).collect();
+    let mut lacking: Vec<RepairCandidate<'_>> = groups().filter_map(lacking).collect();
     lacking.sort_by_key(|lacking| (lacking.waits, lacking.live, lacking.group.id));
-    lacking.into_iter().find_map(|Lacking { group, from, .. }| {
+    lacking.into_iter().find_map(|RepairCandidate { group, from, .. }| {
         let to = place(catalog, group, from, |node| {
             usable.contains(node) && !busy.contains(node) && !goes(node)
         })?;

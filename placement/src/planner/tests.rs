@@ -6,12 +6,12 @@ use caucus_ring::{ClusterId, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, R
 
 use super::*;
 use crate::catalog::{
-    Answer, Catalog, ChangeId, Command, InitCluster, MoveStep, RegisterNode, Settings, StorageUuid,
+    CommandOutput, Catalog, ChangeId, Command, InitCluster, MoveStep, RegisterNode, ClusterSettings, StorageUuid,
 };
 
 fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) -> Catalog {
     let mut catalog = Catalog::new();
-    let settings = Settings {
+    let settings = ClusterSettings {
         cluster_id: ClusterId([1; 16]),
         vnodes,
         groups_wanted,
@@ -82,7 +82,7 @@ fn catalog_accepts_the_initial_plan_and_arcs_are_balanced() {
         assert!(arcs.iter().all(|arc| *arc <= mean + mean / 20), "{arcs:?}");
         assert_eq!(
             initial(&catalog, &all(&catalog)),
-            Err(Unplannable::GroupsExist)
+            Err(PlanningError::GroupsExist)
         );
     }
 }
@@ -97,7 +97,7 @@ fn only_usable_shards_get_replicas() {
     ];
     let catalog = catalog(64, 0, &nodes);
     let plan = initial(&catalog, &BTreeSet::from([1, 2, 3].map(NodeId))).unwrap();
-    let Some(Step::CreateGroups(groups)) = plan.steps.first() else {
+    let Some(PlacementStep::CreateGroups(groups)) = plan.steps.first() else {
         panic!("{plan}");
     };
     // Two groups per usable shard node.
@@ -113,11 +113,11 @@ fn only_usable_shards_get_replicas() {
     assert_eq!(leaders.count(), 2);
     assert_eq!(
         initial(&catalog, &BTreeSet::from([NodeId(2)])),
-        Err(Unplannable::NoShardNode)
+        Err(PlanningError::NoShardNode)
     );
     assert_eq!(
         initial(&Catalog::new(), &BTreeSet::new()),
-        Err(Unplannable::NotInitialized)
+        Err(PlanningError::NotInitialized)
     );
 }
 
@@ -129,7 +129,7 @@ fn replica_ids_continue_after_the_placement_group() {
         &[(Roles::ALL, "a"), (Roles::ALL, "b"), (Roles::ALL, "a")],
     );
     let plan = initial(&catalog, &all(&catalog)).unwrap();
-    let Some(Step::CreateGroups(groups)) = plan.steps.first() else {
+    let Some(PlacementStep::CreateGroups(groups)) = plan.steps.first() else {
         panic!("{plan}");
     };
     let ids: Vec<u64> = groups
@@ -163,7 +163,7 @@ fn arcs_alone() -> Weights {
 /// Executes the planner's steps until there are none. Returns the moved vnodes, once per move.
 fn settle(catalog: &mut Catalog, weights: &Weights) -> Vec<caucus_ring::Vnode> {
     let mut moved = Vec::new();
-    while let Some(command) = rebalance(catalog, Limits::default(), weights, true) {
+    while let Some(command) = rebalance(catalog, PlannerLimits::default(), weights, true) {
         if let Command::Plan(_) = command {
             assert!(catalog.apply(command).answer.is_ok());
             continue;
@@ -173,7 +173,7 @@ fn settle(catalog: &mut Catalog, weights: &Weights) -> Vec<caucus_ring::Vnode> {
         };
         moved.extend(begin.vnodes.iter());
         let answer = catalog.apply(command).answer;
-        let Ok(Answer::Moving(number)) = answer else {
+        let Ok(CommandOutput::Moving(number)) = answer else {
             panic!("{answer:?}");
         };
         for step in [MoveStep::Flip, MoveStep::End] {
@@ -218,7 +218,7 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
     more(&mut catalog, first);
     assert!(catalog.apply(Command::RaiseLevel(2)).answer.is_ok());
     assert_eq!(
-        rebalance(&catalog, Limits::default(), &arcs_alone(), true),
+        rebalance(&catalog, PlannerLimits::default(), &arcs_alone(), true),
         None,
         "the groups are balanced"
     );
@@ -226,7 +226,7 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
         let others = arcs(&catalog, &ring).len() as u128;
         let command = more_groups(&catalog, &all(&catalog), count).unwrap();
         more(&mut catalog, command);
-        let planned = forecast(&catalog, &all(&catalog), &arcs_alone(), Limits::default());
+        let planned = forecast(&catalog, &all(&catalog), &arcs_alone(), PlannerLimits::default());
         assert_eq!(planned.waits_for, None);
         let planned = planned.moves.iter().flat_map(|moved| moved.vnodes.iter());
         let planned: u128 = planned.map(|vnode| length(&ring, vnode)).sum();
@@ -271,24 +271,24 @@ fn only_by_itself(catalog: &mut Catalog) {
     }
     let weights = arcs_alone();
     assert_eq!(
-        rebalance(catalog, Limits::default(), &weights, true),
+        rebalance(catalog, PlannerLimits::default(), &weights, true),
         None,
         "a pause stops automatic moves"
     );
-    let waits_for = forecast(catalog, &all(catalog), &weights, Limits::default())
+    let waits_for = forecast(catalog, &all(catalog), &weights, PlannerLimits::default())
         .waits_for
         .unwrap();
     assert!(waits_for.contains("caucus rebalance resume"), "{waits_for}");
     let emptied = Command::EmptyGroup(GroupId(5), true);
     assert!(catalog.apply(emptied).answer.is_ok());
     assert_eq!(
-        forecast(catalog, &all(catalog), &weights, Limits::default()).waits_for,
+        forecast(catalog, &all(catalog), &weights, PlannerLimits::default()).waits_for,
         None
     );
-    assert!(rebalance(catalog, Limits::default(), &weights, false).is_some());
-    let none = Limits {
+    assert!(rebalance(catalog, PlannerLimits::default(), &weights, false).is_some());
+    let none = PlannerLimits {
         moves: 0,
-        ..Limits::default()
+        ..PlannerLimits::default()
     };
     assert_eq!(rebalance(catalog, none, &weights, true), None);
 }
@@ -326,7 +326,7 @@ fn busy_vnodes_weigh_more_and_an_oversized_vnode_stays() {
     let weights = Weights::new(&ring, &busy, 3);
     assert!(is_uneven(&catalog, &weights));
     assert_eq!(
-        rebalance(&catalog, Limits::default(), &weights, false),
+        rebalance(&catalog, PlannerLimits::default(), &weights, false),
         None,
         "rebalancing is not due yet"
     );
@@ -384,7 +384,7 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
         assert!(catalog.apply(node).answer.is_ok());
     }
     let nodes = all(&catalog);
-    let planned = forecast(&catalog, &nodes, &Weights::default(), Limits::default());
+    let planned = forecast(&catalog, &nodes, &Weights::default(), PlannerLimits::default());
     let planned = planned.replicas.len();
     let mut moved = 0;
     while let Some(command) = even(&catalog, &nodes) {
@@ -392,7 +392,7 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
             panic!("{command:?}");
         };
         let answer = catalog.apply(command).answer;
-        let Ok(Answer::Changing(number)) = answer else {
+        let Ok(CommandOutput::Changing(number)) = answer else {
             panic!("{answer:?}");
         };
         assert_eq!(even(&catalog, &nodes), None, "one at a time");

@@ -12,29 +12,29 @@ use caucus_ring::{
 use proptest::prelude::*;
 
 use crate::catalog::{
-    Command, GroupRecord, InitCluster, RegisterNode, SetRules, Settings, StorageUuid,
+    Command, GroupRecord, InitCluster, RegisterNode, SetRules, ClusterSettings, StorageUuid,
 };
-use crate::machine::{ApplyResult, Machine, machine};
+use crate::machine::{ApplyResult, CatalogMachine, machine};
 
 const STORAGE: keys::StorageId = 1;
 /// The [`keys::meta`] record of the applied index, which the Raft adapter stores with the state.
 const META_APPLIED: u8 = 1;
 
 /// A replica's state machine on an engine, driven without a log.
-struct Rig {
+struct CatalogHarness {
     engine: MemoryEngine,
-    machine: Machine,
+    machine: CatalogMachine,
     index: u64,
 }
 
-impl Rig {
-    fn open(engine: MemoryEngine) -> Rig {
+impl CatalogHarness {
+    fn open(engine: MemoryEngine) -> CatalogHarness {
         let (mut machine, _) = machine();
         let shared: Arc<dyn Engine> = Arc::new(engine.clone());
         machine.open(&StateView::new(shared, STORAGE)).unwrap();
         let applied = engine.get(Space::State, &keys::meta(STORAGE, META_APPLIED));
         let applied = applied.unwrap();
-        Rig {
+        CatalogHarness {
             engine,
             machine,
             index: applied.map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap())),
@@ -118,7 +118,7 @@ fn commands() -> Vec<Vec<u8>> {
     };
     let all = [
         Command::InitCluster(InitCluster {
-            settings: Settings {
+            settings: ClusterSettings {
                 cluster_id: ClusterId([1; 16]),
                 vnodes: 8,
                 groups_wanted: 2,
@@ -144,12 +144,12 @@ fn commands() -> Vec<Vec<u8>> {
     all.iter().map(Command::encode).collect()
 }
 
-type Damage = (prop::sample::Index, u8, prop::sample::Index, u8);
+type CommandCorruption = (prop::sample::Index, u8, prop::sample::Index, u8);
 
 /// Corrupts commands by flipping bits, truncating, inserting a byte, duplicating a suffix or inserting the largest
 /// varint.
-fn damaged(mut commands: Vec<Vec<u8>>, damage: &[Damage]) -> Vec<Vec<u8>> {
-    for (command, kind, at, value) in damage {
+fn corrupted(mut commands: Vec<Vec<u8>>, corruption: &[CommandCorruption]) -> Vec<Vec<u8>> {
+    for (command, kind, at, value) in corruption {
         let bytes = command.get(&commands).clone();
         let at = at.index(bytes.len().max(1)).min(bytes.len());
         let changed = match kind {
@@ -169,7 +169,7 @@ fn damaged(mut commands: Vec<Vec<u8>>, damage: &[Damage]) -> Vec<Vec<u8>> {
     commands
 }
 
-fn damage() -> impl Strategy<Value = Vec<Damage>> {
+fn corruption() -> impl Strategy<Value = Vec<CommandCorruption>> {
     let one = (
         any::<prop::sample::Index>(),
         0..5_u8,
@@ -185,10 +185,10 @@ proptest! {
     /// Applying commands one by one, in one batch, or with restarts never panics and yields the same results and stored
     /// bytes. A rejected command changes nothing.
     #[test]
-    fn arbitrary_bytes_apply_identically_on_all_replicas(damage in damage(), more in prop::collection::vec(any::<u8>(), 0..40)) {
-        let mut commands = damaged(commands(), &damage);
+    fn arbitrary_bytes_apply_identically_on_all_replicas(corruption in corruption(), more in prop::collection::vec(any::<u8>(), 0..40)) {
+        let mut commands = corrupted(commands(), &corruption);
         commands.push(more);
-        let mut singly = Rig::open(MemoryEngine::new());
+        let mut singly = CatalogHarness::open(MemoryEngine::new());
         let mut answers = Vec::new();
         for command in &commands {
             let before = singly.dump();
@@ -202,16 +202,16 @@ proptest! {
                 break;
             }
         }
-        let mut gathered = Rig::open(MemoryEngine::new());
+        let mut gathered = CatalogHarness::open(MemoryEngine::new());
         prop_assert_eq!(&gathered.round(&commands), &answers);
         prop_assert_eq!(gathered.dump(), singly.dump());
         // Simulate a power loss at each point, and reapply the commands that were not persisted.
         for kept in 0..answers.len() {
-            let mut rig = Rig::open(MemoryEngine::new());
+            let mut rig = CatalogHarness::open(MemoryEngine::new());
             for command in &commands[..answers.len()] {
                 rig.round(std::slice::from_ref(command));
             }
-            let mut rig = Rig::open(rig.engine.crash_with(kept as u64));
+            let mut rig = CatalogHarness::open(rig.engine.crash_with(kept as u64));
             prop_assert_eq!(rig.index, kept as u64);
             for command in &commands[kept..answers.len()] {
                 rig.round(std::slice::from_ref(command));
@@ -224,14 +224,14 @@ proptest! {
 /// The test above is meaningful only if the uncorrupted commands decode and apply.
 #[test]
 fn uncorrupted_commands_create_a_cluster() {
-    let mut rig = Rig::open(MemoryEngine::new());
+    let mut rig = CatalogHarness::open(MemoryEngine::new());
     let answers = rig.round(&commands());
     assert!(
         answers.iter().all(|answer| matches!(answer, Some(Ok(_)))),
         "{answers:?}"
     );
     // A replica that missed a command has a different state.
-    let mut lacking = Rig::open(MemoryEngine::new());
+    let mut lacking = CatalogHarness::open(MemoryEngine::new());
     lacking.round(&commands()[..8]);
     assert_ne!(lacking.dump(), rig.dump());
 }

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::planner::Limits;
+use crate::planner::PlannerLimits;
 use crate::{Bootstrap, Placement, PlacementParts, Voter, liveness, machine};
 
 const CLUSTER: &str = "test";
@@ -26,7 +26,7 @@ const CLUSTER: &str = "test";
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
 /// A node with a replica of the placement group.
-pub(super) struct Member {
+pub(super) struct PlacementTestNode {
     pub(super) addr: String,
     pub(super) group: Group,
     pub(super) placement: Arc<Placement>,
@@ -37,12 +37,12 @@ pub(super) struct Member {
 }
 
 /// Dispatches frames by service, as a node does.
-struct Desk {
+struct FrameDispatcher {
     inbox: Arc<Inbox>,
     placement: OnceLock<Arc<Placement>>,
 }
 
-impl Handler for Desk {
+impl Handler for FrameDispatcher {
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         if Service::from_number(frame.service) != Some(Service::Placement) {
             self.inbox.frame(link, frame);
@@ -71,7 +71,7 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
 }
 
 /// Starts a placement group with one node per engine. Node ids start at 1.
-pub(super) async fn start(engines: &[MemoryEngine], initial_nodes: u32) -> BTreeMap<u32, Member> {
+pub(super) async fn start(engines: &[MemoryEngine], initial_nodes: u32) -> BTreeMap<u32, PlacementTestNode> {
     let mut listeners = BTreeMap::new();
     for node in (1..).take(engines.len()) {
         listeners.insert(node, TcpListener::bind("127.0.0.1:0").await.unwrap());
@@ -82,7 +82,7 @@ pub(super) async fn start(engines: &[MemoryEngine], initial_nodes: u32) -> BTree
         .collect();
     let mut members = BTreeMap::new();
     for ((node, listener), engine) in listeners.into_iter().zip(engines) {
-        let member = Member::start(node, listener, engine, &addrs, initial_nodes).await;
+        let member = PlacementTestNode::start(node, listener, engine, &addrs, initial_nodes).await;
         members.insert(node, member);
     }
     let replicas = addrs.keys().map(|node| (replica(*node), *node)).collect();
@@ -90,14 +90,14 @@ pub(super) async fn start(engines: &[MemoryEngine], initial_nodes: u32) -> BTree
     members
 }
 
-impl Member {
+impl PlacementTestNode {
     async fn start(
         node: u32,
         listener: TcpListener,
         engine: &MemoryEngine,
         addrs: &BTreeMap<u32, String>,
         initial_nodes: u32,
-    ) -> Member {
+    ) -> PlacementTestNode {
         let (stop, peers) = (CancellationToken::new(), peers(node));
         let host = Host::open(HostParts {
             engine: Arc::new(engine.clone()),
@@ -129,11 +129,11 @@ impl Member {
             },
             random: [node as u8; 16],
             liveness: liveness::Options::default(),
-            limits: Limits::default(),
+            limits: PlannerLimits::default(),
             clock: Arc::new(move || began.elapsed()),
             shutdown: stop.clone(),
         });
-        let desk = Desk {
+        let desk = FrameDispatcher {
             inbox: host.inbox(),
             placement: OnceLock::from(placement.clone()),
         };
@@ -141,7 +141,7 @@ impl Member {
             cluster_name: CLUSTER.to_owned(),
             links_max: 64,
         };
-        Member {
+        PlacementTestNode {
             addr: addrs[&node].clone(),
             group,
             placement,
@@ -163,7 +163,7 @@ impl Member {
 }
 
 /// Waits for a leader and returns its node id.
-pub(super) async fn leader(members: &BTreeMap<u32, Member>) -> u32 {
+pub(super) async fn leader(members: &BTreeMap<u32, PlacementTestNode>) -> u32 {
     let waiting = members.iter().map(|(node, member)| {
         let (node, mut leadership) = (*node, member.group.watch_leadership());
         tokio::spawn(async move {
@@ -187,7 +187,7 @@ pub(super) async fn leader(members: &BTreeMap<u32, Member>) -> u32 {
         .expect("a leader")
 }
 
-pub(super) fn client(members: &BTreeMap<u32, Member>) -> PlacementClient {
+pub(super) fn client(members: &BTreeMap<u32, PlacementTestNode>) -> PlacementClient {
     let seeds = members.values().map(|member| member.addr.clone());
     PlacementClient::new(peers(0), PlacementOptions::default(), seeds.collect())
 }
@@ -203,7 +203,7 @@ pub(super) async fn ask(
 /// Registers a shard node. A node that is not a member gets an address where nothing listens.
 pub(super) async fn register(
     client: &PlacementClient,
-    members: &BTreeMap<u32, Member>,
+    members: &BTreeMap<u32, PlacementTestNode>,
     node: u32,
 ) -> (u32, Vec<u8>) {
     let addr = members.get(&node).map(|member| member.addr.clone());
@@ -239,7 +239,7 @@ pub(super) async fn map_at(
             wait_ms: 20_000,
             ..FollowMap::default()
         });
-        let answer = client.ask_replica(addr, follow, LIMIT).await.unwrap();
+        let answer = client.call_replica(addr, follow, LIMIT).await.unwrap();
         let PlacementResponseBody::Map(map) = answer else {
             panic!("{answer:?}");
         };

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_ring::{ClusterId, FormatLevel, GroupId, NodeId, Roles};
 
 use crate::catalog::{Catalog, ChangeId, Command, NodeChange, RegisterNode, StorageUuid};
-use crate::controller::{self, Beginning};
-use crate::planner::Limits;
+use crate::controller::{self, ClusterInitSettings};
+use crate::planner::PlannerLimits;
 use crate::reports::Health;
 use crate::{Bootstrap, Voter};
 
-fn decide(catalog: &Catalog, health: &Health, beginning: &Beginning) -> Option<Command> {
-    controller::decide(catalog, health, beginning, Limits::default())
+fn decide(catalog: &Catalog, health: &Health, beginning: &ClusterInitSettings) -> Option<Command> {
+    controller::decide(catalog, health, beginning, PlannerLimits::default())
 }
 
-fn beginning() -> Beginning {
-    Beginning {
+fn beginning() -> ClusterInitSettings {
+    ClusterInitSettings {
         cluster_id: ClusterId([9; 16]),
         voters: (1..=3)
             .map(|node| Voter {
@@ -200,7 +200,7 @@ fn dead_node_is_replaced_and_dead_learner_is_rolled_back() {
 
 #[test]
 fn under_replicated_groups_grow_as_nodes_join() {
-    let alone = Beginning {
+    let alone = ClusterInitSettings {
         voters: beginning().voters[..1].to_vec(),
         bootstrap: Bootstrap {
             initial_nodes: 1,

@@ -5,12 +5,12 @@ use caucus_ring::Revision;
 use proptest::prelude::*;
 
 use crate::grants::{Block, EMPTY, Grants, Raise};
-use crate::view::Applied;
+use crate::view::AppliedCeiling;
 
 const STEP: u64 = 100_000;
 
-fn applied(term: u64, ceiling: u64) -> Applied {
-    Applied {
+fn applied(term: u64, ceiling: u64) -> AppliedCeiling {
+    AppliedCeiling {
         at: Position { term, index: 1 },
         ceiling: Revision(ceiling),
     }
@@ -155,7 +155,7 @@ fn revisions_do_not_overflow() {
 const REPLICAS: usize = 3;
 
 #[derive(Debug, Clone)]
-enum Event {
+enum GrantsEvent {
     /// The leader confirms its leadership for a new request.
     Confirm { count: u32 },
     /// A replica serves the request that it has confirmed, after an arbitrary delay.
@@ -172,22 +172,22 @@ enum Event {
     Restart { replica: usize },
 }
 
-fn event() -> impl Strategy<Value = Event> {
+fn event() -> impl Strategy<Value = GrantsEvent> {
     let replica = 0..REPLICAS;
     let count = prop_oneof![1_u32..50, 40_000_u32..150_000];
     prop_oneof![
-        4 => count.prop_map(|count| Event::Confirm { count }),
-        4 => replica.clone().prop_map(|replica| Event::Answer { replica }),
-        3 => Just(Event::Commit),
-        3 => (replica.clone(), any::<bool>()).prop_map(|(replica, known)| Event::Learn { replica, known }),
-        2 => replica.clone().prop_map(|replica| Event::Apply { replica }),
-        1 => (replica.clone(), any::<bool>()).prop_map(|(replica, kept)| Event::Elect { replica, kept }),
-        1 => replica.prop_map(|replica| Event::Restart { replica }),
+        4 => count.prop_map(|count| GrantsEvent::Confirm { count }),
+        4 => replica.clone().prop_map(|replica| GrantsEvent::Answer { replica }),
+        3 => Just(GrantsEvent::Commit),
+        3 => (replica.clone(), any::<bool>()).prop_map(|(replica, known)| GrantsEvent::Learn { replica, known }),
+        2 => replica.clone().prop_map(|replica| GrantsEvent::Apply { replica }),
+        1 => (replica.clone(), any::<bool>()).prop_map(|(replica, kept)| GrantsEvent::Elect { replica, kept }),
+        1 => replica.prop_map(|replica| GrantsEvent::Restart { replica }),
     ]
 }
 
 #[derive(Default)]
-struct Replica {
+struct GrantsReplica {
     grants: Grants,
     applied: Option<(u64, u64)>,
     /// The term, time and count of the confirmed request that has not been served yet.
@@ -197,26 +197,26 @@ struct Replica {
 
 /// A response: the times of confirmation and response, and the first and last revision.
 #[derive(Debug, Clone, Copy)]
-struct Answered {
+struct GrantRecord {
     confirmed: usize,
     at: usize,
     first: u64,
     last: u64,
 }
 
-struct World {
-    replicas: [Replica; REPLICAS],
+struct GrantsModel {
+    replicas: [GrantsReplica; REPLICAS],
     term: u64,
     leader: usize,
     ceiling: u64,
     now: usize,
-    blocks: Vec<Answered>,
-    lasts: Vec<Answered>,
+    blocks: Vec<GrantRecord>,
+    lasts: Vec<GrantRecord>,
 }
 
-impl World {
-    fn new() -> World {
-        World {
+impl GrantsModel {
+    fn new() -> GrantsModel {
+        GrantsModel {
             replicas: Default::default(),
             term: 1,
             leader: 0,
@@ -227,17 +227,17 @@ impl World {
         }
     }
 
-    fn step(&mut self, event: &Event) {
+    fn step(&mut self, event: &GrantsEvent) {
         self.now += 1;
         match *event {
-            Event::Confirm { count } => {
+            GrantsEvent::Confirm { count } => {
                 let (committed, leader) = (self.committed(), &mut self.replicas[self.leader]);
                 leader.applied = Some(committed);
                 leader.confirmed = Some((self.term, self.now, count));
             }
-            Event::Answer { replica } => self.answer(replica),
-            Event::Commit => self.commit(|raise, term| raise.term == term),
-            Event::Learn { replica, known } => {
+            GrantsEvent::Answer { replica } => self.answer(replica),
+            GrantsEvent::Commit => self.commit(|raise, term| raise.term == term),
+            GrantsEvent::Learn { replica, known } => {
                 let replica = &mut self.replicas[replica];
                 match replica.raise.take() {
                     Some((raise, true)) if known => replica.grants.raised(raise),
@@ -245,13 +245,13 @@ impl World {
                     None => {}
                 }
             }
-            Event::Apply { replica } => self.replicas[replica].applied = Some(self.committed()),
-            Event::Elect { replica, kept } => {
+            GrantsEvent::Apply { replica } => self.replicas[replica].applied = Some(self.committed()),
+            GrantsEvent::Elect { replica, kept } => {
                 self.commit(|raise, term| kept && raise.term == term);
                 (self.leader, self.term) = (replica, self.term + 1);
             }
-            Event::Restart { replica } => {
-                self.replicas[replica] = Replica::default();
+            GrantsEvent::Restart { replica } => {
+                self.replicas[replica] = GrantsReplica::default();
                 if self.leader == replica {
                     self.term += 1;
                 }
@@ -285,7 +285,7 @@ impl World {
         if !replica.grants.confirmed(term, || applied(at, ceiling)) {
             return;
         }
-        let answered = |first, last| Answered {
+        let answered = |first, last| GrantRecord {
             confirmed,
             at: self.now,
             first,
@@ -345,7 +345,7 @@ proptest! {
 
     #[test]
     fn leader_changes_grant_nothing_twice(events in prop::collection::vec(event(), 1..120)) {
-        let mut world = World::new();
+        let mut world = GrantsModel::new();
         for event in &events {
             world.step(event);
         }

@@ -142,7 +142,7 @@ async fn pending_map_request_returns_on_leader_change() {
             wait_ms: 60_000,
             term: before + 1,
         });
-        asking.ask_replica(&addr, follow, 2 * LIMIT).await
+        asking.call_replica(&addr, follow, 2 * LIMIT).await
     });
     let asked = members[&first].group.hand_over(replica(other)).await;
     asked.unwrap();

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use aws_lc_rs::rand;
-use caucus_accounts::{Change, Changing, Duty, Refusal};
+use caucus_accounts::{Change, ChangeEnvelope, ClusterPrivilege, Refusal};
 use caucus_api::placement::operate::Operation;
-use caucus_client::Known;
+use caucus_client::AuthSnapshot;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use prost::Message;
 use tokio::time::Instant;
 
-use super::Asks;
+use super::AuthAction;
 use super::passwords::PASSWORD_BYTES_MAX;
 use crate::Frontend;
 
 /// The accounts that a caller wants to read.
 #[derive(Debug, Clone, Copy)]
-pub enum About<'a> {
+pub enum AccountSelector<'a> {
     /// All users and roles.
     All,
     /// A user.
@@ -27,7 +27,7 @@ pub enum About<'a> {
 
 /// The error of a change to users or roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unchanged {
+pub enum AccountChangeError {
     /// The current state of the accounts does not allow the change.
     Refused(Refusal),
     /// Any other rejection, with an error code and a message.
@@ -36,15 +36,15 @@ pub enum Unchanged {
     Failed(Error),
 }
 
-impl From<Error> for Unchanged {
-    fn from(error: Error) -> Unchanged {
-        Unchanged::Failed(error)
+impl From<Error> for AccountChangeError {
+    fn from(error: Error) -> AccountChangeError {
+        AccountChangeError::Failed(error)
     }
 }
 
 impl Frontend {
     /// Returns the current users and roles. Requires the `admin` privilege, except for the caller's own user and roles.
-    pub async fn accounts(&self, about: About<'_>, deadline: Instant) -> Result<Arc<Known>, Error> {
+    pub async fn accounts(&self, about: AccountSelector<'_>, deadline: Instant) -> Result<Arc<AuthSnapshot>, Error> {
         let known = self.newest_accounts(deadline).await?;
         let own = self.principal().name();
         let has = |role: &str| {
@@ -52,20 +52,20 @@ impl Frontend {
             user.roles.iter().find(|has| *has == role)
         };
         let is_own = match about {
-            About::All => false,
-            About::User(user) => own == Some(user),
-            About::Role(role) => has(role).is_some(),
+            AccountSelector::All => false,
+            AccountSelector::User(user) => own == Some(user),
+            AccountSelector::Role(role) => has(role).is_some(),
         };
-        let asks = match is_own {
-            true => Asks::SignedIn,
-            false => Asks::Duty(Duty::Admin),
+        let auth_action = match is_own {
+            true => AuthAction::SignedIn,
+            false => AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
         };
-        self.allow(asks, deadline).await?;
+        self.allow(auth_action, deadline).await?;
         Ok(known)
     }
 
     /// Returns the current accounts without a permission check, for public information.
-    pub async fn newest_accounts(&self, deadline: Instant) -> Result<Arc<Known>, Error> {
+    pub async fn newest_accounts(&self, deadline: Instant) -> Result<Arc<AuthSnapshot>, Error> {
         let is_new = self.shared.roster.refresh(deadline).await;
         let known = self.shared.roster.now().clone();
         known.filter(|_| is_new).ok_or_else(|| Error {
@@ -81,20 +81,20 @@ impl Frontend {
         &self,
         change: Change,
         deadline: Instant,
-    ) -> Result<u64, Unchanged> {
-        self.allow(Asks::Duty(Duty::Admin), deadline).await?;
+    ) -> Result<u64, AccountChangeError> {
+        self.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
         let (did, whom) = change.told();
         let draft = self.draft(did, || whom.into());
         let work = self.change_allowed(change, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 
-    async fn change_allowed(&self, change: Change, deadline: Instant) -> Result<u64, Unchanged> {
-        let change = Changing {
+    async fn change_allowed(&self, change: Change, deadline: Instant) -> Result<u64, AccountChangeError> {
+        let change = ChangeEnvelope {
             change: Some(change),
         };
-        let asked = Operation::ChangeAccounts(change.encode_to_vec().into());
-        let operated = self.shared.router.operate(asked, deadline).await;
+        let requested = Operation::ChangeAccounts(change.encode_to_vec().into());
+        let operated = self.shared.router.operate(requested, deadline).await;
         let operated = operated.map_err(|error| Error {
             reason: Reason::Unavailable(error.to_string()),
             outcome: Outcome::Unknown,
@@ -103,18 +103,18 @@ impl Frontend {
             let known = Refusal::ALL.into_iter();
             let known = known.clone().find(|known| known.word() == operated.refusal);
             return Err(match known {
-                Some(refusal) => Unchanged::Refused(refusal),
-                None => Unchanged::Other(operated.refusal, operated.detail),
+                Some(refusal) => AccountChangeError::Refused(refusal),
+                None => AccountChangeError::Other(operated.refusal, operated.detail),
             });
         }
-        self.shared.roster.hear(operated.change);
+        self.shared.roster.observe(operated.change);
         // If this refresh fails, the roster catches up in the background.
         self.shared.roster.refresh(deadline).await;
         Ok(operated.change)
     }
 
     /// Enables authentication.
-    pub async fn guard(&self, deadline: Instant) -> Result<u64, Unchanged> {
+    pub async fn guard(&self, deadline: Instant) -> Result<u64, AccountChangeError> {
         let mut secret = [0; 32];
         rand::fill(&mut secret).map_err(|_| Error {
             reason: Reason::Unavailable(
@@ -123,7 +123,7 @@ impl Frontend {
             outcome: Outcome::NotApplied,
         })?;
         let secret = secret.to_vec().into();
-        self.change_accounts(Change::TurnOn(secret), deadline).await
+        self.change_accounts(Change::EnableAuth(secret), deadline).await
     }
 
     /// Hashes a password for storage.

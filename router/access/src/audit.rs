@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 
-use super::{Asks, Unchanged};
+use super::{AuthAction, AccountChangeError};
 use crate::Frontend;
 use crate::json::name;
 
@@ -33,15 +33,15 @@ impl Audit {
 }
 
 /// An audit line that lacks only its result.
-pub(super) struct Draft(Value);
+pub(super) struct AuditDraft(Value);
 
 /// Maps an error to the `result` field of an audit line.
-pub(super) trait Fate {
-    fn fate(&self) -> &'static str;
+pub(super) trait AuditResult {
+    fn audit_result(&self) -> &'static str;
 }
 
-impl Fate for Error {
-    fn fate(&self) -> &'static str {
+impl AuditResult for Error {
+    fn audit_result(&self) -> &'static str {
         match self.outcome {
             Outcome::Unknown => "unknown",
             Outcome::Read | Outcome::NotApplied => "failed",
@@ -49,26 +49,26 @@ impl Fate for Error {
     }
 }
 
-impl Fate for LeaseError {
-    fn fate(&self) -> &'static str {
+impl AuditResult for LeaseError {
+    fn audit_result(&self) -> &'static str {
         match self {
-            LeaseError::Store(error) => error.fate(),
+            LeaseError::Store(error) => error.audit_result(),
             LeaseError::NotFound | LeaseError::Exists => "failed",
         }
     }
 }
 
-impl Fate for Unchanged {
-    fn fate(&self) -> &'static str {
+impl AuditResult for AccountChangeError {
+    fn audit_result(&self) -> &'static str {
         match self {
-            Unchanged::Failed(error) => error.fate(),
-            Unchanged::Refused(_) | Unchanged::Other(..) => "failed",
+            AccountChangeError::Failed(error) => error.audit_result(),
+            AccountChangeError::Refused(_) | AccountChangeError::Other(..) => "failed",
         }
     }
 }
 
-impl Fate for caucus_client::PlacementError {
-    fn fate(&self) -> &'static str {
+impl AuditResult for caucus_client::PlacementError {
+    fn audit_result(&self) -> &'static str {
         "failed"
     }
 }
@@ -81,7 +81,7 @@ impl Frontend {
     }
 
     /// Starts an audit line. Returns `None` if the audit log is disabled or the principal is the system.
-    pub(super) fn draft(&self, did: &str, about: impl FnOnce() -> Value) -> Option<Draft> {
+    pub(super) fn draft(&self, did: &str, about: impl FnOnce() -> Value) -> Option<AuditDraft> {
         if !self.is_audited() || self.is_system() {
             return None;
         }
@@ -98,12 +98,12 @@ impl Frontend {
         if !about.is_null() {
             line["about"] = about;
         }
-        Some(Draft(line))
+        Some(AuditDraft(line))
     }
 
     /// Completes an audit line and queues it.
-    pub(super) async fn note(&self, draft: Option<Draft>, result: &str) {
-        if let Some(Draft(mut line)) = draft
+    pub(super) async fn note(&self, draft: Option<AuditDraft>, result: &str) {
+        if let Some(AuditDraft(mut line)) = draft
             && let Some(Audit(lines)) = &self.shared.audit
         {
             line["result"] = result.into();
@@ -114,37 +114,37 @@ impl Frontend {
 
     /// Records a result in the audit log and returns it. Takes the result rather than the future, which would be stored
     /// twice.
-    pub(super) async fn noted<T, E: Fate>(
+    pub(super) async fn audited<T, E: AuditResult>(
         &self,
-        draft: Option<Draft>,
+        draft: Option<AuditDraft>,
         done: Result<T, E>,
     ) -> Result<T, E> {
         if draft.is_some() {
-            let result = done.as_ref().map_or_else(E::fate, |_| "done");
+            let result = done.as_ref().map_or_else(E::audit_result, |_| "done");
             self.note(draft, result).await;
         }
         done
     }
 
     /// Records a permission denial.
-    pub(super) async fn note_denial(&self, asks: &Asks<'_>) {
+    pub(super) async fn audit_denial(&self, auth_action: &AuthAction<'_>) {
         let access = |access| match access {
             Access::Read => "read",
             Access::Write | Access::ReadWrite => "write",
         };
-        let draft = match asks {
-            Asks::SignedIn => self.draft("enter", || Value::Null),
-            Asks::Compact => self.draft("compact", || Value::Null),
-            Asks::Lease(id) => self.draft("use_lease", || id.to_string().into()),
-            Asks::Duty(duty) => {
+        let draft = match auth_action {
+            AuthAction::SignedIn => self.draft("enter", || Value::Null),
+            AuthAction::Compact => self.draft("compact", || Value::Null),
+            AuthAction::Lease(id) => self.draft("use_lease", || id.to_string().into()),
+            AuthAction::ClusterPrivilege(duty) => {
                 let duty = format!("{duty:?}").to_lowercase();
                 self.draft(&duty, || Value::Null)
             }
-            Asks::Key(wanted, key) => self.draft(access(*wanted), || keys([*key].into_iter())),
-            Asks::Range(wanted, start, end) => {
+            AuthAction::Key(wanted, key) => self.draft(access(*wanted), || keys([*key].into_iter())),
+            AuthAction::Range(wanted, start, end) => {
                 self.draft(access(*wanted), || Value::from(vec![range(start, end)]))
             }
-            Asks::Txn(txn) => self.draft("txn", || written(txn)),
+            AuthAction::Txn(txn) => self.draft("txn", || written(txn)),
         };
         self.note(draft, "denied").await;
     }
@@ -192,10 +192,10 @@ fn collect(txn: &Txn, found: &mut Vec<Value>) {
             Some(TxnOp::Change(change)) => found.push(one(&change.key)),
             Some(TxnOp::Sequence(sequence)) => found.push(one(&sequence.prefix)),
             Some(TxnOp::Remove(remove)) => found.extend(remove.span.as_ref().map(span)),
-            Some(TxnOp::Znodes(asked)) => {
-                let written = asked.steps.iter();
+            Some(TxnOp::Znodes(requested)) => {
+                let written = requested.steps.iter();
                 let written = written.filter(|step| step.kind() != ZnodeStepKind::Check);
-                found.extend(written.map(|step| one(&znode::key_of_step(&asked.root, step))));
+                found.extend(written.map(|step| one(&znode::key_of_step(&requested.root, step))));
             }
             Some(TxnOp::Txn(inner)) => collect(inner, found),
             Some(TxnOp::Range(_) | TxnOp::Lease(_)) | None => {}

@@ -28,11 +28,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const OVERLOAD_MAX: Duration = Duration::from_secs(40);
 /// The backoff after a page was rejected.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(500);
-const SILENT: &str = "timed out waiting for the changes of a group";
+const CHANGES_TIMED_OUT: &str = "timed out waiting for the changes of a group";
 
 /// The parameters of a backup read.
 #[derive(Debug, Clone, Default)]
-pub struct Wanted {
+pub struct BackupSelection {
     /// The revision to read at; `None` for the current one.
     pub revision: Option<Revision>,
     /// Selects only the changes after this revision.
@@ -48,7 +48,7 @@ pub enum ContentsError {
     #[error("{0}")]
     Compacted(String),
     /// A group did not answer the watch before the deadline.
-    #[error("{SILENT}")]
+    #[error("{CHANGES_TIMED_OUT}")]
     Silent,
     /// A request to the store failed or was denied.
     #[error("{}", .0.reason)]
@@ -86,7 +86,7 @@ impl Frontend {
     /// [`ContentsError::Compacted`] if the past that is wanted is forgotten, or the groups don't answer.
     pub async fn contents(
         &self,
-        wanted: Wanted,
+        wanted: BackupSelection,
         deadline: Instant,
     ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
         // List leases before choosing the revision, so that any key at that revision has one of these leases or a newer
@@ -108,7 +108,7 @@ impl Frontend {
             Entry::from(Kind::Lease(lease)).append(&mut first);
         }
         let rest = match wanted.after {
-            Some(after) => Rest::Changes(self.changes(after, revision, deadline).await?),
+            Some(after) => BackupRemainder::ChangeReader(self.changes(after, revision, deadline).await?),
             None => {
                 let listing = Listing {
                     start: wanted.from,
@@ -117,13 +117,13 @@ impl Frontend {
                     read_ahead: Some(ReadAhead::default()),
                     ..Listing::default()
                 };
-                let mut keys = Keys {
+                let mut keys = KeyPager {
                     router: self.clone(),
                     timeout: self.options().timeout,
                     listing,
                 };
                 let page = keys.page(deadline).await?;
-                Rest::Page(page, keys)
+                BackupRemainder::Page(page, keys)
             }
         };
         let first = futures::stream::iter([first.freeze()].into_iter().filter(|b| !b.is_empty()));
@@ -135,7 +135,7 @@ impl Frontend {
         after: Revision,
         until: Revision,
         deadline: Instant,
-    ) -> Result<Changes, ContentsError> {
+    ) -> Result<ChangeReader, ContentsError> {
         let mut watches = self.watches();
         let spec = WatchSpec {
             start: Bytes::new(),
@@ -150,8 +150,8 @@ impl Frontend {
             watches.open(0, &spec, deadline).await?;
             watches.reach(0, until);
             // Wait for the first update, because compaction is reported before any event.
-            let told = timeout_at(deadline, watches.next()).await;
-            match told.map(|message| message.update) {
+            let result = timeout_at(deadline, watches.next()).await;
+            match result.map(|message| message.update) {
                 Ok(WatchUpdate::Ended(WatchEnd::Compacted { revision })) => {
                     let why = format!("the history before revision {revision} is compacted");
                     return Err(ContentsError::Compacted(why));
@@ -160,7 +160,7 @@ impl Frontend {
                 Err(_) => return Err(ContentsError::Silent),
             }
         }
-        Ok(Changes {
+        Ok(ChangeReader {
             watches,
             first,
             through: after.0,
@@ -170,24 +170,24 @@ impl Frontend {
 }
 
 /// The part of the backup that remains to be sent.
-enum Rest {
-    Page(Page, Keys),
+enum BackupRemainder {
+    Page(Page, KeyPager),
     /// The next page is being read. The read stops when the client disconnects.
-    Coming(AbortOnDropHandle<(Result<Page, Error>, Keys)>),
-    Changes(Changes),
+    Coming(AbortOnDropHandle<(Result<Page, Error>, KeyPager)>),
+    ChangeReader(ChangeReader),
     Nothing,
 }
 
-struct Keys {
+struct KeyPager {
     router: Frontend,
     /// The timeout per page.
     timeout: Duration,
     listing: Listing,
 }
 
-impl Keys {
+impl KeyPager {
     /// Reads a page after the first, and retries while the nodes reject long listings.
-    async fn next_page(mut self) -> (Result<Page, Error>, Keys) {
+    async fn next_page(mut self) -> (Result<Page, Error>, KeyPager) {
         let give_up = Instant::now() + OVERLOAD_MAX;
         loop {
             let page = self.page(Instant::now() + self.timeout).await;
@@ -213,7 +213,7 @@ impl Keys {
     }
 }
 
-struct Changes {
+struct ChangeReader {
     watches: Watches,
     /// The first update, which was received before the stream started.
     first: Option<WatchUpdate>,
@@ -222,18 +222,18 @@ struct Changes {
     until: u64,
 }
 
-async fn next(rest: Rest) -> Option<(Bytes, Rest)> {
+async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
     let (page, mut keys) = match rest {
-        Rest::Nothing => return None,
-        Rest::Changes(changes) => return Some(next_changes(changes).await),
-        Rest::Page(page, keys) => (page, keys),
-        Rest::Coming(page) => match page.await {
+        BackupRemainder::Nothing => return None,
+        BackupRemainder::ChangeReader(changes) => return Some(next_changes(changes).await),
+        BackupRemainder::Page(page, keys) => (page, keys),
+        BackupRemainder::Coming(page) => match page.await {
             Ok((Ok(page), keys)) => (page, keys),
-            Ok((Err(error), _)) => return Some((failed(error.to_string()), Rest::Nothing)),
+            Ok((Err(error), _)) => return Some((failed(error.to_string()), BackupRemainder::Nothing)),
             Err(_) => {
                 return Some((
                     failed("the node is shutting down".to_owned()),
-                    Rest::Nothing,
+                    BackupRemainder::Nothing,
                 ));
             }
         },
@@ -249,10 +249,10 @@ async fn next(rest: Rest) -> Option<(Bytes, Rest)> {
         Entry::from(Kind::Key(item)).append(&mut out);
     }
     let rest = match rest {
-        Some(next) => Rest::Coming(next),
+        Some(next) => BackupRemainder::Coming(next),
         None => {
             Entry::from(Kind::End(End { revision })).append(&mut out);
-            Rest::Nothing
+            BackupRemainder::Nothing
         }
     };
     Some((out.freeze(), rest))
@@ -263,7 +263,7 @@ fn size(item: &Item) -> usize {
     item.key.len() + value + 64
 }
 
-async fn next_changes(mut changes: Changes) -> (Bytes, Rest) {
+async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
     let mut out = BytesMut::new();
     if changes.through < changes.until {
         let update = match changes.first.take() {
@@ -275,8 +275,8 @@ async fn next_changes(mut changes: Changes) -> (Bytes, Rest) {
         };
         let (events, through) = match update {
             Ok(WatchUpdate::Events { events, through }) => (events, through),
-            Ok(WatchUpdate::Ended(end)) => return (failed(format!("{end:?}")), Rest::Nothing),
-            Err(_) => return (failed(SILENT.to_owned()), Rest::Nothing),
+            Ok(WatchUpdate::Ended(end)) => return (failed(format!("{end:?}")), BackupRemainder::Nothing),
+            Err(_) => return (failed(CHANGES_TIMED_OUT.to_owned()), BackupRemainder::Nothing),
         };
         for event in events
             .iter()
@@ -298,11 +298,11 @@ async fn next_changes(mut changes: Changes) -> (Bytes, Rest) {
         changes.through = through;
     }
     if changes.through < changes.until {
-        return (out.freeze(), Rest::Changes(changes));
+        return (out.freeze(), BackupRemainder::ChangeReader(changes));
     }
     let revision = changes.until;
     Entry::from(Kind::End(End { revision })).append(&mut out);
-    (out.freeze(), Rest::Nothing)
+    (out.freeze(), BackupRemainder::Nothing)
 }
 
 fn failed(why: String) -> Bytes {

@@ -7,13 +7,13 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use caucus_accounts::Accounts;
-use caucus_client::Known;
+use caucus_client::AuthSnapshot;
 use caucus_router::Denial;
 use http::header::{AUTHORIZATION, COOKIE as COOKIES};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
 
-use super::{Caller, Principal, tokens};
+use super::{CallerIdentity, Principal, tokens};
 use crate::Frontend;
 
 /// The cookie in which the console stores its token.
@@ -24,7 +24,7 @@ const TOKEN_HEADERS: [&str; 3] = [
     "grpc-metadata-token",
     "grpc-metadata-authorization",
 ];
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The remote end of a connection.
 #[derive(Debug, Clone)]
@@ -36,37 +36,37 @@ pub struct Peer {
     /// Whether the connection uses TLS.
     pub is_encrypted: bool,
     /// The connection's last authenticated user.
-    pub seen: Seen,
+    pub seen: CachedAuth,
 }
 
 /// Caches the user of a connection's last request, because the next request almost always has the same one.
 #[derive(Debug, Clone, Default)]
-pub struct Seen(Arc<Mutex<Option<Last>>>);
+pub struct CachedAuth(Arc<Mutex<Option<LastAuth>>>);
 
 #[derive(Debug)]
-struct Last {
+struct LastAuth {
     /// The header value that carried the credentials.
     shown: HeaderValue,
     /// The accounts version at which the credentials were valid.
     version: u64,
     at: Instant,
-    caller: Arc<Caller>,
+    caller: Arc<CallerIdentity>,
 }
 
 /// The TTL of a cached authentication. It is short because the token may expire.
-const SEEN_FOR: Duration = Duration::from_secs(5);
+const AUTH_CACHE_TTL: Duration = Duration::from_secs(5);
 
-impl Seen {
-    fn caller(&self, shown: &HeaderValue, version: u64) -> Option<Arc<Caller>> {
+impl CachedAuth {
+    fn caller(&self, shown: &HeaderValue, version: u64) -> Option<Arc<CallerIdentity>> {
         let last = self.0.lock().expect("the mutex is not poisoned");
         let last = last.as_ref().filter(|last| {
-            last.version == version && last.shown == shown && last.at.elapsed() < SEEN_FOR
+            last.version == version && last.shown == shown && last.at.elapsed() < AUTH_CACHE_TTL
         });
         last.map(|last| last.caller.clone())
     }
 
-    fn remember(&self, shown: HeaderValue, version: u64, caller: Arc<Caller>) {
-        let last = Last {
+    fn remember(&self, shown: HeaderValue, version: u64, caller: Arc<CallerIdentity>) {
+        let last = LastAuth {
             shown,
             version,
             at: Instant::now(),
@@ -76,7 +76,7 @@ impl Seen {
     }
 }
 
-enum Shown {
+enum PresentedCredentials {
     Token(String),
     Password(String, String),
 }
@@ -86,9 +86,9 @@ impl Frontend {
     /// audit log are both disabled.
     pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Frontend> {
         let from = Some(peer.address);
-        if !self.is_guarded() {
+        if !self.is_auth_enabled() {
             let principal = Principal::Anonymous(Denial::NotSignedIn);
-            let caller = || self.for_caller(Arc::new(Caller { principal, from }));
+            let caller = || self.for_caller(Arc::new(CallerIdentity { principal, from }));
             return self.is_audited().then(caller);
         }
         let shown = headers
@@ -105,7 +105,7 @@ impl Frontend {
             *rights = found.map(|found| (version, found));
         }
         let is_user = matches!(principal, Principal::User { .. });
-        let caller = Arc::new(Caller { principal, from });
+        let caller = Arc::new(CallerIdentity { principal, from });
         // `version` may be older than the one checked against, which only causes another check.
         if let Some(shown) = shown.filter(|_| is_user) {
             peer.seen.remember(shown.clone(), version, caller.clone());
@@ -124,7 +124,7 @@ impl Frontend {
                 return Principal::Anonymous(Denial::NotSignedIn);
             }
             if !roster.refresh(deadline).await {
-                sleep(ASK_AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         };
         let Some(shown) = shown(headers) else {
@@ -152,11 +152,11 @@ impl Frontend {
         }
     }
 
-    async fn authenticate(&self, known: &Known, shown: &Shown) -> Principal {
+    async fn authenticate(&self, known: &AuthSnapshot, shown: &PresentedCredentials) -> Principal {
         let accounts = known.accounts();
         let (name, password) = match shown {
-            Shown::Token(token) => return tokens::read(accounts, token, self.now_s()),
-            Shown::Password(name, password) => (name, password),
+            PresentedCredentials::Token(token) => return tokens::read(accounts, token, self.now_s()),
+            PresentedCredentials::Password(name, password) => (name, password),
         };
         match self.shared.passwords.check(accounts, name, password).await {
             Ok(Some(since)) => Principal::User {
@@ -180,7 +180,7 @@ impl Frontend {
     }
 }
 
-fn shown(headers: &HeaderMap) -> Option<Shown> {
+fn shown(headers: &HeaderMap) -> Option<PresentedCredentials> {
     let text = |name: &str| headers.get(name)?.to_str().ok();
     if let Some(authorization) = text(AUTHORIZATION.as_str()) {
         return Some(authorized(authorization.trim()));
@@ -191,17 +191,17 @@ fn shown(headers: &HeaderMap) -> Option<Shown> {
     let pairs = text(COOKIES.as_str())?.split(';');
     let mut pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
     let (_, token) = pairs.find(|(name, _)| *name == COOKIE)?;
-    Some(Shown::Token(token.to_owned()))
+    Some(PresentedCredentials::Token(token.to_owned()))
 }
 
 /// Parses `Basic …`, `Bearer …`, or a bare token as etcd clients send it.
-fn authorized(value: &str) -> Shown {
+fn authorized(value: &str) -> PresentedCredentials {
     let Some((scheme, rest)) = value.split_once(' ') else {
-        return Shown::Token(value.to_owned());
+        return PresentedCredentials::Token(value.to_owned());
     };
     let rest = rest.trim();
     if !scheme.eq_ignore_ascii_case("basic") {
-        return Shown::Token(rest.to_owned());
+        return PresentedCredentials::Token(rest.to_owned());
     }
     let pair = BASE64_STANDARD.decode(rest).ok();
     let pair = pair.and_then(|pair| String::from_utf8(pair).ok());
@@ -210,7 +210,7 @@ fn authorized(value: &str) -> Shown {
         // No user has an empty name, so authentication fails.
         None => ("", ""),
     };
-    Shown::Password(name.to_owned(), password.to_owned())
+    PresentedCredentials::Password(name.to_owned(), password.to_owned())
 }
 
 /// Returns the `Set-Cookie` value that stores or clears a token. The cookie is hidden from scripts and is not sent with
@@ -224,26 +224,26 @@ pub fn cookie(token: &str, lives_s: u64, is_encrypted: bool) -> String {
 mod tests {
     use super::*;
 
-    fn told(name: &'static str, value: &'static str) -> String {
+    fn parsed(name: &'static str, value: &'static str) -> String {
         let mut headers = HeaderMap::new();
         headers.insert(name, value.parse().expect("a value"));
         match shown(&headers) {
             None => "nothing".to_owned(),
-            Some(Shown::Token(token)) => format!("token {token}"),
-            Some(Shown::Password(name, password)) => format!("{name}: {password}"),
+            Some(PresentedCredentials::Token(token)) => format!("token {token}"),
+            Some(PresentedCredentials::Password(name, password)) => format!("{name}: {password}"),
         }
     }
 
     #[test]
     fn credentials_are_parsed_from_all_supported_headers() {
-        assert_eq!(told("authorization", "Bearer abc"), "token abc");
-        assert_eq!(told("authorization", "bearer  abc "), "token abc");
-        assert_eq!(told("authorization", "abc"), "token abc");
-        assert_eq!(told("authorization", "Basic YW5uOmE6Yg=="), "ann: a:b");
-        assert_eq!(told("authorization", "Basic ???"), ": ");
-        assert_eq!(told("token", "abc"), "token abc");
-        assert_eq!(told("grpc-metadata-token", "abc"), "token abc");
-        assert_eq!(told("cookie", "a=b; caucus_session=abc"), "token abc");
-        assert_eq!(told("cookie", "a=b"), "nothing");
+        assert_eq!(parsed("authorization", "Bearer abc"), "token abc");
+        assert_eq!(parsed("authorization", "bearer  abc "), "token abc");
+        assert_eq!(parsed("authorization", "abc"), "token abc");
+        assert_eq!(parsed("authorization", "Basic YW5uOmE6Yg=="), "ann: a:b");
+        assert_eq!(parsed("authorization", "Basic ???"), ": ");
+        assert_eq!(parsed("token", "abc"), "token abc");
+        assert_eq!(parsed("grpc-metadata-token", "abc"), "token abc");
+        assert_eq!(parsed("cookie", "a=b; caucus_session=abc"), "token abc");
+        assert_eq!(parsed("cookie", "a=b"), "nothing");
     }
 }

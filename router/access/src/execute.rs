@@ -16,7 +16,7 @@ impl Frontend {
         txn: TxnBuilder,
         name: Option<IdempotencyKey>,
         deadline: Instant,
-    ) -> Result<Done, Error> {
+    ) -> Result<ExecutedTxn, Error> {
         let transacted = self.txn(txn.build(), name, deadline).await?;
         let done = transacted.done;
         if done.forgotten {
@@ -26,7 +26,7 @@ impl Frontend {
                 outcome: Outcome::Unknown,
             });
         }
-        Ok(Done {
+        Ok(ExecutedTxn {
             held: done.path.first().copied().unwrap_or_default(),
             revision: Revision(done.revision),
             store: transacted.revision,
@@ -39,7 +39,7 @@ impl Frontend {
 
 /// The result of a transaction.
 #[derive(Debug)]
-pub struct Done {
+pub struct ExecutedTxn {
     /// Whether the compares succeeded.
     pub held: bool,
     /// The transaction's revision.
@@ -53,9 +53,9 @@ pub struct Done {
     answers: Vec<Answer>,
 }
 
-impl Done {
+impl ExecutedTxn {
     /// Returns an error if an operation was invalid.
-    pub fn possible(self) -> Result<Done, Error> {
+    pub fn possible(self) -> Result<ExecutedTxn, Error> {
         match &self.problem {
             None => Ok(self),
             Some(problem) => Err(Error {

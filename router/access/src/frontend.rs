@@ -3,47 +3,47 @@
 use std::fmt;
 use std::sync::Arc;
 
-use caucus_client::Roster;
+use caucus_client::AuthCache;
 use caucus_router::Router;
 use caucus_tls::LogBudget;
 
 use crate::extensions::Extensions;
-use crate::quiet::Quiet;
-use crate::{Account, Audit, Caller, Passwords};
+use crate::progress::ProgressCache;
+use crate::{UsageTracker, Audit, CallerIdentity, Passwords};
 
 /// A router that acts for one principal and enforces its permissions (`access`). Clones are cheap.
 #[derive(Clone)]
 pub struct Frontend {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) caller: Arc<Caller>,
+    pub(crate) shared: Arc<FrontendShared>,
+    pub(crate) caller: Arc<CallerIdentity>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct FrontendShared {
     pub(crate) router: Router,
-    pub(crate) roster: Roster,
+    pub(crate) roster: AuthCache,
     pub(crate) audit: Option<Audit>,
     pub(crate) passwords: Passwords,
     pub(crate) authentication_log: LogBudget,
     pub(crate) denial_log: LogBudget,
-    pub(crate) account: Account,
-    pub(crate) quiet: Quiet,
+    pub(crate) account: UsageTracker,
+    pub(crate) progress: ProgressCache,
     extensions: Extensions,
 }
 
 impl Frontend {
     /// Creates an anonymous handle. A node shares one between all protocols; its own work uses
     /// [`as_system`](Self::as_system).
-    pub fn new(router: Router, roster: Roster, audit: Option<Audit>) -> Frontend {
+    pub fn new(router: Router, roster: AuthCache, audit: Option<Audit>) -> Frontend {
         Frontend {
-            shared: Arc::new(Shared {
+            shared: Arc::new(FrontendShared {
                 router,
                 roster,
                 audit,
                 passwords: Passwords::default(),
                 authentication_log: LogBudget::default(),
                 denial_log: LogBudget::default(),
-                account: Account::default(),
-                quiet: Quiet::default(),
+                account: UsageTracker::default(),
+                progress: ProgressCache::default(),
                 extensions: Extensions::default(),
             }),
             caller: Arc::default(),

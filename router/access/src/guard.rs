@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_accounts::{Access, Duty};
+use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{HealthSummary, Load, Operated, Reported};
 use caucus_api::shard::{self, Reply, Span, Sparing, Txn, Write};
@@ -17,8 +17,8 @@ use caucus_router::{
 };
 use tokio::time::Instant;
 
-use super::Asks;
-use super::audit::{self, Draft};
+use super::AuthAction;
+use super::audit::{self, AuditDraft};
 use crate::Frontend;
 
 /// Key operations, with the same semantics as the router's.
@@ -32,14 +32,14 @@ impl Frontend {
     ) -> Result<Written, Error> {
         self.enter(of_write(&write), deadline).await?;
         self.allow_leases_of_write(&write, deadline).await?;
-        self.has_room(&write, deadline).await?;
+        self.check_quota(&write, deadline).await?;
         let did = match &write.action {
             Some(WriteAction::Delete(_)) => "delete",
             _ => "put",
         };
         let draft = self.draft(did, || audit::keys([&write.key[..]].into_iter()));
         let work = self.shared.router.write(write, name, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 
     /// Deletes a key if it exists. The deletion requires write permission.
@@ -48,10 +48,10 @@ impl Frontend {
         key: Bytes,
         deadline: Instant,
     ) -> Result<Option<Written>, Error> {
-        self.enter(Asks::Key(Access::Write, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Write, &key), deadline).await?;
         let draft = self.draft("delete", || audit::keys([&key[..]].into_iter()));
         let work = self.shared.router.delete_if_there(key, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 
     /// Reads one key. The read requires read permission.
@@ -62,7 +62,7 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
         self.shared.router.get(key, head, at_least, deadline).await
     }
 
@@ -75,7 +75,7 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
         let read = self.shared.router.get_at(key, head, at, at_least, deadline);
         read.await
     }
@@ -88,7 +88,7 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<(Read, Option<shard::Record>), Error> {
-        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
         let read = self
             .shared
             .router
@@ -104,7 +104,7 @@ impl Frontend {
         at: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
         self.shared.router.get_near(key, head, at, deadline).await
     }
 
@@ -116,7 +116,7 @@ impl Frontend {
         limit: usize,
         deadline: Instant,
     ) -> Result<(shard::Changes, Revision), Error> {
-        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
         let history = self.shared.router.history(key, below, limit, deadline);
         history.await
     }
@@ -128,8 +128,8 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Page, Error> {
-        let asks = Asks::Range(Access::Read, &listing.start, &listing.end);
-        self.enter(asks, deadline).await?;
+        let auth_action = AuthAction::Range(Access::Read, &listing.start, &listing.end);
+        self.enter(auth_action, deadline).await?;
         self.shared.router.list(listing, at_least, deadline).await
     }
 
@@ -140,12 +140,12 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
-        self.enter(Asks::Txn(&txn), deadline).await?;
+        self.enter(AuthAction::Txn(&txn), deadline).await?;
         self.allow_leases_of_txn(&mut txn, deadline).await?;
-        self.has_room_for_txn(&txn, deadline).await?;
+        self.check_quota_for_txn(&txn, deadline).await?;
         let draft = self.draft_of(&txn);
         let work = self.shared.router.txn(txn, name, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 
     /// Like [`txn`](Self::txn), but a transaction in one group that changes nothing consumes no revision.
@@ -155,16 +155,16 @@ impl Frontend {
         sparing: Sparing,
         next: &(dyn Fn() -> Instant + Sync),
     ) -> Result<Transacted, Error> {
-        self.enter(Asks::Txn(&txn), next()).await?;
+        self.enter(AuthAction::Txn(&txn), next()).await?;
         self.allow_leases_of_txn(&mut txn, next()).await?;
-        self.has_room_for_txn(&txn, next()).await?;
+        self.check_quota_for_txn(&txn, next()).await?;
         let draft = self.draft_of(&txn);
         let work = self.shared.router.txn_sparing(txn, sparing, next);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 
     /// Starts an audit line if the transaction may write.
-    fn draft_of(&self, txn: &Txn) -> Option<Draft> {
+    fn draft_of(&self, txn: &Txn) -> Option<AuditDraft> {
         let written = self.is_audited().then(|| audit::written(txn))?;
         match written.is_null() {
             true => None,
@@ -174,22 +174,22 @@ impl Frontend {
 
     /// Authorizes each operation separately: denied operations fail, and the others are executed.
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
-        if (self.is_system() || !self.asks_who()) && !self.has_quotas() {
+        if (self.is_system() || !self.identifies_clients()) && !self.has_quotas() {
             return self.shared.router.batch(ops, deadline).await;
         }
         let mut answers = Vec::with_capacity(ops.len());
         let mut allowed = Vec::new();
         for op in ops {
-            let asks = match &op {
+            let auth_action = match &op {
                 Op::Write(write) => of_write(write),
-                Op::Get { key } => Asks::Key(Access::Read, key),
+                Op::Get { key } => AuthAction::Key(Access::Read, key),
             };
-            let mut verdict = self.enter(asks, deadline).await;
+            let mut verdict = self.enter(auth_action, deadline).await;
             if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
                 verdict = self.allow_leases_of_write(write, deadline).await;
             }
             if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
-                verdict = self.has_room(write, deadline).await;
+                verdict = self.check_quota(write, deadline).await;
             }
             if verdict.is_ok() {
                 allowed.push(op);
@@ -212,10 +212,10 @@ impl Frontend {
 
     /// Advances the revision, for a cluster that replaces another store.
     pub async fn skip_to(&self, to: Revision, deadline: Instant) -> Result<Revision, Error> {
-        self.allow(Asks::Duty(Duty::Admin), deadline).await?;
+        self.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
         let draft = self.draft("skip_revisions", || to.0.into());
         let work = self.shared.router.skip_to(to, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 
     /// The first step of a compaction by age, so it requires the same privilege.
@@ -224,28 +224,28 @@ impl Frontend {
         age: Duration,
         deadline: Instant,
     ) -> Result<AgeLookup, Error> {
-        self.allow(Asks::Compact, deadline).await?;
+        self.allow(AuthAction::Compact, deadline).await?;
         self.shared.router.revision_at_age(age, deadline).await
     }
 
     /// Discards history up to a revision. Compaction requires its own privilege.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
-        self.enter(Asks::Compact, deadline).await?;
+        self.enter(AuthAction::Compact, deadline).await?;
         let draft = self.draft("compact", || revision.0.into());
         let work = self.shared.router.compact(revision, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 }
 
 /// Returns the action of a write. A condition reveals the key's state, so it also requires read permission.
-fn of_write(write: &Write) -> Asks<'_> {
+fn of_write(write: &Write) -> AuthAction<'_> {
     let access = match write.condition {
         Some(_) => Access::ReadWrite,
         None => Access::Write,
     };
     match &write.action {
-        Some(WriteAction::Txn(txn)) => Asks::Txn(txn),
-        _ => Asks::Key(access, &write.key),
+        Some(WriteAction::Txn(txn)) => AuthAction::Txn(txn),
+        _ => AuthAction::Key(access, &write.key),
     }
 }
 
@@ -258,19 +258,19 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Operated, PlacementError> {
         let duty = match &operation {
-            Operation::Forecast(_) | Operation::Explain(_) => Duty::Status,
-            Operation::ChangeAccounts(_) => Duty::Admin,
-            _ => Duty::Rebalance,
+            Operation::Forecast(_) | Operation::Explain(_) => ClusterPrivilege::Status,
+            Operation::ChangeAccounts(_) => ClusterPrivilege::Admin,
+            _ => ClusterPrivilege::Rebalance,
         };
-        let allowed = self.allow(Asks::Duty(duty), deadline).await;
+        let allowed = self.allow(AuthAction::ClusterPrivilege(duty), deadline).await;
         allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
         let draft = match duty {
-            Duty::Rebalance => self.draft("operate", || format!("{operation:?}").into()),
+            ClusterPrivilege::Rebalance => self.draft("operate", || format!("{operation:?}").into()),
             // Queries are not audited, and account changes have their own audit lines.
-            Duty::None | Duty::Status | Duty::Admin => None,
+            ClusterPrivilege::None | ClusterPrivilege::Status | ClusterPrivilege::Admin => None,
         };
         let work = self.shared.router.operate(operation, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 
     /// Sends an operator request to a group, if the principal has the privilege for it.
@@ -280,7 +280,7 @@ impl Frontend {
         body: &RequestBody,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
-        let allowed = self.allow(Asks::Duty(Duty::Rebalance), deadline).await;
+        let allowed = self.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance), deadline).await;
         allowed.map_err(|error| Failure::Invalid(error.to_string()))?;
         self.shared.router.ask_group(group, body, deadline).await
     }

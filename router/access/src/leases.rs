@@ -23,7 +23,7 @@ use caucus_router::{Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Out
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
-use super::Asks;
+use super::AuthAction;
 use crate::Frontend;
 
 /// The number of leases whose keys one request reads concurrently.
@@ -124,11 +124,11 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Granted, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        self.has_lease_left(deadline).await?;
+        self.enter(AuthAction::SignedIn, deadline).await?;
+        self.check_lease_limit(deadline).await?;
         let (router, owner) = (&self.shared.router, self.new_owner());
         let granted = router.grant_to(owner, id, ttl_s, name, deadline).await?;
-        self.has_lease(&granted);
+        self.count_lease(&granted);
         Ok(granted)
     }
 
@@ -139,13 +139,13 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<u64, Error> {
-        self.enter(Asks::SignedIn, deadline).await?;
+        self.enter(AuthAction::SignedIn, deadline).await?;
         self.shared.router.draw_beside(key, name, deadline).await
     }
 
     /// Renews a lease that the principal may use.
     pub async fn keep_alive(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
+        self.enter(AuthAction::SignedIn, deadline).await?;
         if !self.may_use_all_leases() {
             Box::pin(self.allow_uses(vec![(id, Use::Renew)], deadline)).await?;
         }
@@ -158,7 +158,7 @@ impl Frontend {
         ids: Vec<u64>,
         deadline: Instant,
     ) -> Result<Vec<(u64, Option<Duration>)>, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
+        self.enter(AuthAction::SignedIn, deadline).await?;
         if self.may_use_all_leases() {
             return self.shared.router.keep_all_alive(ids, deadline).await;
         }
@@ -195,7 +195,7 @@ impl Frontend {
 
     /// Returns the status of a lease, which every user may read.
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
+        self.enter(AuthAction::SignedIn, deadline).await?;
         self.shared.router.lease(id, deadline).await
     }
 
@@ -205,10 +205,10 @@ impl Frontend {
         lease: &LeaseStatus,
         deadline: Instant,
     ) -> Result<Vec<Bytes>, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
+        self.enter(AuthAction::SignedIn, deadline).await?;
         let keys = self.shared.router.lease_keys(lease, deadline).await?;
         for key in &keys {
-            self.allow(Asks::Key(Access::Read, key), deadline).await?;
+            self.allow(AuthAction::Key(Access::Read, key), deadline).await?;
         }
         Ok(keys)
     }
@@ -216,9 +216,9 @@ impl Frontend {
     /// Lists all leases for a principal that may read all keys. Other users see their own leases, and ownerless leases
     /// whose keys they may read.
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
+        self.enter(AuthAction::SignedIn, deadline).await?;
         let leases = self.shared.router.leases(deadline).await?;
-        if self.may(Asks::Range(Access::Read, &[], &[])) {
+        if self.may(AuthAction::Range(Access::Read, &[], &[])) {
             return Ok(leases);
         }
         let (ownerless, mut visible): (Vec<_>, Vec<_>) = leases.into_iter().partition(is_ownerless);
@@ -239,7 +239,7 @@ impl Frontend {
     /// Revokes a lease that the principal may use, and deletes its keys.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
         if !self.may_use_all_leases() {
-            self.enter(Asks::SignedIn, deadline).await?;
+            self.enter(AuthAction::SignedIn, deadline).await?;
             Box::pin(self.allow_uses(vec![(id, Use::Revoke)], deadline)).await?;
         }
         self.revoke_allowed(id, deadline).await
@@ -269,7 +269,7 @@ impl Frontend {
     async fn revoke_allowed(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
         let draft = self.draft("revoke_lease", || id.to_string().into());
         let work = self.shared.router.revoke(id, deadline);
-        self.noted(draft, work.await).await
+        self.audited(draft, work.await).await
     }
 }
 
@@ -354,7 +354,7 @@ impl Frontend {
         if self.accounts_version() != version && self.may_use(lease, usage, deadline).await? {
             return Ok(());
         }
-        self.allow(Asks::Lease(lease.id), deadline).await
+        self.allow(AuthAction::Lease(lease.id), deadline).await
     }
 
     async fn may_use(
@@ -402,16 +402,16 @@ impl Frontend {
             && rights.is_none_or(|rights| keys.iter().all(|key| rights.may(Access::Write, key)))
     }
 
-    fn may(&self, asks: Asks<'_>) -> bool {
-        matches!(self.judge(&asks), Some(Ok(())))
+    fn may(&self, auth_action: AuthAction<'_>) -> bool {
+        matches!(self.judge(&auth_action), Some(Ok(())))
     }
 
     fn may_all_of(&self, access: Access, keys: &[Bytes]) -> bool {
-        keys.iter().all(|key| self.may(Asks::Key(access, key)))
+        keys.iter().all(|key| self.may(AuthAction::Key(access, key)))
     }
 
     fn may_use_all_leases(&self) -> bool {
-        self.may(Asks::Range(Access::Write, &[], &[]))
+        self.may(AuthAction::Range(Access::Write, &[], &[]))
     }
 
     fn owns(&self, lease: &LeaseStatus) -> bool {

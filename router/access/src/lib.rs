@@ -15,7 +15,7 @@
 //! Revoking a permission returns once every live node enforces the change.
 
 mod accounts;
-mod asks;
+mod auth_action;
 mod audit;
 mod contents;
 mod entry;
@@ -29,34 +29,34 @@ mod limits;
 mod metrics;
 mod passwords;
 mod principal;
-mod quiet;
+mod progress;
 mod tokens;
 mod watches;
 
 use std::sync::Arc;
 
-pub use caucus_client::Roster;
+pub use caucus_client::AuthCache;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use tokio::time::{Instant, sleep};
 
-pub use self::accounts::{About, Unchanged};
-pub use self::asks::Asks;
+pub use self::accounts::{AccountSelector, AccountChangeError};
+pub use self::auth_action::AuthAction;
 pub use self::audit::Audit;
 pub use self::contents::{ContentsError, Wanted};
-pub use self::entry::{Peer, Seen, cookie};
+pub use self::entry::{Peer, CachedAuth, cookie};
 pub use self::execute::Done;
 pub use self::frontend::Frontend;
 pub use self::leases::is_index_key;
-pub(crate) use self::limits::Account;
+pub(crate) use self::limits::UsageTracker;
 pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
-pub(crate) use self::principal::{Caller, Principal};
-pub use self::quiet::Lately;
+pub(crate) use self::principal::{CallerIdentity, Principal};
+pub use self::progress::Lately;
 pub use self::watches::Watches;
 
 impl Frontend {
     #[inline]
-    fn for_caller(&self, caller: Arc<Caller>) -> Frontend {
+    fn for_caller(&self, caller: Arc<CallerIdentity>) -> Frontend {
         Frontend {
             shared: self.shared.clone(),
             caller,
@@ -67,7 +67,7 @@ impl Frontend {
     /// already authorized.
     #[must_use]
     pub fn as_system(&self) -> Frontend {
-        self.for_caller(Arc::new(Caller {
+        self.for_caller(Arc::new(CallerIdentity {
             principal: Principal::System,
             from: None,
         }))
@@ -115,15 +115,15 @@ impl Frontend {
 
     /// Whether authentication is enabled. Returns `true` until the accounts are loaded.
     #[inline]
-    pub fn is_guarded(&self) -> bool {
+    pub fn is_auth_enabled(&self) -> bool {
         let known = self.shared.roster.now();
         known.as_ref().is_none_or(|known| known.accounts().is_on())
     }
 
     /// Whether clients must be identified, for authorization or for the audit log.
     #[inline]
-    pub fn asks_who(&self) -> bool {
-        self.is_audited() || self.is_guarded()
+    pub fn identifies_clients(&self) -> bool {
+        self.is_audited() || self.is_auth_enabled()
     }
 
     /// Rejects an action that the principal may not perform.
@@ -131,35 +131,35 @@ impl Frontend {
     /// # Errors
     ///
     /// [`Reason::Denied`], or the permissions cannot be loaded from the placement group.
-    pub async fn allow(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
-        match self.judge(&asks) {
+    pub async fn allow(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
+        match self.judge(&auth_action) {
             Some(Ok(())) => Ok(()),
-            _ => Box::pin(self.allow_by_news(asks, deadline)).await,
+            _ => Box::pin(self.allow_after_refresh(auth_action, deadline)).await,
         }
     }
 
     /// Like `allow`, and counts one request against the user's rate limit.
-    async fn enter(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
-        self.allow(asks, deadline).await?;
-        self.spend(asks.is_write())
+    async fn enter(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
+        self.allow(auth_action, deadline).await?;
+        self.spend(auth_action.is_write())
     }
 
     /// Checks an action against the cached accounts. Returns `None` if they are not loaded yet.
     #[inline]
-    pub fn judge(&self, asks: &Asks<'_>) -> Option<Result<(), Denial>> {
+    pub fn judge(&self, auth_action: &AuthAction<'_>) -> Option<Result<(), Denial>> {
         let known = self.shared.roster.now();
-        self.principal().judge(known.as_deref(), asks)
+        self.principal().judge(known.as_deref(), auth_action)
     }
 
     #[cold]
-    async fn allow_by_news(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
-        let outcome = match asks.is_write() {
+    async fn allow_after_refresh(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
+        let outcome = match auth_action.is_write() {
             true => Outcome::NotApplied,
             false => Outcome::Read,
         };
         loop {
             let is_new = self.shared.roster.refresh(deadline).await;
-            let reason = match self.judge(&asks) {
+            let reason = match self.judge(&auth_action) {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(denial)) => {
                     self.log_denial(self.principal().name(), &denial);
@@ -174,7 +174,7 @@ impl Frontend {
                     continue;
                 }
             };
-            self.note_denial(&asks).await;
+            self.audit_denial(&auth_action).await;
             return Err(Error { reason, outcome });
         }
     }

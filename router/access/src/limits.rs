@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_accounts::{Limits, Quota};
+use caucus_accounts::{UserLimits, Quota};
 use caucus_api::range::prefix_end;
 use caucus_api::shard::change::By;
 use caucus_api::shard::{Txn, Write};
@@ -24,22 +24,22 @@ use crate::metrics::{self, Limit};
 /// The burst allowance of an idle user, as a duration at the allowed rate.
 const BURST: Duration = Duration::from_secs(1);
 /// The minimum interval between two counts of a prefix.
-const COUNTED_FOR: Duration = Duration::from_secs(1);
+const COUNT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Counting uses at most `1 / COUNTING_PART` of one core.
 const COUNTING_PART: u32 = 20;
 /// The interval at which a user's leases are checked for expiry while the user is at the limit.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const LEASE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Per-user usage on this node, and usage under prefixes.
 #[derive(Default)]
-pub(crate) struct Account {
-    users: Mutex<HashMap<Arc<str>, Had>>,
+pub(crate) struct UsageTracker {
+    users: Mutex<HashMap<Arc<str>, UserUsage>>,
     meters: Mutex<HashMap<Bytes, Arc<Meter>>>,
 }
 
 /// One user's usage.
 #[derive(Default)]
-struct Had {
+struct UserUsage {
     /// The time at which all admitted requests would finish at the allowed rate.
     due: Option<Instant>,
     /// The strong count is the number of open watches plus one.
@@ -50,7 +50,7 @@ struct Had {
 }
 
 /// Counts one open watch against its user's limit until dropped.
-pub(super) struct Ticket {
+pub(super) struct WatchPermit {
     _one: Arc<()>,
 }
 
@@ -110,12 +110,12 @@ fn limited(limit: Limit, is_write: bool, why: String) -> Error {
 
 impl Frontend {
     /// Returns the principal's name and limits, if it has any limits.
-    fn limits(&self) -> Option<(&Arc<str>, Limits)> {
+    fn limits(&self) -> Option<(&Arc<str>, UserLimits)> {
         let Principal::User { name, rights, .. } = self.principal() else {
             return None;
         };
         let limits = rights.as_ref()?.1.limits();
-        (limits != Limits::default()).then_some((name, limits))
+        (limits != UserLimits::default()).then_some((name, limits))
     }
 
     /// Counts a request against the principal's rate limit.
@@ -125,8 +125,8 @@ impl Frontend {
         };
         let now = Instant::now();
         let mut users = self.shared.account.users();
-        let had = users.entry(name.clone()).or_default();
-        let due = had.due.map_or(now, |due| due.max(now));
+        let usage = users.entry(name.clone()).or_default();
+        let due = usage.due.map_or(now, |due| due.max(now));
         if due > now + BURST {
             let why = format!(
                 "the user `{name}` is limited to {} requests per second per node",
@@ -134,30 +134,30 @@ impl Frontend {
             );
             return Err(limited(Limit::Requests, is_write, why));
         }
-        had.due = Some(due + Duration::from_secs(1) / limits.requests);
+        usage.due = Some(due + Duration::from_secs(1) / limits.requests);
         Ok(())
     }
 
     /// Counts a watch against the principal's limit until the ticket is dropped.
-    pub(super) fn watch_one_more(&self) -> Result<Option<Ticket>, Error> {
+    pub(super) fn acquire_watch_permit(&self) -> Result<Option<WatchPermit>, Error> {
         let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.watches > 0) else {
             return Ok(None);
         };
         let mut users = self.shared.account.users();
-        let had = users.entry(name.clone()).or_default();
-        if Arc::strong_count(&had.watches) > limits.watches as usize {
+        let usage = users.entry(name.clone()).or_default();
+        if Arc::strong_count(&usage.watches) > limits.watches as usize {
             let why = format!(
                 "the user `{name}` is limited to {} watches per node",
                 limits.watches
             );
             return Err(limited(Limit::Watches, false, why));
         }
-        let one = had.watches.clone();
-        Ok(Some(Ticket { _one: one }))
+        let one = usage.watches.clone();
+        Ok(Some(WatchPermit { _one: one }))
     }
 
     /// Fails if the principal has reached its lease limit.
-    pub(super) async fn has_lease_left(&self, deadline: Instant) -> Result<(), LeaseError> {
+    pub(super) async fn check_lease_limit(&self, deadline: Instant) -> Result<(), LeaseError> {
         let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.leases > 0) else {
             return Ok(());
         };
@@ -165,13 +165,13 @@ impl Frontend {
         let now = Instant::now();
         let is_looking = {
             let mut users = self.shared.account.users();
-            let had = users.entry(name.clone()).or_default();
-            if had.leases.len() < max {
+            let usage = users.entry(name.clone()).or_default();
+            if usage.leases.len() < max {
                 return Ok(());
             }
-            let is_due = had.looked.is_none_or(|looked| now > looked + LOOK_AGAIN);
+            let is_due = usage.looked.is_none_or(|looked| now > looked + LEASE_RECHECK_INTERVAL);
             if is_due {
-                had.looked = Some(now);
+                usage.looked = Some(now);
             }
             is_due
         };
@@ -179,9 +179,9 @@ impl Frontend {
             let alive = self.shared.router.leases(deadline).await?;
             let alive: HashSet<u64> = alive.iter().map(|lease| lease.id).collect();
             let mut users = self.shared.account.users();
-            let had = users.entry(name.clone()).or_default();
-            had.leases.retain(|lease| alive.contains(lease));
-            if had.leases.len() < max {
+            let usage = users.entry(name.clone()).or_default();
+            usage.leases.retain(|lease| alive.contains(lease));
+            if usage.leases.len() < max {
                 return Ok(());
             }
         }
@@ -190,11 +190,11 @@ impl Frontend {
     }
 
     /// Counts a granted lease against the principal's limit.
-    pub(super) fn has_lease(&self, granted: &Granted) {
+    pub(super) fn count_lease(&self, granted: &Granted) {
         if let Some((name, _)) = self.limits().filter(|(_, limits)| limits.leases > 0) {
             let mut users = self.shared.account.users();
-            let had = users.entry(name.clone()).or_default();
-            had.leases.insert(granted.id);
+            let usage = users.entry(name.clone()).or_default();
+            usage.leases.insert(granted.id);
         }
     }
 
@@ -208,7 +208,7 @@ impl Frontend {
     }
 
     /// Fails if the write would exceed a quota.
-    pub(super) async fn has_room(&self, write: &Write, deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn check_quota(&self, write: &Write, deadline: Instant) -> Result<(), Error> {
         if !self.has_quotas() {
             return Ok(());
         }
@@ -219,20 +219,20 @@ impl Frontend {
             Some(WriteAction::Put(put)) => growth.push(Growth::new(&write.key, put.value.len())),
             Some(_) => growth.push(Growth::new(&write.key, 0)),
         }
-        self.has_room_for(growth, deadline).await
+        self.check_quota_for(growth, deadline).await
     }
 
     /// Fails if the possible writes of a transaction would exceed a quota.
-    pub(super) async fn has_room_for_txn(&self, txn: &Txn, deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn check_quota_for_txn(&self, txn: &Txn, deadline: Instant) -> Result<(), Error> {
         if !self.has_quotas() {
             return Ok(());
         }
         let mut growth = Vec::new();
         grown_by(txn, &mut growth);
-        self.has_room_for(growth, deadline).await
+        self.check_quota_for(growth, deadline).await
     }
 
-    async fn has_room_for(&self, growth: Vec<Growth>, deadline: Instant) -> Result<(), Error> {
+    async fn check_quota_for(&self, growth: Vec<Growth>, deadline: Instant) -> Result<(), Error> {
         let Some(known) = self.shared.roster.now().clone() else {
             return Ok(());
         };
@@ -321,7 +321,7 @@ impl Frontend {
         let used = Used {
             keys: page.count,
             bytes: page.bytes,
-            until: begun + COUNTED_FOR.max(begun.elapsed() * COUNTING_PART),
+            until: begun + COUNT_INTERVAL_MIN.max(begun.elapsed() * COUNTING_PART),
         };
         metrics::show_used(&quota.prefix, used.keys, used.bytes);
         *meter.used.lock().expect("the mutex is not poisoned") = Some(used);
@@ -336,8 +336,8 @@ impl Frontend {
     }
 }
 
-impl Account {
-    fn users(&self) -> std::sync::MutexGuard<'_, HashMap<Arc<str>, Had>> {
+impl UsageTracker {
+    fn users(&self) -> std::sync::MutexGuard<'_, HashMap<Arc<str>, UserUsage>> {
         self.users.lock().expect("the mutex is not poisoned")
     }
 
@@ -384,12 +384,12 @@ fn grown_by(txn: &Txn, growth: &mut Vec<Growth>) {
                 let value = sequence.put.as_ref().map_or(0, |put| put.value.len());
                 growth.push(Growth::new(&sequence.prefix, value));
             }
-            Some(TxnOp::Znodes(asked)) => {
-                let new = asked.steps.iter().filter(|step| {
+            Some(TxnOp::Znodes(requested)) => {
+                let new = requested.steps.iter().filter(|step| {
                     matches!(step.kind(), ZnodeStepKind::Create | ZnodeStepKind::Set)
                 });
                 growth.extend(new.map(|step| {
-                    Growth::new(&znode::key(&asked.root, &step.path), step.data.len())
+                    Growth::new(&znode::key(&requested.root, &step.path), step.data.len())
                 }));
             }
             Some(TxnOp::Txn(inner)) => grown_by(inner, growth),

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 /// The maximum number of concurrent hashes. Each uses one core and 19 MiB for tens of milliseconds.
-const AT_ONCE: usize = 2;
+const CONCURRENCY_MAX: usize = 2;
 /// The maximum number of running and queued hashes. Further requests are rejected.
 const WAITING_MAX: usize = 256;
 /// The capacity of the cache of verified passwords.
@@ -20,12 +20,12 @@ const REMEMBERED_MAX: usize = 10_000;
 pub(crate) const PASSWORD_BYTES_MAX: usize = 1024;
 
 /// A hash that matches no password. Unknown users are checked against it, so they take as long as existing ones.
-const NOBODY: &str =
+const DUMMY_HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5bm9ib2R5$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 /// Too many password hashes are pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Crowded;
+pub(crate) struct HashQueueFull;
 
 #[derive(Debug)]
 pub(crate) struct Passwords {
@@ -39,7 +39,7 @@ pub(crate) struct Passwords {
 impl Default for Passwords {
     fn default() -> Passwords {
         Passwords {
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            turns: Arc::new(Semaphore::new(CONCURRENCY_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             right: Mutex::default(),
         }
@@ -48,7 +48,7 @@ impl Default for Passwords {
 
 impl Passwords {
     /// Hashes a password for storage.
-    pub(crate) async fn hash(&self, password: String) -> Result<String, Crowded> {
+    pub(crate) async fn hash(&self, password: String) -> Result<String, HashQueueFull> {
         self.compute(move || {
             let mut salt = [0; 16];
             rand::fill(&mut salt).expect("failed to get random bytes from the operating system");
@@ -66,14 +66,14 @@ impl Passwords {
         accounts: &Accounts,
         name: &str,
         password: &str,
-    ) -> Result<Option<u64>, Crowded> {
+    ) -> Result<Option<u64>, HashQueueFull> {
         let user = accounts.user(name).filter(|user| !user.password.is_empty());
         let since = user.map(|user| user.since);
         let mark = mark(accounts, name, password);
         if since.is_some() && self.right().get(&mark) == since.as_ref() {
             return Ok(since);
         }
-        let hash = user.map_or(NOBODY, |user| &user.password).to_owned();
+        let hash = user.map_or(DUMMY_HASH, |user| &user.password).to_owned();
         let password = password.to_owned();
         let is_right = self.compute(move || {
             PasswordHash::new(&hash).is_ok_and(|hash| {
@@ -97,16 +97,16 @@ impl Passwords {
     async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Crowded> {
-        let _place = self.waiting.try_acquire().map_err(|_| Crowded)?;
+    ) -> Result<T, HashQueueFull> {
+        let _place = self.waiting.try_acquire().map_err(|_| HashQueueFull)?;
         let turn = self.turns.clone().acquire_owned();
-        let turn = turn.await.map_err(|_| Crowded)?;
+        let turn = turn.await.map_err(|_| HashQueueFull)?;
         let done = spawn_blocking(move || {
             // Hold the permit until the work finishes, even if the caller is cancelled.
             let _turn = turn;
             work()
         });
-        done.await.map_err(|_| Crowded)
+        done.await.map_err(|_| HashQueueFull)
     }
 
     fn right(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], u64>> {

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use caucus_accounts::Rights;
-use caucus_client::Known;
+use caucus_accounts::EffectivePermissions;
+use caucus_client::AuthSnapshot;
 use caucus_router::Denial;
 
-use super::Asks;
+use super::AuthAction;
 
 /// An identity. The default is anonymous.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum Principal {
         /// The version of the password that authenticated the user; `None` for a client certificate.
         since: Option<u64>,
         /// The user's permissions, cached for one version of the accounts.
-        rights: Option<(u64, Arc<Rights>)>,
+        rights: Option<(u64, Arc<EffectivePermissions>)>,
     },
 }
 
@@ -34,7 +34,7 @@ impl Default for Principal {
 
 /// A principal, and the remote address of its connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Caller {
+pub(crate) struct CallerIdentity {
     pub(crate) principal: Principal,
     pub(crate) from: Option<SocketAddr>,
 }
@@ -51,8 +51,8 @@ impl Principal {
     /// Checks whether the principal may perform an action. Returns `None` if the accounts are not loaded yet.
     pub(super) fn judge(
         &self,
-        known: Option<&Known>,
-        asks: &Asks<'_>,
+        known: Option<&AuthSnapshot>,
+        auth_action: &AuthAction<'_>,
     ) -> Option<Result<(), Denial>> {
         let (name, since, cached) = match self {
             Principal::System => return Some(Ok(())),
@@ -78,8 +78,8 @@ impl Principal {
         let rights = rights.filter(|rights| since.is_none_or(|since| since == rights.since()));
         Some(match rights {
             None => Err(Denial::BadToken),
-            Some(rights) if asks.is_granted(rights) => Ok(()),
-            Some(_) => Err(Denial::NoRight(asks.refusal(name))),
+            Some(rights) if auth_action.is_granted(rights) => Ok(()),
+            Some(_) => Err(Denial::NoRight(auth_action.refusal(name))),
         })
     }
 }
@@ -90,9 +90,9 @@ mod tests {
 
     #[test]
     fn only_the_system_is_authorized_before_the_accounts_are_loaded() {
-        let default = Caller::default().principal;
+        let default = CallerIdentity::default().principal;
         assert_eq!(default, Principal::Anonymous(Denial::NotSignedIn));
-        assert_eq!(default.judge(None, &Asks::SignedIn), None);
-        assert_eq!(Principal::System.judge(None, &Asks::Compact), Some(Ok(())));
+        assert_eq!(default.judge(None, &AuthAction::SignedIn), None);
+        assert_eq!(Principal::System.judge(None, &AuthAction::Compact), Some(Ok(())));
     }
 }

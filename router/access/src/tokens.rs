@@ -51,21 +51,21 @@ fn key(accounts: &Accounts) -> hmac::Key {
 
 #[cfg(test)]
 mod tests {
-    use caucus_accounts::{Change, NewUser, ROOT, RoleOf};
+    use caucus_accounts::{Change, NewUser, ROOT, RoleBinding};
 
     use super::*;
 
     fn accounts(secret: &'static str) -> Accounts {
         let mut accounts = Accounts::default();
         let (name, password) = (ROOT.to_owned(), "hash".to_owned());
-        let role = RoleOf {
+        let role = RoleBinding {
             user: name.clone(),
             role: name.clone(),
         };
         for change in [
             Change::AddUser(NewUser { name, password }),
             Change::GrantRole(role),
-            Change::TurnOn(secret.into()),
+            Change::EnableAuth(secret.into()),
         ] {
             accounts.apply(change).expect("the change is valid");
         }

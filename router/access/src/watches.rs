@@ -9,8 +9,8 @@ use caucus_router::Error;
 use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
 use tokio::time::Instant;
 
-use super::Asks;
-use super::limits::Ticket;
+use super::AuthAction;
+use super::limits::WatchPermit;
 use crate::Frontend;
 
 /// The router's watches, with permission checks.
@@ -18,21 +18,21 @@ pub struct Watches {
     router: Frontend,
     watches: caucus_router::watch::Watches,
     /// The key range of each watch, and the accounts version that authorized it.
-    seen: HashMap<u64, Seen>,
+    seen: HashMap<u64, AuthorizedRange>,
 }
 
-struct Seen {
+struct AuthorizedRange {
     start: Bytes,
     end: Option<Bytes>,
     version: u64,
-    _ticket: Option<Ticket>,
+    _ticket: Option<WatchPermit>,
 }
 
-impl Seen {
-    fn asks(&self) -> Asks<'_> {
+impl AuthorizedRange {
+    fn auth_action(&self) -> AuthAction<'_> {
         match &self.end {
-            Some(end) => Asks::Range(Access::Read, &self.start, end),
-            None => Asks::Key(Access::Read, &self.start),
+            Some(end) => AuthAction::Range(Access::Read, &self.start, end),
+            None => AuthAction::Key(Access::Read, &self.start),
         }
     }
 }
@@ -62,13 +62,13 @@ impl Watches {
         deadline: Instant,
     ) -> Result<Revision, Error> {
         if !self.router.is_system() {
-            let seen = Seen {
+            let seen = AuthorizedRange {
                 start: spec.start.clone(),
                 end: spec.end.clone(),
                 version: self.router.accounts_version(),
-                _ticket: self.router.watch_one_more()?,
+                _ticket: self.router.acquire_watch_permit()?,
             };
-            self.router.enter(seen.asks(), deadline).await?;
+            self.router.enter(seen.auth_action(), deadline).await?;
             self.seen.insert(watch, seen);
         }
         self.watches.open(watch, spec, deadline).await
@@ -94,7 +94,7 @@ impl Watches {
         {
             let version = self.router.accounts_version();
             if seen.version != version {
-                if let Some(Err(denial)) = self.router.judge(&seen.asks()) {
+                if let Some(Err(denial)) = self.router.judge(&seen.auth_action()) {
                     message.update = WatchUpdate::Ended(End::Denied(denial));
                     self.close(message.watch);
                     return message;

@@ -28,7 +28,7 @@ const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; f
                       object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// Whether a request is for the console.
-pub fn is_asked_for(parts: &Parts) -> bool {
+pub fn is_requested(parts: &Parts) -> bool {
     match parts.uri.path() {
         "/" => wants_html(&parts.headers),
         path => name(path).is_some(),
@@ -68,9 +68,9 @@ pub fn answer(parts: &Parts) -> Result<Answer, Problem> {
     Ok(file(asset, &parts.headers))
 }
 
-fn file(asset: &Asset, asked: &HeaderMap) -> Answer {
+fn file(asset: &Asset, requested: &HeaderMap) -> Answer {
     let tag = format!("\"{:016x}\"", xxh3_64(asset.bytes));
-    let mut answer = match has(asked, &tag) {
+    let mut answer = match has(requested, &tag) {
         true => reply::empty(StatusCode::NOT_MODIFIED),
         false => {
             let content_type = HeaderValue::from_static(asset.content_type);
@@ -99,8 +99,8 @@ fn file(asset: &Asset, asked: &HeaderMap) -> Answer {
 }
 
 /// Whether the client's `If-None-Match` header matches `tag`.
-fn has(asked: &HeaderMap, tag: &str) -> bool {
-    let known = asked.get_all(IF_NONE_MATCH).iter();
+fn has(requested: &HeaderMap, tag: &str) -> bool {
+    let known = requested.get_all(IF_NONE_MATCH).iter();
     let mut known = known.filter_map(|known| known.to_str().ok());
     known.any(|known| {
         let mut tags = known.split(',').map(str::trim);
@@ -138,7 +138,7 @@ mod tests {
             ("/v1/kv", "text/html", false),
         ] {
             let parts = parts(Method::GET, path, &[("accept", accept)]);
-            assert_eq!(is_asked_for(&parts), expected, "{path} {accept}");
+            assert_eq!(is_requested(&parts), expected, "{path} {accept}");
         }
         let answer = answer(&parts(Method::GET, "/", &[])).expect("a way");
         assert_eq!(answer.status(), StatusCode::SEE_OTHER);
@@ -154,8 +154,8 @@ mod tests {
             assert_eq!(first.headers()[X_CONTENT_TYPE_OPTIONS], "nosniff");
             assert_eq!(first.headers()[CONTENT_SECURITY_POLICY], POLICY);
             let tag = first.headers()[ETAG].to_str().expect("text");
-            let asked = [("if-none-match", tag)];
-            let again = answer(&parts(Method::GET, &path, &asked)).expect("the asset exists");
+            let requested = [("if-none-match", tag)];
+            let again = answer(&parts(Method::GET, &path, &requested)).expect("the asset exists");
             assert_eq!(again.status(), StatusCode::NOT_MODIFIED, "{path}");
         }
     }

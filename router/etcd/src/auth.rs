@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use caucus_access::{About, Unchanged};
+use caucus_access::{AccountSelector, AccountChangeError};
 use caucus_accounts::{
-    Access, Change, Forbidden, NewUser, Permission, ROOT, Refusal as Unfit, RoleOf,
+    Access, Change, PermissionRevocation, NewUser, Permission, ROOT, Refusal as AccountsRefusal, RoleBinding,
 };
-use caucus_client::Known;
+use caucus_client::AuthSnapshot;
 use caucus_etcd::etcdserverpb::auth_server::Auth;
 use caucus_etcd::{Refusal, etcdserverpb as pb};
 use futures::future::BoxFuture;
@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::reply::refused;
-use super::{Answer, Etcd};
+use super::{RpcResult, EtcdServices};
 
-impl Etcd {
+impl EtcdServices {
     fn auth_header(&self) -> Option<pb::ResponseHeader> {
         Some(self.header(self.router.highest()))
     }
@@ -32,7 +32,7 @@ impl Etcd {
     }
 
     /// Returns users and roles, if the caller is authorized to see them.
-    async fn known(&self, about: About<'_>, deadline: Instant) -> Result<Arc<Known>, Status> {
+    async fn known(&self, about: AccountSelector<'_>, deadline: Instant) -> Result<Arc<AuthSnapshot>, Status> {
         self.router.accounts(about, deadline).await.map_err(refused)
     }
 
@@ -48,25 +48,25 @@ impl Etcd {
 }
 
 /// Converts a failed accounts change to etcd's error.
-fn unchanged(why: Unchanged) -> Status {
+fn unchanged(why: AccountChangeError) -> Status {
     let refusal = match why {
-        Unchanged::Refused(refusal) => refusal,
-        Unchanged::Failed(error) => return refused(error),
-        Unchanged::Other(_, detail) => {
+        AccountChangeError::Refused(refusal) => refusal,
+        AccountChangeError::Failed(error) => return refused(error),
+        AccountChangeError::Other(_, detail) => {
             return Status::failed_precondition(format!("caucus: {detail}"));
         }
     };
     match refusal {
-        Unfit::UserExists => Refusal::UserExists.into(),
-        Unfit::NoUser => Refusal::UserNotFound.into(),
-        Unfit::RoleExists => Refusal::RoleExists.into(),
-        Unfit::NoRole => Refusal::RoleNotFound.into(),
-        Unfit::NotGranted => Refusal::RoleNotGranted.into(),
-        Unfit::NotPermitted => Refusal::PermissionNotGranted.into(),
-        Unfit::NoRootUser => Refusal::RootUserNotExist.into(),
-        Unfit::NoRootRole => Refusal::RootRoleNotExist.into(),
-        Unfit::RootStays | Unfit::EmptyRange => Refusal::InvalidAuthManagement.into(),
-        Unfit::BadName | Unfit::TooMany => Status::invalid_argument(format!("caucus: {refusal}")),
+        AccountsRefusal::UserExists => Refusal::UserExists.into(),
+        AccountsRefusal::NoUser => Refusal::UserNotFound.into(),
+        AccountsRefusal::RoleExists => Refusal::RoleExists.into(),
+        AccountsRefusal::NoRole => Refusal::RoleNotFound.into(),
+        AccountsRefusal::NotGranted => Refusal::RoleNotGranted.into(),
+        AccountsRefusal::NotPermitted => Refusal::PermissionNotGranted.into(),
+        AccountsRefusal::NoRootUser => Refusal::RootUserNotExist.into(),
+        AccountsRefusal::NoRootRole => Refusal::RootRoleNotExist.into(),
+        AccountsRefusal::RootRequired | AccountsRefusal::EmptyRange => Refusal::InvalidAuthManagement.into(),
+        AccountsRefusal::BadName | AccountsRefusal::TooMany => Status::invalid_argument(format!("caucus: {refusal}")),
     }
 }
 
@@ -75,13 +75,13 @@ fn unchanged(why: Unchanged) -> Status {
 macro_rules! answers {
     ($($method:ident($request:ident) -> $response:ident: $answer:expr;)+) => {
         #[tonic::async_trait]
-        impl Auth for Etcd {
+        impl Auth for EtcdServices {
             $(async fn $method(
                 &self,
                 request: Request<pb::$request>,
-            ) -> Answer<pb::$response> {
+            ) -> RpcResult<pb::$response> {
                 type Answering<'a> = BoxFuture<'a, Result<pb::$response, Status>>;
-                let answer: for<'a> fn(&'a Etcd, pb::$request, Instant) -> Answering<'a> = $answer;
+                let answer: for<'a> fn(&'a EtcdServices, pb::$request, Instant) -> Answering<'a> = $answer;
                 let deadline = self.deadline(request.metadata());
                 answer(self, request.into_inner(), deadline).await.map(Response::new)
             })+
@@ -95,7 +95,7 @@ answers! {
         Ok(pb::AuthEnableResponse { header: etcd.auth_header() })
     });
     auth_disable(AuthDisableRequest) -> AuthDisableResponse: |etcd, _, deadline| Box::pin(async move {
-        let header = etcd.change(Change::TurnOff(()), deadline).await?;
+        let header = etcd.change(Change::DisableAuth(()), deadline).await?;
         Ok(pb::AuthDisableResponse { header })
     });
     auth_status(AuthStatusRequest) -> AuthStatusResponse: |etcd, _, deadline| Box::pin(async move {
@@ -105,81 +105,81 @@ answers! {
         let (header, auth_revision) = (etcd.auth_header(), accounts.version() + 1);
         Ok(pb::AuthStatusResponse { header, enabled: accounts.is_on(), auth_revision })
     });
-    authenticate(AuthenticateRequest) -> AuthenticateResponse: |etcd, asked, deadline| Box::pin(async move {
-        let token = etcd.router.sign_in(&asked.name, &asked.password, deadline).await;
+    authenticate(AuthenticateRequest) -> AuthenticateResponse: |etcd, req, deadline| Box::pin(async move {
+        let token = etcd.router.sign_in(&req.name, &req.password, deadline).await;
         let (token, _) = token.map_err(refused)?.ok_or(Refusal::AuthNotEnabled)?;
         Ok(pb::AuthenticateResponse { header: etcd.auth_header(), token })
     });
-    user_add(AuthUserAddRequest) -> AuthUserAddResponse: |etcd, asked, deadline| Box::pin(async move {
-        let name = named(asked.name, Refusal::UserEmpty)?;
-        let has_none = asked.options.is_some_and(|options| options.no_password);
+    user_add(AuthUserAddRequest) -> AuthUserAddResponse: |etcd, req, deadline| Box::pin(async move {
+        let name = named(req.name, Refusal::UserEmpty)?;
+        let has_none = req.options.is_some_and(|options| options.no_password);
         let password = match has_none {
             true => String::new(),
-            false => etcd.hashed(&asked.password, &asked.hashed_password).await?,
+            false => etcd.hashed(&req.password, &req.hashed_password).await?,
         };
         let header = etcd.change(Change::AddUser(NewUser { name, password }), deadline).await?;
         Ok(pb::AuthUserAddResponse { header })
     });
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse: |etcd, asked, deadline| Box::pin(async move {
-        let known = etcd.known(About::User(&asked.name), deadline).await?;
-        let user = known.accounts().user(&asked.name).ok_or(Refusal::UserNotFound)?;
+    user_get(AuthUserGetRequest) -> AuthUserGetResponse: |etcd, req, deadline| Box::pin(async move {
+        let known = etcd.known(AccountSelector::User(&req.name), deadline).await?;
+        let user = known.accounts().user(&req.name).ok_or(Refusal::UserNotFound)?;
         Ok(pb::AuthUserGetResponse { header: etcd.auth_header(), roles: user.roles.clone() })
     });
     user_list(AuthUserListRequest) -> AuthUserListResponse: |etcd, _, deadline| Box::pin(async move {
-        let known = etcd.known(About::All, deadline).await?;
+        let known = etcd.known(AccountSelector::All, deadline).await?;
         let users = known.accounts().users().into_iter().map(str::to_owned).collect();
         Ok(pb::AuthUserListResponse { header: etcd.auth_header(), users })
     });
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse: |etcd, asked, deadline| Box::pin(async move {
-        let header = etcd.change(Change::DeleteUser(asked.name), deadline).await?;
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse: |etcd, req, deadline| Box::pin(async move {
+        let header = etcd.change(Change::DeleteUser(req.name), deadline).await?;
         Ok(pb::AuthUserDeleteResponse { header })
     });
     user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse:
-        |etcd, asked, deadline| Box::pin(async move {
-            let password = etcd.hashed(&asked.password, &asked.hashed_password).await?;
-            let change = Change::SetPassword(NewUser { name: asked.name, password });
+        |etcd, req, deadline| Box::pin(async move {
+            let password = etcd.hashed(&req.password, &req.hashed_password).await?;
+            let change = Change::SetPassword(NewUser { name: req.name, password });
             let header = etcd.change(change, deadline).await?;
             Ok(pb::AuthUserChangePasswordResponse { header })
         });
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse: |etcd, asked, deadline| Box::pin(async move {
-        let granted = RoleOf { user: asked.user, role: asked.role };
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse: |etcd, req, deadline| Box::pin(async move {
+        let granted = RoleBinding { user: req.user, role: req.role };
         let header = etcd.change(Change::GrantRole(granted), deadline).await?;
         Ok(pb::AuthUserGrantRoleResponse { header })
     });
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse: |etcd, asked, deadline| Box::pin(async move {
-        let revoked = RoleOf { user: asked.name, role: asked.role };
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse: |etcd, req, deadline| Box::pin(async move {
+        let revoked = RoleBinding { user: req.name, role: req.role };
         let header = etcd.change(Change::RevokeRole(revoked), deadline).await?;
         Ok(pb::AuthUserRevokeRoleResponse { header })
     });
-    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse: |etcd, asked, deadline| Box::pin(async move {
-        let name = named(asked.name, Refusal::RoleEmpty)?;
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse: |etcd, req, deadline| Box::pin(async move {
+        let name = named(req.name, Refusal::RoleEmpty)?;
         let header = etcd.change(Change::AddRole(name), deadline).await?;
         Ok(pb::AuthRoleAddResponse { header })
     });
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse: |etcd, asked, deadline| Box::pin(async move {
-        let known = etcd.known(About::Role(&asked.role), deadline).await?;
-        let role = known.accounts().role(&asked.role).ok_or(Refusal::RoleNotFound)?;
-        let perm = match &*asked.role {
+    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse: |etcd, req, deadline| Box::pin(async move {
+        let known = etcd.known(AccountSelector::Role(&req.role), deadline).await?;
+        let role = known.accounts().role(&req.role).ok_or(Refusal::RoleNotFound)?;
+        let perm = match &*req.role {
             ROOT => vec![everything()],
             _ => role.permissions.iter().map(told).collect(),
         };
         Ok(pb::AuthRoleGetResponse { header: etcd.auth_header(), perm })
     });
     role_list(AuthRoleListRequest) -> AuthRoleListResponse: |etcd, _, deadline| Box::pin(async move {
-        let known = etcd.known(About::All, deadline).await?;
+        let known = etcd.known(AccountSelector::All, deadline).await?;
         let roles = known.accounts().roles().into_iter().map(str::to_owned).collect();
         Ok(pb::AuthRoleListResponse { header: etcd.auth_header(), roles })
     });
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse: |etcd, asked, deadline| Box::pin(async move {
-        let header = etcd.change(Change::DeleteRole(asked.role), deadline).await?;
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse: |etcd, req, deadline| Box::pin(async move {
+        let header = etcd.change(Change::DeleteRole(req.role), deadline).await?;
         Ok(pb::AuthRoleDeleteResponse { header })
     });
     role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse:
-        |etcd, asked, deadline| Box::pin(async move {
-            let permission = asked.perm.ok_or(Refusal::PermissionNotGiven)?;
+        |etcd, req, deadline| Box::pin(async move {
+            let permission = req.perm.ok_or(Refusal::PermissionNotGiven)?;
             let access = permission.perm_type();
             let permitted = Permission {
-                role: asked.name,
+                role: req.name,
                 key: permission.key,
                 range_end: permission.range_end,
                 access: access_of(access) as i32,
@@ -188,8 +188,8 @@ answers! {
             Ok(pb::AuthRoleGrantPermissionResponse { header })
         });
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse:
-        |etcd, asked, deadline| Box::pin(async move {
-            let forbidden = Forbidden { role: asked.role, key: asked.key, range_end: asked.range_end };
+        |etcd, req, deadline| Box::pin(async move {
+            let forbidden = PermissionRevocation { role: req.role, key: req.key, range_end: req.range_end };
             let header = etcd.change(Change::Forbid(forbidden), deadline).await?;
             Ok(pb::AuthRoleRevokePermissionResponse { header })
         });

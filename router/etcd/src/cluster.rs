@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use caucus_access::Asks;
-use caucus_accounts::Duty;
+use caucus_access::AuthAction;
+use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{LeavingNode, Operated};
@@ -21,15 +21,15 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::reply::refused;
-use super::{Answer, Etcd, unimplemented};
+use super::{RpcResult, EtcdServices, unimplemented};
 use crate::metrics::EtcdCall;
 
 /// The polling interval while a node is draining.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[tonic::async_trait]
-impl Cluster for Etcd {
-    async fn member_list(&self, request: Request<MemberListRequest>) -> Answer<MemberListResponse> {
+impl Cluster for EtcdServices {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         let deadline = self.deadline(request.metadata());
         let work = async {
             // As in etcd, a non-linearizable request is served from local state, even without a leader.
@@ -45,8 +45,8 @@ impl Cluster for Etcd {
         self.metrics.measured(EtcdCall::MemberList, work).await
     }
 
-    async fn member_add(&self, request: Request<MemberAddRequest>) -> Answer<MemberAddResponse> {
-        self.need(Asks::Duty(Duty::Rebalance)).await?;
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
         let urls = &request.get_ref().peer_ur_ls;
         if urls.is_empty() || !urls.iter().all(|url| is_peer_url(url)) {
             return Err(Refusal::MemberBadUrls.into());
@@ -60,8 +60,8 @@ impl Cluster for Etcd {
     async fn member_remove(
         &self,
         request: Request<MemberRemoveRequest>,
-    ) -> Answer<MemberRemoveResponse> {
-        self.need(Asks::Duty(Duty::Rebalance)).await?;
+    ) -> RpcResult<MemberRemoveResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
         let deadline = self.deadline(request.metadata());
         let id = request.get_ref().id;
         let node = self.member(id)?.id as u32;
@@ -77,8 +77,8 @@ impl Cluster for Etcd {
     async fn member_update(
         &self,
         request: Request<MemberUpdateRequest>,
-    ) -> Answer<MemberUpdateResponse> {
-        self.need(Asks::Duty(Duty::Rebalance)).await?;
+    ) -> RpcResult<MemberUpdateResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
         let request = request.get_ref();
         let member = self.member(request.id)?;
         self.check_new_urls(&request.peer_ur_ls, Some(request.id))?;
@@ -97,14 +97,14 @@ impl Cluster for Etcd {
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
-    ) -> Answer<MemberPromoteResponse> {
-        self.need(Asks::Duty(Duty::Rebalance)).await?;
+    ) -> RpcResult<MemberPromoteResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
         self.member(request.get_ref().id)?;
         Err(Refusal::MemberNotLearner.into())
     }
 }
 
-impl Etcd {
+impl EtcdServices {
     /// Returns the nodes in the latest map as etcd members.
     pub(super) fn members(&self) -> Vec<Member> {
         let map = self.router.map();
@@ -145,12 +145,12 @@ impl Etcd {
                 }
                 is_draining = true;
             }
-            if Instant::now() + LOOK_EVERY >= deadline {
+            if Instant::now() + POLL_INTERVAL >= deadline {
                 return Err(Status::unavailable(
                     "caucus: the member is draining and still has replicas: retry later",
                 ));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -174,7 +174,7 @@ impl Etcd {
         operation: Operation,
         deadline: Instant,
     ) -> Result<Operated, Status> {
-        let asks = Asks::Duty(Duty::Rebalance);
+        let asks = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
         self.router.allow(asks, deadline).await.map_err(refused)?;
         let operated = self.router.operate(operation, deadline).await;
         operated.map_err(|error| match error {

@@ -13,7 +13,7 @@ use caucus_etcd::v3electionpb::{
 };
 use caucus_etcd::{Refusal, check};
 use caucus_recipes::elections::{self, Observer};
-use caucus_recipes::queue::{Queue, Share};
+use caucus_recipes::queue::{WaitQueue, HoldMode};
 use futures::Stream;
 use futures::stream::unfold;
 use tokio::time::Instant;
@@ -22,34 +22,34 @@ use tonic::{Request, Response, Status};
 use super::lease::not_leased;
 use super::lock::{ended, queue};
 use super::reply::{self, refused};
-use super::{Answer, Etcd};
+use super::{RpcResult, EtcdServices};
 use crate::metrics::EtcdCall;
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Election for Etcd {
-    async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
+impl Election for EtcdServices {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         let deadlines = self.deadlines(request.metadata());
-        let work = self.run_for(request.into_inner(), deadlines);
+        let work = self.run_campaign(request.into_inner(), deadlines);
         self.metrics.measured(EtcdCall::Campaign, work).await
     }
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Answer<ProclaimResponse> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.say(request.into_inner(), deadline);
+        let work = self.proclaim_value(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::Proclaim, work).await
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.who_leads(request.into_inner(), deadline);
+        let work = self.current_leader(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::Leader, work).await
     }
 
     type ObserveStream = Leaders;
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Leaders> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Leaders> {
         let deadline = self.deadline(request.metadata());
         let queue = candidates(&request.into_inner().name);
         let observer = Observer::begin(&self.router, &queue, deadline);
@@ -79,15 +79,15 @@ impl Election for Etcd {
         Ok(Response::new(Box::pin(leaders)))
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> Answer<ResignResponse> {
+    async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.give_up(request.into_inner(), deadline);
+        let work = self.resign_leadership(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::Resign, work).await
     }
 }
 
-impl Etcd {
-    async fn run_for(
+impl EtcdServices {
+    async fn run_campaign(
         &self,
         request: CampaignRequest,
         (deadline, until): (Instant, Option<Instant>),
@@ -118,7 +118,7 @@ impl Etcd {
         })
     }
 
-    async fn say(
+    async fn proclaim_value(
         &self,
         request: ProclaimRequest,
         deadline: Instant,
@@ -152,7 +152,7 @@ impl Etcd {
         }
     }
 
-    async fn who_leads(
+    async fn current_leader(
         &self,
         request: LeaderRequest,
         deadline: Instant,
@@ -168,7 +168,7 @@ impl Etcd {
         })
     }
 
-    async fn give_up(
+    async fn resign_leadership(
         &self,
         request: ResignRequest,
         deadline: Instant,
@@ -189,8 +189,8 @@ impl Etcd {
     }
 }
 
-fn candidates(name: &[u8]) -> Queue {
-    queue(name, |_| Share::Alone)
+fn candidates(name: &[u8]) -> WaitQueue {
+    queue(name, |_| HoldMode::Exclusive)
 }
 
 fn put_of(value: Bytes) -> Put {

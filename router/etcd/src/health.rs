@@ -10,9 +10,9 @@ use futures::stream::{Stream, StreamExt as _, iter, once};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use super::Answer;
+use super::RpcResult;
 
-type Told = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
+type HealthStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
 /// The health service, which reports `SERVING` until the token is cancelled.
 pub(super) struct Serving(pub(super) CancellationToken);
@@ -36,16 +36,16 @@ impl Serving {
 
 #[tonic::async_trait]
 impl Health for Serving {
-    async fn check(&self, request: Request<HealthCheckRequest>) -> Answer<HealthCheckResponse> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthCheckResponse> {
         match self.now(&request.get_ref().service) {
             ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service")),
             status => Ok(Response::new(told(status))),
         }
     }
 
-    type WatchStream = Told;
+    type WatchStream = HealthStream;
 
-    async fn watch(&self, request: Request<HealthCheckRequest>) -> Answer<Told> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthStream> {
         let now = self.now(&request.get_ref().service);
         let ends = self.0.clone();
         let last = once(async move {

@@ -21,28 +21,28 @@ use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::lease::not_leased;
-use super::moment::Moment;
+use super::moment::ReadPoint;
 use super::range_stream::Pieces;
 use super::reply::{self, refused};
-use super::{Answer, Etcd, Patience, range, read_only, tree};
+use super::{RpcResult, EtcdServices, CallDeadlines, range, read_only, tree};
 use crate::metrics::EtcdCall;
 
 #[tonic::async_trait]
-impl Kv for Etcd {
+impl Kv for EtcdServices {
     /// Serves the JSON gateway. gRPC requests are served by `ranges`.
-    async fn range(&self, request: Request<RangeRequest>) -> Answer<RangeResponse> {
-        let patience = self.patience(request.metadata());
-        let work = Box::pin(self.read_range(request.into_inner(), patience));
+    async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
+        let call_deadlines = self.call_deadlines(request.metadata());
+        let work = Box::pin(self.read_range(request.into_inner(), call_deadlines));
         self.metrics.measured(EtcdCall::Range, work).await
     }
 
     type RangeStreamStream = Pieces;
 
-    async fn range_stream(&self, request: Request<RangeRequest>) -> Answer<Pieces> {
+    async fn range_stream(&self, request: Request<RangeRequest>) -> RpcResult<Pieces> {
         self.stream_range(request).await
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Answer<PutResponse> {
+    async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
         let deadline = self.deadline(request.metadata());
         let work = pin!(self.put_key(request.into_inner(), deadline));
         self.metrics.measured(EtcdCall::Put, work).await
@@ -51,40 +51,40 @@ impl Kv for Etcd {
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
-    ) -> Answer<DeleteRangeResponse> {
-        let patience = self.patience(request.metadata());
-        let work = pin!(self.delete(request.into_inner(), patience));
+    ) -> RpcResult<DeleteRangeResponse> {
+        let call_deadlines = self.call_deadlines(request.metadata());
+        let work = pin!(self.delete(request.into_inner(), call_deadlines));
         self.metrics.measured(EtcdCall::DeleteRange, work).await
     }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Answer<TxnResponse> {
+    async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
         let deadline = self.deadline(request.metadata());
         let work = pin!(self.transact(request.into_inner(), Sparing::Guess, deadline));
         self.metrics.measured(EtcdCall::Txn, work).await
     }
 
-    async fn compact(&self, request: Request<CompactionRequest>) -> Answer<CompactionResponse> {
+    async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.compact_to(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::Compact, work).await
     }
 }
 
-impl Etcd {
+impl EtcdServices {
     pub(super) async fn read_range(
         &self,
         request: RangeRequest,
-        patience: Patience,
+        call_deadlines: CallDeadlines,
     ) -> Result<RangeResponse, Status> {
         check::range(&request)?;
         let spans = [tree::span(&request.key, &request.range_end)];
         let asked = (request.revision, request.serializable);
-        let moment = self.moment(&spans, asked, patience.next()).await?;
-        let mut read = self.read_as_of(&request, moment, patience).await;
+        let moment = self.moment(&spans, asked, call_deadlines.next()).await?;
+        let mut read = self.read_as_of(&request, moment, call_deadlines).await;
         if read.is_err()
-            && let Some(older) = Box::pin(self.older(&spans, moment, patience.next())).await
+            && let Some(older) = Box::pin(self.older(&spans, moment, call_deadlines.next())).await
         {
-            read = self.read_as_of(&request, older, patience).await;
+            read = self.read_as_of(&request, older, call_deadlines).await;
         }
         read
     }
@@ -92,12 +92,12 @@ impl Etcd {
     async fn read_as_of(
         &self,
         request: &RangeRequest,
-        moment: Moment,
-        patience: Patience,
+        moment: ReadPoint,
+        call_deadlines: CallDeadlines,
     ) -> Result<RangeResponse, Status> {
         let ranged = match request.range_end.is_empty() {
-            true => range::one(&self.router, request, moment, patience.next()).await,
-            false => Box::pin(range::many(&self.router, request, moment, patience)).await,
+            true => range::one(&self.router, request, moment, call_deadlines.next()).await,
+            false => Box::pin(range::many(&self.router, request, moment, call_deadlines)).await,
         };
         let (ranged, revision) = ranged?;
         let mut response = reply::range(ranged);
@@ -118,7 +118,7 @@ impl Etcd {
             let done = self.single(OpRequest::RequestPut(request), Sparing::Not, deadline);
             return match Box::pin(done).await? {
                 OpResponse::ResponsePut(response) => Ok(response),
-                _ => Err(reply::nonsense()),
+                _ => Err(reply::unexpected_response()),
             };
         }
         let put = shard::Put {
@@ -139,15 +139,15 @@ impl Etcd {
     async fn delete(
         &self,
         request: DeleteRangeRequest,
-        patience: Patience,
+        call_deadlines: CallDeadlines,
     ) -> Result<DeleteRangeResponse, Status> {
         check::delete_range(&request)?;
         fits(&request)?;
         let mut sparing = Sparing::Guess;
         if !request.prev_kv && request.range_end.is_empty() {
-            self.learn_term(patience.next()).await?;
+            self.learn_term(call_deadlines.next()).await?;
             let key = request.key.clone();
-            let deleted = self.router.delete_if_there(key, patience.next());
+            let deleted = self.router.delete_if_there(key, call_deadlines.next());
             if let Some(Written { outcome, .. }) = deleted.await.map_err(refused)? {
                 return Ok(DeleteRangeResponse {
                     header: Some(self.header(Revision(outcome.revision))),
@@ -157,10 +157,10 @@ impl Etcd {
             }
             sparing = Sparing::Look;
         }
-        let done = self.single(OpRequest::RequestDeleteRange(request), sparing, patience);
+        let done = self.single(OpRequest::RequestDeleteRange(request), sparing, call_deadlines);
         match done.await? {
             OpResponse::ResponseDeleteRange(response) => Ok(response),
-            _ => Err(reply::nonsense()),
+            _ => Err(reply::unexpected_response()),
         }
     }
 
@@ -168,18 +168,18 @@ impl Etcd {
         &self,
         request: TxnRequest,
         sparing: Sparing,
-        patience: impl Into<Patience>,
+        call_deadlines: impl Into<CallDeadlines>,
     ) -> Result<TxnResponse, Status> {
-        let patience = patience.into();
+        let call_deadlines = call_deadlines.into();
         check::txn(&request, self.options.txn_operations_max)?;
         fits(&request)?;
         if read_only::is_serializable(&request) {
-            return Box::pin(self.read_txn(&request, patience)).await;
+            return Box::pin(self.read_txn(&request, call_deadlines)).await;
         }
-        self.learn_term(patience.next()).await?;
+        self.learn_term(call_deadlines.next()).await?;
         let transacted = self
             .router
-            .txn_sparing(tree::txn(&request), sparing, &|| patience.next())
+            .txn_sparing(tree::txn(&request), sparing, &|| call_deadlines.next())
             .await
             .map_err(refused)?;
         if let Some(problem) = &transacted.done.problem {
@@ -204,16 +204,16 @@ impl Etcd {
         &self,
         op: OpRequest,
         sparing: Sparing,
-        patience: impl Into<Patience>,
+        call_deadlines: impl Into<CallDeadlines>,
     ) -> Result<OpResponse, Status> {
         let request = TxnRequest {
             success: vec![RequestOp { request: Some(op) }],
             ..TxnRequest::default()
         };
-        let response = self.transact(request, sparing, patience).await?;
+        let response = self.transact(request, sparing, call_deadlines).await?;
         let header = response.header;
         let did = response.responses.into_iter().next();
-        let mut did = did.and_then(|op| op.response).ok_or_else(reply::nonsense)?;
+        let mut did = did.and_then(|op| op.response).ok_or_else(reply::unexpected_response)?;
         match &mut did {
             OpResponse::ResponseRange(response) => response.header = header,
             OpResponse::ResponsePut(response) => response.header = header,

@@ -19,7 +19,7 @@ use http_body_util::{BodyStream, StreamBody};
 use hyper::body::{Body as _, Frame};
 use tonic::Status;
 
-use super::oracle::Gone;
+use super::oracle::OracleLoss;
 
 /// The streaming calls that stay open until the client disconnects.
 const STREAMS: [&str; 3] = [
@@ -29,15 +29,15 @@ const STREAMS: [&str; 3] = [
 ];
 
 /// Tracks whether the placement group has a leader.
-pub(super) struct Leader(pub(super) Gone);
+pub(super) struct LeaderMonitor(pub(super) OracleLoss);
 
 /// Whether a call requires a leader, over gRPC or through the gateway.
-pub(super) fn is_asked_for(headers: &HeaderMap) -> bool {
+pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     let asks = |name| headers.get(name).is_some_and(|value| value == "true");
     asks("hasleader") || asks("grpc-metadata-hasleader")
 }
 
-impl Leader {
+impl LeaderMonitor {
     /// Fails if there is no leader.
     pub(super) fn check(&self) -> Result<(), Status> {
         match self.0.is_gone() {
@@ -58,7 +58,7 @@ impl Leader {
     }
 }
 
-fn until_gone(body: Body, gone: Gone, is_grpc: bool) -> Body {
+fn until_gone(body: Body, gone: OracleLoss, is_grpc: bool) -> Body {
     let frames = unfold(
         Some((BodyStream::new(body), gone)),
         move |state| async move {
@@ -96,7 +96,7 @@ mod tests {
     #[tokio::test]
     async fn streams_end_and_calls_fail_while_there_is_no_leader() {
         let told = watch::Sender::new(false);
-        let leader = Leader(Gone::told(&told));
+        let leader = LeaderMonitor(OracleLoss::told(&told));
         let endless = || {
             let frames = futures::stream::iter([Ok::<_, axum::Error>(Bytes::from("x"))]);
             let frames = frames.chain(futures::stream::pending());

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::reply::refused;
-use super::{Answer, Etcd};
+use super::{RpcResult, EtcdServices};
 use crate::metrics::EtcdCall;
 
 /// The minimum TTL of a lease granted through the etcd API, in seconds. It matches etcd with its default election
@@ -35,17 +35,17 @@ const KEEPALIVES_OF_LEASE_MAX: u32 = 4;
 /// The in-flight keepalives of one stream. A client's leases share the stream, so a lease in an unavailable group gets
 /// no response instead of failing the stream for the others.
 #[derive(Default)]
-struct Asked(Mutex<Leases>);
+struct KeepaliveTracker(Mutex<Leases>);
 
 #[derive(Default)]
 struct Leases {
-    under_way: HashMap<i64, u32>,
+    in_flight: HashMap<i64, u32>,
     /// The first lease seen on the stream. `has_others` records whether any other lease followed.
     first: Option<i64>,
     has_others: bool,
 }
 
-impl Asked {
+impl KeepaliveTracker {
     fn lock(&self) -> MutexGuard<'_, Leases> {
         self.0.lock().expect("the mutex is not poisoned")
     }
@@ -54,19 +54,19 @@ impl Asked {
     fn begin(&self, id: i64) -> bool {
         let mut leases = self.lock();
         leases.has_others |= *leases.first.get_or_insert(id) != id;
-        let under_way = leases.under_way.entry(id).or_default();
-        let begins = *under_way < KEEPALIVES_OF_LEASE_MAX;
-        *under_way += u32::from(begins);
+        let in_flight = leases.in_flight.entry(id).or_default();
+        let begins = *in_flight < KEEPALIVES_OF_LEASE_MAX;
+        *in_flight += u32::from(begins);
         begins
     }
 
     /// Finishes a keepalive. An error is suppressed if other leases share the stream.
     fn end<T>(&self, id: i64, answer: Result<T, Status>) -> Result<Option<T>, Status> {
         let mut leases = self.lock();
-        if let Some(under_way) = leases.under_way.get_mut(&id) {
-            *under_way -= 1;
-            if *under_way == 0 {
-                leases.under_way.remove(&id);
+        if let Some(in_flight) = leases.in_flight.get_mut(&id) {
+            *in_flight -= 1;
+            if *in_flight == 0 {
+                leases.in_flight.remove(&id);
             }
         }
         match answer {
@@ -79,8 +79,8 @@ impl Asked {
 type KeepAlives = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Lease for Etcd {
-    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Answer<LeaseGrantResponse> {
+impl Lease for EtcdServices {
+    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> RpcResult<LeaseGrantResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.grant_lease(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::LeaseGrant, work).await
@@ -89,7 +89,7 @@ impl Lease for Etcd {
     async fn lease_revoke(
         &self,
         request: Request<LeaseRevokeRequest>,
-    ) -> Answer<LeaseRevokeResponse> {
+    ) -> RpcResult<LeaseRevokeResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.revoke_lease(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::LeaseRevoke, work).await
@@ -100,10 +100,10 @@ impl Lease for Etcd {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Answer<KeepAlives> {
+    ) -> RpcResult<KeepAlives> {
         let this = self.clone();
         let shutdown = self.shutdown.clone();
-        let asked = Arc::new(Asked::default());
+        let asked = Arc::new(KeepaliveTracker::default());
         let beginning = asked.clone();
         let answers = request
             .into_inner()
@@ -125,7 +125,7 @@ impl Lease for Etcd {
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
-    ) -> Answer<LeaseTimeToLiveResponse> {
+    ) -> RpcResult<LeaseTimeToLiveResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.time_to_live(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::LeaseTimeToLive, work).await
@@ -134,14 +134,14 @@ impl Lease for Etcd {
     async fn lease_leases(
         &self,
         request: Request<LeaseLeasesRequest>,
-    ) -> Answer<LeaseLeasesResponse> {
+    ) -> RpcResult<LeaseLeasesResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.list_leases(deadline);
         self.metrics.measured(EtcdCall::LeaseLeases, work).await
     }
 }
 
-impl Etcd {
+impl EtcdServices {
     async fn grant_lease(
         &self,
         request: LeaseGrantRequest,

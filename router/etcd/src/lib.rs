@@ -13,7 +13,7 @@
 //! The differences from etcd: revisions have gaps, `member_id` identifies the responding node, `raft_term` and `leader`
 //! are the placement group's, `HashKV` is the same on every node, and keys are limited to 4 KiB.
 
-mod alike;
+mod coalesce;
 mod auth;
 mod cluster;
 mod election;
@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{Asks, Frontend};
+use caucus_access::{AuthAction, Frontend};
 use caucus_etcd::etcdserverpb::ResponseHeader;
 use caucus_ring::{NodeId, Revision};
 use futures::future::BoxFuture;
@@ -55,12 +55,12 @@ use tonic::metadata::MetadataMap;
 
 pub use mount::{Mount, is_gateway, is_grpc};
 
-use self::alike::Alike;
+use self::coalesce::ReadCoalescer;
 use self::oracle::Listeners;
 use crate::metrics::EtcdMetrics;
 
 /// The result of an RPC.
-type Answer<T> = Result<tonic::Response<T>, Status>;
+type RpcResult<T> = Result<tonic::Response<T>, Status>;
 
 /// Information about the local node, and operations on it.
 pub trait NodeFacts: Send + Sync + 'static {
@@ -114,18 +114,18 @@ const LONG_MAX: Duration = Duration::from_secs(600);
 
 /// The deadlines of a call that may scan the whole store.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
+struct CallDeadlines {
     /// The timeout of each step.
     step: Duration,
     /// The deadline of the whole call.
     until: Instant,
 }
 
-impl Patience {
+impl CallDeadlines {
     /// Derives the deadlines from the client's optional timeout. `usual` is the step timeout if the client sets none,
     /// and `max` caps any step.
-    fn new(asked: Option<Duration>, usual: Duration, max: Duration) -> Patience {
-        Patience {
+    fn new(asked: Option<Duration>, usual: Duration, max: Duration) -> CallDeadlines {
+        CallDeadlines {
             step: asked.unwrap_or(usual).min(max),
             until: Instant::now() + asked.unwrap_or(LONG_MAX).min(LONG_MAX),
         }
@@ -137,9 +137,9 @@ impl Patience {
     }
 }
 
-impl From<Instant> for Patience {
-    fn from(until: Instant) -> Patience {
-        Patience {
+impl From<Instant> for CallDeadlines {
+    fn from(until: Instant) -> CallDeadlines {
+        CallDeadlines {
             step: LONG_MAX,
             until,
         }
@@ -148,20 +148,20 @@ impl From<Instant> for Patience {
 
 /// The implementation of all etcd services.
 #[derive(Clone)]
-pub(crate) struct Etcd {
+pub(crate) struct EtcdServices {
     router: Frontend,
     node: Arc<dyn NodeFacts>,
     options: EtcdOptions,
     metrics: Arc<EtcdMetrics>,
     /// The in-flight range reads, whose encoded responses identical requests share.
-    alike: Arc<Alike<Result<Bytes, Status>>>,
+    alike: Arc<ReadCoalescer<Result<Bytes, Status>>>,
     /// The subscribers to the availability of the oracle.
     listeners: Arc<Listeners>,
     /// Ends streams at shutdown.
     shutdown: CancellationToken,
 }
 
-impl Etcd {
+impl EtcdServices {
     fn header(&self, revision: Revision) -> ResponseHeader {
         let map = self.router.map();
         let cluster = map.map_or(0, |map| map.cluster_id().short());
@@ -174,7 +174,7 @@ impl Etcd {
     }
 
     /// Authorizes an action that involves no keys.
-    async fn need(&self, asks: Asks<'_>) -> Result<(), Status> {
+    async fn need(&self, asks: AuthAction<'_>) -> Result<(), Status> {
         let deadline = Instant::now() + self.router.options().timeout;
         let allowed = self.router.allow(asks, deadline).await;
         allowed.map_err(reply::refused)
@@ -182,10 +182,10 @@ impl Etcd {
 
     /// Like [`deadline`](Self::deadline), for range requests, which may be long. If the client sets no deadline, each
     /// step gets its own. etcd has no time limit for ranges.
-    fn patience(&self, metadata: &MetadataMap) -> Patience {
+    fn call_deadlines(&self, metadata: &MetadataMap) -> CallDeadlines {
         let options = self.router.options();
-        Patience::new(
-            asked_timeout(metadata),
+        CallDeadlines::new(
+            client_timeout(metadata),
             options.timeout,
             options.timeout_max,
         )
@@ -193,7 +193,7 @@ impl Etcd {
 
     fn deadline(&self, metadata: &MetadataMap) -> Instant {
         let options = self.router.options();
-        let timeout = asked_timeout(metadata)
+        let timeout = client_timeout(metadata)
             .unwrap_or(options.timeout)
             .min(options.timeout_max);
         Instant::now() + timeout
@@ -201,7 +201,7 @@ impl Etcd {
 }
 
 /// Returns the client's timeout, if it set one.
-fn asked_timeout(metadata: &MetadataMap) -> Option<Duration> {
+fn client_timeout(metadata: &MetadataMap) -> Option<Duration> {
     grpc_timeout(metadata.get("grpc-timeout")?.to_str().ok()?)
 }
 
@@ -237,13 +237,13 @@ mod tests {
         let second = Duration::from_secs(1);
         let (usual, max) = (5 * second, 60 * second);
         let began = Instant::now();
-        let unasked = Patience::new(None, usual, max);
-        let asked = Patience::new(Some(20 * second), usual, max);
+        let unasked = CallDeadlines::new(None, usual, max);
+        let asked = CallDeadlines::new(Some(20 * second), usual, max);
         let later = Instant::now();
         assert!((began + LONG_MAX..=later + LONG_MAX).contains(&unasked.until));
         assert!(unasked.next() <= Instant::now() + usual);
         assert!((began + 20 * second..=later + 20 * second).contains(&asked.next()));
-        let over = Patience {
+        let over = CallDeadlines {
             until: began,
             ..unasked
         };

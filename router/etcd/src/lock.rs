@@ -9,7 +9,7 @@ use caucus_etcd::check::SESSION_TTL_S;
 use caucus_etcd::v3lockpb::lock_server::Lock;
 use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use caucus_etcd::{Refusal, check};
-use caucus_recipes::queue::{Attempt, Ended, Entry, Queue, Share};
+use caucus_recipes::queue::{QueueAttempt, AttemptFailure, QueueEntry, WaitQueue, HoldMode};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -17,32 +17,32 @@ use tonic::{Request, Status};
 
 use super::lease::not_leased;
 use super::reply::refused;
-use super::{Answer, Etcd, asked_timeout};
+use super::{RpcResult, EtcdServices, client_timeout};
 use crate::metrics::EtcdCall;
 
 #[tonic::async_trait]
-impl Lock for Etcd {
-    async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
+impl Lock for EtcdServices {
+    async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
         let deadlines = self.deadlines(request.metadata());
         let work = pin!(self.take_lock(request.into_inner(), deadlines));
         self.metrics.measured(EtcdCall::Lock, work).await
     }
 
-    async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
+    async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
         let deadline = self.deadline(request.metadata());
         let work = pin!(self.give_lock(request.into_inner(), deadline));
         self.metrics.measured(EtcdCall::Unlock, work).await
     }
 }
 
-impl Etcd {
+impl EtcdServices {
     async fn take_lock(
         &self,
         request: LockRequest,
         (deadline, until): (Instant, Option<Instant>),
     ) -> Result<LockResponse, Status> {
         let put = Put::default();
-        let queue = queue(&request.name, |_| Share::Alone);
+        let queue = queue(&request.name, |_| HoldMode::Exclusive);
         let entered = self.enter(&queue, request.lease, put, deadline).await?;
         let (mut attempt, seen) = entered;
         let revision = attempt.wait(&queue, seen, until).await.map_err(ended)?;
@@ -68,11 +68,11 @@ impl Etcd {
     /// Enqueues a key attached to a lease. Lease 0 grants a new lease.
     pub(super) async fn enter(
         &self,
-        queue: &Queue,
+        queue: &WaitQueue,
         lease: i64,
         mut put: Put,
         deadline: Instant,
-    ) -> Result<(Attempt, caucus_recipes::queue::Seen), Status> {
+    ) -> Result<(QueueAttempt, caucus_recipes::queue::QueueSnapshot), Status> {
         self.learn_term(deadline).await?;
         put.lease = match lease {
             0 => {
@@ -85,12 +85,12 @@ impl Etcd {
         };
         let mut key = queue.prefix.to_vec();
         key.extend_from_slice(hex(put.lease as i64).as_bytes());
-        let entry = Entry {
+        let entry = QueueEntry {
             key: key.into(),
             put,
             grant_s: None,
         };
-        let entered = Attempt::enter(&self.router, queue, entry, false, None, deadline);
+        let entered = QueueAttempt::enter(&self.router, queue, entry, false, None, deadline);
         entered.await.map_err(ended)
     }
 
@@ -98,14 +98,14 @@ impl Etcd {
     pub(super) fn deadlines(&self, metadata: &MetadataMap) -> (Instant, Option<Instant>) {
         let step = Instant::now() + self.router.options().timeout;
         // A timeout that overflows the clock means no deadline.
-        let until = asked_timeout(metadata).and_then(|limit| Instant::now().checked_add(limit));
+        let until = client_timeout(metadata).and_then(|limit| Instant::now().checked_add(limit));
         (step, until)
     }
 }
 
 /// Returns the queue for a name: all keys under the prefix `name/`.
-pub(super) fn queue(name: &[u8], share: fn(&caucus_api::shard::Record) -> Share) -> Queue {
-    Queue {
+pub(super) fn queue(name: &[u8], share: fn(&caucus_api::shard::Record) -> HoldMode) -> WaitQueue {
+    WaitQueue {
         prefix: Bytes::from([name, b"/"].concat()),
         share,
     }
@@ -121,11 +121,11 @@ fn hex(lease: i64) -> String {
 
 /// Converts a failed wait in a queue to a gRPC status. Like etcd's, these services relay error texts without their
 /// codes.
-pub(super) fn ended(ended: Ended) -> Status {
+pub(super) fn ended(ended: AttemptFailure) -> Status {
     match ended {
-        Ended::Store(error) => refused(error),
-        Ended::LeaseNotFound => Refusal::LeaseNotFound.relayed(),
-        Ended::Lost => Refusal::SessionExpired.relayed(),
-        Ended::Late { .. } => Status::deadline_exceeded("context deadline exceeded"),
+        AttemptFailure::Store(error) => refused(error),
+        AttemptFailure::LeaseNotFound => Refusal::LeaseNotFound.relayed(),
+        AttemptFailure::Lost => Refusal::SessionExpired.relayed(),
+        AttemptFailure::Late { .. } => Status::deadline_exceeded("context deadline exceeded"),
     }
 }

@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
-use caucus_access::Asks;
-use caucus_accounts::Duty;
+use caucus_access::AuthAction;
+use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::TransferPlacement;
 use caucus_api::placement::operate::Operation;
 use caucus_api::shard::Span;
@@ -23,9 +23,9 @@ use futures::Stream;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::moment::Moment;
+use super::moment::ReadPoint;
 use super::reply::refused;
-use super::{Answer, Etcd, unimplemented};
+use super::{RpcResult, EtcdServices, unimplemented};
 use crate::metrics::EtcdCall;
 
 /// The etcd release whose API is implemented. Clients use it for feature detection.
@@ -36,21 +36,21 @@ pub(super) const CLUSTER_VERSION: &str = "3.6.0";
 const SHORT_VERSION: &str = "3.6";
 
 #[tonic::async_trait]
-impl Maintenance for Etcd {
-    async fn alarm(&self, request: Request<AlarmRequest>) -> Answer<AlarmResponse> {
-        self.need(Asks::SignedIn).await?;
+impl Maintenance for EtcdServices {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
+        self.need(AuthAction::SignedIn).await?;
         let work = self.alarms(request.into_inner());
         self.metrics.measured(EtcdCall::Alarm, work).await
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
-        self.need(Asks::SignedIn).await?;
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
+        self.need(AuthAction::SignedIn).await?;
         let work = self.node_status();
         self.metrics.measured(EtcdCall::Status, work).await
     }
 
-    async fn defragment(&self, _: Request<DefragmentRequest>) -> Answer<DefragmentResponse> {
-        self.need(Asks::Duty(Duty::Rebalance)).await?;
+    async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
         let work = async {
             let done = self.node.defragment().await;
             done.map_err(|why| Status::internal(format!("caucus: {why}")))?;
@@ -62,7 +62,7 @@ impl Maintenance for Etcd {
         self.metrics.measured(EtcdCall::Defragment, work).await
     }
 
-    async fn hash(&self, request: Request<HashRequest>) -> Answer<HashResponse> {
+    async fn hash(&self, request: Request<HashRequest>) -> RpcResult<HashResponse> {
         let deadline = self.deadline(request.metadata());
         let work = async {
             let (moment, hash, _) = self.hash_at(0, deadline).await?;
@@ -74,7 +74,7 @@ impl Maintenance for Etcd {
         self.metrics.measured(EtcdCall::Hash, work).await
     }
 
-    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Answer<HashKvResponse> {
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
         let deadline = self.deadline(request.metadata());
         let asked = request.get_ref().revision;
         let work = async {
@@ -91,14 +91,14 @@ impl Maintenance for Etcd {
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Answer<Self::SnapshotStream> {
-        self.need(Asks::Duty(Duty::Admin)).await?;
+    async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin)).await?;
         let deadline = Instant::now() + self.router.options().timeout;
         Ok(Response::new(self.whole_store(deadline).await?))
     }
 
-    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Answer<MoveLeaderResponse> {
-        self.need(Asks::Duty(Duty::Rebalance)).await?;
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> RpcResult<MoveLeaderResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
         let deadline = self.deadline(request.metadata());
         let current = self.router.granted(deadline).await.map_err(refused)?;
         let own = u64::from(self.node.node().0);
@@ -127,8 +127,8 @@ impl Maintenance for Etcd {
 
     /// There is no older version to downgrade to, so there is never a downgrade to cancel. Cancelling is not an error
     /// in 3.6.
-    async fn downgrade(&self, request: Request<DowngradeRequest>) -> Answer<DowngradeResponse> {
-        self.need(Asks::Duty(Duty::Rebalance)).await?;
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> RpcResult<DowngradeResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
         let request = request.get_ref();
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Cancel) => Ok(Response::new(DowngradeResponse {
@@ -153,7 +153,7 @@ fn is_version(text: &str) -> bool {
     (2..=3).contains(&numbers.split('.').count()) && numbers.split('.').all(is_number)
 }
 
-impl Etcd {
+impl EtcdServices {
     /// Returns the active alarms. An alarm lasts exactly as long as its cause, so it cannot be activated or
     /// deactivated.
     async fn alarms(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
@@ -233,7 +233,7 @@ impl Etcd {
         &self,
         asked: i64,
         deadline: Instant,
-    ) -> Result<(Moment, u32, Revision), Status> {
+    ) -> Result<(ReadPoint, u32, Revision), Status> {
         let spans = [Span {
             range: true,
             ..Span::default()

@@ -9,12 +9,12 @@ use caucus_ring::Revision;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::Etcd;
+use super::EtcdServices;
 use super::reply::refused;
 
 /// The revision and consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Moment {
+pub(super) struct ReadPoint {
     /// The revision in the request, or 0 for the latest.
     pub(super) at: u64,
     /// The current revision, which the response header reports.
@@ -23,7 +23,7 @@ pub(super) struct Moment {
     pub(super) near: bool,
 }
 
-impl Moment {
+impl ReadPoint {
     /// Returns the explicit revision to read at.
     pub(super) fn revision(&self) -> Revision {
         match self.at {
@@ -33,14 +33,14 @@ impl Moment {
     }
 }
 
-impl Etcd {
+impl EtcdServices {
     /// Chooses the revision for a read of `spans`. `at` is the revision in the request.
     pub(super) async fn moment(
         &self,
         spans: &[Span],
         (at, serializable): (i64, bool),
         deadline: Instant,
-    ) -> Result<Moment, Status> {
+    ) -> Result<ReadPoint, Status> {
         let near = match serializable {
             true => self.router.near_revision(spans, deadline).await,
             false => Ok(None),
@@ -51,12 +51,12 @@ impl Etcd {
             near => near,
         };
         let moment = match near {
-            Some(current) => Moment {
+            Some(current) => ReadPoint {
                 at: 0,
                 current,
                 near: true,
             },
-            None => Moment {
+            None => ReadPoint {
                 at: 0,
                 current: self.router.granted(deadline).await.map_err(refused)?,
                 near: false,
@@ -69,9 +69,9 @@ impl Etcd {
     pub(super) async fn older(
         &self,
         spans: &[Span],
-        moment: Moment,
+        moment: ReadPoint,
         deadline: Instant,
-    ) -> Option<Moment> {
+    ) -> Option<ReadPoint> {
         if !moment.near || moment.at > 0 {
             return None;
         }
@@ -81,27 +81,27 @@ impl Etcd {
             .await
             .ok()?
             .max(EMPTY);
-        (current != moment.current).then_some(Moment { current, ..moment })
+        (current != moment.current).then_some(ReadPoint { current, ..moment })
     }
 }
 
 /// The revision of an empty store. No header reports a lower one.
 const EMPTY: Revision = Revision(1);
 
-impl Moment {
+impl ReadPoint {
     /// Applies the revision in the request. Fails if that revision is in the future.
-    pub(super) fn named(self, at: i64) -> Result<Moment, Status> {
+    pub(super) fn named(self, at: i64) -> Result<ReadPoint, Status> {
         // Zero or a negative revision means the latest.
         let at = u64::try_from(at).unwrap_or(0);
         match at > self.current.0 {
             true => Err(Refusal::FutureRevision.into()),
-            false => Ok(Moment { at, ..self }),
+            false => Ok(ReadPoint { at, ..self }),
         }
     }
 
     /// Pins the read to an explicit revision, instead of the latest at execution time.
-    pub(super) fn fixed(self) -> Moment {
-        Moment {
+    pub(super) fn fixed(self) -> ReadPoint {
+        ReadPoint {
             at: self.revision().0,
             ..self
         }

@@ -30,11 +30,11 @@ use tonic::Status;
 use tonic::codegen::Service;
 
 use super::health::Serving;
-use super::leaderless::{self, Leader};
+use super::leaderless::{self, LeaderMonitor};
 use super::oracle::Listeners;
 use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
 use super::unary::framed;
-use super::{Etcd, EtcdOptions, NodeFacts, probes, unary};
+use super::{EtcdServices, EtcdOptions, NodeFacts, probes, unary};
 
 const BETA: &str = "/v3beta/";
 /// The gateway calls that block on other clients.
@@ -48,18 +48,18 @@ const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// All etcd services, ready to serve requests.
 pub struct Mount {
-    etcd: Arc<Etcd>,
-    kv: KvServer<Etcd>,
-    cluster: ClusterServer<Etcd>,
-    maintenance: MaintenanceServer<Etcd>,
-    watch: WatchServer<Etcd>,
-    lease: LeaseServer<Etcd>,
-    lock: LockServer<Etcd>,
-    election: ElectionServer<Etcd>,
-    auth: AuthServer<Etcd>,
+    etcd: Arc<EtcdServices>,
+    kv: KvServer<EtcdServices>,
+    cluster: ClusterServer<EtcdServices>,
+    maintenance: MaintenanceServer<EtcdServices>,
+    watch: WatchServer<EtcdServices>,
+    lease: LeaseServer<EtcdServices>,
+    lock: LockServer<EtcdServices>,
+    election: ElectionServer<EtcdServices>,
+    auth: AuthServer<EtcdServices>,
     health: HealthServer<Serving>,
     gateway: TowerToHyperService<axum::Router>,
-    leader: Leader,
+    leader: LeaderMonitor,
 }
 
 impl Mount {
@@ -71,9 +71,9 @@ impl Mount {
         shutdown: CancellationToken,
     ) -> Mount {
         let listeners = Listeners::new(router.clone());
-        let leader = Leader(listeners.oracle_gone());
+        let leader = LeaderMonitor(listeners.oracle_gone());
         let health = HealthServer::new(Serving(shutdown.clone()));
-        let etcd = Arc::new(Etcd {
+        let etcd = Arc::new(EtcdServices {
             router,
             node,
             options,
@@ -107,10 +107,10 @@ impl Mount {
     }
 
     /// Returns the services bound to a principal's frontend.
-    fn of(&self, router: &Frontend) -> Arc<Etcd> {
-        Arc::new(Etcd {
+    fn of(&self, router: &Frontend) -> Arc<EtcdServices> {
+        Arc::new(EtcdServices {
             router: router.clone(),
-            ..Etcd::clone(&self.etcd)
+            ..EtcdServices::clone(&self.etcd)
         })
     }
 
@@ -123,7 +123,7 @@ impl Mount {
         visitor: Option<&Frontend>,
     ) -> BoxFuture<'_, Response<Body>> {
         let visitor = visitor.map(|router| self.of(router));
-        if !leaderless::is_asked_for(request.headers()) {
+        if !leaderless::requires_leader(request.headers()) {
             return self.call(request, visitor);
         }
         if let Err(status) = self.leader.check() {
@@ -134,10 +134,10 @@ impl Mount {
         Box::pin(called.map(move |answer| self.leader.bound(&path, answer)))
     }
 
-    fn call(&self, request: Request<Incoming>, visitor: Option<Arc<Etcd>>) -> unary::Called {
+    fn call(&self, request: Request<Incoming>, visitor: Option<Arc<EtcdServices>>) -> unary::Called {
         let path = request.uri().path();
         if !unary::is_compressed(request.headers())
-            && let Some(call) = short_way(path)
+            && let Some(call) = fast_path(path)
         {
             return call(visitor.unwrap_or_else(|| self.etcd.clone()), request);
         }
@@ -202,7 +202,7 @@ impl Mount {
             true => WAIT_MAX,
             false => limit,
         };
-        let wants_leader = leaderless::is_asked_for(request.headers());
+        let wants_leader = leaderless::requires_leader(request.headers());
         if wants_leader && let Err(status) = self.leader.check() {
             return gateway::refusal(&status);
         }
@@ -218,10 +218,10 @@ impl Mount {
     }
 }
 
-type ShortWay = fn(Arc<Etcd>, Request<Incoming>) -> unary::Called;
+type FastPath = fn(Arc<EtcdServices>, Request<Incoming>) -> unary::Called;
 
 /// Returns the fast-path handler for the most frequent calls.
-fn short_way(path: &str) -> Option<ShortWay> {
+fn fast_path(path: &str) -> Option<FastPath> {
     const KV_MAX: Option<usize> = Some(gateway::MAX_MESSAGE_BYTES);
     macro_rules! call {
         ($method:path, $bytes_max:expr) => {
@@ -245,20 +245,20 @@ fn short_way(path: &str) -> Option<ShortWay> {
 }
 
 /// Returns a service bound to the caller's principal, or else the shared one.
-fn of<S: Clone>(own: &S, visitor: Option<Arc<Etcd>>, make: fn(Arc<Etcd>) -> S) -> S {
+fn of<S: Clone>(own: &S, visitor: Option<Arc<EtcdServices>>, make: fn(Arc<EtcdServices>) -> S) -> S {
     visitor.map_or_else(|| own.clone(), make)
 }
 
-fn kv(etcd: Arc<Etcd>) -> KvServer<Etcd> {
+fn kv(etcd: Arc<EtcdServices>) -> KvServer<EtcdServices> {
     let kv = KvServer::from_arc(etcd).max_decoding_message_size(gateway::MAX_MESSAGE_BYTES);
     kv.max_encoding_message_size(usize::MAX)
 }
 
-fn watch(etcd: Arc<Etcd>) -> WatchServer<Etcd> {
+fn watch(etcd: Arc<EtcdServices>) -> WatchServer<EtcdServices> {
     WatchServer::from_arc(etcd).max_encoding_message_size(usize::MAX)
 }
 
-fn lease(etcd: Arc<Etcd>) -> LeaseServer<Etcd> {
+fn lease(etcd: Arc<EtcdServices>) -> LeaseServer<EtcdServices> {
     LeaseServer::from_arc(etcd).max_encoding_message_size(usize::MAX)
 }
 

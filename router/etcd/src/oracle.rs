@@ -25,18 +25,18 @@ pub(crate) struct Listeners {
 
 /// A subscription to the loss of the oracle.
 #[derive(Clone)]
-pub(crate) struct Gone(Option<watch::Receiver<bool>>);
+pub(crate) struct OracleLoss(Option<watch::Receiver<bool>>);
 
-impl Gone {
+impl OracleLoss {
     /// Returns a subscription that never reports a loss.
-    pub(crate) fn never() -> Gone {
-        Gone(None)
+    pub(crate) fn never() -> OracleLoss {
+        OracleLoss(None)
     }
 
     /// Returns a subscription that the given sender controls.
     #[cfg(test)]
-    pub(crate) fn told(by: &watch::Sender<bool>) -> Gone {
-        Gone(Some(by.subscribe()))
+    pub(crate) fn told(by: &watch::Sender<bool>) -> OracleLoss {
+        OracleLoss(Some(by.subscribe()))
     }
 
     /// Whether the oracle is unreachable.
@@ -62,7 +62,7 @@ impl Listeners {
     }
 
     /// Subscribes to the loss of the oracle.
-    pub(crate) fn oracle_gone(self: &Arc<Self>) -> Gone {
+    pub(crate) fn oracle_gone(self: &Arc<Self>) -> OracleLoss {
         let mut listeners = self.lock();
         let gone = match &*listeners {
             Some(told) => told.subscribe(),
@@ -73,7 +73,7 @@ impl Listeners {
                 gone
             }
         };
-        Gone(Some(gone))
+        OracleLoss(Some(gone))
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<watch::Sender<bool>>> {

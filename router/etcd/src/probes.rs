@@ -15,37 +15,37 @@ use http::{StatusCode, Uri};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::Etcd;
+use super::EtcdServices;
 use super::maintenance::{CLUSTER_VERSION, VERSION};
 
 /// The timeout of a check.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-const LIVE: [Check; 1] = [Check::LocalRead];
-const READY: [Check; 4] = [
-    Check::Corruption,
-    Check::LocalRead,
-    Check::Read,
-    Check::Learner,
+const LIVE: [ProbeCheck; 1] = [ProbeCheck::LocalRead];
+const READY: [ProbeCheck; 4] = [
+    ProbeCheck::Corruption,
+    ProbeCheck::LocalRead,
+    ProbeCheck::Read,
+    ProbeCheck::Learner,
 ];
 
-type Asked = Query<Vec<(String, String)>>;
+type ProbeQuery = Query<Vec<(String, String)>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Check {
+enum ProbeCheck {
     Corruption,
     LocalRead,
     Read,
     Learner,
 }
 
-impl Check {
+impl ProbeCheck {
     fn name(self) -> &'static str {
         match self {
-            Check::Corruption => "data_corruption",
-            Check::LocalRead => "serializable_read",
-            Check::Read => "linearizable_read",
-            Check::Learner => "non_learner",
+            ProbeCheck::Corruption => "data_corruption",
+            ProbeCheck::LocalRead => "serializable_read",
+            ProbeCheck::Read => "linearizable_read",
+            ProbeCheck::Learner => "non_learner",
         }
     }
 }
@@ -59,7 +59,7 @@ pub(super) fn is_one(uri: &Uri) -> bool {
     }
 }
 
-pub(super) fn router(etcd: Arc<Etcd>) -> Router {
+pub(super) fn router(etcd: Arc<EtcdServices>) -> Router {
     Router::new()
         .route("/version", get(version))
         .route("/health", get(health))
@@ -80,12 +80,12 @@ async fn version() -> Response {
     (kind, versions.to_string()).into_response()
 }
 
-async fn health(State(etcd): State<Arc<Etcd>>, Query(asked): Asked) -> Response {
-    let is_local = asked.contains(&("serializable".to_owned(), "true".to_owned()));
+async fn health(State(etcd): State<Arc<EtcdServices>>, Query(params): ProbeQuery) -> Response {
+    let is_local = params.contains(&("serializable".to_owned(), "true".to_owned()));
     let database = etcd.node.database();
-    let reason = if database.is_full && !excludes(&asked, "NOSPACE") {
+    let reason = if database.is_full && !excludes(&params, "NOSPACE") {
         "ALARM NOSPACE".to_owned()
-    } else if database.is_corrupt && !excludes(&asked, "CORRUPT") {
+    } else if database.is_corrupt && !excludes(&params, "CORRUPT") {
         "ALARM CORRUPT".to_owned()
     } else if is_local {
         String::new()
@@ -108,52 +108,52 @@ async fn health(State(etcd): State<Arc<Etcd>>, Query(asked): Asked) -> Response 
     }
 }
 
-fn excludes(asked: &[(String, String)], name: &str) -> bool {
-    let mut excluded = asked.iter().filter(|(field, _)| field == "exclude");
+fn excludes(params: &[(String, String)], name: &str) -> bool {
+    let mut excluded = params.iter().filter(|(field, _)| field == "exclude");
     excluded.any(|(_, excluded)| excluded == name)
 }
 
-async fn live(State(etcd): State<Arc<Etcd>>, Query(asked): Asked) -> Response {
-    etcd.run(&LIVE, &asked).await
+async fn live(State(etcd): State<Arc<EtcdServices>>, Query(params): ProbeQuery) -> Response {
+    etcd.run(&LIVE, &params).await
 }
 
-async fn ready(State(etcd): State<Arc<Etcd>>, Query(asked): Asked) -> Response {
-    etcd.run(&READY, &asked).await
+async fn ready(State(etcd): State<Arc<EtcdServices>>, Query(params): ProbeQuery) -> Response {
+    etcd.run(&READY, &params).await
 }
 
 async fn live_check(
-    State(etcd): State<Arc<Etcd>>,
+    State(etcd): State<Arc<EtcdServices>>,
     Path(name): Path<String>,
-    Query(asked): Asked,
+    Query(params): ProbeQuery,
 ) -> Response {
-    etcd.run_one(&LIVE, &name, &asked).await
+    etcd.run_one(&LIVE, &name, &params).await
 }
 
 async fn ready_check(
-    State(etcd): State<Arc<Etcd>>,
+    State(etcd): State<Arc<EtcdServices>>,
     Path(name): Path<String>,
-    Query(asked): Asked,
+    Query(params): ProbeQuery,
 ) -> Response {
-    etcd.run_one(&READY, &name, &asked).await
+    etcd.run_one(&READY, &name, &params).await
 }
 
-impl Etcd {
-    async fn run_one(&self, checks: &[Check], name: &str, asked: &[(String, String)]) -> Response {
+impl EtcdServices {
+    async fn run_one(&self, checks: &[ProbeCheck], name: &str, params: &[(String, String)]) -> Response {
         match checks.iter().find(|check| check.name() == name) {
             Some(check) => {
-                let asked = asked.iter().filter(|(field, _)| field != "exclude");
-                let asked: Vec<_> = asked.cloned().collect();
-                self.run(&[*check], &asked).await
+                let params = params.iter().filter(|(field, _)| field != "exclude");
+                let params: Vec<_> = params.cloned().collect();
+                self.run(&[*check], &params).await
             }
             None => (StatusCode::NOT_FOUND, "404 page not found\n").into_response(),
         }
     }
 
     /// Runs the checks. The response has a line per check if one failed or `verbose` is set.
-    async fn run(&self, checks: &[Check], asked: &[(String, String)]) -> Response {
+    async fn run(&self, checks: &[ProbeCheck], params: &[(String, String)]) -> Response {
         let mut lines = String::new();
         let mut are_well = true;
-        let checks = checks.iter().filter(|check| !excludes(asked, check.name()));
+        let checks = checks.iter().filter(|check| !excludes(params, check.name()));
         for check in checks {
             let name = check.name();
             match self.passes(*check).await {
@@ -167,28 +167,28 @@ impl Etcd {
         if !are_well {
             return (StatusCode::SERVICE_UNAVAILABLE, lines + "\n").into_response();
         }
-        if !asked.iter().any(|(field, _)| field == "verbose") {
+        if !params.iter().any(|(field, _)| field == "verbose") {
             lines.clear();
         }
         (lines + "ok\n").into_response()
     }
 
-    async fn passes(&self, check: Check) -> Result<(), String> {
+    async fn passes(&self, check: ProbeCheck) -> Result<(), String> {
         match check {
-            Check::Corruption if self.node.database().is_corrupt => {
+            ProbeCheck::Corruption if self.node.database().is_corrupt => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             // Members are never learners.
-            Check::Corruption | Check::Learner => Ok(()),
-            Check::LocalRead => {
+            ProbeCheck::Corruption | ProbeCheck::Learner => Ok(()),
+            ProbeCheck::LocalRead => {
                 // A hung engine blocks this call, and the probe then times out.
                 self.node.database();
                 Ok(())
             }
-            Check::Read => {
+            ProbeCheck::Read => {
                 let deadline = Instant::now() + TIMEOUT;
-                let asked = self.router.granted(deadline).await;
-                asked.map_err(|_| Refusal::NoLeader.to_string())?;
+                let params = self.router.granted(deadline).await;
+                params.map_err(|_| Refusal::NoLeader.to_string())?;
                 match self.router.readiness(deadline).await.missing() {
                     Some(missing) => Err(missing.to_owned()),
                     None => Ok(()),

@@ -11,9 +11,9 @@ use caucus_router::{Listing, ReadAhead};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::moment::Moment;
+use super::moment::ReadPoint;
 use super::reply::refused;
-use super::{Patience, tree};
+use super::{CallDeadlines, tree};
 
 /// The maximum size of the keys and values in one response message. etcd has no such limit, but its clients accept at
 /// most 2 GiB.
@@ -23,7 +23,7 @@ const ANSWER_BYTES_MAX: usize = 256 << 20;
 pub(super) async fn one(
     router: &Frontend,
     request: &RangeRequest,
-    moment: Moment,
+    moment: ReadPoint,
     deadline: Instant,
 ) -> Result<(Ranged, Revision), Status> {
     let key = request.key.clone();
@@ -60,10 +60,10 @@ pub(super) async fn one(
 pub(super) async fn many(
     router: &Frontend,
     request: &RangeRequest,
-    moment: Moment,
-    patience: impl Into<Patience>,
+    moment: ReadPoint,
+    call_deadlines: impl Into<CallDeadlines>,
 ) -> Result<(Ranged, Revision), Status> {
-    let patience = patience.into();
+    let call_deadlines = call_deadlines.into();
     let asked = tree::range(request);
     let in_order = asked.target() == Target::Key && asked.order() != Order::Descend;
     let wanted = match usize::try_from(asked.limit) {
@@ -91,7 +91,7 @@ pub(super) async fn many(
     let mut bytes = 0;
     loop {
         listing.limit = (wanted - items.len()).min(PAGE_KEYS_MAX);
-        let page = router.list(&listing, moment.current, patience.next()).await;
+        let page = router.list(&listing, moment.current, call_deadlines.next()).await;
         let page = page.map_err(refused)?;
         count.get_or_insert(page.count);
         bytes += page.items.iter().map(size).sum::<usize>();

@@ -23,9 +23,9 @@ use futures::stream::{Stream, StreamExt as _, iter, unfold};
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use super::moment::Moment;
+use super::moment::ReadPoint;
 use super::reply::{self, key_value, refused};
-use super::{Answer, Etcd, asked_timeout, range, tree};
+use super::{RpcResult, EtcdServices, client_timeout, range, tree};
 use crate::metrics::EtcdCall;
 
 /// A chunk ends with the key that takes it past this size. Clients in many languages accept at most 4 MiB.
@@ -33,10 +33,10 @@ const PIECE_BYTES: usize = check::MAX_REQUEST_BYTES;
 
 pub(super) type Pieces = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
 
-impl Etcd {
+impl EtcdServices {
     /// Serves `RangeStream`. Metrics count it as `Range`, with the latency to the first chunk.
-    pub(super) async fn stream_range(&self, request: Request<RangeRequest>) -> Answer<Pieces> {
-        let until = asked_timeout(request.metadata()).map(|timeout| Instant::now() + timeout);
+    pub(super) async fn stream_range(&self, request: Request<RangeRequest>) -> RpcResult<Pieces> {
+        let until = client_timeout(request.metadata()).map(|timeout| Instant::now() + timeout);
         let work = self.first_piece(request.into_inner(), until);
         self.metrics.measured(EtcdCall::Range, work).await
     }
@@ -64,7 +64,7 @@ impl Etcd {
             };
             return Ok(Box::pin(iter([Ok(piece(whole))])));
         }
-        let mut reading = Reading::new(self.clone(), &request, moment, until);
+        let mut reading = RangeStreamReader::new(self.clone(), &request, moment, until);
         let first = reading.next().await?;
         let rest = first.header.is_none().then_some(reading);
         Ok(Box::pin(iter([Ok(piece(first))]).chain(pieces(rest))))
@@ -111,13 +111,13 @@ fn piece(response: RangeResponse) -> RangeStreamResponse {
 }
 
 /// Streams the chunks after the first, if there are any.
-fn pieces(reading: Option<Reading>) -> impl Stream<Item = Result<RangeStreamResponse, Status>> {
+fn pieces(reading: Option<RangeStreamReader>) -> impl Stream<Item = Result<RangeStreamResponse, Status>> {
     unfold(reading, |reading| async {
         let mut reading = reading?;
         Some(match reading.next().await {
             Ok(next) => {
-                let goes_on = next.header.is_none();
-                (Ok(piece(next)), goes_on.then_some(reading))
+                let has_more = next.header.is_none();
+                (Ok(piece(next)), has_more.then_some(reading))
             }
             Err(status) => (Err(status), None),
         })
@@ -125,17 +125,17 @@ fn pieces(reading: Option<Reading>) -> impl Stream<Item = Result<RangeStreamResp
 }
 
 /// The state of a streamed range read.
-struct Reading {
-    etcd: Etcd,
+struct RangeStreamReader {
+    etcd: EtcdServices,
     /// The request for the next page. `count` is set only for the first page.
     listing: Listing,
     /// Whether there is a next page.
-    goes_on: bool,
+    has_more: bool,
     /// The items that were read but not yet sent.
     items: VecDeque<Item>,
     /// The number of keys that may still be read.
     wanted: usize,
-    told: u64,
+    sent: u64,
     /// The number of keys in the whole range.
     count: u64,
     /// The revision in the header.
@@ -143,8 +143,8 @@ struct Reading {
     until: Option<Instant>,
 }
 
-impl Reading {
-    fn new(etcd: Etcd, request: &RangeRequest, moment: Moment, until: Option<Instant>) -> Reading {
+impl RangeStreamReader {
+    fn new(etcd: EtcdServices, request: &RangeRequest, moment: ReadPoint, until: Option<Instant>) -> RangeStreamReader {
         let span = tree::range(request).span.unwrap_or_default();
         let listing = Listing {
             start: span.start,
@@ -156,17 +156,17 @@ impl Reading {
             read_ahead: Some(ReadAhead::default()),
             ..Listing::default()
         };
-        Reading {
+        RangeStreamReader {
             etcd,
             listing,
-            goes_on: true,
+            has_more: true,
             items: VecDeque::new(),
             // Zero or a negative limit means unlimited.
             wanted: match usize::try_from(request.limit) {
                 Ok(limit) if limit > 0 => limit,
                 Ok(_) | Err(_) => usize::MAX,
             },
-            told: 0,
+            sent: 0,
             count: 0,
             current: moment.current,
             until,
@@ -175,12 +175,12 @@ impl Reading {
 
     /// Returns the next chunk. Only the last chunk has a header.
     async fn next(&mut self) -> Result<RangeResponse, Status> {
-        while self.items.is_empty() && self.goes_on {
+        while self.items.is_empty() && self.has_more {
             self.read_page().await?;
         }
         let kvs = self.take_piece();
-        self.told += kvs.len() as u64;
-        if self.goes_on || !self.items.is_empty() {
+        self.sent += kvs.len() as u64;
+        if self.has_more || !self.items.is_empty() {
             return Ok(RangeResponse {
                 kvs,
                 ..RangeResponse::default()
@@ -189,7 +189,7 @@ impl Reading {
         Ok(RangeResponse {
             header: Some(self.etcd.header(self.current)),
             kvs,
-            more: self.count > self.told,
+            more: self.count > self.sent,
             count: self.count as i64,
         })
     }
@@ -203,7 +203,7 @@ impl Reading {
             self.count = page.count;
         }
         self.wanted = self.wanted.saturating_sub(page.items.len());
-        self.goes_on = page.next.is_some() && self.wanted > 0;
+        self.has_more = page.next.is_some() && self.wanted > 0;
         self.listing.start = page.next.unwrap_or_else(Bytes::new);
         self.items = page.items.into();
         Ok(())

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::Asks;
+use caucus_access::AuthAction;
 use caucus_accounts::Access;
 use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use futures::future::BoxFuture;
@@ -16,7 +16,7 @@ use tonic::{Request, Status};
 
 use super::reply::refused;
 use super::unary::framed;
-use super::{Etcd, Patience, tree};
+use super::{EtcdServices, CallDeadlines, tree};
 use crate::metrics::EtcdCall;
 
 /// A larger response is encoded on a blocking thread: 100 MB would stall an async worker for tens of milliseconds.
@@ -31,20 +31,20 @@ async fn framed_range(response: RangeResponse) -> Result<Bytes, Status> {
     encoded.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
 }
 
-impl Etcd {
+impl EtcdServices {
     /// Serves a single-key or range request, and returns the response encoded by [`framed`].
     pub(super) async fn answer_range(
         self: Arc<Self>,
         request: Request<RangeRequest>,
     ) -> Result<Bytes, Status> {
-        let patience = self.patience(request.metadata());
+        let call_deadlines = self.call_deadlines(request.metadata());
         let request = request.into_inner();
         if request.range_end.is_empty() {
-            let work = pin!(self.read_range(request, patience));
+            let work = pin!(self.read_range(request, call_deadlines));
             let answer = self.metrics.measured(EtcdCall::Range, work).await?;
             return framed(answer.get_ref());
         }
-        let work = Box::pin(self.read_range_with_others(request, patience));
+        let work = Box::pin(self.read_range_with_others(request, call_deadlines));
         let answer = self.metrics.measured(EtcdCall::Range, work).await?;
         Ok(answer.into_inner())
     }
@@ -53,26 +53,26 @@ impl Etcd {
     async fn read_range_with_others(
         &self,
         request: RangeRequest,
-        patience: Patience,
+        call_deadlines: CallDeadlines,
     ) -> Result<Bytes, Status> {
         let span = tree::span(&request.key, &request.range_end);
-        let asks = Asks::Range(Access::Read, &span.start, &span.end);
-        let allowed = self.router.allow(asks, patience.next()).await;
+        let asks = AuthAction::Range(Access::Read, &span.start, &span.end);
+        let allowed = self.router.allow(asks, call_deadlines.next()).await;
         allowed.map_err(refused)?;
-        let question = request.encode_to_vec().into();
+        let request_key = request.encode_to_vec().into();
         // The shared read runs as the system, because each request is authorized separately.
-        let this = Etcd {
+        let this = EtcdServices {
             router: self.router.as_system(),
             ..self.clone()
         };
         let reading = Arc::new(move || {
             let (this, request) = (this.clone(), request.clone());
             Box::pin(async move {
-                let response = this.read_range(request, patience).await?;
+                let response = this.read_range(request, call_deadlines).await?;
                 framed_range(response).await
             }) as BoxFuture<'_, _>
         });
-        let answer = self.alike.read(question, patience.until, reading).await;
+        let answer = self.alike.read(request_key, call_deadlines.until, reading).await;
         answer.unwrap_or_else(|| Err(Status::deadline_exceeded("context deadline exceeded")))
     }
 }

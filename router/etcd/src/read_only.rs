@@ -10,8 +10,8 @@ use caucus_etcd::etcdserverpb::{
 };
 use tonic::Status;
 
-use super::moment::Moment;
-use super::{Etcd, Patience, range, reply, tree};
+use super::moment::ReadPoint;
+use super::{EtcdServices, CallDeadlines, range, reply, tree};
 
 /// Whether etcd serves the transaction without a quorum. Any nested transaction rules this out.
 pub(super) fn is_serializable(request: &TxnRequest) -> bool {
@@ -20,19 +20,19 @@ pub(super) fn is_serializable(request: &TxnRequest) -> bool {
         .all(|op| matches!(&op.request, Some(OpRequest::RequestRange(range)) if range.serializable))
 }
 
-impl Etcd {
+impl EtcdServices {
     pub(super) async fn read_txn(
         &self,
         request: &TxnRequest,
-        patience: Patience,
+        call_deadlines: CallDeadlines,
     ) -> Result<TxnResponse, Status> {
         let spans = spans(request);
-        let moment = self.moment(&spans, (0, true), patience.next()).await?;
-        let mut read = self.read_txn_as_of(request, moment, patience).await;
+        let moment = self.moment(&spans, (0, true), call_deadlines.next()).await?;
+        let mut read = self.read_txn_as_of(request, moment, call_deadlines).await;
         if read.is_err()
-            && let Some(older) = self.older(&spans, moment, patience.next()).await
+            && let Some(older) = self.older(&spans, moment, call_deadlines.next()).await
         {
-            read = self.read_txn_as_of(request, older, patience).await;
+            read = self.read_txn_as_of(request, older, call_deadlines).await;
         }
         read
     }
@@ -40,8 +40,8 @@ impl Etcd {
     async fn read_txn_as_of(
         &self,
         request: &TxnRequest,
-        moment: Moment,
-        patience: Patience,
+        moment: ReadPoint,
+        call_deadlines: CallDeadlines,
     ) -> Result<TxnResponse, Status> {
         let mut succeeded = true;
         for compare in &request.compare {
@@ -52,7 +52,7 @@ impl Etcd {
             };
             // An undefined comparison evaluates to true.
             if let Some(compare) = tree::compare(compare) {
-                let found = self.read_one(&asked, moment, patience).await?;
+                let found = self.read_one(&asked, moment, call_deadlines).await?;
                 succeeded &= holds(&compare, &found.items);
             }
         }
@@ -63,9 +63,9 @@ impl Etcd {
         let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
             let Some(OpRequest::RequestRange(asked)) = &operation.request else {
-                return Err(reply::nonsense());
+                return Err(reply::unexpected_response());
             };
-            let mut response = reply::range(self.read_one(asked, moment, patience).await?);
+            let mut response = reply::range(self.read_one(asked, moment, call_deadlines).await?);
             response.header = Some(ResponseHeader {
                 revision: moment.current.0 as i64,
                 ..ResponseHeader::default()
@@ -84,13 +84,13 @@ impl Etcd {
     async fn read_one(
         &self,
         asked: &RangeRequest,
-        moment: Moment,
-        patience: Patience,
+        moment: ReadPoint,
+        call_deadlines: CallDeadlines,
     ) -> Result<caucus_api::shard::Ranged, Status> {
         let moment = moment.named(asked.revision)?.fixed();
         let read = match asked.range_end.is_empty() {
-            true => range::one(&self.router, asked, moment, patience.next()).await,
-            false => range::many(&self.router, asked, moment, patience).await,
+            true => range::one(&self.router, asked, moment, call_deadlines.next()).await,
+            false => range::many(&self.router, asked, moment, call_deadlines).await,
         };
         read.map(|(ranged, _)| ranged)
     }

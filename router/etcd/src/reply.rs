@@ -70,12 +70,12 @@ pub(super) fn problem(problem: &Problem) -> Status {
         ProblemKind::None
         | ProblemKind::NotAnInteger
         | ProblemKind::Overflow
-        | ProblemKind::LeaseHasKeys => nonsense(),
+        | ProblemKind::LeaseHasKeys => unexpected_response(),
     }
 }
 
 /// Returns the error for a response of the wrong type.
-pub(super) fn nonsense() -> Status {
+pub(super) fn unexpected_response() -> Status {
     Status::internal("caucus: unexpected response type from a node")
 }
 
@@ -131,7 +131,7 @@ pub(super) fn txn(request: &TxnRequest, done: TxnDone) -> TxnResponse {
         Some(TxnOpAnswer::Removed(removed)) => removed.count > 0,
         Some(TxnOpAnswer::Ranged(_) | TxnOpAnswer::Lease(_)) | None => false,
     });
-    let mut answers = Answers {
+    let mut answers = TxnResults {
         path: done.path.into_iter(),
         answers: done.answers.into_iter(),
         revision: done.revision,
@@ -142,7 +142,7 @@ pub(super) fn txn(request: &TxnRequest, done: TxnDone) -> TxnResponse {
 }
 
 /// The transaction results that have not yet been placed in the response.
-struct Answers {
+struct TxnResults {
     path: std::vec::IntoIter<bool>,
     answers: std::vec::IntoIter<shard::Answer>,
     revision: u64,
@@ -152,7 +152,7 @@ struct Answers {
     wrote: bool,
 }
 
-impl Answers {
+impl TxnResults {
     fn branch(&mut self, request: &TxnRequest) -> TxnResponse {
         let succeeded = self.path.next().unwrap_or(false);
         let operations = match succeeded {

@@ -14,9 +14,9 @@ use std::pin::Pin;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Bytes, BytesMut};
-use caucus_access::Wanted;
+use caucus_access::BackupSelection;
 use caucus_api::backup::{self, Kind};
-use caucus_etcd::bolt::{Entries, LeaseRecord, Plan};
+use caucus_etcd::bolt::{Entries, LeaseRecord, BoltLayout};
 use caucus_etcd::etcdserverpb::SnapshotResponse;
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::Etcd;
+use super::EtcdServices;
 use super::maintenance::CLUSTER_VERSION;
 use super::reply::key_value;
 
@@ -33,11 +33,11 @@ const BLOB_BYTES: usize = 32 << 10;
 /// The maximum number of messages queued for sending.
 const WAITING: usize = 16;
 
-type Answers = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
+type SnapshotChunks = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
 /// The location of a key's value in the spool file, and the revision that etcd sorts it by.
 #[derive(Clone, Copy)]
-struct Place {
+struct SpooledValue {
     revision: u64,
     at: u64,
     bytes: u32,
@@ -46,12 +46,12 @@ struct Place {
 }
 
 /// The keys, sorted by revision.
-struct Keys {
-    places: Vec<Place>,
+struct SpooledKeys {
+    places: Vec<SpooledValue>,
     values: File,
 }
 
-impl Entries for Keys {
+impl Entries for SpooledKeys {
     fn count(&self) -> usize {
         self.places.len()
     }
@@ -81,12 +81,12 @@ fn revision(main: u64, sub: u32) -> Vec<u8> {
     bytes
 }
 
-type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+type BucketEntries = Vec<(Vec<u8>, Vec<u8>)>;
 
-impl Etcd {
+impl EtcdServices {
     /// Streams a snapshot of the current store.
-    pub(super) async fn whole_store(&self, deadline: Instant) -> Result<Answers, Status> {
-        let contents = self.router.contents(Wanted::default(), deadline).await;
+    pub(super) async fn whole_store(&self, deadline: Instant) -> Result<SnapshotChunks, Status> {
+        let contents = self.router.contents(BackupSelection::default(), deadline).await;
         let (revision, mut entries) =
             contents.map_err(|problem| Status::unavailable(format!("caucus: {problem}")))?;
         let failed = |error: io::Error| Status::internal(format!("caucus: {error}"));
@@ -119,8 +119,8 @@ impl Etcd {
 
 /// The keys and leases received so far.
 struct Spool {
-    places: Vec<Place>,
-    leases: Pairs,
+    places: Vec<SpooledValue>,
+    leases: BucketEntries,
     values: BufWriter<File>,
     at: u64,
 }
@@ -133,7 +133,7 @@ impl Spool {
                 Some(Kind::Key(item)) => {
                     let value = key_value(item.key, item.record.unwrap_or_default());
                     let bytes = value.encode_to_vec();
-                    self.places.push(Place {
+                    self.places.push(SpooledValue {
                         revision: value.mod_revision as u64,
                         at: self.at,
                         bytes: bytes.len() as u32,
@@ -174,17 +174,17 @@ impl Spool {
             }
         }
         leases.sort_unstable();
-        let keys = Keys { places, values };
+        let keys = SpooledKeys { places, values };
         // The snapshot has no history. Marking it as compacted makes etcd report that, and continue from this revision.
         let compacted = revision(current, 0);
-        let meta: Pairs = vec![
+        let meta: BucketEntries = vec![
             (b"consistent_index".to_vec(), 1_u64.to_be_bytes().to_vec()),
             (b"finishedCompactRev".to_vec(), compacted.clone()),
             (b"scheduledCompactRev".to_vec(), compacted),
             (b"term".to_vec(), 1_u64.to_be_bytes().to_vec()),
         ];
-        let none = Pairs::new();
-        let plan = Plan::new(vec![
+        let none = BucketEntries::new();
+        let plan = BoltLayout::new(vec![
             ("alarm", &none),
             ("auth", &none),
             ("authRoles", &none),

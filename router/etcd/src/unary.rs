@@ -105,19 +105,19 @@ pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
 }
 
 fn answer(framed: Bytes) -> Response<Body> {
-    let (message, is_told) = (Some(framed), false);
-    let mut answer = Response::new(Body::new(Answered { message, is_told }));
+    let (message, trailers_sent) = (Some(framed), false);
+    let mut answer = Response::new(Body::new(UnaryBody { message, trailers_sent }));
     answer.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     answer
 }
 
 /// A response body: one message, followed by trailers with an OK status.
-struct Answered {
+struct UnaryBody {
     message: Option<Bytes>,
-    is_told: bool,
+    trailers_sent: bool,
 }
 
-impl hyper::body::Body for Answered {
+impl hyper::body::Body for UnaryBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -127,9 +127,9 @@ impl hyper::body::Body for Answered {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let frame = match self.message.take() {
             Some(message) => Frame::data(message),
-            None if self.is_told => return Poll::Ready(None),
+            None if self.trailers_sent => return Poll::Ready(None),
             None => {
-                self.is_told = true;
+                self.trailers_sent = true;
                 let mut trailers = HeaderMap::with_capacity(1);
                 trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
                 Frame::trailers(trailers)

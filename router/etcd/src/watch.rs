@@ -14,7 +14,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::pin::Pin;
 use std::time::Duration;
 
-use caucus_access::{Lately, Watches};
+use caucus_access::{PendingProgress, Watches};
 use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
 use caucus_etcd::etcdserverpb::watch_server::Watch;
 use caucus_etcd::etcdserverpb::{
@@ -29,11 +29,11 @@ use futures::stream::unfold;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Request, Response, Status, Streaming};
 
-use self::create::Wanted;
-use self::pace::Pace;
-use super::oracle::Gone;
+use self::create::EtcdWatchOptions;
+use self::pace::WatchProgressState;
+use super::oracle::OracleLoss;
 use super::reply::denied;
-use super::{Answer, Etcd};
+use super::{RpcResult, EtcdServices};
 
 /// The maximum number of watches per stream.
 const WATCHES_MAX: usize = 1 << 20;
@@ -45,21 +45,21 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The metadata key with which a client requests an error instead of waiting when there is no leader.
 const REQUIRE_LEADER: &str = "hasleader";
 
-type Answers = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+type WatchResponses = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Watch for Etcd {
-    type WatchStream = Answers;
+impl Watch for EtcdServices {
+    type WatchStream = WatchResponses;
 
-    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Answer<Answers> {
+    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> RpcResult<WatchResponses> {
         let wants_leader = request.metadata().get(REQUIRE_LEADER);
         let leader_gone = match wants_leader.is_some_and(|wants| wants == "true") {
             true => self.listeners.oracle_gone(),
-            false => Gone::never(),
+            false => OracleLoss::never(),
         };
         let every = self.options.watch_progress_interval;
         let every = self.router.spread(every.max(PROGRESS_INTERVAL_MIN));
-        let session = Session {
+        let session = EtcdWatchStream {
             watches: self.router.watches(),
             etcd: self.clone(),
             asked: Some(request.into_inner()),
@@ -71,7 +71,7 @@ impl Watch for Etcd {
             next_look: Instant::now() + every,
             notifying: 0,
             quiet: Vec::new(),
-            lately: Lately::default(),
+            lately: PendingProgress::default(),
             leader_gone,
         };
         let answers = unfold(Some(session), |session| async {
@@ -87,12 +87,12 @@ impl Watch for Etcd {
 }
 
 /// The state of one watch stream.
-struct Session {
-    etcd: Etcd,
+struct EtcdWatchStream {
+    etcd: EtcdServices,
     watches: Watches,
     /// The request stream, or `None` after the client has closed it.
     asked: Option<Streaming<WatchRequest>>,
-    open: HashMap<i64, Open>,
+    open: HashMap<i64, OpenEtcdWatch>,
     /// The next candidate for an automatically assigned watch id.
     next_id: i64,
     answers: VecDeque<WatchResponse>,
@@ -105,17 +105,17 @@ struct Session {
     notifying: usize,
     /// The watches that were idle at the last check, while the oracle request for their progress revision is pending.
     quiet: Vec<i64>,
-    lately: Lately,
-    leader_gone: Gone,
+    lately: PendingProgress,
+    leader_gone: OracleLoss,
 }
 
 /// An open watch.
-struct Open {
-    wanted: Wanted,
-    pace: Pace,
+struct OpenEtcdWatch {
+    wanted: EtcdWatchOptions,
+    pace: WatchProgressState,
 }
 
-impl Session {
+impl EtcdWatchStream {
     /// Returns the next response, or `None` once the request stream is closed and no watch is open.
     async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
@@ -179,7 +179,7 @@ impl Session {
         let deadline = self.deadline();
         let current = self.etcd.router.granted(deadline).await;
         let current = current.map_err(interrupted)?;
-        let wanted = Wanted::read(&create, current).and_then(|wanted| {
+        let wanted = EtcdWatchOptions::read(&create, current).and_then(|wanted| {
             if create.watch_id != 0 && self.open.contains_key(&create.watch_id) {
                 return Err(CancelReason::DuplicateId.to_string());
             }
@@ -232,9 +232,9 @@ impl Session {
             }
             self.notifying += 1;
         }
-        let open = Open {
+        let open = OpenEtcdWatch {
             wanted,
-            pace: Pace::default(),
+            pace: WatchProgressState::default(),
         };
         self.open.insert(id, open);
         self.answers.push_back(WatchResponse {
@@ -284,7 +284,7 @@ impl Session {
             .map(|event| events::told(event, wanted.spec.previous))
             .collect();
         let fragment = wanted.fragment;
-        let speaks = open.pace.goes_on(!events.is_empty());
+        let speaks = open.pace.advance(!events.is_empty());
         if !events.is_empty() {
             let answer = self.answer(id, Revision(through));
             match fragment {
@@ -353,7 +353,7 @@ impl Session {
     /// Finds the watches with `progress_notify` that have sent nothing since the last check.
     fn look(&mut self) {
         self.next_look = Instant::now() + self.every;
-        if self.lately.is_asked() {
+        if self.lately.is_in_flight() {
             return;
         }
         for (id, open) in &mut self.open {

@@ -24,25 +24,25 @@ impl Mounts for Dispatch {
         } else if is_gateway(&parts.uri) {
             Some(Mounted::Gateway)
         } else {
-            caucus_console::is_asked_for(parts).then_some(Mounted::Console)
+            caucus_console::is_requested(parts).then_some(Mounted::Console)
         }
     }
 
     fn grpc(
         &self,
         request: Request<Incoming>,
-        visitor: Option<&Frontend>,
+        client_frontend: Option<&Frontend>,
     ) -> BoxFuture<'_, Response<Body>> {
-        self.etcd.grpc(request, visitor)
+        self.etcd.grpc(request, client_frontend)
     }
 
     fn json<'a>(
         &'a self,
         request: Request<Incoming>,
-        visitor: Option<&'a Frontend>,
+        client_frontend: Option<&'a Frontend>,
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>> {
-        self.etcd.json(request, visitor, limit)
+        self.etcd.json(request, client_frontend, limit)
     }
 
     fn console(&self, parts: &Parts) -> Result<Answer, Problem> {

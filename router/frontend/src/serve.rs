@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Frontend, Peer, Seen};
+use caucus_access::{Frontend, Peer, CachedAuth};
 use caucus_etcd_server::{EtcdOptions, Mount, NodeFacts};
 use caucus_http::traces::Traces;
 use caucus_http::{Backups, Hooks, MetricsText, Server, ServerOptions};
-use caucus_tls::{Door, Stream};
+use caucus_tls::{ClientAcceptor, Stream};
 use futures::future::BoxFuture;
 use metrics::gauge;
 use rustix::net::sockopt;
@@ -23,13 +23,13 @@ use crate::dispatch::Dispatch;
 use crate::metrics::listener::HTTP_CONNECTIONS;
 
 /// The idle time before the first TCP keepalive probe.
-const ASKED_AFTER: Duration = Duration::from_secs(60);
+const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The interval between TCP keepalive probes. Linux sends nine by default.
-const ASKED_AGAIN: Duration = Duration::from_secs(10);
+const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The node-specific dependencies of the server.
 #[derive(Clone)]
-pub struct Here {
+pub struct ServingNode {
     /// Renders the node's metrics.
     pub metrics_text: MetricsText,
     /// Information about the node.
@@ -56,7 +56,7 @@ pub struct HttpOptions {
     /// The allowed CORS origins, as browsers send them. `*` allows all.
     pub origins: Vec<String>,
     /// Accepts plaintext or TLS connections.
-    pub door: Door,
+    pub door: ClientAcceptor,
     /// Options of the etcd API.
     pub etcd: EtcdOptions,
 }
@@ -71,7 +71,7 @@ impl Default for HttpOptions {
             streams_max: 100_000,
             shutdown_grace: Duration::from_secs(10),
             origins: Vec::new(),
-            door: Door::default(),
+            door: ClientAcceptor::default(),
             etcd: EtcdOptions::default(),
         }
     }
@@ -84,7 +84,7 @@ pub fn serve(
     listener: TcpListener,
     router: Frontend,
     options: HttpOptions,
-    here: Here,
+    here: ServingNode,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(accept_all(listener, router, options, here, shutdown))
@@ -94,7 +94,7 @@ async fn accept_all(
     listener: TcpListener,
     router: Frontend,
     options: HttpOptions,
-    here: Here,
+    here: ServingNode,
     shutdown: CancellationToken,
 ) {
     let server = Arc::new(server(router, &options, here, shutdown.clone()));
@@ -170,8 +170,8 @@ pub(crate) async fn accept(
     sockopt::set_socket_keepalive(&stream, true)?;
     #[cfg(target_os = "linux")]
     {
-        sockopt::set_tcp_keepidle(&stream, ASKED_AFTER)?;
-        sockopt::set_tcp_keepintvl(&stream, ASKED_AGAIN)?;
+        sockopt::set_tcp_keepidle(&stream, TCP_KEEPALIVE_IDLE)?;
+        sockopt::set_tcp_keepintvl(&stream, TCP_KEEPALIVE_INTERVAL)?;
     }
     Ok((stream, address, permit))
 }
@@ -179,13 +179,13 @@ pub(crate) async fn accept(
 /// Performs the TLS handshake, if any, within the timeout. Returns `None` on failure, timeout or shutdown.
 pub(crate) async fn enter(
     (stream, address): (TcpStream, SocketAddr),
-    (door, patience): (&Door, Duration),
+    (door, handshake_timeout): (&ClientAcceptor, Duration),
     shutdown: &CancellationToken,
 ) -> Option<(Stream, Peer)> {
     let entered = tokio::select! {
         // Poll the handshake first, so that a client that has completed it is served.
         biased;
-        entered = timeout(patience, door.enter(stream)) => entered,
+        entered = timeout(handshake_timeout, door.enter(stream)) => entered,
         () = shutdown.cancelled() => return None,
     };
     // The acceptor logs a failed handshake.
@@ -194,7 +194,7 @@ pub(crate) async fn enter(
         address,
         certificate: stream.certified_name().map(Arc::from),
         is_encrypted: stream.is_encrypted(),
-        seen: Seen::default(),
+        seen: CachedAuth::default(),
     };
     Some((stream, peer))
 }
@@ -216,7 +216,7 @@ async fn serve_connection(
 fn server(
     router: Frontend,
     options: &HttpOptions,
-    here: Here,
+    here: ServingNode,
     shutdown: CancellationToken,
 ) -> Server {
     let etcd = Mount::new(router.clone(), here.node, options.etcd, shutdown.clone());

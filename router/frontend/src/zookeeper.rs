@@ -50,7 +50,7 @@ async fn accept_all(
                 let (server, shutdown) = (server.clone(), shutdown.child_token());
                 tasks.spawn(async move {
                     server.connections().increment(1.0);
-                    welcome((stream, address), &server, shutdown).await;
+                    handle_connection((stream, address), &server, shutdown).await;
                     server.connections().decrement(1.0);
                     drop(permit);
                 });
@@ -67,7 +67,7 @@ async fn accept_all(
     tasks.wait().await;
 }
 
-async fn welcome(accepted: (TcpStream, SocketAddr), server: &Server, cut: CancellationToken) {
+async fn handle_connection(accepted: (TcpStream, SocketAddr), server: &Server, cut: CancellationToken) {
     let door = (&server.options().door, GREETING_MAX);
     let Some((stream, peer)) = enter(accepted, door, &cut).await else {
         return;

@@ -14,11 +14,11 @@ mod permission;
 
 use std::sync::Arc;
 
-use caucus_access::{About, Asks, Frontend, Unchanged, cookie};
+use caucus_access::{AccountSelector, AuthAction, Frontend, AccountChangeError, cookie};
 use caucus_accounts::{
-    Accounts, Change, Duty, Limits, NAME_BYTES_MAX, NewRole, ROOT, Refusal, Role, Settled, User,
+    Accounts, Change, ClusterPrivilege, UserLimits, NAME_BYTES_MAX, NewRole, ROOT, Refusal, Role, UserSpec, User,
 };
-use caucus_client::Known;
+use caucus_client::AuthSnapshot;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
@@ -122,11 +122,11 @@ pub(super) async fn handle(
     let allowed = match (&parts.method, &words[..]) {
         (&Method::GET, ["auth"]) => return state(router, deadline).await,
         (&Method::PUT, ["auth"]) => {
-            router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+            router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
             let Switch { enabled } = body::parse(&payload.read().await?)?;
             let switched = match enabled {
                 true => router.guard(deadline).await,
-                false => router.change_accounts(Change::TurnOff(()), deadline).await,
+                false => router.change_accounts(Change::DisableAuth(()), deadline).await,
             };
             switched.map_err(refused)?;
             return state(router, deadline).await;
@@ -139,14 +139,14 @@ pub(super) async fn handle(
             return with_cookie(reply::empty(StatusCode::NO_CONTENT), &cookie("", 0, false));
         }
         (&Method::GET, ["users"]) => {
-            let known = router.accounts(About::All, deadline).await?;
+            let known = router.accounts(AccountSelector::All, deadline).await?;
             let accounts = known.accounts();
             let users = accounts.users().into_iter();
             let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
             return Ok(json_of(&json!({ "users": users.collect::<Vec<Value>>() })));
         }
         (&Method::GET, ["roles"]) => {
-            let known = router.accounts(About::All, deadline).await?;
+            let known = router.accounts(AccountSelector::All, deadline).await?;
             let accounts = known.accounts();
             let roles = accounts.roles().into_iter();
             let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
@@ -179,9 +179,9 @@ async fn state(router: &Frontend, deadline: Instant) -> Result<Answer, Problem> 
     let known = router.newest_accounts(deadline).await?;
     let name = router.user_name();
     let rights = name.and_then(|name| known.rights(name));
-    let has = |duty: &Duty| rights.as_ref().is_some_and(|rights| rights.has(*duty));
-    let duties = [Duty::Admin, Duty::Rebalance, Duty::Status];
-    let duty = duties.into_iter().find(has).unwrap_or(Duty::None);
+    let has = |duty: &ClusterPrivilege| rights.as_ref().is_some_and(|rights| rights.has(*duty));
+    let duties = [ClusterPrivilege::Admin, ClusterPrivilege::Rebalance, ClusterPrivilege::Status];
+    let duty = duties.into_iter().find(has).unwrap_or(ClusterPrivilege::None);
     let mut state = json!({
         "enabled": known.accounts().is_on(),
         "version": known.accounts().version(),
@@ -243,12 +243,12 @@ async fn of_user(
 ) -> Result<Answer, Problem> {
     let changed = match *method {
         Method::GET => {
-            let known = router.accounts(About::User(&name), deadline).await?;
+            let known = router.accounts(AccountSelector::User(&name), deadline).await?;
             return shown_user(&known, &name);
         }
         Method::PUT => {
             let WantedUser { password, roles } = body::parse(&payload.read().await?)?;
-            let known = router.accounts(About::All, deadline).await?;
+            let known = router.accounts(AccountSelector::All, deadline).await?;
             let before = known.accounts().user(&name);
             let roles = roles.or_else(|| Some(before?.roles.clone()));
             let mut all = roles.iter().flatten();
@@ -261,7 +261,7 @@ async fn of_user(
                 Some(password) => Some(router.hash(password).await?),
                 None => None,
             };
-            let settled = Settled {
+            let settled = UserSpec {
                 name: name.clone(),
                 password,
                 roles: roles.unwrap_or_default(),
@@ -286,7 +286,7 @@ async fn of_role(
 ) -> Result<Answer, Problem> {
     let changed = match *method {
         Method::GET => {
-            let known = router.accounts(About::Role(&name), deadline).await?;
+            let known = router.accounts(AccountSelector::Role(&name), deadline).await?;
             return shown_role(&known, &name);
         }
         Method::PUT => {
@@ -299,15 +299,15 @@ async fn of_role(
             } = wanted;
             let permissions = permissions.into_iter().map(Permitted::permission);
             let duty = match duty {
-                WantedDuty::None => Duty::None,
-                WantedDuty::Status => Duty::Status,
-                WantedDuty::Rebalance => Duty::Rebalance,
-                WantedDuty::Admin => Duty::Admin,
+                WantedDuty::None => ClusterPrivilege::None,
+                WantedDuty::Status => ClusterPrivilege::Status,
+                WantedDuty::Rebalance => ClusterPrivilege::Rebalance,
+                WantedDuty::Admin => ClusterPrivilege::Admin,
             };
             let role = Role {
                 permissions: permissions.collect::<Result<_, _>>()?,
                 duty: duty as i32,
-                limits: limits.map(|limits| Limits {
+                limits: limits.map(|limits| UserLimits {
                     requests: limits.requests_per_s.unwrap_or(0),
                     watches: limits.watches.unwrap_or(0),
                     leases: limits.leases.unwrap_or(0),
@@ -315,7 +315,7 @@ async fn of_role(
                 compact: privileges.map(|privileges| privileges.contains(&Privilege::Compact)),
             };
             if role.compacts() != role.writes() && !router.records_privileges() {
-                router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+                router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
                 let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
                 return Err(Problem::new(Code::MixedVersions, why));
             }
@@ -338,27 +338,27 @@ async fn change(
     router: &Frontend,
     change: Change,
     deadline: Instant,
-) -> Result<Arc<Known>, Problem> {
+) -> Result<Arc<AuthSnapshot>, Problem> {
     let changed = router.change_accounts(change, deadline).await;
     changed.map_err(refused)?;
     Ok(router.newest_accounts(deadline).await?)
 }
 
-pub(super) fn refused(unchanged: Unchanged) -> Problem {
+pub(super) fn refused(unchanged: AccountChangeError) -> Problem {
     let refusal = match unchanged {
-        Unchanged::Refused(refusal) => refusal,
-        Unchanged::Failed(error) => return error.into(),
-        Unchanged::Other(word, detail) if word == "mixed_versions" => {
+        AccountChangeError::Refused(refusal) => refusal,
+        AccountChangeError::Failed(error) => return error.into(),
+        AccountChangeError::Other(word, detail) if word == "mixed_versions" => {
             return Problem::new(Code::MixedVersions, detail);
         }
-        Unchanged::Other(_, detail) => return invalid(detail),
+        AccountChangeError::Other(_, detail) => return invalid(detail),
     };
     let code = match refusal {
         Refusal::BadName => Code::BadName,
         Refusal::UserExists | Refusal::RoleExists => Code::Exists,
         Refusal::NoUser => Code::UserNotFound,
         Refusal::NoRole => Code::RoleNotFound,
-        Refusal::NoRootUser | Refusal::NoRootRole | Refusal::RootStays => Code::RootNeeded,
+        Refusal::NoRootUser | Refusal::NoRootRole | Refusal::RootRequired => Code::RootNeeded,
         Refusal::NotGranted | Refusal::NotPermitted | Refusal::EmptyRange | Refusal::TooMany => {
             Code::InvalidRequest
         }
@@ -366,15 +366,15 @@ pub(super) fn refused(unchanged: Unchanged) -> Problem {
     Problem::new(code, refusal.to_string())
 }
 
-fn shown_user(known: &Known, name: &str) -> Result<Answer, Problem> {
+fn shown_user(known: &AuthSnapshot, name: &str) -> Result<Answer, Problem> {
     let found = known.accounts().user(name);
-    let found = found.ok_or_else(|| refused(Unchanged::Refused(Refusal::NoUser)))?;
+    let found = found.ok_or_else(|| refused(AccountChangeError::Refused(Refusal::NoUser)))?;
     Ok(json_of(&user(name, found)))
 }
 
-fn shown_role(known: &Known, name: &str) -> Result<Answer, Problem> {
+fn shown_role(known: &AuthSnapshot, name: &str) -> Result<Answer, Problem> {
     let found = role_of(known.accounts(), name);
-    let found = found.ok_or_else(|| refused(Unchanged::Refused(Refusal::NoRole)))?;
+    let found = found.ok_or_else(|| refused(AccountChangeError::Refused(Refusal::NoRole)))?;
     Ok(json_of(&role(name, &found)))
 }
 
@@ -390,7 +390,7 @@ fn user(name: &str, user: &User) -> Value {
 
 fn role(name: &str, role: &Role) -> Value {
     let duty = if name == ROOT {
-        Duty::Admin
+        ClusterPrivilege::Admin
     } else {
         role.duty()
     };
@@ -399,7 +399,7 @@ fn role(name: &str, role: &Role) -> Value {
         _ => role.permissions.iter().map(permission::shown).collect(),
     };
     let mut shown = json!({ "name": name, "permissions": permissions, "duty": word_of(duty) });
-    let compacts = role.compacts() || duty == Duty::Admin;
+    let compacts = role.compacts() || duty == ClusterPrivilege::Admin;
     shown["privileges"] = Vec::from_iter(compacts.then_some("compact")).into();
     let limits = role.limits.unwrap_or_default();
     let limits = [
@@ -413,12 +413,12 @@ fn role(name: &str, role: &Role) -> Value {
     shown
 }
 
-fn word_of(duty: Duty) -> &'static str {
+fn word_of(duty: ClusterPrivilege) -> &'static str {
     match duty {
-        Duty::None => "none",
-        Duty::Status => "status",
-        Duty::Rebalance => "rebalance",
-        Duty::Admin => "admin",
+        ClusterPrivilege::None => "none",
+        ClusterPrivilege::Status => "status",
+        ClusterPrivilege::Rebalance => "rebalance",
+        ClusterPrivilege::Admin => "admin",
     }
 }
 

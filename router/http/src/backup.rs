@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use bytes::BytesMut;
-use caucus_access::{Asks, Frontend};
-use caucus_accounts::{Access, Duty};
+use caucus_access::{AuthAction, Frontend};
+use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::backup::{self, Kind, MEDIA_TYPE};
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Delete, Item, Put, Write};
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 pub(super) use self::contents::begin;
 use super::call::TIMEOUT;
-use super::front::Cold;
+use super::front::ColdState;
 use super::openapi::{self, Operation, fields, text};
 use super::operator::no_map;
 use super::params::Params;
@@ -103,18 +103,18 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `GET /v1/backups`.
-pub(super) async fn list(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn list(State(cold): State<ColdState>, uri: Uri) -> Answer {
     let answer = async {
         Params::parse(uri.query(), &[])?;
         match &cold.backups {
             None => Ok(json!({ "backups": [] })),
-            Some(told) => told()
+            Some(status) => status()
                 .await
                 .map_err(|why| Problem::new(Code::Unavailable, why)),
         }
     };
     match answer.await {
-        Ok(told) => reply::json(StatusCode::OK, told.to_string().into_bytes()),
+        Ok(status) => reply::json(StatusCode::OK, status.to_string().into_bytes()),
         Err(problem) => problem.into_response(),
     }
 }
@@ -152,8 +152,8 @@ async fn prepare(
         dry_run,
     } = body::parse(&payload.read().await?)?;
     let end = prefix_end(prefix.as_bytes()).unwrap_or_default();
-    let asks = Asks::Range(Access::Write, prefix.as_bytes(), &end);
-    router.allow(asks, deadline).await?;
+    let auth_action = AuthAction::Range(Access::Write, prefix.as_bytes(), &end);
+    router.allow(auth_action, deadline).await?;
     if above > REVISION_MAX {
         return Err(invalid(format!(
             "the revision must be at most {REVISION_MAX}"
@@ -185,7 +185,7 @@ async fn prepare(
     }
     let mut revision = page.revision;
     if above > 0 {
-        router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+        router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
     }
     if above > 0 && !dry_run {
         revision = router.skip_to(Revision(above), deadline).await?;

@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::call::TIMEOUT;
-use super::json::{self, Object};
+use super::json::{self, ObjectWriter};
 use super::openapi::{self, Operation, fields};
 use super::params::Params;
 use super::payload::Payload;
@@ -134,14 +134,14 @@ impl Text<'_> {
 }
 
 /// The details of an operation that are needed to format its result.
-struct Asked {
+struct BatchOpContext {
     key: Bytes,
     is_put: bool,
 }
 
-impl Asked {
-    fn other(key: &Bytes) -> Asked {
-        Asked {
+impl BatchOpContext {
+    fn other(key: &Bytes) -> BatchOpContext {
+        BatchOpContext {
             key: key.clone(),
             is_put: false,
         }
@@ -186,12 +186,12 @@ pub(crate) async fn handle(
     let body = payload.read().await.map_err(Problem::of_write)?;
     let operations = parse(&body).map_err(Problem::of_write)?;
 
-    let mut plan: Vec<Result<Asked, Problem>> = Vec::with_capacity(operations.len());
+    let mut plan: Vec<Result<BatchOpContext, Problem>> = Vec::with_capacity(operations.len());
     let mut ops = Vec::with_capacity(operations.len());
     for operation in operations {
-        plan.push(op_of(operation, &body).map(|(asked, op)| {
+        plan.push(op_of(operation, &body).map(|(context, op)| {
             ops.push(op);
-            asked
+            context
         }));
     }
     let mut answers = router
@@ -201,17 +201,17 @@ pub(crate) async fn handle(
 
     let mut out = Vec::with_capacity(64 + plan.len() * 96);
     let mut highest = Revision(0);
-    let mut object = Object::begin(&mut out);
-    json::array(object.field("results"), plan, |out, asked| {
-        let written = asked.and_then(|asked| match answers.next() {
-            Some(answer) => write_answer(out, &asked, answer?, &mut highest),
+    let mut object = ObjectWriter::begin(&mut out);
+    json::array(object.field("results"), plan, |out, context| {
+        let written = context.and_then(|context| match answers.next() {
+            Some(answer) => write_answer(out, &context, answer?, &mut highest),
             None => Err(Problem::new(
                 Code::Unavailable,
                 "the operation returned no result",
             )),
         });
         if let Err(problem) = written {
-            let mut result = Object::begin(out);
+            let mut result = ObjectWriter::begin(out);
             problem.write_json(result.field("error"));
             result.end();
         }
@@ -237,23 +237,23 @@ fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {
     Ok(parsed.operations)
 }
 
-fn op_of(operation: OpBody<'_>, body: &Bytes) -> Result<(Asked, Op), Problem> {
+fn op_of(operation: OpBody<'_>, body: &Bytes) -> Result<(BatchOpContext, Op), Problem> {
     match operation {
         OpBody::Put(put) => put_of(put, body).map_err(Problem::of_write),
         OpBody::Get(get) => {
             let key = key_of(get.key, get.key64, body)?;
-            Ok((Asked::other(&key), Op::Get { key }))
+            Ok((BatchOpContext::other(&key), Op::Get { key }))
         }
         OpBody::Delete(delete) => {
             let key = key_of(delete.key, delete.key64, body).map_err(Problem::of_write)?;
             let condition = delete.if_revision.map(at_revision);
-            let asked = Asked::other(&key);
-            Ok((asked, Op::Write(kv::delete_of(key, condition))))
+            let context = BatchOpContext::other(&key);
+            Ok((context, Op::Write(kv::delete_of(key, condition))))
         }
     }
 }
 
-fn put_of(put: PutBody<'_>, body: &Bytes) -> Result<(Asked, Op), Problem> {
+fn put_of(put: PutBody<'_>, body: &Bytes) -> Result<(BatchOpContext, Op), Problem> {
     let key = key_of(put.key, put.key64, body)?;
     let condition = match (put.if_revision, put.if_absent.unwrap_or(false)) {
         (None, false) => None,
@@ -271,7 +271,7 @@ fn put_of(put: PutBody<'_>, body: &Bytes) -> Result<(Asked, Op), Problem> {
     let named = put.content_type.as_ref().map(|text| &*text.0);
     let (value, content_type) = value::of((put.value, put.value64), named, body)?;
     let write = kv::put_of(key.clone(), value, content_type, condition)?;
-    Ok((Asked { key, is_put: true }, Op::Write(write)))
+    Ok((BatchOpContext { key, is_put: true }, Op::Write(write)))
 }
 
 pub(crate) fn key_of(
@@ -299,17 +299,17 @@ fn at_revision(revision: u64) -> Condition {
 
 fn write_answer(
     out: &mut Vec<u8>,
-    asked: &Asked,
+    context: &BatchOpContext,
     answer: OpAnswer,
     highest: &mut Revision,
 ) -> Result<(), Problem> {
     let start = out.len();
-    let mut result = Object::begin(out);
+    let mut result = ObjectWriter::begin(out);
     let wrote = match answer {
         OpAnswer::Written(written) => {
             *highest = (*highest).max(written.revision);
-            if asked.is_put {
-                kv::write_put(result.field("put"), &asked.key, &written.outcome)
+            if context.is_put {
+                kv::write_put(result.field("put"), &context.key, &written.outcome)
             } else {
                 kv::write_deleted(result.field("delete"), &written.outcome)
             }
@@ -318,7 +318,7 @@ fn write_answer(
             *highest = (*highest).max(read.revision);
             match &read.record {
                 Some(record) => {
-                    kv::write_record(result.field("get"), &asked.key, record);
+                    kv::write_record(result.field("get"), &context.key, record);
                     Ok(())
                 }
                 None => Err(Problem::new(Code::KeyNotFound, "no such key")),

@@ -6,7 +6,7 @@ use super::explain::explain;
 use super::problem::{Code, Problem};
 
 /// The UTF-8 byte order mark (BOM), which some editors write. It is not valid JSON.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Parses a body, borrowing strings and raw values from it.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
@@ -27,13 +27,13 @@ fn malformed(why: String) -> Problem {
 }
 
 /// Strips a leading BOM.
-pub(crate) fn unmarked(json: &[u8]) -> &[u8] {
-    json.strip_prefix(MARK).unwrap_or(json)
+pub(crate) fn strip_bom(json: &[u8]) -> &[u8] {
+    json.strip_prefix(BOM).unwrap_or(json)
 }
 
 /// Decodes JSON as UTF-8, as RFC 8259, section 8.1 requires. The error describes the invalid encoding.
 pub(crate) fn text(json: &[u8]) -> Result<&str, String> {
-    std::str::from_utf8(unmarked(json)).map_err(|error| {
+    std::str::from_utf8(strip_bom(json)).map_err(|error| {
         let hint = match json {
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "; it starts with a UTF-16 byte order mark",
             _ => "",
@@ -57,22 +57,22 @@ mod tests {
     use super::*;
 
     #[derive(Debug, PartialEq, serde::Deserialize)]
-    struct Asked {
+    struct TagsBody {
         #[serde(default, deserialize_with = "or_default")]
         tags: Vec<String>,
     }
 
     #[test]
     fn null_is_treated_as_omitted() {
-        let none = Asked { tags: Vec::new() };
+        let none = TagsBody { tags: Vec::new() };
         for body in ["{}", r#"{"tags": null}"#, "\u{feff}{}", "", " null\r\n"] {
             assert_eq!(
-                parse_any::<Asked>(body.as_bytes()).as_ref(),
+                parse_any::<TagsBody>(body.as_bytes()).as_ref(),
                 Ok(&none),
                 "{body}"
             );
         }
-        assert!(parse::<Asked>(b"").is_err());
+        assert!(parse::<TagsBody>(b"").is_err());
     }
 
     #[test]
@@ -84,7 +84,7 @@ mod tests {
             ),
             (b"\xff\xfe{\0}\0", "UTF-16"),
         ] {
-            let problem = parse::<Asked>(body).expect_err("the body is not UTF-8");
+            let problem = parse::<TagsBody>(body).expect_err("the body is not UTF-8");
             let mut shown = Vec::new();
             problem.write_json(&mut shown);
             let shown = String::from_utf8(shown).expect("JSON");

@@ -27,7 +27,7 @@ pub(crate) const TIMEOUT: &[&str] = &["timeout"];
 pub(crate) const WAIT_S_MAX: f64 = 3600.0;
 
 /// A request to a recipe.
-pub(crate) struct Call<'a> {
+pub(crate) struct RecipeCall<'a> {
     pub(crate) router: &'a Frontend,
     pub(crate) parts: &'a Parts,
     pub(crate) payload: &'a mut Payload,
@@ -36,7 +36,7 @@ pub(crate) struct Call<'a> {
     pub(crate) shutdown: &'a CancellationToken,
 }
 
-impl<'a> Call<'a> {
+impl<'a> RecipeCall<'a> {
     /// Returns the path segments after the recipe's name. A trailing `/` is ignored.
     pub(crate) fn segments(&self) -> Vec<&'a str> {
         let rest = self.rest.strip_suffix('/').unwrap_or(self.rest);
@@ -47,7 +47,7 @@ impl<'a> Call<'a> {
     }
 
     /// Whether a query parameter is present, with any value.
-    pub(crate) fn asks(&self, name: &str) -> bool {
+    pub(crate) fn has_param(&self, name: &str) -> bool {
         let mut pairs = self.parts.uri.query().unwrap_or_default().split('&');
         pairs.any(|pair| pair.split('=').next() == Some(name))
     }
@@ -76,8 +76,8 @@ impl<'a> Call<'a> {
     ) -> Result<(T, Bytes, Instant), Problem> {
         self.only(&Method::POST, "POST")?;
         let deadline = self.deadline(&self.params(TIMEOUT)?)?;
-        let (asked, body) = self.json().await?;
-        Ok((asked, body, deadline))
+        let (requested, body) = self.json().await?;
+        Ok((requested, body, deadline))
     }
 
     /// Returns the request's idempotency key, scoped to its method and path, with `body` as its content.

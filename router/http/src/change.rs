@@ -20,7 +20,7 @@ use super::{body, idempotency, key, kv, txn};
 
 /// The kind of in-place update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum How {
+enum UpdateKind {
     Increment,
     Append,
 }
@@ -64,7 +64,7 @@ async fn change(
     router: &Frontend,
     parts: &Parts,
     path: &str,
-    how: How,
+    how: UpdateKind,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
@@ -97,17 +97,17 @@ async fn change(
     Ok(answer)
 }
 
-impl How {
+impl UpdateKind {
     fn word(self) -> &'static str {
         match self {
-            How::Increment => "increment",
-            How::Append => "append",
+            UpdateKind::Increment => "increment",
+            UpdateKind::Append => "append",
         }
     }
 }
 
-fn split(path: &str) -> Result<(&str, How), Problem> {
-    for how in [How::Increment, How::Append] {
+fn split(path: &str) -> Result<(&str, UpdateKind), Problem> {
+    for how in [UpdateKind::Increment, UpdateKind::Append] {
         let key = path.strip_suffix(how.word());
         if let Some(key) = key.and_then(|key| key.strip_suffix('/')) {
             return Ok((key, how));
@@ -116,12 +116,12 @@ fn split(path: &str) -> Result<(&str, How), Problem> {
     Err(Problem::method_not_allowed(kv::METHODS))
 }
 
-fn by(how: How, body: Bytes) -> Result<By, Problem> {
+fn by(how: UpdateKind, body: Bytes) -> Result<By, Problem> {
     match how {
-        How::Append => Ok(By::Append(body)),
-        How::Increment => {
-            let asked: IncrementBody = body::parse_any(&body)?;
-            Ok(By::Add(asked.by.unwrap_or(1)))
+        UpdateKind::Append => Ok(By::Append(body)),
+        UpdateKind::Increment => {
+            let requested: IncrementBody = body::parse_any(&body)?;
+            Ok(By::Add(requested.by.unwrap_or(1)))
         }
     }
 }

@@ -56,8 +56,8 @@ pub(super) async fn handle(
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
     let deadline = Instant::now() + params.timeout(parts, router.options())?;
     let body = payload.read().await?;
-    let asked: CompactBody = body::parse(&body)?;
-    match (asked.revision, asked.keep_seconds) {
+    let requested: CompactBody = body::parse(&body)?;
+    match (requested.revision, requested.keep_seconds) {
         (Some(0), None) => Err(invalid("the revision must be at least 1")),
         (Some(revision), None) => {
             router.compact(Revision(revision), deadline).await?;

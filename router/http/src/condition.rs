@@ -52,7 +52,7 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem
 
 /// The result of evaluating a read's preconditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum PreconditionResult {
     Answer,
     NotModified,
     Failed,
@@ -60,29 +60,29 @@ pub(crate) enum Verdict {
 
 /// The preconditions of a read.
 #[derive(Debug)]
-pub(crate) struct OfRead {
+pub(crate) struct ReadConditions {
     matches: Option<Tags>,
     none_matches: Option<Tags>,
 }
 
-impl OfRead {
-    pub(crate) fn parse(headers: &HeaderMap) -> Result<OfRead, Problem> {
-        Ok(OfRead {
+impl ReadConditions {
+    pub(crate) fn parse(headers: &HeaderMap) -> Result<ReadConditions, Problem> {
+        Ok(ReadConditions {
             matches: tags(headers, &IF_MATCH, false)?,
             none_matches: tags(headers, &IF_NONE_MATCH, true)?,
         })
     }
 
     /// Evaluates the preconditions against the key's revision, which is `None` if the key does not exist.
-    pub(crate) fn judge(&self, revision: Option<u64>) -> Verdict {
+    pub(crate) fn judge(&self, revision: Option<u64>) -> PreconditionResult {
         let holds = |tags: &Tags| revision.is_some_and(|revision| tags.hold(revision));
         if self.matches.as_ref().is_some_and(|tags| !holds(tags)) {
-            return Verdict::Failed;
+            return PreconditionResult::Failed;
         }
         if self.none_matches.as_ref().is_some_and(holds) {
-            return Verdict::NotModified;
+            return PreconditionResult::NotModified;
         }
-        Verdict::Answer
+        PreconditionResult::Answer
     }
 }
 
@@ -227,19 +227,19 @@ mod tests {
         let judge = |name: HeaderName, value: &'static str, revision| {
             let mut headers = HeaderMap::new();
             headers.insert(name, HeaderValue::from_static(value));
-            OfRead::parse(&headers).unwrap().judge(revision)
+            ReadConditions::parse(&headers).unwrap().judge(revision)
         };
         assert_eq!(
             judge(IF_NONE_MATCH, "W/\"5\"", Some(5)),
-            Verdict::NotModified
+            PreconditionResult::NotModified
         );
-        assert_eq!(judge(IF_NONE_MATCH, "\"5\"", Some(6)), Verdict::Answer);
-        assert_eq!(judge(IF_NONE_MATCH, "*", None), Verdict::Answer);
+        assert_eq!(judge(IF_NONE_MATCH, "\"5\"", Some(6)), PreconditionResult::Answer);
+        assert_eq!(judge(IF_NONE_MATCH, "*", None), PreconditionResult::Answer);
         let compressed = "\"5-gzip\"";
-        assert_eq!(judge(IF_NONE_MATCH, compressed, Some(5)), Verdict::Answer);
-        assert_eq!(judge(IF_MATCH, compressed, Some(5)), Verdict::Failed);
-        assert_eq!(judge(IF_MATCH, "\"5\"", Some(6)), Verdict::Failed);
-        assert_eq!(judge(IF_MATCH, "*", None), Verdict::Failed);
-        assert_eq!(judge(IF_MATCH, "\"5\"", Some(5)), Verdict::Answer);
+        assert_eq!(judge(IF_NONE_MATCH, compressed, Some(5)), PreconditionResult::Answer);
+        assert_eq!(judge(IF_MATCH, compressed, Some(5)), PreconditionResult::Failed);
+        assert_eq!(judge(IF_MATCH, "\"5\"", Some(6)), PreconditionResult::Failed);
+        assert_eq!(judge(IF_MATCH, "*", None), PreconditionResult::Failed);
+        assert_eq!(judge(IF_MATCH, "\"5\"", Some(5)), PreconditionResult::Answer);
     }
 }

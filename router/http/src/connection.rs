@@ -17,9 +17,9 @@ use hyper_util::server::conn::auto::Builder;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::front::Front;
-use super::gathering::Gathering;
-use super::idle::{Answering, Calls};
+use super::dispatcher::Dispatcher;
+use super::coalescing::CoalescingStream;
+use super::idle::{TrackedBody, ConnectionActivity};
 use super::{Hooks, wire};
 
 /// The HTTP/2 connection window. h2 closes a connection whose unread small DATA frames exceed a budget of half this window,
@@ -43,7 +43,7 @@ pub struct ServerOptions {
 
 /// The HTTP server of a node. The caller accepts connections and performs the TLS handshake.
 pub struct Server {
-    front: Arc<Front>,
+    dispatcher: Arc<Dispatcher>,
     builder: Builder<TokioExecutor>,
     options: ServerOptions,
 }
@@ -57,7 +57,7 @@ impl Server {
         shutdown: CancellationToken,
     ) -> Server {
         Server {
-            front: Front::new(router, hooks, &options, shutdown),
+            dispatcher: Dispatcher::new(router, hooks, &options, shutdown),
             builder: builder(&options),
             options,
         }
@@ -73,9 +73,9 @@ impl Server {
         peer: Peer,
         ends: (CancellationToken, CancellationToken),
     ) -> BoxFuture<'_, ()> {
-        let (front, builder, options) = (self.front.clone(), &self.builder, &self.options);
+        let (dispatcher, builder, options) = (self.dispatcher.clone(), &self.builder, &self.options);
         Box::pin(serve_connection(
-            stream, peer, front, builder, options, ends,
+            stream, peer, dispatcher, builder, options, ends,
         ))
     }
 }
@@ -105,26 +105,26 @@ fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
 async fn serve_connection(
     stream: Stream,
     peer: Peer,
-    front: Arc<Front>,
+    dispatcher: Arc<Dispatcher>,
     builder: &Builder<TokioExecutor>,
     options: &ServerOptions,
     (shutdown, grace_ended): (CancellationToken, CancellationToken),
 ) {
     let peer = Arc::new(peer);
-    let stream = TokioIo::new(Gathering::new(stream));
-    let calls = Calls::new();
+    let stream = TokioIo::new(CoalescingStream::new(stream));
+    let calls = ConnectionActivity::new();
     let service = service_fn(|request: Request<Incoming>| {
-        let (front, peer, call) = (front.clone(), peer.clone(), calls.begin());
+        let (dispatcher, peer, call) = (dispatcher.clone(), peer.clone(), calls.begin());
         async move {
             let is_old = request.version() < Version::HTTP_2;
             // Boxed because HTTP/2 moves the enclosing future several times before it is polled.
-            let mut answer = Box::pin(front.answer(request, &peer)).await;
-            if is_old && front.is_leaving() {
+            let mut answer = Box::pin(dispatcher.answer(request, &peer)).await;
+            if is_old && dispatcher.is_leaving() {
                 // Announce the close in advance, so that no request is in flight when the connection closes.
                 let headers = answer.headers_mut();
                 headers.insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<_, Infallible>(answer.map(|body| Answering { body, _call: call }))
+            Ok::<_, Infallible>(answer.map(|body| TrackedBody { body, _call: call }))
         }
     });
     let mut connection = pin!(builder.serve_connection(stream, service));

@@ -154,14 +154,14 @@ mod tests {
     #[derive(Debug, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
     #[expect(dead_code, reason = "the tests only check errors")]
-    struct Asked {
+    struct SampleBody {
         ttl: i64,
         #[serde(default)]
         port: Option<u16>,
         #[serde(default)]
         kind: Option<Kind>,
         #[serde(default)]
-        more: Vec<Asked>,
+        more: Vec<SampleBody>,
     }
 
     #[derive(Debug, serde::Deserialize)]
@@ -213,7 +213,7 @@ mod tests {
                 "EOF while parsing an object at line 1 column 9",
             ),
         ] {
-            let error = serde_json::from_str::<Asked>(text).expect_err(text);
+            let error = serde_json::from_str::<SampleBody>(text).expect_err(text);
             let explained = explain(text, &error);
             assert!(explained.starts_with(expected), "{text}: {explained}");
         }
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn long_input_is_truncated_in_errors() {
         let text = format!(r#"{{"ttl": "{}"}}"#, "é".repeat(100_000));
-        let error = serde_json::from_str::<Asked>(&text).expect_err("`ttl` is not a number");
+        let error = serde_json::from_str::<SampleBody>(&text).expect_err("`ttl` is not a number");
         assert!(explain(&text, &error).len() < 1000);
     }
 }

@@ -14,14 +14,14 @@ use http::{HeaderValue, Response};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::json::{self, Object};
+use super::json::{self, ObjectWriter};
 use super::params::impossible;
 use super::problem::{Code, Problem};
 use super::reply;
 use super::stream::{self, NDJSON};
 
 /// The keepalive interval, which prevents proxies from closing an idle stream.
-pub(crate) const ALIVE: Duration = Duration::from_secs(15);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// nginx and compatible proxies buffer a response unless this header is `no`.
@@ -29,26 +29,26 @@ const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// The framing of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum Framing {
     /// Server-sent events.
     Events,
     /// One line of JSON per message.
     Lines,
 }
 
-impl Form {
+impl Framing {
     /// Selects the framing from the request's `Accept` header.
-    pub(crate) fn asked(parts: &Parts) -> Form {
-        match stream::is_asked_for(&parts.headers) {
-            true => Form::Lines,
-            false => Form::Events,
+    pub(crate) fn requested(parts: &Parts) -> Framing {
+        match stream::is_requested(&parts.headers) {
+            true => Framing::Lines,
+            false => Framing::Events,
         }
     }
 
     fn media_type(self) -> &'static str {
         match self {
-            Form::Events => "text/event-stream",
-            Form::Lines => NDJSON,
+            Framing::Events => "text/event-stream",
+            Framing::Lines => NDJSON,
         }
     }
 }
@@ -71,14 +71,14 @@ pub(crate) fn last_event_id(parts: &Parts) -> Result<Option<u64>, Problem> {
 
 /// Buffers messages until they are sent.
 pub(crate) struct Frames {
-    form: Form,
+    form: Framing,
     out: Vec<u8>,
     /// Whether the final message has been written.
     ended: bool,
 }
 
 impl Frames {
-    pub(crate) fn new(form: Form) -> Frames {
+    pub(crate) fn new(form: Framing) -> Frames {
         Frames {
             form,
             out: Vec::new(),
@@ -87,8 +87,8 @@ impl Frames {
     }
 
     /// Creates a buffer with the framing that the client requested.
-    pub(crate) fn asked(parts: &Parts) -> Frames {
-        Frames::new(Form::asked(parts))
+    pub(crate) fn requested(parts: &Parts) -> Frames {
+        Frames::new(Framing::requested(parts))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -109,23 +109,23 @@ impl Frames {
         &mut self,
         name: &str,
         id: Option<u64>,
-        fields: impl FnOnce(&mut Object<'_>),
+        fields: impl FnOnce(&mut ObjectWriter<'_>),
     ) {
         let out = &mut self.out;
-        if self.form == Form::Events {
+        if self.form == Framing::Events {
             if let Some(id) = id {
                 let _ = writeln!(out, "id: {id}");
             }
             let _ = write!(out, "event: {name}\ndata: ");
         }
         let begin = out.len();
-        let mut object = Object::begin(out);
+        let mut object = ObjectWriter::begin(out);
         object.text("event", name);
         fields(&mut object);
         object.end();
         json::join_lines(&mut out[begin..]);
         self.out.push(b'\n');
-        if self.form == Form::Events {
+        if self.form == Framing::Events {
             self.out.push(b'\n');
         }
     }
@@ -133,13 +133,13 @@ impl Frames {
     /// Writes a keepalive.
     fn alive(&mut self) {
         match self.form {
-            Form::Events => self.out.extend_from_slice(b": alive\n\n"),
-            Form::Lines => self.message("alive", None, |_| {}),
+            Framing::Events => self.out.extend_from_slice(b": alive\n\n"),
+            Framing::Lines => self.message("alive", None, |_| {}),
         }
     }
 
     /// Writes the final message, with the reason that the stream ends.
-    pub(crate) fn end(&mut self, problem: &Problem, more: impl FnOnce(&mut Object<'_>)) {
+    pub(crate) fn end(&mut self, problem: &Problem, more: impl FnOnce(&mut ObjectWriter<'_>)) {
         self.message("end", None, |object| {
             problem.write_fields(object);
             more(object);
@@ -155,7 +155,7 @@ impl Frames {
 }
 
 /// A producer of stream messages.
-pub(crate) trait Source: Send + 'static {
+pub(crate) trait MessageSource: Send + 'static {
     /// Waits for the next event and writes it, unless it is filtered out. An error or a call to [`Frames::end`] ends
     /// the stream. The future is dropped when the client disconnects.
     fn next(&mut self, frames: &mut Frames) -> impl Future<Output = Result<(), Problem>> + Send;
@@ -168,21 +168,21 @@ pub(crate) trait Source: Send + 'static {
 }
 
 /// The state of a streaming response.
-struct Telling<S> {
+struct StreamingResponse<S> {
     source: S,
     frames: Frames,
     /// A child token, so that streams do not contend on the lock of a shared one.
     shutdown: CancellationToken,
 }
 
-impl<S: Source> Telling<S> {
+impl<S: MessageSource> StreamingResponse<S> {
     /// Returns the next chunk of the body.
     async fn next(&mut self) -> Bytes {
-        let alive = Instant::now() + ALIVE;
+        let alive = Instant::now() + KEEPALIVE_INTERVAL;
         while self.frames.len() == 0 {
             let waits = self.source.waits();
             tokio::select! {
-                told = self.source.next(&mut self.frames) => if let Err(problem) = told {
+                result = self.source.next(&mut self.frames) => if let Err(problem) = result {
                     self.frames.end(&problem, |_| {});
                 },
                 () = self.shutdown.cancelled() => self.frames.shut_down(),
@@ -199,19 +199,19 @@ pub(crate) fn respond(
     frames: Frames,
     revision: Option<Revision>,
     shutdown: &CancellationToken,
-    source: impl Source,
+    source: impl MessageSource,
 ) -> Response<Body> {
     let media_type = frames.form.media_type();
-    let telling = Telling {
+    let streaming = StreamingResponse {
         source,
         frames,
         shutdown: shutdown.child_token(),
     };
-    let body = unfold(Some(telling), |telling| async {
-        let mut telling = telling?;
-        let chunk = telling.next().await;
-        let goes_on = !telling.frames.has_ended();
-        Some((Ok::<Bytes, Infallible>(chunk), goes_on.then_some(telling)))
+    let body = unfold(Some(streaming), |streaming| async {
+        let mut streaming = streaming?;
+        let chunk = streaming.next().await;
+        let continues = !streaming.frames.has_ended();
+        Some((Ok::<Bytes, Infallible>(chunk), continues.then_some(streaming)))
     });
     let mut response = Response::new(Body::from_stream(body));
     let headers = response.headers_mut();
@@ -230,7 +230,7 @@ mod tests {
 
     struct Silent;
 
-    impl Source for Silent {
+    impl MessageSource for Silent {
         async fn next(&mut self, _: &mut Frames) -> Result<(), Problem> {
             std::future::pending().await
         }
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn proxy_buffering_is_disabled() {
-        for form in [Form::Events, Form::Lines] {
+        for form in [Framing::Events, Framing::Lines] {
             let answer = respond(Frames::new(form), None, &CancellationToken::new(), Silent);
             assert_eq!(answer.headers()["x-accel-buffering"], "no");
         }
@@ -254,8 +254,8 @@ mod tests {
             String::from_utf8(frames.take().to_vec()).expect("text")
         };
         let line = r#"{"event":"put","value":{    "a": "\n" },"content_type":"application/json"}"#;
-        assert_eq!(message(Form::Lines), format!("{line}\n"));
+        assert_eq!(message(Framing::Lines), format!("{line}\n"));
         let event = format!("id: 7\nevent: put\ndata: {line}\n\n");
-        assert_eq!(message(Form::Events), event);
+        assert_eq!(message(Framing::Events), event);
     }
 }

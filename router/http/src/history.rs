@@ -10,7 +10,7 @@ use http::StatusCode;
 use http::request::Parts;
 use tokio::time::Instant;
 
-use super::json::{self, Object};
+use super::json::{self, ObjectWriter};
 use super::kv;
 use super::openapi::{self, Operation, either, fields};
 use super::params::Params;
@@ -50,7 +50,7 @@ pub(super) fn of(path: &str) -> Option<&str> {
 }
 
 /// Whether the request has the `history` parameter.
-pub(super) fn is_asked_for(parts: &Parts) -> bool {
+pub(super) fn is_requested(parts: &Parts) -> bool {
     let mut pairs = parts.uri.query().unwrap_or_default().split('&');
     pairs.any(|pair| pair.split('=').next() == Some("history"))
 }
@@ -76,14 +76,14 @@ pub(super) async fn handle(
 
 fn page(key: &[u8], changes: &Changes) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut object = Object::begin(&mut out);
+    let mut object = ObjectWriter::begin(&mut out);
     json::array(
         object.field("changes"),
         &changes.changes,
         |out, change| match &change.record {
             Some(record) => kv::write_record(out, key, record),
             None => {
-                let mut gone = Object::begin(out);
+                let mut gone = ObjectWriter::begin(out);
                 gone.key(key);
                 gone.boolean("deleted", true);
                 gone.number("revision", change.revision);

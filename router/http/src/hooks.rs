@@ -42,7 +42,7 @@ pub enum Mounted {
 
 /// The handlers of the [`Mounted`] services.
 ///
-/// The server authenticates, traces and measures their requests. `visitor` is the handle of the request's principal, or `None`
+/// The server authenticates, traces and measures their requests. `client_frontend` is the handle of the request's principal, or `None`
 /// if authentication and auditing are both disabled.
 pub trait Mounts: Send + Sync {
     /// The service that a request is for; `None` selects the native API. Paths below `/v1/kv/` are never offered.
@@ -52,14 +52,14 @@ pub trait Mounts: Send + Sync {
     fn grpc(
         &self,
         request: Request<Incoming>,
-        visitor: Option<&Frontend>,
+        client_frontend: Option<&Frontend>,
     ) -> BoxFuture<'_, Response<Body>>;
 
     /// Answers a gateway request. `limit` is its timeout, unless the request waits for a lock or an election.
     fn json<'a>(
         &'a self,
         request: Request<Incoming>,
-        visitor: Option<&'a Frontend>,
+        client_frontend: Option<&'a Frontend>,
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>>;
 

@@ -14,7 +14,7 @@ use super::reply::Body;
 
 /// Tracks the requests in flight on one connection.
 #[derive(Debug)]
-pub(super) struct Calls {
+pub(super) struct ConnectionActivity {
     since: Instant,
     open: AtomicUsize,
     has_any: AtomicBool,
@@ -22,9 +22,9 @@ pub(super) struct Calls {
     ended: AtomicU64,
 }
 
-impl Calls {
-    pub(super) fn new() -> Arc<Calls> {
-        Arc::new(Calls {
+impl ConnectionActivity {
+    pub(super) fn new() -> Arc<ConnectionActivity> {
+        Arc::new(ConnectionActivity {
             since: Instant::now(),
             open: AtomicUsize::new(0),
             has_any: AtomicBool::new(false),
@@ -33,12 +33,12 @@ impl Calls {
     }
 
     /// Counts a request as in flight until the returned guard is dropped.
-    pub(super) fn begin(self: &Arc<Self>) -> Call {
+    pub(super) fn begin(self: &Arc<Self>) -> ActivityGuard {
         self.open.fetch_add(1, Ordering::Relaxed);
         if !self.has_any.load(Ordering::Relaxed) {
             self.has_any.store(true, Ordering::Relaxed);
         }
-        Call(self.clone())
+        ActivityGuard(self.clone())
     }
 
     /// Whether the connection has received any request.
@@ -65,9 +65,9 @@ impl Calls {
 
 /// The guard of a request in flight.
 #[derive(Debug)]
-pub(super) struct Call(Arc<Calls>);
+pub(super) struct ActivityGuard(Arc<ConnectionActivity>);
 
-impl Drop for Call {
+impl Drop for ActivityGuard {
     fn drop(&mut self) {
         let now = self.0.since.elapsed().as_millis();
         self.0.ended.store(now as u64, Ordering::Release);
@@ -76,12 +76,12 @@ impl Drop for Call {
 }
 
 /// A response body that keeps its request in flight until the body is consumed.
-pub(super) struct Answering {
+pub(super) struct TrackedBody {
     pub(super) body: Body,
-    pub(super) _call: Call,
+    pub(super) _call: ActivityGuard,
 }
 
-impl hyper::body::Body for Answering {
+impl hyper::body::Body for TrackedBody {
     type Data = Bytes;
     type Error = <Body as hyper::body::Body>::Error;
 
@@ -108,7 +108,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_in_flight_keeps_the_connection_active() {
         let limit = Duration::from_millis(20);
-        let calls = Calls::new();
+        let calls = ConnectionActivity::new();
         calls.idle(limit).await;
         assert!(!calls.have_begun());
 

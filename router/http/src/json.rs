@@ -7,17 +7,17 @@ use base64::engine::general_purpose::STANDARD;
 use caucus_api::shard::Record;
 
 use super::lease;
-use super::media::{self, Fault, Kind};
+use super::media::{self, JsonFault, MediaKind};
 
 /// A writer for one JSON object.
-pub(crate) struct Object<'a> {
+pub(crate) struct ObjectWriter<'a> {
     out: &'a mut Vec<u8>,
     next: u8,
 }
 
-impl<'a> Object<'a> {
-    pub(crate) fn begin(out: &'a mut Vec<u8>) -> Object<'a> {
-        Object { out, next: b'{' }
+impl<'a> ObjectWriter<'a> {
+    pub(crate) fn begin(out: &'a mut Vec<u8>) -> ObjectWriter<'a> {
+        ObjectWriter { out, next: b'{' }
     }
 
     /// Writes a field name and returns the buffer for its value. `name` must not need escaping.
@@ -51,7 +51,7 @@ impl<'a> Object<'a> {
         &mut self,
         name: &str,
         items: impl IntoIterator<Item = T>,
-        mut write: impl FnMut(&mut Object<'_>, T),
+        mut write: impl FnMut(&mut ObjectWriter<'_>, T),
     ) {
         array(self.field(name), items, |out, item| {
             object(out, |object| write(object, item));
@@ -89,13 +89,13 @@ impl<'a> Object<'a> {
     /// make the whole response unparsable.
     pub(crate) fn typed(&mut self, content_type: &str, value: &[u8]) {
         let embedded = match media::kind(content_type) {
-            Kind::Json | Kind::Integer => media::check_json(value),
-            Kind::Text | Kind::Bytes => Err(Fault::Malformed(String::new())),
+            MediaKind::Json | MediaKind::Integer => media::check_json(value),
+            MediaKind::Text | MediaKind::Bytes => Err(JsonFault::Malformed(String::new())),
         };
         match embedded {
             Ok(()) => self.field("value").extend_from_slice(value),
-            Err(Fault::Malformed(_)) => self.bytes("value", "value64", value),
-            Err(Fault::Unreadable(_)) => self.base64("value64", value),
+            Err(JsonFault::Malformed(_)) => self.bytes("value", "value64", value),
+            Err(JsonFault::Unreadable(_)) => self.base64("value64", value),
         }
         self.text("content_type", media::name(content_type));
     }
@@ -135,8 +135,8 @@ impl<'a> Object<'a> {
 }
 
 /// Writes an object, with `write` producing its fields.
-pub(crate) fn object(out: &mut Vec<u8>, write: impl FnOnce(&mut Object<'_>)) {
-    let mut object = Object::begin(out);
+pub(crate) fn object(out: &mut Vec<u8>, write: impl FnOnce(&mut ObjectWriter<'_>)) {
+    let mut object = ObjectWriter::begin(out);
     write(&mut object);
     object.end();
 }
@@ -180,7 +180,7 @@ mod tests {
 
     fn value_json(content_type: &str, value: &[u8]) -> String {
         let mut out = Vec::new();
-        let mut object = Object::begin(&mut out);
+        let mut object = ObjectWriter::begin(&mut out);
         object.value(&Record {
             content_type: content_type.to_owned(),
             value: bytes::Bytes::copy_from_slice(value),
@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn an_empty_object_is_valid_json() {
         let mut out = Vec::new();
-        Object::begin(&mut out).end();
+        ObjectWriter::begin(&mut out).end();
         assert_eq!(out, b"{}");
     }
 }

@@ -12,8 +12,8 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
-use super::condition::{self, OfRead, Verdict};
-use super::json::Object;
+use super::condition::{self, ReadConditions, PreconditionResult};
+use super::json::ObjectWriter;
 use super::openapi::{self, Operation, fields};
 use super::params::Params;
 use super::payload::Payload;
@@ -95,7 +95,7 @@ pub(super) async fn handle(
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     match parts.method {
-        Method::GET if history::is_asked_for(parts) => {
+        Method::GET if history::is_requested(parts) => {
             history::handle(router, parts, path_key).await
         }
         Method::GET => match path_key.and_then(history::of) {
@@ -167,7 +167,7 @@ async fn get(
 ) -> Result<Answer, Problem> {
     let params = Params::parse(parts.uri.query(), READ_PARAMS)?;
     let key = key_of(path_key, &params, READ_PARAMS)?;
-    let condition = OfRead::parse(&parts.headers)?;
+    let condition = ReadConditions::parse(&parts.headers)?;
     let raw = params.flag("raw")?;
     let deadline = Instant::now() + params.timeout(parts, router.options())?;
     let at_least = if params.wants_global()? {
@@ -181,15 +181,15 @@ async fn get(
         .await?;
     let found = read.record.as_ref().map(|record| record.mod_revision);
     let mut answer = match (condition.judge(found), read.record) {
-        (Verdict::Failed, _) => return Err(Problem::condition_failed(found.unwrap_or(0))),
+        (PreconditionResult::Failed, _) => return Err(Problem::condition_failed(found.unwrap_or(0))),
         (_, None) => {
             let mut missing = Problem::new(Code::KeyNotFound, "no such key").into_response();
             reply::set_revision(missing.headers_mut(), read.revision);
             return Ok(missing);
         }
-        (Verdict::NotModified, Some(_)) => reply::empty(StatusCode::NOT_MODIFIED),
-        (Verdict::Answer, Some(record)) if raw || head => raw_record(record),
-        (Verdict::Answer, Some(record)) => reply::json(StatusCode::OK, record_json(&key, &record)),
+        (PreconditionResult::NotModified, Some(_)) => reply::empty(StatusCode::NOT_MODIFIED),
+        (PreconditionResult::Answer, Some(record)) if raw || head => raw_record(record),
+        (PreconditionResult::Answer, Some(record)) => reply::json(StatusCode::OK, record_json(&key, &record)),
     };
     let headers = answer.headers_mut();
     reply::set_revision(headers, read.revision);
@@ -224,7 +224,7 @@ fn record_json(key: &[u8], record: &Record) -> Vec<u8> {
 
 /// Writes a key and its record. Listings and batches use the same format.
 pub(super) fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record) {
-    let mut object = Object::begin(out);
+    let mut object = ObjectWriter::begin(out);
     object.record(key, record, false);
     object.end();
 }
@@ -315,7 +315,7 @@ fn write_of(
 pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Result<(), Problem> {
     match outcome.kind() {
         OutcomeKind::Put => {
-            let mut object = Object::begin(out);
+            let mut object = ObjectWriter::begin(out);
             object.key(key);
             object.revisions(outcome.revision, outcome.create_revision, outcome.version);
             object.end();
@@ -323,7 +323,7 @@ pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Res
         }
         OutcomeKind::ConditionFailed => Err(Problem::condition_failed(outcome.found_revision)),
         OutcomeKind::None | OutcomeKind::Deleted | OutcomeKind::Absent | OutcomeKind::Txn => {
-            Err(nonsense())
+            Err(unexpected_outcome())
         }
     }
 }
@@ -356,16 +356,16 @@ pub(super) fn write_deleted(out: &mut Vec<u8>, outcome: &Outcome) -> Result<(), 
         OutcomeKind::ConditionFailed => {
             return Err(Problem::condition_failed(outcome.found_revision));
         }
-        OutcomeKind::None | OutcomeKind::Put | OutcomeKind::Txn => return Err(nonsense()),
+        OutcomeKind::None | OutcomeKind::Put | OutcomeKind::Txn => return Err(unexpected_outcome()),
     };
-    let mut object = Object::begin(out);
+    let mut object = ObjectWriter::begin(out);
     object.number("deleted", deleted);
     object.number("revision", outcome.revision);
     object.end();
     Ok(())
 }
 
-fn nonsense() -> Problem {
+fn unexpected_outcome() -> Problem {
     caucus_router::Error {
         reason: Reason::Unavailable("a node returned an unexpected response type".to_owned()),
         outcome: caucus_router::Outcome::Unknown,

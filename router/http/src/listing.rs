@@ -12,7 +12,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::json::{self, Object};
+use super::json::{self, ObjectWriter};
 use super::kv;
 use super::openapi::{self, Operation, either, fields};
 use super::params::{Params, impossible};
@@ -154,7 +154,7 @@ pub(super) fn cursor(revision: Option<Revision>, start: &[u8]) -> String {
 
 fn page_json(page: &Page, listing: &Listing) -> Vec<u8> {
     let mut out = Vec::with_capacity(64 + page.items.len() * 128);
-    let mut object = Object::begin(&mut out);
+    let mut object = ObjectWriter::begin(&mut out);
     let records = page
         .items
         .iter()
@@ -188,7 +188,7 @@ pub(super) fn write_item(out: &mut Vec<u8>, item: &Item, keys_only: bool) {
     match &item.record {
         Some(record) => write_record(out, &item.key, record, keys_only),
         None => {
-            let mut object = Object::begin(out);
+            let mut object = ObjectWriter::begin(out);
             object.bytes("prefix", "prefix64", &item.key);
             object.end();
         }
@@ -196,7 +196,7 @@ pub(super) fn write_item(out: &mut Vec<u8>, item: &Item, keys_only: bool) {
 }
 
 fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record, keys_only: bool) {
-    let mut object = Object::begin(out);
+    let mut object = ObjectWriter::begin(out);
     object.record(key, record, keys_only);
     object.end();
 }

@@ -27,7 +27,7 @@ pub(crate) fn name(content_type: &str) -> &str {
 
 /// The format that a media type guarantees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum MediaKind {
     Json,
     Text,
     Integer,
@@ -35,24 +35,24 @@ pub(crate) enum Kind {
 }
 
 /// Classifies a media type, ignoring its parameters.
-pub(crate) fn kind(content_type: &str) -> Kind {
+pub(crate) fn kind(content_type: &str) -> MediaKind {
     let essence = content_type.split(';').next().unwrap_or("").trim();
     if essence.eq_ignore_ascii_case(BYTES) {
-        Kind::Bytes
+        MediaKind::Bytes
     } else if essence.eq_ignore_ascii_case(JSON) {
-        Kind::Json
+        MediaKind::Json
     } else if essence.eq_ignore_ascii_case(TEXT) {
-        Kind::Text
+        MediaKind::Text
     } else if essence.eq_ignore_ascii_case(INTEGER) {
-        Kind::Integer
+        MediaKind::Integer
     } else {
-        Kind::Bytes
+        MediaKind::Bytes
     }
 }
 
 /// The reason that bytes are not a single interoperable JSON value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum JsonFault {
     /// The bytes are not valid JSON.
     Malformed(String),
     /// The JSON is grammatical, but many parsers reject any document that contains it.
@@ -60,14 +60,14 @@ pub(crate) enum Fault {
 }
 
 /// Checks that the bytes are a single interoperable JSON value.
-pub(crate) fn check_json(value: &[u8]) -> Result<(), Fault> {
+pub(crate) fn check_json(value: &[u8]) -> Result<(), JsonFault> {
     let text = std::str::from_utf8(value).map_err(|_| {
         let why = body::text(value).err().unwrap_or_default();
-        Fault::Malformed(why)
+        JsonFault::Malformed(why)
     })?;
     let read: Result<IgnoredAny, _> = serde_json::from_str(text);
-    read.map_err(|error| Fault::Malformed(error.to_string()))?;
-    check_readable(text).map_err(Fault::Unreadable)
+    read.map_err(|error| JsonFault::Malformed(error.to_string()))?;
+    check_readable(text).map_err(JsonFault::Unreadable)
 }
 
 /// Checks that grammatically valid JSON is interoperable.
@@ -109,10 +109,10 @@ fn code_unit(text: &str) -> Option<u16> {
     u16::from_str_radix(digits, 16).ok()
 }
 
-fn malformed(fault: Fault) -> Problem {
+fn malformed(fault: JsonFault) -> Problem {
     let why = match fault {
-        Fault::Malformed(why) => why,
-        Fault::Unreadable(why) => why.to_owned(),
+        JsonFault::Malformed(why) => why,
+        JsonFault::Unreadable(why) => why.to_owned(),
     };
     Problem::new(
         Code::MalformedJson,
@@ -125,20 +125,20 @@ fn malformed(fault: Fault) -> Problem {
 pub(crate) fn checked(content_type: &str, value: Bytes) -> Result<Bytes, Problem> {
     check_name(content_type)?;
     match kind(content_type) {
-        Kind::Bytes => Ok(value),
-        Kind::Json => {
-            let value = value.slice_ref(body::unmarked(&value));
+        MediaKind::Bytes => Ok(value),
+        MediaKind::Json => {
+            let value = value.slice_ref(body::strip_bom(&value));
             check_json(&value).map_err(malformed)?;
             Ok(value)
         }
-        Kind::Text => match std::str::from_utf8(&value) {
+        MediaKind::Text => match std::str::from_utf8(&value) {
             Ok(_) => Ok(value),
             Err(error) => Err(Problem::new(
                 Code::BadContentType,
                 format!("the value is not valid UTF-8, as its content type requires: {error}"),
             )),
         },
-        Kind::Integer => {
+        MediaKind::Integer => {
             check_integer(&value)?;
             Ok(value)
         }
@@ -151,11 +151,11 @@ pub(crate) fn checked_raw(
     json: Bytes,
     raw: &RawValue,
 ) -> Result<Bytes, Problem> {
-    if kind(content_type) != Kind::Json {
+    if kind(content_type) != MediaKind::Json {
         return checked(content_type, json);
     }
     check_name(content_type)?;
-    check_readable(raw.get()).map_err(|why| malformed(Fault::Unreadable(why)))?;
+    check_readable(raw.get()).map_err(|why| malformed(JsonFault::Unreadable(why)))?;
     Ok(json)
 }
 
@@ -246,7 +246,7 @@ mod tests {
             " -1e999 ",
         ] {
             let fault = check_json(refused.as_bytes());
-            assert!(matches!(fault, Err(Fault::Unreadable(_))), "{refused}");
+            assert!(matches!(fault, Err(JsonFault::Unreadable(_))), "{refused}");
         }
         for malformed in [
             &b"{\"city\":\"Z\xfcrich\"}"[..],
@@ -255,7 +255,7 @@ mod tests {
             b"\xef\xbb\xbf1",
         ] {
             let fault = check_json(malformed);
-            assert!(matches!(fault, Err(Fault::Malformed(_))), "{malformed:?}");
+            assert!(matches!(fault, Err(JsonFault::Malformed(_))), "{malformed:?}");
         }
     }
 

@@ -7,7 +7,7 @@ use caucus_router::Readiness;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 
-use super::front::Cold;
+use super::front::ColdState;
 use super::json;
 use super::openapi::{Operation, fields, get, number, text};
 use super::reply::{self, Answer};
@@ -47,7 +47,7 @@ pub(super) async fn healthz() -> Answer {
 }
 
 /// Handles `GET /metrics`, in the Prometheus text format.
-pub(super) async fn metrics(State(cold): State<Cold>) -> Answer {
+pub(super) async fn metrics(State(cold): State<ColdState>) -> Answer {
     plain((cold.metrics_text)())
 }
 
@@ -57,7 +57,7 @@ fn plain(text: String) -> Answer {
 
 /// Handles `GET /readyz`: whether this node has caught up and can reach a data group. A request with parameters goes to
 /// etcd's probe of the same name, which has a different response format.
-pub(super) async fn readyz(State(cold): State<Cold>) -> Answer {
+pub(super) async fn readyz(State(cold): State<ColdState>) -> Answer {
     let readiness = cold
         .router
         .node_readiness(Instant::now() + READY_TIMEOUT)

@@ -9,8 +9,8 @@ use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICAT
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 
-use super::json::Object;
-use super::openapi::{Fields, fields, word};
+use super::json::ObjectWriter;
+use super::openapi::{ObjectSchema, fields, word};
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $code:ident $name:literal $status:ident $retryable:literal $title:literal,)*) => {
@@ -266,13 +266,13 @@ impl Problem {
     }
 
     pub(crate) fn write_json(&self, out: &mut Vec<u8>) {
-        let mut object = Object::begin(out);
+        let mut object = ObjectWriter::begin(out);
         self.write_fields(&mut object);
         object.end();
     }
 
     /// Writes the problem's fields into an existing object.
-    pub(crate) fn write_fields(&self, object: &mut Object<'_>) {
+    pub(crate) fn write_fields(&self, object: &mut ObjectWriter<'_>) {
         let kind = ["urn:caucus:problem:", self.code.name()].concat();
         object.text("type", &kind);
         object.text("title", self.code.title());
@@ -321,12 +321,12 @@ impl Problem {
 }
 
 /// Returns the schema of the output of [`Problem::write_fields`].
-pub(super) fn described() -> Fields {
+pub(super) fn described() -> ObjectSchema {
     let codes: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
     let mut code = word(&codes.join(" "));
-    let said = Code::ALL.iter();
-    let said = said.map(|code| format!("`{}`: {}", code.name(), code.title()));
-    code["description"] = said.collect::<Vec<_>>().join("; ").into();
+    let description = Code::ALL.iter();
+    let description = description.map(|code| format!("`{}`: {}", code.name(), code.title()));
+    code["description"] = description.collect::<Vec<_>>().join("; ").into();
     fields()
         .texts("type title detail")
         .numbers("status")

@@ -8,9 +8,9 @@
 use std::sync::Arc;
 
 use caucus_access::json::name;
-use caucus_access::{Asks, Frontend};
-use caucus_accounts::{Change, Duty, Quota};
-use caucus_client::Known;
+use caucus_access::{AuthAction, Frontend};
+use caucus_accounts::{Change, ClusterPrivilege, Quota};
+use caucus_client::AuthSnapshot;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -111,14 +111,14 @@ pub(super) async fn handle(
             .await;
         changed.map_err(refused)?;
     }
-    router.allow(Asks::Duty(Duty::Status), deadline).await?;
+    router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Status), deadline).await?;
     let known = router.newest_accounts(deadline).await?;
     shown(router, &known, deadline).await
 }
 
 async fn shown(
     router: &Frontend,
-    known: &Arc<Known>,
+    known: &Arc<AuthSnapshot>,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let mut quotas: Vec<Value> = Vec::new();

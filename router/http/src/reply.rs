@@ -7,7 +7,7 @@ use http::header::{CONTENT_TYPE, ETAG, HeaderName};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::{Either, Full};
 
-use super::json::Object;
+use super::json::ObjectWriter;
 
 /// A buffered response, as handlers return it.
 pub type Answer = Response<Full<Bytes>>;
@@ -24,14 +24,14 @@ pub(crate) fn json(status: StatusCode, body: Vec<u8>) -> Answer {
 }
 
 /// Returns a JSON object response, with `write` producing its fields.
-pub(crate) fn object(status: StatusCode, write: impl FnOnce(&mut Object<'_>)) -> Answer {
+pub(crate) fn object(status: StatusCode, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
     let mut body = Vec::new();
     super::json::object(&mut body, write);
     json(status, body)
 }
 
 /// Returns a JSON object response with a revision header.
-pub(crate) fn object_at(revision: Revision, write: impl FnOnce(&mut Object<'_>)) -> Answer {
+pub(crate) fn object_at(revision: Revision, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
     let mut answer = object(StatusCode::OK, write);
     set_revision(answer.headers_mut(), revision);
     answer

@@ -17,7 +17,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use tokio::time::Instant;
 
-use super::json::{self, Object};
+use super::json::{self, ObjectWriter};
 use super::listing;
 use super::params::Params;
 use super::problem::Problem;
@@ -27,7 +27,7 @@ use super::reply;
 pub(crate) const NDJSON: &str = "application/x-ndjson";
 
 /// Whether NDJSON is the first media type in the `Accept` header.
-pub(crate) fn is_asked_for(headers: &HeaderMap) -> bool {
+pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let first = accepted.and_then(|accepted| accepted.split([',', ';']).next());
     first.is_some_and(|first| first.trim().eq_ignore_ascii_case(NDJSON))
@@ -46,7 +46,7 @@ pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<B
         None => router.granted(deadline).await?,
     };
     listing.revision = Some(revision);
-    let mut rest = Rest {
+    let mut rest = RemainingListing {
         router: router.clone(),
         timeout,
         listing,
@@ -54,7 +54,7 @@ pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<B
         sent: 0,
     };
     let first = rest.page(deadline).await?;
-    let stream = unfold(Next::Page(first, rest), next);
+    let stream = unfold(ListingStep::Page(first, rest), next);
     let mut response = Response::new(Body::from_stream(lines(stream)));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(NDJSON));
@@ -67,7 +67,7 @@ fn lines(chunks: impl Stream<Item = Bytes>) -> impl Stream<Item = Result<Bytes, 
 }
 
 /// The remaining part of a listing.
-struct Rest {
+struct RemainingListing {
     router: Frontend,
     /// The timeout per page.
     timeout: std::time::Duration,
@@ -76,13 +76,13 @@ struct Rest {
     sent: usize,
 }
 
-enum Next {
-    Page(Page, Rest),
-    Ask(Rest),
+enum ListingStep {
+    Page(Page, RemainingListing),
+    Ask(RemainingListing),
     Nothing,
 }
 
-impl Rest {
+impl RemainingListing {
     async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
         self.listing.limit = self.left.min(PAGE_KEYS_MAX);
         let page = self.router.list(&self.listing, Revision(0), deadline);
@@ -90,11 +90,11 @@ impl Rest {
     }
 }
 
-async fn next(state: Next) -> Option<(Bytes, Next)> {
+async fn next(state: ListingStep) -> Option<(Bytes, ListingStep)> {
     let (page, mut rest) = match state {
-        Next::Nothing => return None,
-        Next::Page(page, rest) => (page, rest),
-        Next::Ask(mut rest) => {
+        ListingStep::Nothing => return None,
+        ListingStep::Page(page, rest) => (page, rest),
+        ListingStep::Ask(mut rest) => {
             let deadline = Instant::now() + rest.timeout;
             match rest.page(deadline).await {
                 Ok(page) => (page, rest),
@@ -102,7 +102,7 @@ async fn next(state: Next) -> Option<(Bytes, Next)> {
                     let mut line = Vec::new();
                     Problem::from(error).write_json(&mut line);
                     line.push(b'\n');
-                    return Some((line.into(), Next::Nothing));
+                    return Some((line.into(), ListingStep::Nothing));
                 }
             }
         }
@@ -119,10 +119,10 @@ async fn next(state: Next) -> Option<(Bytes, Next)> {
     match page.next {
         Some(start) if rest.left > 0 => {
             rest.listing.start = start;
-            Some((out.into(), Next::Ask(rest)))
+            Some((out.into(), ListingStep::Ask(rest)))
         }
         cut => {
-            let mut end = Object::begin(&mut out);
+            let mut end = ObjectWriter::begin(&mut out);
             end.boolean("end", true);
             end.number("items", rest.sent as u64);
             end.number("revision", page.revision.0);
@@ -131,7 +131,7 @@ async fn next(state: Next) -> Option<(Bytes, Next)> {
             }
             end.end();
             out.push(b'\n');
-            Some((out.into(), Next::Nothing))
+            Some((out.into(), ListingStep::Nothing))
         }
     }
 }
@@ -149,7 +149,7 @@ mod tests {
             ("*/*", false),
         ] {
             let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
-            assert_eq!(is_asked_for(&headers), lines, "{accept}");
+            assert_eq!(is_requested(&headers), lines, "{accept}");
         }
     }
 }

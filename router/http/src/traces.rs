@@ -90,7 +90,7 @@ fn hex<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
 }
 
 /// The trace of a request in flight.
-pub(super) struct Watched {
+pub(super) struct RequestTrace {
     pub(super) trace: Arc<Trace>,
     parent: Option<TraceParent>,
     is_sampled: bool,
@@ -98,7 +98,7 @@ pub(super) struct Watched {
 
 /// Traces the requests of a client port and logs slow ones.
 #[derive(Default)]
-pub(super) struct Watcher {
+pub(super) struct RequestTracer {
     traces: Traces,
     seen: AtomicU64,
     /// The second in which a slow request was last logged, and the count within that second.
@@ -106,17 +106,17 @@ pub(super) struct Watcher {
     born: Option<Instant>,
 }
 
-impl Watcher {
-    pub(super) fn new(traces: Traces) -> Watcher {
-        Watcher {
+impl RequestTracer {
+    pub(super) fn new(traces: Traces) -> RequestTracer {
+        RequestTracer {
             traces,
             born: Some(Instant::now()),
-            ..Watcher::default()
+            ..RequestTracer::default()
         }
     }
 
     /// Starts a trace. Returns `None` if the request is not sampled and the slow request log is disabled.
-    pub(super) fn begin(&self, headers: &HeaderMap, started: Instant) -> Option<Watched> {
+    pub(super) fn begin(&self, headers: &HeaderMap, started: Instant) -> Option<RequestTrace> {
         let Traces { slow, one_in, sink } = &self.traces;
         let parent = sink.as_ref().and_then(|_| TraceParent::read(headers));
         let is_sampled = match parent {
@@ -134,7 +134,7 @@ impl Watcher {
             false if slow.is_zero() => return None,
             false => *slow / PARTS,
         };
-        Some(Watched {
+        Some(RequestTrace {
             trace: Trace::begin(started, least),
             parent,
             is_sampled,
@@ -144,21 +144,21 @@ impl Watcher {
     /// Finishes a trace. `name` is the request's method and route.
     pub(super) fn end(
         &self,
-        watched: &Watched,
+        request_trace: &RequestTrace,
         name: (&http::Method, &str),
         status: StatusCode,
         took: Duration,
     ) {
         let (method, route) = name;
-        let (trace, slow) = (&watched.trace, self.traces.slow);
+        let (trace, slow) = (&request_trace.trace, self.traces.slow);
         if !slow.is_zero() && took >= slow && trace.in_groups() >= slow && self.may_log() {
-            let groups = Told(&trace.attempts()).to_string();
+            let groups = AttemptsDisplay(&trace.attempts()).to_string();
             let (took_ms, status) = (took.as_millis() as u64, status.as_u16());
             tracing::warn!(%method, route, status, took_ms, groups, "a slow request");
         }
-        if let Some(sink) = self.traces.sink.as_ref().filter(|_| watched.is_sampled) {
+        if let Some(sink) = self.traces.sink.as_ref().filter(|_| request_trace.is_sampled) {
             sink(Traced {
-                parent: watched.parent,
+                parent: request_trace.parent,
                 name: format!("{method} {route}"),
                 status,
                 took,
@@ -178,9 +178,9 @@ impl Watcher {
 }
 
 /// Formats attempts for the log.
-struct Told<'a>(&'a [Attempt]);
+struct AttemptsDisplay<'a>(&'a [Attempt]);
 
-impl fmt::Display for Told<'_> {
+impl fmt::Display for AttemptsDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, attempt) in self.0.iter().enumerate() {
             if number > 0 {
@@ -283,7 +283,7 @@ mod tests {
             attempt(None, [5_000, 0, 6_000]),
         ];
         assert_eq!(
-            Told(&attempts).to_string(),
+            AttemptsDisplay(&attempts).to_string(),
             "group 3 at node 2 1200 ms not_leader; \
              group 3 at node 2 1200 ms (queue 2 ms, revision 1000 ms, log 98 ms); \
              group 3 at node 2 1200 ms (confirm 5 ms, read 1 ms)"
@@ -292,8 +292,8 @@ mod tests {
 
     #[test]
     fn the_slow_request_log_is_rate_limited() {
-        let watcher = Watcher::new(Traces::default());
-        let logged = (0..100).filter(|_| watcher.may_log()).count() as u64;
+        let tracer = RequestTracer::new(Traces::default());
+        let logged = (0..100).filter(|_| tracer.may_log()).count() as u64;
         assert!((LOGGED_MAX..=2 * LOGGED_MAX).contains(&logged), "{logged}");
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::batch::{Text, key_of};
 use super::body::{self, or_default};
 use super::call::TIMEOUT;
-use super::json::{self, Object};
+use super::json::{self, ObjectWriter};
 use super::lease;
 use super::openapi::{self, Operation as Route, fields};
 use super::params::Params;
@@ -413,7 +413,7 @@ pub(super) fn impossible(problem: &shard::Problem) -> Problem {
 fn write_done(out: &mut Vec<u8>, txn: &Txn, done: &TxnDone) {
     let mut path = done.path.iter().copied();
     let mut answers = done.answers.iter();
-    let mut object = Object::begin(out);
+    let mut object = ObjectWriter::begin(out);
     write_branch(&mut object, txn, done.revision, &mut path, &mut answers);
     object.number("revision", done.revision);
     if done.forgotten {
@@ -422,23 +422,23 @@ fn write_done(out: &mut Vec<u8>, txn: &Txn, done: &TxnDone) {
     object.end();
 }
 
-type Answers<'a> = std::slice::Iter<'a, shard::Answer>;
+type OpResults<'a> = std::slice::Iter<'a, shard::Answer>;
 
 fn write_branch(
-    object: &mut Object<'_>,
+    object: &mut ObjectWriter<'_>,
     txn: &Txn,
     revision: u64,
     path: &mut dyn Iterator<Item = bool>,
-    answers: &mut Answers<'_>,
+    answers: &mut OpResults<'_>,
 ) {
     let succeeded = path.next().unwrap_or(false);
     object.boolean("succeeded", succeeded);
     let operations = if succeeded { &txn.then } else { &txn.otherwise };
     json::array(object.field("results"), operations, |out, operation| {
-        let mut result = Object::begin(out);
+        let mut result = ObjectWriter::begin(out);
         match &operation.operation {
             Some(TxnOp::Txn(inner)) => {
-                let mut nested = Object::begin(result.field("txn"));
+                let mut nested = ObjectWriter::begin(result.field("txn"));
                 write_branch(&mut nested, inner, revision, path, answers);
                 nested.end();
             }
@@ -452,21 +452,21 @@ fn write_branch(
     });
 }
 
-fn write_answer(result: &mut Object<'_>, asked: &TxnOp, did: Option<&TxnOpAnswer>, revision: u64) {
-    match (asked, did) {
+fn write_answer(result: &mut ObjectWriter<'_>, requested: &TxnOp, did: Option<&TxnOpAnswer>, revision: u64) {
+    match (requested, did) {
         (TxnOp::Place(place), Some(TxnOpAnswer::Placed(_))) => {
-            let mut put = Object::begin(result.field("put"));
+            let mut put = ObjectWriter::begin(result.field("put"));
             put.key(&place.key);
             put.number("revision", revision);
             put.end();
         }
         (_, Some(TxnOpAnswer::Removed(removed))) => {
-            let mut delete = Object::begin(result.field("delete"));
+            let mut delete = ObjectWriter::begin(result.field("delete"));
             delete.number("deleted", removed.count);
             delete.end();
         }
         (_, Some(TxnOpAnswer::Ranged(ranged))) => {
-            let mut get = Object::begin(result.field("get"));
+            let mut get = ObjectWriter::begin(result.field("get"));
             get.number("count", ranged.count);
             let items = ranged.items.iter();
             let items = items.filter_map(|item| Some((&item.key, item.record.as_ref()?)));

@@ -46,7 +46,7 @@ fn json<'a>(
     body: &Bytes,
 ) -> Result<(Bytes, &'a str), Problem> {
     let raw = value.get();
-    let stays_json = named.is_some_and(|named| media::kind(named) == media::Kind::Json);
+    let stays_json = named.is_some_and(|named| media::kind(named) == media::MediaKind::Json);
     if !raw.starts_with('"') || stays_json {
         let content_type = named.unwrap_or(media::JSON);
         let bytes = body.slice_ref(raw.as_bytes());
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[derive(serde::Deserialize)]
-    struct Asked<'a> {
+    struct ValueBody<'a> {
         #[serde(borrow, default, deserialize_with = "given")]
         value: Option<&'a RawValue>,
         #[serde(borrow, default)]
@@ -82,11 +82,11 @@ mod tests {
     }
 
     fn kept(body: &'static str) -> Result<(String, String), Code> {
-        let asked: Asked<'_> = serde_json::from_str(body).expect(body);
-        let given = (asked.value, asked.value64);
+        let requested: ValueBody<'_> = serde_json::from_str(body).expect(body);
+        let given = (requested.value, requested.value64);
         let kept = of(
             given,
-            asked.content_type,
+            requested.content_type,
             &Bytes::from_static(body.as_bytes()),
         );
         let kept = kept.map_err(|problem| problem.code)?;

@@ -17,20 +17,20 @@ use tokio::time::Instant;
 const WATCH: u64 = 0;
 
 /// The changes to a key range, in order, without gaps and grouped by revision.
-pub(crate) struct Changes {
+pub(crate) struct RangeChanges {
     watches: Watches,
     /// The events that were received but not yet returned.
     ahead: VecDeque<Arc<Event>>,
 }
 
-impl Changes {
+impl RangeChanges {
     /// Starts watching at revision `from`.
     pub(crate) async fn open(
         router: &Frontend,
         (start, end): (Bytes, Bytes),
         from: Revision,
         deadline: Instant,
-    ) -> Result<Changes, Error> {
+    ) -> Result<RangeChanges, Error> {
         let spec = WatchSpec {
             start,
             end: Some(end),
@@ -39,7 +39,7 @@ impl Changes {
         };
         let mut watches = router.watches();
         watches.open(WATCH, &spec, deadline).await?;
-        Ok(Changes {
+        Ok(RangeChanges {
             watches,
             ahead: VecDeque::new(),
         })
@@ -65,13 +65,13 @@ impl Changes {
 
 /// An in-memory copy of a prefix, loaded at one revision and then updated by a watch.
 pub(crate) struct Mirror {
-    changes: Changes,
+    changes: RangeChanges,
     keys: BTreeMap<Bytes, Record>,
     revision: Revision,
 }
 
 /// An event and the key's previous record.
-type Changed = (Arc<Event>, Option<Record>);
+type MirrorChange = (Arc<Event>, Option<Record>);
 
 impl Mirror {
     /// Loads all keys under `prefix` at the latest granted revision.
@@ -101,7 +101,7 @@ impl Mirror {
         }
         let from = Revision(revision.0 + 1);
         Ok(Mirror {
-            changes: Changes::open(router, (prefix.clone(), end), from, deadline).await?,
+            changes: RangeChanges::open(router, (prefix.clone(), end), from, deadline).await?,
             keys,
             revision,
         })
@@ -118,7 +118,7 @@ impl Mirror {
     }
 
     /// Applies and returns the changes of the next revision. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Vec<Changed>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<MirrorChange>, Error> {
         let (revision, events) = self.changes.next().await?;
         let events = events.into_iter().map(|event| {
             let before = match &event.record {

@@ -2,16 +2,16 @@
 
 use caucus_access::Frontend;
 
-use super::config::Turns;
+use super::config::PathLocks;
 use super::queue::Queues;
-use super::topics::LettingGo;
+use super::topics::TrimmingTopics;
 
 /// State shared by the recipe requests of one node.
 #[derive(Default)]
 pub(crate) struct State {
     pub(super) queues: Queues,
-    pub(super) turns: Turns,
-    pub(super) letting_go: LettingGo,
+    pub(super) turns: PathLocks,
+    pub(super) trimming: TrimmingTopics,
 }
 
 impl State {

@@ -7,17 +7,17 @@ use percent_encoding::percent_decode_str;
 pub(crate) struct Address {
     /// `SCHEME://HOST:PORT`, without credentials, so that errors can show it.
     pub(crate) base: String,
-    pub(crate) user: Option<User>,
+    pub(crate) user: Option<UrlCredentials>,
 }
 
 /// The credentials in a URL.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct User {
+pub(crate) struct UrlCredentials {
     pub(crate) name: String,
     pub(crate) password: Option<String>,
 }
 
-impl std::fmt::Debug for User {
+impl std::fmt::Debug for UrlCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut user = f.debug_struct("User");
         user.field("name", &self.name).finish_non_exhaustive()
@@ -44,7 +44,7 @@ impl Address {
         if user.is_empty() {
             return Ok(Address { base, user: None });
         }
-        match User::parse(user) {
+        match UrlCredentials::parse(user) {
             None => Err(format!(
                 "the user name and password in the URL of {base} must be percent-encoded UTF-8"
             )),
@@ -53,8 +53,8 @@ impl Address {
     }
 }
 
-impl User {
-    fn parse(text: &str) -> Option<User> {
+impl UrlCredentials {
+    fn parse(text: &str) -> Option<UrlCredentials> {
         // Each of these ends the host of a URL, so the `@` may be part of a path.
         if text.contains(['/', '?', '#']) {
             return None;
@@ -65,6 +65,6 @@ impl User {
             None => (text, None),
         };
         let name = decode(name)?;
-        Some(User { name, password })
+        Some(UrlCredentials { name, password })
     }
 }

@@ -24,12 +24,12 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoints: Arc<Endpoints>,
-    names: Arc<Names>,
+    names: Arc<IdempotencyKeyGenerator>,
 }
 
 /// Generates idempotency keys, so that a retried request is executed only once.
 #[derive(Debug)]
-struct Names {
+struct IdempotencyKeyGenerator {
     /// The random id of this client.
     client: u64,
     next: AtomicU64,
@@ -53,7 +53,7 @@ impl Client {
         let client = RandomState::new().build_hasher().finish();
         Client {
             endpoints: Arc::new(endpoints),
-            names: Arc::new(Names {
+            names: Arc::new(IdempotencyKeyGenerator {
                 client,
                 next: AtomicU64::new(0),
             }),

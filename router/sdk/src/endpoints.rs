@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_tls::{ClientFiles, root_cause, trusting_nobody};
+use caucus_tls::{ClientFiles, root_cause, config_without_roots};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
@@ -24,8 +24,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
-use crate::address::{Address, User};
-use crate::liveness::{HttpClient, Liveness};
+use crate::address::{Address, UrlCredentials};
+use crate::liveness::{HttpClient, EndpointLiveness};
 
 /// The maximum response size. Caucus sends no larger response.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -195,9 +195,9 @@ pub fn authorization(user: &str, password: &str) -> HeaderValue {
 pub struct Endpoints {
     client: HttpClient,
     bases: Vec<String>,
-    liveness: Arc<Liveness>,
+    liveness: Arc<EndpointLiveness>,
     /// The credentials in the URLs.
-    url_user: Option<User>,
+    url_user: Option<UrlCredentials>,
     current: AtomicUsize,
     timeout: Duration,
     /// The `Authorization` header, if credentials are configured.
@@ -238,9 +238,9 @@ impl Endpoints {
             .pool_timer(TokioTimer::new())
             .build(connector(&bases, files)?);
         let header =
-            |user: &User| authorization(&user.name, user.password.as_deref().unwrap_or(""));
+            |user: &UrlCredentials| authorization(&user.name, user.password.as_deref().unwrap_or(""));
         Ok(Endpoints {
-            liveness: Arc::new(Liveness::new(client.clone(), &bases)),
+            liveness: Arc::new(EndpointLiveness::new(client.clone(), &bases)),
             client,
             bases,
             current: AtomicUsize::new(0),
@@ -296,7 +296,7 @@ impl Endpoints {
         let _ = self.current.compare_exchange(from, to, done, failed);
     }
 
-    pub(crate) fn liveness(&self) -> &Arc<Liveness> {
+    pub(crate) fn liveness(&self) -> &Arc<EndpointLiveness> {
         &self.liveness
     }
 
@@ -446,7 +446,7 @@ fn connector(
     // Loading the system's trusted CAs is slow, so skip it without `https:` endpoints.
     let config = match bases.iter().any(|base| base.starts_with("https:")) {
         true => files.config(),
-        false => trusting_nobody(),
+        false => config_without_roots(),
     };
     let config = config.map_err(|error| BadEndpoint {
         message: error.to_string(),

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::endpoints::{Ask, Endpoints, Error, UNRESPONSIVE};
-use crate::liveness::Liveness;
+use crate::liveness::EndpointLiveness;
 
 /// A node sends a heartbeat every 15 s on a quiet stream. A stream that misses three has lost its connection.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
@@ -27,10 +27,10 @@ pub struct Lines {
     body: Incoming,
     endpoint: String,
     revision: Option<u64>,
-    messages: Messages,
+    messages: JsonLineSplitter,
     /// The position of the endpoint in the list.
     index: usize,
-    liveness: Arc<Liveness>,
+    liveness: Arc<EndpointLiveness>,
     /// One task, which ends when the endpoint is unresponsive. It keeps probing while the reader is busy elsewhere.
     monitor: JoinSet<()>,
     /// The time at which data last arrived.
@@ -84,7 +84,7 @@ impl Lines {
             revision,
             body: answer.into_body(),
             endpoint,
-            messages: Messages::default(),
+            messages: JsonLineSplitter::default(),
         })
     }
 
@@ -147,7 +147,7 @@ impl Lines {
 /// Splits a byte stream into messages. A message ends at a newline, unless a value contains line breaks; it then
 /// continues until its brackets are closed.
 #[derive(Debug, Default)]
-struct Messages {
+struct JsonLineSplitter {
     whole: VecDeque<Vec<u8>>,
     partial: Vec<u8>,
     /// The number of open brackets.
@@ -156,7 +156,7 @@ struct Messages {
     escaped: bool,
 }
 
-impl Messages {
+impl JsonLineSplitter {
     fn add(&mut self, data: &[u8]) {
         for byte in data {
             // A JSON string cannot contain a raw newline, so a malformed message ends there.
@@ -194,7 +194,7 @@ mod tests {
             "{\"c\":1}",
         ];
         for size in [1, 7, sent.len()] {
-            let mut messages = Messages::default();
+            let mut messages = JsonLineSplitter::default();
             sent.as_bytes()
                 .chunks(size)
                 .for_each(|data| messages.add(data));

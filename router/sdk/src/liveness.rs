@@ -32,7 +32,7 @@ pub(crate) type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 /// The last response of each endpoint, shared by all requests and streams of a client.
 #[derive(Debug)]
-pub(crate) struct Liveness {
+pub(crate) struct EndpointLiveness {
     client: HttpClient,
     endpoints: Vec<Endpoint>,
 }
@@ -45,14 +45,14 @@ struct Endpoint {
     probing: tokio::sync::Mutex<()>,
 }
 
-impl Liveness {
-    pub(crate) fn new(client: HttpClient, bases: &[String]) -> Liveness {
+impl EndpointLiveness {
+    pub(crate) fn new(client: HttpClient, bases: &[String]) -> EndpointLiveness {
         let endpoint = |base: &String| Endpoint {
             url: format!("{base}/healthz"),
             responded: Mutex::default(),
             probing: tokio::sync::Mutex::default(),
         };
-        Liveness {
+        EndpointLiveness {
             client,
             endpoints: bases.iter().map(endpoint).collect(),
         }

@@ -21,10 +21,10 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::home;
-use crate::attempt::{RequestError, Target};
+use crate::attempt::{RequestError, RouteTarget};
 use crate::retry::Retry;
-use crate::route::Table;
-use crate::router::nonsense;
+use crate::route::RoutingTable;
+use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};
 
 /// The maximum number of cached (lease, group) pairs.
@@ -35,12 +35,12 @@ pub(crate) const OPENINGS_MAX: usize = 4;
 /// A cache of the groups in which this router has opened each lease.
 #[derive(Debug, Default)]
 pub(crate) struct Opened {
-    known: Mutex<HashMap<(u64, GroupId), Names>>,
+    known: Mutex<HashMap<(u64, GroupId), AttachRevisions>>,
 }
 
 /// The grant and open revisions that an attach carries.
 #[derive(Debug, Clone, Copy)]
-struct Names {
+struct AttachRevisions {
     grant: u64,
     open: u64,
 }
@@ -55,15 +55,15 @@ pub(crate) struct Openings {
 }
 
 impl Opened {
-    fn lock(&self) -> MutexGuard<'_, HashMap<(u64, GroupId), Names>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<(u64, GroupId), AttachRevisions>> {
         self.known.lock().expect("the mutex is not poisoned")
     }
 
-    fn get(&self, lease: u64, group: GroupId) -> Option<Names> {
+    fn get(&self, lease: u64, group: GroupId) -> Option<AttachRevisions> {
         self.lock().get(&(lease, group)).copied()
     }
 
-    fn set(&self, lease: u64, group: GroupId, names: Names) {
+    fn set(&self, lease: u64, group: GroupId, names: AttachRevisions) {
         let mut known = self.lock();
         if known.len() >= REMEMBERED_MAX {
             known.clear();
@@ -150,12 +150,12 @@ impl Router {
 
     async fn open(
         &self,
-        table: &std::sync::Arc<Table>,
+        table: &std::sync::Arc<RoutingTable>,
         lease: u64,
         key: &Bytes,
         group: GroupId,
         deadline: Instant,
-    ) -> Result<Names, RequestError> {
+    ) -> Result<AttachRevisions, RequestError> {
         let open = lease_step(LeaseStepKind::Open, lease);
         let (opened, at) = self.lease_step(table, group, key, open, deadline).await?;
         let is_new = opened.open == at;
@@ -169,7 +169,7 @@ impl Router {
             .lease_step(table, home, &nowhere, register, deadline)
             .await
         {
-            Ok((registered, _)) => Ok(Names {
+            Ok((registered, _)) => Ok(AttachRevisions {
                 grant: registered.grant,
                 open: opened.open,
             }),
@@ -192,7 +192,7 @@ impl Router {
 
     async fn lease_step(
         &self,
-        table: &std::sync::Arc<Table>,
+        table: &std::sync::Arc<RoutingTable>,
         group: GroupId,
         key: &Bytes,
         step: LeaseStep,
@@ -207,11 +207,11 @@ impl Router {
             ..Write::default()
         };
         let body = RequestBody::Write(write.encode_to_vec().into());
-        let target = Target::Group(table, group);
+        let target = RouteTarget::Group(table, group);
         let sent = self.run_target(target, &body, 0, Retry::new(true, 0), deadline, None);
         let stepped = match sent.await?.body {
             Some(ReplyBody::Txn(done)) => stepped(done),
-            Some(_) | None => Err(nonsense(Outcome::NotApplied)),
+            Some(_) | None => Err(unexpected_reply(Outcome::NotApplied)),
         };
         stepped.map_err(RequestError::Failed)
     }
@@ -224,7 +224,7 @@ fn stepped(done: TxnDone) -> Result<(LeaseStepped, u64), Error> {
     }
     match done.answers.into_iter().next().and_then(|did| did.answer) {
         Some(TxnOpAnswer::Lease(stepped)) => Ok((stepped, done.revision)),
-        Some(_) | None => Err(nonsense(Outcome::NotApplied)),
+        Some(_) | None => Err(unexpected_reply(Outcome::NotApplied)),
     }
 }
 

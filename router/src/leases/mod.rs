@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::attach::{OPENINGS_MAX, Opened, is_lease_missing, is_not_open};
-use crate::attempt::{RequestError, Target};
+use crate::attempt::{RequestError, RouteTarget};
 use crate::retry::Retry;
-use crate::route::Table;
-use crate::router::nonsense;
+use crate::route::RoutingTable;
+use crate::router::unexpected_reply;
 use crate::{IdempotencyKey, Outcome, Router};
 
 /// The page size for listing the keys of a lease.
@@ -158,7 +158,7 @@ impl Router {
                 Some(lease) => Ok(Duration::from_secs(lease.ttl_s)),
                 None => Err(LeaseError::NotFound),
             },
-            _ => Err(nonsense(Outcome::Read).into()),
+            _ => Err(unexpected_reply(Outcome::Read).into()),
         }
     }
 
@@ -207,7 +207,7 @@ impl Router {
     /// The call is then split by vnode, so that the other leases neither wait for that one nor follow it.
     async fn call_in(
         &self,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         group: GroupId,
         ids: Vec<u64>,
         call_of: fn(LeaseIds) -> Call,
@@ -215,7 +215,7 @@ impl Router {
     ) -> Result<Vec<LeaseNow>, crate::Error> {
         let call = call_of(LeaseIds { ids: ids.clone() });
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
-        let (target, retry) = (Target::Group(table, group), Retry::new(false, 0));
+        let (target, retry) = (RouteTarget::Group(table, group), Retry::new(false, 0));
         let sent = self.run_target(target, &body, 0, retry, deadline, None);
         match sent.await {
             Ok(reply) => return kept(reply.body),
@@ -245,7 +245,7 @@ impl Router {
                 let mut found = found.leases.into_iter();
                 found.next().map(status).ok_or(LeaseError::NotFound)
             }
-            _ => Err(nonsense(Outcome::Read).into()),
+            _ => Err(unexpected_reply(Outcome::Read).into()),
         }
     }
 
@@ -282,7 +282,7 @@ impl Router {
             });
             let ReplyBody::Attached(page) = self.call_group(|_| group, call, deadline).await?
             else {
-                return Err(nonsense(Outcome::Read));
+                return Err(unexpected_reply(Outcome::Read));
             };
             keys.extend(page.keys.into_iter().map(|attached| attached.key));
             match keys.last().filter(|_| page.more) {
@@ -300,7 +300,7 @@ impl Router {
             let call = Call::List(Unit {});
             match self.call_group(|_| group, call, deadline).await? {
                 ReplyBody::Leases(found) => Ok(found.leases),
-                _ => Err(nonsense(Outcome::Read)),
+                _ => Err(unexpected_reply(Outcome::Read)),
             }
         });
         let all = try_join_all(asked).await?;
@@ -316,7 +316,7 @@ impl Router {
         match self.call_home(id, Call::Revoke(id), deadline).await? {
             ReplyBody::Outcome(_) => Ok(()),
             ReplyBody::Leases(_) => Err(LeaseError::NotFound),
-            _ => Err(nonsense(Outcome::Unknown).into()),
+            _ => Err(unexpected_reply(Outcome::Unknown).into()),
         }
     }
 
@@ -333,7 +333,7 @@ impl Router {
     /// Sends a call to a group, resolved with the latest map on each attempt. Every call must be safe to repeat.
     async fn call_group(
         &self,
-        group: impl Fn(&Table) -> GroupId,
+        group: impl Fn(&RoutingTable) -> GroupId,
         call: Call,
         deadline: Instant,
     ) -> Result<ReplyBody, crate::Error> {
@@ -342,10 +342,10 @@ impl Router {
         let mut retry = Retry::new(is_write, 0);
         loop {
             let table = self.serving_table(deadline).await?;
-            let target = Target::Group(&table, group(&table));
+            let target = RouteTarget::Group(&table, group(&table));
             let sent = self.run_target(target, &body, 0, retry.clone(), deadline, None);
             match sent.await {
-                Ok(reply) => return reply.body.ok_or_else(|| nonsense(Outcome::Read)),
+                Ok(reply) => return reply.body.ok_or_else(|| unexpected_reply(Outcome::Read)),
                 Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
             }
         }
@@ -361,11 +361,11 @@ fn id_of(name: IdempotencyKey) -> u64 {
 fn kept(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
     match answer {
         Some(ReplyBody::Leases(found)) => Ok(found.leases),
-        Some(_) | None => Err(nonsense(Outcome::Read)),
+        Some(_) | None => Err(unexpected_reply(Outcome::Read)),
     }
 }
 
-fn home(table: &Table, id: u64) -> GroupId {
+fn home(table: &RoutingTable, id: u64) -> GroupId {
     let map = table.map();
     map.owner(map.ring().lease_vnode(id))
 }

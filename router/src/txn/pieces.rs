@@ -11,8 +11,8 @@ use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
-use super::{Next, Transacted};
-use crate::router::nonsense;
+use super::{DeadlineFn, Transacted};
+use crate::router::unexpected_reply;
 use crate::{Error, Listing, Outcome, Reason, Router};
 
 /// The initial number of keys per chunk, which is halved if a chunk is too large.
@@ -35,7 +35,7 @@ pub(super) fn lone_removal(txn: &Txn) -> Option<&Remove> {
 }
 
 /// Returns whether a transaction was rejected for its size.
-pub(super) fn is_too_much(done: &TxnDone) -> bool {
+pub(super) fn exceeds_txn_limits(done: &TxnDone) -> bool {
     let kind = done.problem.map(|problem| problem.kind());
     matches!(
         kind,
@@ -54,7 +54,7 @@ impl Router {
     pub(crate) async fn remove_in_pieces(
         &self,
         remove: Remove,
-        next: Next<'_>,
+        next: DeadlineFn<'_>,
     ) -> Result<Transacted, Error> {
         if remove.previous {
             let span = remove.span.clone().unwrap_or_default();
@@ -71,7 +71,7 @@ impl Router {
                 Ok(transacted)
             }
             (done, 0) => done,
-            (Ok(_), _) => Err(nonsense(Outcome::Unknown)),
+            (Ok(_), _) => Err(unexpected_reply(Outcome::Unknown)),
             (Err(error), _) => Err(Error {
                 outcome: Outcome::Unknown,
                 ..error
@@ -83,7 +83,7 @@ impl Router {
     async fn remove_each(
         &self,
         remove: Remove,
-        next: Next<'_>,
+        next: DeadlineFn<'_>,
         all: &mut Removed,
     ) -> Result<Transacted, Error> {
         let span = remove.span.clone().unwrap_or_default();
@@ -102,7 +102,7 @@ impl Router {
             let mut transacted = self
                 .txn_whole(txn.build(), None, Sparing::Not, next())
                 .await?;
-            if is_too_much(&transacted.done) && keys > 1 {
+            if exceeds_txn_limits(&transacted.done) && keys > 1 {
                 keys /= 2;
                 continue;
             }
@@ -111,7 +111,7 @@ impl Router {
             }
             let done = transacted.done.answers.pop().and_then(|did| did.answer);
             let Some(TxnOpAnswer::Removed(removed)) = done else {
-                return Err(nonsense(Outcome::Unknown));
+                return Err(unexpected_reply(Outcome::Unknown));
             };
             all.count += removed.count;
             all.previous.extend(removed.previous);
@@ -141,7 +141,7 @@ impl Router {
     }
 
     /// Checks that the deleted records would fit in one response, before anything is deleted.
-    async fn check_previous(&self, span: &Span, deadline: Next<'_>) -> Result<(), Error> {
+    async fn check_previous(&self, span: &Span, deadline: DeadlineFn<'_>) -> Result<(), Error> {
         let mut listing = Listing {
             start: span.start.clone(),
             end: span.end.clone(),

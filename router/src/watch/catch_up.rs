@@ -5,8 +5,8 @@ use caucus_planted as planted;
 use caucus_ring::GroupId;
 use tokio::sync::{mpsc, oneshot};
 
-use super::event::{End, Ending, WatchUpdate};
-use super::follow::{Heard, ReplayError};
+use super::event::{End, GroupWatchEnd, WatchUpdate};
+use super::follow::{FollowResponse, ReplayError};
 use super::group_follower::{Command, Promoted};
 use super::group_watches::{GroupWatchId, GroupWatchSpec};
 use super::sender::Offered;
@@ -51,14 +51,14 @@ impl CatchUp {
 
     /// Spawns a catch-up task that resumes after revision `at`. With `marks`, it first sends a progress notification
     /// for `at`.
-    pub(super) fn go_on(self, at: u64, marks: bool) {
+    pub(super) fn resume_from(self, at: u64, marks: bool) {
         tokio::spawn(async move {
             let ended = self.run(at, marks).await;
             self.ended(ended);
         });
     }
 
-    fn ended(&self, end: Option<Ending>) {
+    fn ended(&self, end: Option<GroupWatchEnd>) {
         if let Some(end) = end {
             self.spec.sender.end(end);
             let _ = self.follower.send(Command::Remove(self.group_watch));
@@ -91,7 +91,7 @@ impl CatchUp {
 
     /// Reads history until the group watch is synced or its consumer is gone. Returns `Some` if the watch must end for
     /// another reason.
-    async fn run(&self, mut at: u64, marks: bool) -> Option<Ending> {
+    async fn run(&self, mut at: u64, marks: bool) -> Option<GroupWatchEnd> {
         if marks {
             let mark = WatchUpdate::Events {
                 events: Vec::new(),
@@ -120,7 +120,7 @@ impl CatchUp {
             let through = match promoted.await.ok()? {
                 Promoted::Synced => return None,
                 Promoted::Behind(position) => position,
-                Promoted::Moved => return Some(Ending::moved(at + 1)),
+                Promoted::Moved => return Some(GroupWatchEnd::moved(at + 1)),
             };
             let rules = self.spec.rules;
             let read = self
@@ -131,9 +131,9 @@ impl CatchUp {
                 // The consumer is gone, and the group may be unavailable for a long time.
                 () = self.spec.sender.closed() => return self.gone(),
             };
-            let Heard { events, position } = match read {
-                Ok(heard) => heard,
-                Err(ReplayError::Moved) => return Some(Ending::moved(at + 1)),
+            let FollowResponse { events, position } = match read {
+                Ok(follow_response) => follow_response,
+                Err(ReplayError::Moved) => return Some(GroupWatchEnd::moved(at + 1)),
                 Err(ReplayError::Failed(error)) => return Some(end(error, at).into()),
             };
             let told = WatchUpdate::Events {
@@ -149,14 +149,14 @@ impl CatchUp {
     }
 
     /// Removes the group watch after its consumer is gone.
-    fn gone(&self) -> Option<Ending> {
+    fn gone(&self) -> Option<GroupWatchEnd> {
         // If the follower has exited, the group watch is already removed.
         let _ = self.follower.send(Command::Remove(self.group_watch));
         None
     }
 }
 
-fn lagging(at: u64) -> Ending {
+fn lagging(at: u64) -> GroupWatchEnd {
     End::Lagging { resume: at + 1 }.into()
 }
 

@@ -68,25 +68,25 @@ pub enum End {
 
 /// The end of a group watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ending {
+pub(super) struct GroupWatchEnd {
     pub(super) end: End,
     /// Whether it ended only because its keys moved. The watch then resumes transparently in the new group.
     pub(super) has_moved: bool,
 }
 
-impl Ending {
+impl GroupWatchEnd {
     /// Returns the ending for moved keys. `resume` is the first undelivered revision.
-    pub(super) fn moved(resume: u64) -> Ending {
-        Ending {
+    pub(super) fn moved(resume: u64) -> GroupWatchEnd {
+        GroupWatchEnd {
             end: End::Lagging { resume },
             has_moved: true,
         }
     }
 }
 
-impl From<End> for Ending {
-    fn from(end: End) -> Ending {
-        Ending {
+impl From<End> for GroupWatchEnd {
+    fn from(end: End) -> GroupWatchEnd {
+        GroupWatchEnd {
             end,
             has_moved: false,
         }

@@ -11,9 +11,9 @@ use caucus_ring::{GroupId, NodeId};
 use tokio::time::{Instant, timeout_at};
 
 use super::event::{Event, read};
-use crate::attempt::{RequestError, Sent, Target, learn};
+use crate::attempt::{RequestError, Sent, RouteTarget, learn};
 use crate::retry::{AttemptError, Retry};
-use crate::router::nonsense;
+use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};
 
 /// How long the leader holds a long-poll request open when there are no events.
@@ -24,12 +24,12 @@ const SLACK: Duration = Duration::from_secs(2);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An in-flight follow request.
-pub(super) struct Asked {
+pub(super) struct PendingFollow {
     sent: Sent,
     pending: Pending,
     asked: Instant,
     /// The response, if it arrived before that of the previous request.
-    early: Option<Heard>,
+    early: Option<FollowResponse>,
 }
 
 /// The failure of a follow request.
@@ -53,7 +53,7 @@ pub(super) enum ReplayError {
 }
 
 /// The events and position in a leader's response.
-pub(super) struct Heard {
+pub(super) struct FollowResponse {
     pub(super) events: Vec<Arc<Event>>,
     pub(super) position: u64,
 }
@@ -67,7 +67,7 @@ impl Router {
         rules: u64,
         mut follow: Follow,
         wanted: Option<NodeId>,
-    ) -> Result<Asked, WatchError> {
+    ) -> Result<PendingFollow, WatchError> {
         let table = self.table();
         let Some(table) = table.filter(|table| table.map().rules().version() == rules) else {
             return Err(WatchError::Other {
@@ -79,9 +79,9 @@ impl Router {
         let body = RequestBody::Follow(follow);
         let asked = Instant::now();
         let deadline = asked + WAIT + SLACK;
-        let target = Target::Group(&table, group);
+        let target = RouteTarget::Group(&table, group);
         match self.send(target, &body, 0, wanted, asked, deadline) {
-            Ok((sent, pending)) => Ok(Asked {
+            Ok((sent, pending)) => Ok(PendingFollow {
                 sent,
                 pending,
                 asked,
@@ -92,9 +92,9 @@ impl Router {
     }
 
     /// Waits for the response to a follow request.
-    pub(super) async fn heard(&self, asked: &mut Asked) -> Result<Heard, WatchError> {
-        if let Some(heard) = asked.early.take() {
-            return Ok(heard);
+    pub(super) async fn follow_response(&self, asked: &mut PendingFollow) -> Result<FollowResponse, WatchError> {
+        if let Some(follow_response) = asked.early.take() {
+            return Ok(follow_response);
         }
         let deadline = asked.asked + WAIT + SLACK;
         let answer = timeout_at(deadline, &mut asked.pending).await;
@@ -110,16 +110,16 @@ impl Router {
         };
         match reply.body {
             Some(ReplyBody::Followed(followed)) if !followed.out_of_step => {
-                heard(followed).ok_or_else(|| failed(&AttemptError::NoAnswer))
+                follow_response(followed).ok_or_else(|| failed(&AttemptError::NoAnswer))
             }
             Some(_) | None => Err(failed(&AttemptError::NoAnswer)),
         }
     }
 
-    /// Waits for a request to fail. A successful response is kept for [`heard`](Self::heard).
-    pub(super) async fn failure(&self, asked: &mut Asked) -> WatchError {
-        match self.heard(asked).await {
-            Ok(heard) => asked.early = Some(heard),
+    /// Waits for a request to fail. A successful response is kept for [`follow_response`](Self::follow_response).
+    pub(super) async fn failure(&self, asked: &mut PendingFollow) -> WatchError {
+        match self.follow_response(asked).await {
+            Ok(follow_response) => asked.early = Some(follow_response),
             Err(error) => return error,
         }
         std::future::pending().await
@@ -132,17 +132,17 @@ impl Router {
         rules: u64,
         interest: &Interest,
         (after, through): (u64, u64),
-    ) -> Result<Heard, ReplayError> {
+    ) -> Result<FollowResponse, ReplayError> {
         let body = RequestBody::Replay(Replay {
             interests: vec![interest.clone()],
             after,
             through,
         });
-        match self.insist(group, Some(rules), &body, after).await? {
-            Some(ReplyBody::Followed(followed)) => heard(followed),
+        match self.retry_until_served(group, Some(rules), &body, after).await? {
+            Some(ReplyBody::Followed(followed)) => follow_response(followed),
             Some(_) | None => None,
         }
-        .ok_or_else(|| ReplayError::Failed(nonsense(Outcome::Read)))
+        .ok_or_else(|| ReplayError::Failed(unexpected_reply(Outcome::Read)))
     }
 
     /// Returns the compacted revision of a group.
@@ -155,15 +155,15 @@ impl Router {
             limit: 1,
             ..List::default()
         });
-        match self.insist(group, None, &body, u64::from(group.0)).await? {
+        match self.retry_until_served(group, None, &body, u64::from(group.0)).await? {
             Some(ReplyBody::Listed(listed)) => Ok(listed.compacted),
-            Some(_) | None => Err(ReplayError::Failed(nonsense(Outcome::Read))),
+            Some(_) | None => Err(ReplayError::Failed(unexpected_reply(Outcome::Read))),
         }
     }
 
     /// Sends a request to a group's leader and retries transient errors indefinitely. `salt` seeds the backoff jitter.
     /// `rules` is the routing rules version that the request is based on, if it depends on one.
-    async fn insist(
+    async fn retry_until_served(
         &self,
         group: GroupId,
         rules: Option<u64>,
@@ -177,7 +177,7 @@ impl Router {
             if rules.is_some_and(|rules| rules != table.map().rules().version()) {
                 return Err(ReplayError::Moved);
             }
-            let target = Target::Group(&table, group);
+            let target = RouteTarget::Group(&table, group);
             // The previous retry state ended with its deadline.
             let retry = Retry::new(false, salt);
             let asked = self.run_target(target, body, 0, retry, deadline, None);
@@ -193,8 +193,8 @@ impl Router {
     }
 }
 
-fn heard(followed: Followed) -> Option<Heard> {
-    Some(Heard {
+fn follow_response(followed: Followed) -> Option<FollowResponse> {
+    Some(FollowResponse {
         events: read(followed.events)?,
         position: followed.position,
     })

@@ -11,14 +11,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::catch_up::CatchUp;
-use super::event::{End, Ending};
-use super::follow::{Asked, Heard, WatchError};
+use super::event::{End, GroupWatchEnd};
+use super::follow::{PendingFollow, FollowResponse, WatchError};
 use super::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches};
 use crate::Router;
 use crate::router::WeakRouter;
 
 /// The maximum number of span updates in one follow request.
-const TOLD_MAX: usize = 10_000;
+const SPAN_UPDATES_MAX: usize = 10_000;
 /// The delay between attempts to find the leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -80,7 +80,7 @@ impl GroupFollowers {
             asked: VecDeque::new(),
             asked_reach: 0,
             in_session: false,
-            telling_all: false,
+            sending_all: false,
             wanted: None,
             not_before: Instant::now(),
             promoting: Vec::new(),
@@ -108,12 +108,12 @@ struct GroupFollower {
     position: Option<u64>,
     /// The in-flight requests with their sequence numbers. There are at most two: the second makes the leader respond
     /// to the first immediately.
-    asked: VecDeque<(u64, Asked)>,
+    asked: VecDeque<(u64, PendingFollow)>,
     /// The progress revision requested by the last request.
     asked_reach: u64,
     /// Whether the leader has the set of watched spans, or is being sent the full set.
     in_session: bool,
-    telling_all: bool,
+    sending_all: bool,
     /// The node to try next instead of the known leader.
     wanted: Option<NodeId>,
     /// The earliest time of the next request after a failure.
@@ -152,11 +152,11 @@ impl GroupFollower {
                         self.take(command);
                     }
                     // The follower may already have reached a requested revision.
-                    self.tell_reached();
+                    self.notify_progress();
                 }
-                heard = next(router.as_ref(), &mut self.asked) => {
+                follow_response = next(router.as_ref(), &mut self.asked) => {
                     let turn = self.asked.pop_front().map_or(0, |(turn, _)| turn);
-                    self.hear(turn, heard);
+                    self.on_response(turn, follow_response);
                 }
                 () = sleep_until(not_before), if pauses => {}
             }
@@ -220,17 +220,17 @@ impl GroupFollower {
             return self.begin(router);
         }
         let reach = self.reach();
-        let has_news = self.group_watches.has_untold() || reach > self.asked_reach;
+        let has_news = self.group_watches.has_unsent() || reach > self.asked_reach;
         match self.asked.len() {
             0 => {}
             1 if has_news && self.position.is_some() => {}
             _ => return,
         }
-        let turn = if self.telling_all { 0 } else { self.turn + 1 };
-        let mut follow = self.question(turn);
-        follow.partial = self.telling_all && self.group_watches.has_untold();
+        let turn = if self.sending_all { 0 } else { self.turn + 1 };
+        let mut follow = self.build_request(turn);
+        follow.partial = self.sending_all && self.group_watches.has_unsent();
         follow.reach = reach;
-        self.telling_all = follow.partial;
+        self.sending_all = follow.partial;
         self.send(router, follow);
     }
 
@@ -246,30 +246,30 @@ impl GroupFollower {
     fn begin(&mut self, router: &Router) {
         self.in_session = true;
         // A new session has no state, so all spans are sent again.
-        self.group_watches.tell_all();
+        self.group_watches.resend_all();
         let mut follow = match self.position {
             None => {
                 self.turn += 1;
                 self.bare()
             }
-            Some(_) => self.question(0),
+            Some(_) => self.build_request(0),
         };
         follow.anew = true;
         follow.now = self.position.is_none();
         follow.after = self.position.unwrap_or(0);
-        follow.partial = follow.now || self.group_watches.has_untold();
+        follow.partial = follow.now || self.group_watches.has_unsent();
         // The leader holds a complete request open, so it must name the revision that watches are waiting for.
         if !follow.partial {
             follow.reach = self.reach();
         }
-        self.telling_all = follow.partial && !follow.now;
+        self.sending_all = follow.partial && !follow.now;
         self.send(router, follow);
     }
 
     /// Builds a request with the span updates that the leader lacks. `of` is the request number from which the group
     /// watches count as registered.
-    fn question(&mut self, of: u64) -> Follow {
-        let changes = self.group_watches.take_untold(TOLD_MAX, of);
+    fn build_request(&mut self, of: u64) -> Follow {
+        let changes = self.group_watches.take_unsent(SPAN_UPDATES_MAX, of);
         self.turn += 1;
         Follow {
             add: changes.add,
@@ -294,31 +294,31 @@ impl GroupFollower {
         }
     }
 
-    fn hear(&mut self, turn: u64, heard: Result<Heard, WatchError>) {
-        match heard {
-            Ok(heard) => {
+    fn on_response(&mut self, turn: u64, follow_response: Result<FollowResponse, WatchError>) {
+        match follow_response {
+            Ok(follow_response) => {
                 self.answered = turn;
                 let Some(before) = self.position else {
-                    self.position = Some(heard.position);
+                    self.position = Some(follow_response.position);
                     return;
                 };
-                let through = heard.position.max(before);
+                let through = follow_response.position.max(before);
                 let router = self.router.clone();
                 let vnode = |key: &[u8]| Some(router.upgrade()?.table()?.map().vnode(key));
-                let (full, gone) = self.group_watches.deliver(&heard.events, through, &vnode);
+                let (full, gone) = self.group_watches.deliver(&follow_response.events, through, &vnode);
                 self.position = Some(through);
                 for group_watch in gone {
                     self.group_watches.remove(group_watch);
                 }
                 self.catch_up(&full, before, false);
-                self.tell_reached();
+                self.notify_progress();
             }
             Err(error) => self.failed(error),
         }
     }
 
     /// Sends a progress notification to the group watches whose requested revision has been reached.
-    fn tell_reached(&mut self) {
+    fn notify_progress(&mut self) {
         let Some(position) = self.position else {
             return;
         };
@@ -365,7 +365,7 @@ impl GroupFollower {
                     *group_watch,
                     spec.clone(),
                 );
-                reading.go_on(at, marks);
+                reading.resume_from(at, marks);
             }
         }
     }
@@ -386,7 +386,7 @@ impl GroupFollower {
         for promoting in std::mem::take(&mut self.promoting) {
             if !self
                 .group_watches
-                .is_told_of(promoting.group_watch, self.answered)
+                .is_registered(promoting.group_watch, self.answered)
             {
                 self.promoting.push(promoting);
                 continue;
@@ -406,7 +406,7 @@ impl GroupFollower {
             }
         }
         if synced {
-            self.tell_reached();
+            self.notify_progress();
         }
     }
 
@@ -421,7 +421,7 @@ impl GroupFollower {
                 self.group_watches.end_synced(&End::Compacted { revision });
                 self.position = None;
             }
-            WatchError::Moved => self.let_go(),
+            WatchError::Moved => self.end_moved_watches(),
             WatchError::Other { reason, next } => {
                 tracing::debug!(
                     group = self.group.0,
@@ -436,7 +436,7 @@ impl GroupFollower {
 
 impl GroupFollower {
     /// Ends the group watches whose keys have moved, so that they resume in the new groups.
-    fn let_go(&mut self) {
+    fn end_moved_watches(&mut self) {
         let Some(table) = self.router.upgrade().and_then(|router| router.table()) else {
             return;
         };
@@ -455,7 +455,7 @@ impl GroupFollower {
 fn end_moved(gone: Vec<(GroupWatchSpec, bool)>, position: u64) {
     for (spec, _) in gone.into_iter().filter(|(_, is_synced)| *is_synced) {
         let resume = position.max(spec.after) + 1;
-        spec.sender.end(Ending::moved(resume));
+        spec.sender.end(GroupWatchEnd::moved(resume));
     }
 }
 
@@ -463,14 +463,14 @@ fn end_moved(gone: Vec<(GroupWatchSpec, bool)>, position: u64) {
 /// because a vnode is moving, keeps the first one open until its wait time ends.
 async fn next(
     router: Option<&Router>,
-    asked: &mut VecDeque<(u64, Asked)>,
-) -> Result<Heard, WatchError> {
+    asked: &mut VecDeque<(u64, PendingFollow)>,
+) -> Result<FollowResponse, WatchError> {
     let mut asked = asked.iter_mut().map(|(_, asked)| asked);
     match (router, asked.next(), asked.next()) {
-        (Some(router), Some(first), None) => router.heard(first).await,
+        (Some(router), Some(first), None) => router.follow_response(first).await,
         (Some(router), Some(first), Some(second)) => tokio::select! {
             biased;
-            heard = router.heard(first) => heard,
+            follow_response = router.follow_response(first) => follow_response,
             error = router.failure(second) => Err(error),
         },
         _ => std::future::pending().await,

@@ -40,13 +40,13 @@ struct GroupWatch {
 }
 
 /// The watches of one span.
-struct Watched {
+struct WatchedSpan {
     /// The span, without vnodes.
     span: Span,
     group_watches: HashSet<GroupWatchId>,
     /// The vnode sets that the watches expect in this group, keyed by their packed form. The sets differ only for
     /// watches opened before a vnode move.
-    vnodes: BTreeMap<Bytes, TakenToBeHere>,
+    vnodes: BTreeMap<Bytes, ExpectedVnodes>,
     previous: bool,
     /// The number of the request that registers the span with the leader. 0 means a request before the last response,
     /// or that the span is still waiting to be sent.
@@ -54,17 +54,17 @@ struct Watched {
 }
 
 /// A vnode set that some group watches expect in this group.
-struct TakenToBeHere {
+struct ExpectedVnodes {
     vnodes: VnodeSet,
     /// The number of those group watches.
     by: usize,
 }
 
-impl Watched {
+impl WatchedSpan {
     /// Returns whether a group watch with the vnode set `packed` receives events for `vnode` from this group. The
     /// leader sends the events of all watches, but a watch routed by an older map gets the same key's events from
     /// another group.
-    fn hears(&self, packed: &Bytes, vnode: Vnode) -> bool {
+    fn receives(&self, packed: &Bytes, vnode: Vnode) -> bool {
         let known = self.vnodes.get(packed);
         known.is_some_and(|known| known.vnodes.contains(vnode))
     }
@@ -98,15 +98,15 @@ fn vnodes(packed: &[u8]) -> VnodeSet {
 #[derive(Default)]
 pub(super) struct GroupWatches {
     all: HashMap<GroupWatchId, GroupWatch>,
-    interests: Interests<Watched>,
+    interests: Interests<WatchedSpan>,
     /// Updates not yet sent to the leader: the interest of an added or changed span, or `None` for a span that is no
     /// longer watched.
-    untold: HashMap<Name, Option<Interest>>,
+    unsent: HashMap<SpanKey, Option<Interest>>,
 }
 
 /// Updates to the watched spans, to be sent to the leader.
 #[derive(Default)]
-pub(super) struct Changes {
+pub(super) struct SpanUpdates {
     pub(super) add: Vec<Interest>,
     pub(super) remove: Vec<Span>,
 }
@@ -116,15 +116,15 @@ impl GroupWatches {
         self.all.is_empty()
     }
 
-    pub(super) fn has_untold(&self) -> bool {
-        !self.untold.is_empty()
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     /// Adds a group watch, which begins by catching up.
     pub(super) fn add(&mut self, id: GroupWatchId, spec: GroupWatchSpec) {
         let previous = spec.previous;
         let packed = spec.span.vnodes.clone();
-        let here = || TakenToBeHere {
+        let here = || ExpectedVnodes {
             vnodes: vnodes(&spec.span.vnodes),
             by: 0,
         };
@@ -138,13 +138,13 @@ impl GroupWatches {
                 enough
             }
             None => {
-                let watched = Watched {
+                let watched = WatchedSpan {
                     span: Span {
                         vnodes: Bytes::new(),
                         ..spec.span.clone()
                     },
                     group_watches: HashSet::from([id]),
-                    vnodes: BTreeMap::from([(packed, TakenToBeHere { by: 1, ..here() })]),
+                    vnodes: BTreeMap::from([(packed, ExpectedVnodes { by: 1, ..here() })]),
                     previous,
                     since_turn: 0,
                 };
@@ -153,7 +153,7 @@ impl GroupWatches {
             }
         };
         if !known {
-            self.tell_later(&spec.span);
+            self.mark_unsent(&spec.span);
         }
         let group_watch = GroupWatch {
             spec,
@@ -163,10 +163,10 @@ impl GroupWatches {
         self.all.insert(id, group_watch);
     }
 
-    fn tell_later(&mut self, span: &Span) {
+    fn mark_unsent(&mut self, span: &Span) {
         let watched = self.interests.get_mut(span);
         let interest = watched.map(|watched| watched.interest());
-        self.untold.insert(name(span), interest);
+        self.unsent.insert(name(span), interest);
     }
 
     pub(super) fn remove(&mut self, id: GroupWatchId) -> Option<GroupWatchSpec> {
@@ -186,7 +186,7 @@ impl GroupWatches {
                 self.interests.remove(span);
             }
             if is_last {
-                self.tell_later(span);
+                self.mark_unsent(span);
             }
         }
         Some(group_watch.spec)
@@ -238,11 +238,11 @@ impl GroupWatches {
 
     /// Returns whether the leader will send all events for the group watch's keys that follow its response to request
     /// `answered`.
-    pub(super) fn is_told_of(&mut self, id: GroupWatchId, answered: u64) -> bool {
+    pub(super) fn is_registered(&mut self, id: GroupWatchId, answered: u64) -> bool {
         let Some(group_watch) = self.all.get(&id) else {
             return false;
         };
-        if self.untold.contains_key(&name(&group_watch.spec.span)) {
+        if self.unsent.contains_key(&name(&group_watch.spec.span)) {
             return false;
         }
         let watched = self.interests.get_mut(&group_watch.spec.span);
@@ -265,9 +265,9 @@ impl GroupWatches {
     }
 
     /// Takes up to `max` pending updates, to be sent in request `turn`.
-    pub(super) fn take_untold(&mut self, max: usize, turn: u64) -> Changes {
-        let mut changes = Changes::default();
-        let names: Vec<_> = self.untold.keys().take(max).cloned().collect();
+    pub(super) fn take_unsent(&mut self, max: usize, turn: u64) -> SpanUpdates {
+        let mut changes = SpanUpdates::default();
+        let names: Vec<_> = self.unsent.keys().take(max).cloned().collect();
         for key in names {
             let span = |(start, end, range)| Span {
                 start,
@@ -275,7 +275,7 @@ impl GroupWatches {
                 range,
                 ..Span::default()
             };
-            match self.untold.remove(&key) {
+            match self.unsent.remove(&key) {
                 Some(Some(interest)) => {
                     if let Some(watched) = self.interests.get_mut(&span(key)) {
                         watched.since_turn = turn;
@@ -290,10 +290,10 @@ impl GroupWatches {
     }
 
     /// Marks all spans as unsent, so that the leader receives the full set.
-    pub(super) fn tell_all(&mut self) {
+    pub(super) fn resend_all(&mut self) {
         let all = self.interests.iter();
         let all = all.map(|(span, watched)| (name(&span), Some(watched.interest())));
-        self.untold = all.collect();
+        self.unsent = all.collect();
     }
 
     /// Dispatches the leader's events up to `through`. Returns the group watches whose queues are full, which become
@@ -314,9 +314,9 @@ impl GroupWatches {
                     false => None,
                 };
                 // Usually all watches have the same vnode set, so one check covers them all.
-                let hear_alike = watched.vnodes.len() == 1;
-                let hears = |packed: &Bytes| vnode.is_none_or(|vnode| watched.hears(packed, vnode));
-                if hear_alike && !watched.vnodes.keys().all(hears) {
+                let same_vnodes = watched.vnodes.len() == 1;
+                let receives = |packed: &Bytes| vnode.is_none_or(|vnode| watched.receives(packed, vnode));
+                if same_vnodes && !watched.vnodes.keys().all(receives) {
                     return;
                 }
                 for id in &watched.group_watches {
@@ -327,7 +327,7 @@ impl GroupWatches {
                     if !group_watch.synced || event.revision <= group_watch.spec.after {
                         continue;
                     }
-                    if !hear_alike && !hears(own) {
+                    if !same_vnodes && !receives(own) {
                         continue;
                     }
                     if group_watch.ready.is_empty() {
@@ -405,9 +405,9 @@ impl GroupWatches {
 }
 
 /// A span without its vnodes.
-type Name = (Bytes, Bytes, bool);
+type SpanKey = (Bytes, Bytes, bool);
 
-fn name(span: &Span) -> Name {
+fn name(span: &Span) -> SpanKey {
     (span.start.clone(), span.end.clone(), span.range)
 }
 
@@ -465,7 +465,7 @@ mod tests {
         group_watches.add(1, range(&[3, 5], sender(1)));
         // This watch was opened after vnode 7 moved here.
         group_watches.add(2, range(&[3, 5, 7], sender(2)));
-        let told = group_watches.take_untold(10, 1).add;
+        let told = group_watches.take_unsent(10, 1).add;
         let span = told[0].span.clone().unwrap_or_default();
         assert_eq!(
             vnodes(&span.vnodes).len(),
@@ -484,7 +484,7 @@ mod tests {
         let moved = group_watches.take_moved(|span| !vnodes(&span.vnodes).contains(Vnode(7)));
         assert_eq!(moved.len(), 1);
         assert!(moved[0].1 && group_watches.spec(1).is_some());
-        let told = group_watches.take_untold(10, 2).add;
+        let told = group_watches.take_unsent(10, 2).add;
         let span = told[0].span.clone().unwrap_or_default();
         assert_eq!(vnodes(&span.vnodes).len(), 2);
     }
@@ -510,12 +510,12 @@ mod tests {
         let group_watch = 1;
         group_watches.add(1, spec(WatchSender::new((1, 1), 2, messages), 3));
         assert!(
-            !group_watches.is_told_of(group_watch, 4),
+            !group_watches.is_registered(group_watch, 4),
             "the span is not registered yet"
         );
-        let told = group_watches.take_untold(10, 5);
+        let told = group_watches.take_unsent(10, 5);
         assert_eq!(told.add.len(), 1);
-        assert!(group_watches.is_told_of(group_watch, 4));
+        assert!(group_watches.is_registered(group_watch, 4));
         deliver(&mut group_watches, &[event(4)], 4);
         assert!(queue.try_recv().is_err(), "the watch is not synced");
         // The watch has read up to 6, while the follower has received only up to 4.
@@ -536,29 +536,29 @@ mod tests {
         let (first, second, third) = (1, 2, 3);
         group_watches.add(first, spec(sender.clone(), 0));
         group_watches.add(second, spec(sender.clone(), 0));
-        assert_eq!(group_watches.take_untold(10, 1).add.len(), 1);
+        assert_eq!(group_watches.take_unsent(10, 1).add.len(), 1);
         let previous = GroupWatchSpec {
             previous: true,
             ..spec(sender, 0)
         };
         group_watches.add(third, previous);
-        let more = group_watches.take_untold(10, 2);
+        let more = group_watches.take_unsent(10, 2);
         assert!(
             more.add[0].previous,
             "the interest now includes the previous record"
         );
         group_watches.remove(first);
         group_watches.remove(third);
-        assert!(!group_watches.has_untold());
-        group_watches.tell_all();
+        assert!(!group_watches.has_unsent());
+        group_watches.resend_all();
         assert!(
-            !group_watches.is_told_of(second, 2),
+            !group_watches.is_registered(second, 2),
             "a new leader has no registrations"
         );
-        assert_eq!(group_watches.take_untold(10, 3).add.len(), 1);
-        assert!(group_watches.is_told_of(second, 2));
+        assert_eq!(group_watches.take_unsent(10, 3).add.len(), 1);
+        assert!(group_watches.is_registered(second, 2));
         group_watches.remove(second);
-        let changes = group_watches.take_untold(10, 3);
+        let changes = group_watches.take_unsent(10, 3);
         assert_eq!((changes.add.len(), changes.remove.len()), (0, 1));
         assert!(group_watches.is_empty());
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use caucus_planted as planted;
 use tokio::sync::mpsc;
 
-use super::event::{End, Ending, Event, WatchUpdate};
+use super::event::{End, GroupWatchEnd, Event, WatchUpdate};
 use super::group_follower::Command;
 use super::group_watches::GroupWatchId;
 use super::sender::{Credit, Offered, WatchMessage, WatchSender};
@@ -19,7 +19,7 @@ use super::sender::{Credit, Offered, WatchMessage, WatchSender};
 const WANTED_MAX: usize = 16;
 
 /// The merger's input from one group.
-pub(super) struct Part {
+pub(super) struct MergeInput {
     pub(super) group: u32,
     pub(super) follower: mpsc::UnboundedSender<Command>,
     pub(super) group_watch: GroupWatchId,
@@ -31,18 +31,18 @@ pub(super) struct Part {
 
 /// Merges the group watches of one watch in revision order.
 pub(super) struct Merger {
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<MergeInput>,
     pub(super) sender: WatchSender,
-    pub(super) pending: Pending,
+    pub(super) pending: MergeBuffer,
     /// The revision up to which all events have been delivered.
-    pub(super) told: u64,
+    pub(super) delivered: u64,
     /// The revisions for which a progress notification is requested, even if they are already reached.
     pub(super) wanted: BTreeSet<u64>,
 }
 
 /// Buffered events by revision, and the credits that they hold, keyed by the last revision of each message.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(super) struct MergeBuffer {
     events: BTreeMap<u64, Vec<Arc<Event>>>,
     shares: BTreeMap<u64, Vec<Credit>>,
 }
@@ -74,7 +74,7 @@ impl Merger {
                 None => Ok(()),
             };
             let stepped = match stepped {
-                Ok(()) => self.tell().await,
+                Ok(()) => self.deliver_ready().await,
                 Err(ending) => Err(ending),
             };
             if let Err(ending) = stepped {
@@ -84,12 +84,12 @@ impl Merger {
         }
     }
 
-    fn take(&mut self, message: WatchMessage) -> Result<(), Ending> {
+    fn take(&mut self, message: WatchMessage) -> Result<(), GroupWatchEnd> {
         let (events, through) = match message.update {
             WatchUpdate::Events { events, through } => (events, through),
             // This group may be ahead of the merged stream, so the watch resumes from the merged position.
             WatchUpdate::Ended(End::Lagging { .. }) => {
-                return Err(Ending {
+                return Err(GroupWatchEnd {
                     has_moved: message.has_moved,
                     ..self.lagging()
                 });
@@ -104,13 +104,13 @@ impl Merger {
         Ok(())
     }
 
-    fn lagging(&self) -> Ending {
-        let resume = self.told + 1;
+    fn lagging(&self) -> GroupWatchEnd {
+        let resume = self.delivered + 1;
         End::Lagging { resume }.into()
     }
 
     /// Delivers the events up to the revision that all groups have reached.
-    async fn tell(&mut self) -> Result<(), Ending> {
+    async fn deliver_ready(&mut self) -> Result<(), GroupWatchEnd> {
         let positions = self.parts.iter().map(|part| part.position);
         let through = match planted::is(planted::GROUPS_NOT_MERGED) {
             true => positions.max(),
@@ -129,7 +129,7 @@ impl Merger {
             .await
         {
             Offered::Taken => {
-                self.told = through;
+                self.delivered = through;
                 Ok(())
             }
             Offered::Full | Offered::Gone => Err(self.lagging()),
@@ -159,7 +159,7 @@ impl Drop for Merger {
     }
 }
 
-impl Pending {
+impl MergeBuffer {
     fn add(&mut self, events: Vec<Arc<Event>>, share: Option<Credit>) {
         // Events arrive in revision order. A message without events releases its credit immediately.
         if let (Some(last), Some(share)) = (events.last(), share) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use super::event::{Ending, WatchUpdate};
+use super::event::{GroupWatchEnd, WatchUpdate};
 
 /// The credits of a group watch. Each credit covers one message or [`CREDIT_BYTES`] of events.
 const CREDITS: u32 = 16;
@@ -28,7 +28,7 @@ pub struct WatchMessage {
     pub(super) serial: u64,
     /// The source group watch.
     pub(super) from: u64,
-    /// Whether the watch ended only because its keys moved, as in [`Ending`].
+    /// Whether the watch ended only because its keys moved, as in [`GroupWatchEnd`].
     pub(super) has_moved: bool,
     pub(super) credit: Option<Credit>,
 }
@@ -95,7 +95,7 @@ impl WatchSender {
     }
 
     /// Disables the stall timeout, for a consumer that waits for other groups to catch up.
-    pub(super) fn patient(self) -> WatchSender {
+    pub(super) fn without_stall_timeout(self) -> WatchSender {
         WatchSender {
             stall_max: Duration::MAX,
             ..self
@@ -153,8 +153,8 @@ impl WatchSender {
     }
 
     /// Sends the final message, which needs no credits. Called once per group watch.
-    pub(super) fn end(&self, ending: impl Into<Ending>) {
-        let Ending { end, has_moved } = ending.into();
+    pub(super) fn end(&self, ending: impl Into<GroupWatchEnd>) {
+        let GroupWatchEnd { end, has_moved } = ending.into();
         // The send fails only if the consumer is gone.
         let _ = self.messages.send(WatchMessage {
             watch: self.watch,

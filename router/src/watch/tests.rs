@@ -23,10 +23,10 @@ const KEY: Bytes = Bytes::from_static(b"key");
 
 /// The mock leader.
 #[derive(Default)]
-struct Leader(Mutex<Played>);
+struct MockLeader(Mutex<MockLeaderState>);
 
 #[derive(Default)]
-struct Played {
+struct MockLeaderState {
     /// The revisions at which the key changed.
     changes: Vec<u64>,
     position: u64,
@@ -49,7 +49,7 @@ fn answer(call: u64, reply: ReplyTo, body: ReplyBody) {
     });
 }
 
-impl Played {
+impl MockLeaderState {
     fn followed(&self, after: u64) -> ReplyBody {
         let changes = self.changes.iter().filter(|revision| **revision > after);
         let event = |revision: &u64| shard::Event {
@@ -74,7 +74,7 @@ impl Played {
     }
 }
 
-impl Groups for Leader {
+impl Groups for MockLeader {
     fn submit(&self, request: Request, reply: ReplyTo) {
         let mut played = self.0.lock().unwrap();
         let body = match request.body.expect("a question") {
@@ -140,10 +140,10 @@ fn map() -> Arc<ClusterMap> {
 }
 
 /// Returns the watches of a new router, and the mock leader of its group.
-fn play(played: Played) -> (Watches, Arc<Leader>) {
+fn play(played: MockLeaderState) -> (Watches, Arc<MockLeader>) {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
-    let leader = Arc::new(Leader(Mutex::new(played)));
+    let leader = Arc::new(MockLeader(Mutex::new(played)));
     let local = Some((NODE, leader.clone() as Arc<dyn Groups>));
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
     let placement = PlacementClient::new(peers, PlacementOptions::default(), Vec::new());
@@ -174,12 +174,12 @@ async fn next(watches: &mut Watches) -> Result<Vec<u64>, End> {
     }
 }
 
-fn past() -> Played {
-    Played {
+fn past() -> MockLeaderState {
+    MockLeaderState {
         changes: vec![3, 5, 9],
         position: 9,
         compacted: 5,
-        ..Played::default()
+        ..MockLeaderState::default()
     }
 }
 
@@ -219,7 +219,7 @@ async fn watch_from_a_compacted_revision_is_rejected() {
 
 #[tokio::test]
 async fn leader_of_an_earlier_release_reports_the_first_valid_revision() {
-    let (mut watches, _leader) = play(Played {
+    let (mut watches, _leader) = play(MockLeaderState {
         is_earlier: true,
         ..past()
     });

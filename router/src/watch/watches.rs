@@ -12,7 +12,7 @@ use super::catch_up::CatchUp;
 use super::event::End;
 use super::group_follower::Command;
 use super::group_watches::{GroupWatchId, GroupWatchSpec};
-use super::merger::{Merger, Part};
+use super::merger::{Merger, MergeInput};
 use super::sender::{WatchMessage, WatchSender};
 use crate::{Error, Outcome, Reason, Router};
 
@@ -40,22 +40,22 @@ pub struct Watches {
     router: Router,
     messages: mpsc::UnboundedReceiver<WatchMessage>,
     senders: mpsc::UnboundedSender<WatchMessage>,
-    open: HashMap<u64, Watch>,
+    open: HashMap<u64, OpenWatch>,
     /// The serial number of the last opened watch.
     serial: u64,
 }
 
 /// An open watch.
-struct Watch {
+struct OpenWatch {
     serial: u64,
     spec: WatchSpec,
-    open: Open,
+    open: WatchSources,
     /// The revision of the last progress request.
     reach: Option<Revision>,
 }
 
 /// The sources of a watch.
-enum Open {
+enum WatchSources {
     GroupWatches(Vec<GroupWatch>),
     /// The channel for progress requests to the merger. Closing it stops the merger.
     Merged(mpsc::UnboundedSender<u64>),
@@ -125,7 +125,7 @@ impl Watches {
         let after = from.0.saturating_sub(1);
         self.serial += 1;
         let name = (watch, self.serial);
-        let opened = Watch {
+        let opened = OpenWatch {
             serial: self.serial,
             open: self.begin(name, spans, spec, after)?,
             spec: spec.clone(),
@@ -142,7 +142,7 @@ impl Watches {
         spans: Spans,
         spec: &WatchSpec,
         after: u64,
-    ) -> Result<Open, Error> {
+    ) -> Result<WatchSources, Error> {
         match spans.groups.len() == 1 || spec.by_group {
             true => self.group_watches(name, spans, spec, after),
             false => self.merged(name, spans, spec, after),
@@ -151,7 +151,7 @@ impl Watches {
 
     /// Resumes a watch with the latest map after some of its keys have moved. `from` is the group watch that covered
     /// them.
-    fn go_on(&mut self, watch: u64, from: GroupWatchId, resume: u64) -> Result<(), Error> {
+    fn resume_from(&mut self, watch: u64, from: GroupWatchId, resume: u64) -> Result<(), Error> {
         let Some(mut opened) = self.open.remove(&watch) else {
             return Ok(());
         };
@@ -164,7 +164,7 @@ impl Watches {
         let spans = self.spans(&spec)?;
         match &mut opened.open {
             // Only for ranges: a single key is in one group, and its watch is restarted below.
-            Open::GroupWatches(known) if spec.by_group && spec.end.is_some() => {
+            WatchSources::GroupWatches(known) if spec.by_group && spec.end.is_some() => {
                 let place = known.iter().position(|known| known.id == from);
                 let moved = place.map(|place| known.swap_remove(place));
                 let moved = moved.map_or_else(VnodeSet::new, |moved| moved.vnodes);
@@ -176,7 +176,7 @@ impl Watches {
                 let new = spans.with(|vnodes| vnodes.difference(&all));
                 for (spans, after) in [(again, after), (new, after.min(spans.since))] {
                     let more = self.group_watches(name, spans, &spec, after)?;
-                    if let Open::GroupWatches(more) = more {
+                    if let WatchSources::GroupWatches(more) = more {
                         known.extend(more);
                     }
                 }
@@ -227,14 +227,14 @@ impl Watches {
         spans: Spans,
         spec: &WatchSpec,
         after: u64,
-    ) -> Result<Open, Error> {
+    ) -> Result<WatchSources, Error> {
         let mut group_watches = Vec::with_capacity(spans.groups.len());
         for (group, span) in spans.groups {
             let sender = WatchSender::new(name, group.0, self.senders.clone());
             let place = (spans.rules, group, span);
             group_watches.push(self.group_watch(place, spec, after, sender)?);
         }
-        Ok(Open::GroupWatches(group_watches))
+        Ok(WatchSources::GroupWatches(group_watches))
     }
 
     /// Adds a group watch to the group's follower and starts its catch-up.
@@ -278,20 +278,20 @@ impl Watches {
         spans: Spans,
         spec: &WatchSpec,
         after: u64,
-    ) -> Result<Open, Error> {
+    ) -> Result<WatchSources, Error> {
         let (inlet, messages) = mpsc::unbounded_channel();
         let mut merger = Merger {
             parts: Vec::with_capacity(spans.groups.len()),
             sender: WatchSender::new(name, 0, self.senders.clone()),
             pending: Default::default(),
-            told: after,
+            delivered: after,
             wanted: Default::default(),
         };
         for (group, span) in spans.groups {
-            let sender = WatchSender::new(name, group.0, inlet.clone()).patient();
+            let sender = WatchSender::new(name, group.0, inlet.clone()).without_stall_timeout();
             let place = (spans.rules, group, span);
             let group_watch = self.group_watch(place, spec, after, sender)?;
-            merger.parts.push(Part {
+            merger.parts.push(MergeInput {
                 group: group.0,
                 follower: group_watch.follower,
                 group_watch: group_watch.id,
@@ -301,16 +301,16 @@ impl Watches {
         }
         let (wants, wanted) = mpsc::unbounded_channel();
         tokio::spawn(merger.run(messages, wanted));
-        Ok(Open::Merged(wants))
+        Ok(WatchSources::Merged(wants))
     }
 
     /// Closes a watch, so that no more of its updates are delivered. Returns whether it was open.
     pub fn close(&mut self, watch: u64) -> bool {
-        let Some(Watch { open, .. }) = self.open.remove(&watch) else {
+        let Some(OpenWatch { open, .. }) = self.open.remove(&watch) else {
             return false;
         };
         self.router.shared.metrics.watches.decrement(1.0);
-        if let Open::GroupWatches(group_watches) = open {
+        if let WatchSources::GroupWatches(group_watches) = open {
             for GroupWatch { follower, id, .. } in group_watches {
                 // If the follower has exited, the group watch is already removed.
                 let _ = follower.send(Command::Remove(id));
@@ -327,12 +327,12 @@ impl Watches {
         };
         opened.reach = Some(revision);
         match &opened.open {
-            Open::GroupWatches(group_watches) => {
+            WatchSources::GroupWatches(group_watches) => {
                 for GroupWatch { follower, id, .. } in group_watches {
                     let _ = follower.send(Command::Reach(*id, revision.0));
                 }
             }
-            Open::Merged(wants) => _ = wants.send(revision.0),
+            WatchSources::Merged(wants) => _ = wants.send(revision.0),
         }
     }
 
@@ -350,7 +350,7 @@ impl Watches {
             if let super::WatchUpdate::Ended(End::Lagging { resume }) = message.update
                 && message.has_moved
             {
-                match self.go_on(message.watch, message.from, resume) {
+                match self.resume_from(message.watch, message.from, resume) {
                     Ok(()) => continue,
                     Err(error) => {
                         self.router.shared.metrics.watches.decrement(1.0);
@@ -361,8 +361,8 @@ impl Watches {
             }
             match &message.update {
                 super::WatchUpdate::Events { events, .. } => {
-                    let told = &self.router.shared.metrics.watch_events;
-                    told.increment(events.len() as u64);
+                    let delivered = &self.router.shared.metrics.watch_events;
+                    delivered.increment(events.len() as u64);
                 }
                 super::WatchUpdate::Ended(_) => _ = self.close(message.watch),
             }

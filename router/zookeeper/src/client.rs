@@ -7,74 +7,74 @@ use base64::prelude::BASE64_STANDARD;
 use caucus_access::{Frontend, Peer};
 use caucus_api::shard::ZnodeId;
 use caucus_router::LeaseError;
-use caucus_zookeeper::{Answer, Auth, ClientInfo, Code, Request, WatchOf};
+use caucus_zookeeper::{ZkResponse, Auth, ClientInfo, Code, Request, WatchOf};
 use futures::future::{BoxFuture, try_join_all};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, timeout_at};
 
 use super::acl::{self, DIGEST, IP, SUPER};
-use super::failure::Failure;
-use super::pipeline::{Asked, Run};
-use super::session::Session;
-use super::tree::Tree;
-use super::watches::{Kind, Reader, Told};
+use super::failure::ZkFailure;
+use super::pipeline::{PipelinedRequest, ZkBatch};
+use super::session::ZkSession;
+use super::tree::ZnodeTree;
+use super::watches::{ZkWatchKind, WatchSubscriber, Notification};
 use super::write::refusal;
 
 /// The context for executing a connection's requests.
 #[derive(Clone)]
 pub(super) struct Client {
-    pub(super) tree: Arc<Tree>,
+    pub(super) tree: Arc<ZnodeTree>,
     /// The frontend bound to the client's principal.
     pub(super) frontend: Frontend,
     pub(super) peer: Arc<Peer>,
-    pub(super) session: Session,
+    pub(super) session: ZkSession,
     /// The client's authenticated identities.
     pub(super) ids: Vec<ZnodeId>,
     /// The connection's handle for its watches.
-    pub(super) reader: Reader,
+    pub(super) reader: WatchSubscriber,
 }
 
 /// A response that has yet to be written.
-pub(super) struct Reply {
+pub(super) struct PendingZkReply {
     pub(super) xid: i32,
     pub(super) kind: i32,
     /// The highest revision that the response reflects, or 0 for none.
     pub(super) shown: u64,
-    pub(super) answer: Result<Answer, Code>,
+    pub(super) answer: Result<ZkResponse, Code>,
     /// The watches that become active once the response is written.
-    pub(super) set: Vec<(String, Kind)>,
+    pub(super) set: Vec<(String, ZkWatchKind)>,
 }
 
 /// The result of a batch.
 #[derive(Default)]
-pub(super) struct Ran {
-    pub(super) replies: Vec<Reply>,
+pub(super) struct ZkBatchResult {
+    pub(super) replies: Vec<PendingZkReply>,
     /// The events to send before the replies.
-    pub(super) told: Vec<Told>,
+    pub(super) notification: Vec<Notification>,
     /// The client with its new identity, if the batch authenticated it.
     pub(super) client: Option<Box<Client>>,
     /// Whether to close the connection after writing the replies.
     pub(super) ends: bool,
 }
 
-impl FromIterator<Reply> for Ran {
-    fn from_iter<T: IntoIterator<Item = Reply>>(replies: T) -> Ran {
-        Ran {
+impl FromIterator<PendingZkReply> for ZkBatchResult {
+    fn from_iter<T: IntoIterator<Item = PendingZkReply>>(replies: T) -> ZkBatchResult {
+        ZkBatchResult {
             replies: replies.into_iter().collect(),
-            ..Ran::default()
+            ..ZkBatchResult::default()
         }
     }
 }
 
 /// The result of a read.
-pub(super) struct Found {
-    pub(super) answer: Result<Answer, Code>,
+pub(super) struct ZkReadResult {
+    pub(super) answer: Result<ZkResponse, Code>,
     /// The revision at which the read was served.
     pub(super) at: u64,
     /// The newest revision that the result reflects.
     pub(super) shown: u64,
-    pub(super) set: Vec<(String, Kind)>,
+    pub(super) set: Vec<(String, ZkWatchKind)>,
 }
 
 impl Client {
@@ -83,7 +83,7 @@ impl Client {
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        self.tree.deadline(self.session.life)
+        self.tree.deadline(self.session.session_timeout)
     }
 
     /// Executes a batch. `seen` is the highest revision that the client has seen.
@@ -92,16 +92,16 @@ impl Client {
     /// must be sent first.
     pub(super) fn run(
         self: Arc<Client>,
-        run: Run,
+        run: ZkBatch,
         seen: u64,
-    ) -> BoxFuture<'static, Result<Ran, Failure>> {
+    ) -> BoxFuture<'static, Result<ZkBatchResult, ZkFailure>> {
         Box::pin(async move {
             let deadline = self.deadline();
             let ran = match run {
-                Run::Reads(asked) => self.read_all(asked, seen, deadline).await?,
-                Run::Writes(asked) => self.write_all(&asked, deadline).await?,
-                Run::Alone(asked) => match self.alone(&asked, seen, deadline).await {
-                    Err(Failure::Told(code)) => [refusal(&asked, code)].into_iter().collect(),
+                ZkBatch::Reads(asked) => self.read_all(asked, seen, deadline).await?,
+                ZkBatch::Writes(asked) => self.write_all(&asked, deadline).await?,
+                ZkBatch::Alone(asked) => match self.alone(&asked, seen, deadline).await {
+                    Err(ZkFailure::Notification(code)) => [refusal(&asked, code)].into_iter().collect(),
                     done => done?,
                 },
             };
@@ -109,7 +109,7 @@ impl Client {
             if let Some(shown) = shown.filter(|shown| *shown > 0 && self.reader.watches()) {
                 let reached = timeout_at(deadline, self.tree.lane.reach(shown)).await;
                 reached
-                    .map_err(|_| Failure::Cut("timed out waiting for watch events".to_owned()))?;
+                    .map_err(|_| ZkFailure::Disconnect("timed out waiting for watch events".to_owned()))?;
             }
             Ok(ran)
         })
@@ -119,10 +119,10 @@ impl Client {
     /// is repeated.
     async fn read_all(
         &self,
-        asked: Vec<Asked>,
+        asked: Vec<PipelinedRequest>,
         seen: u64,
         deadline: Instant,
-    ) -> Result<Ran, Failure> {
+    ) -> Result<ZkBatchResult, ZkFailure> {
         let found = match &asked[..] {
             [asked] => vec![self.read(&asked.request, seen, deadline).await?],
             asked => {
@@ -138,7 +138,7 @@ impl Client {
                 found.set = set;
             }
             newest = newest.max(found.shown);
-            replies.push(Reply {
+            replies.push(PendingZkReply {
                 xid: asked.xid,
                 kind: asked.request.kind(),
                 shown: found.shown,
@@ -149,23 +149,23 @@ impl Client {
         Ok(replies.into_iter().collect())
     }
 
-    async fn alone(&self, asked: &Asked, seen: u64, deadline: Instant) -> Result<Ran, Failure> {
-        let mut ran = Ran::default();
+    async fn alone(&self, asked: &PipelinedRequest, seen: u64, deadline: Instant) -> Result<ZkBatchResult, ZkFailure> {
+        let mut ran = ZkBatchResult::default();
         let answer = match &asked.request {
             Request::SetWatches(set) => {
-                ran.told = self.watch_again(set.clone(), deadline).await?;
-                Ok(Answer::Empty)
+                ran.notification = self.restore_watches(set.clone(), deadline).await?;
+                Ok(ZkResponse::Empty)
             }
             Request::SetWatches2(set) => {
-                ran.told = self.watch_again(set.once.clone(), deadline).await?;
-                let persistent = set.persistent.iter().map(|path| (path, Kind::Persistent));
-                let recursive = set.recursive.iter().map(|path| (path, Kind::Recursive));
+                ran.notification = self.restore_watches(set.once.clone(), deadline).await?;
+                let persistent = set.persistent.iter().map(|path| (path, ZkWatchKind::Persistent));
+                let recursive = set.recursive.iter().map(|path| (path, ZkWatchKind::Recursive));
                 for (path, kind) in persistent.chain(recursive) {
                     self.tree
                         .lane
                         .add(&self.reader, path, kind, set.once.seen.cast_unsigned());
                 }
-                Ok(Answer::Empty)
+                Ok(ZkResponse::Empty)
             }
             Request::AddWatch(watch) => self.add_watch(watch, seen, deadline).await?,
             Request::CheckWatches(watch) => self.has_watch(watch, false),
@@ -173,7 +173,7 @@ impl Client {
             Request::Auth(auth) => match self.identify(auth).await {
                 Some(client) => {
                     ran.client = Some(Box::new(client));
-                    Ok(Answer::Empty)
+                    Ok(ZkResponse::Empty)
                 }
                 None => {
                     ran.ends = true;
@@ -189,7 +189,7 @@ impl Client {
                     Err(error) => return Err(error.into()),
                 }
                 ran.ends = true;
-                Ok(Answer::Empty)
+                Ok(ZkResponse::Empty)
             }
             Request::WhoAmI => {
                 let known = self.ids.iter().map(|id| ClientInfo {
@@ -199,11 +199,11 @@ impl Client {
                         _ => id.id.clone(),
                     },
                 });
-                Ok(Answer::Who(known.collect()))
+                Ok(ZkResponse::Who(known.collect()))
             }
             _ => Err(Code::Unimplemented),
         };
-        ran.replies.push(Reply {
+        ran.replies.push(PendingZkReply {
             xid: asked.xid,
             kind: asked.request.kind(),
             shown: 0,
@@ -218,33 +218,33 @@ impl Client {
         watch: &WatchOf,
         seen: u64,
         deadline: Instant,
-    ) -> Result<Result<Answer, Code>, Failure> {
+    ) -> Result<Result<ZkResponse, Code>, ZkFailure> {
         let kind = match watch.kind {
-            0 => Kind::Persistent,
-            1 => Kind::Recursive,
+            0 => ZkWatchKind::Persistent,
+            1 => ZkWatchKind::Recursive,
             _ => return Ok(Err(Code::BadArguments)),
         };
-        self.tree.lane.stand(deadline).await?;
+        self.tree.lane.ensure_started(deadline).await?;
         // Changes from before this request do not trigger the watch.
         let now = self.frontend.granted(deadline).await?;
         self.tree
             .lane
             .add(&self.reader, &watch.path, kind, now.0.max(seen));
-        Ok(Ok(Answer::Number(0)))
+        Ok(Ok(ZkResponse::Number(0)))
     }
 
-    fn has_watch(&self, watch: &WatchOf, removes: bool) -> Result<Answer, Code> {
-        let kinds: &[Kind] = match watch.kind {
-            1 => &[Kind::Child],
-            2 => &[Kind::Data],
-            3 => &[Kind::Child, Kind::Data, Kind::Persistent, Kind::Recursive],
-            4 => &[Kind::Persistent],
-            5 => &[Kind::Recursive],
+    fn has_watch(&self, watch: &WatchOf, removes: bool) -> Result<ZkResponse, Code> {
+        let kinds: &[ZkWatchKind] = match watch.kind {
+            1 => &[ZkWatchKind::Child],
+            2 => &[ZkWatchKind::Data],
+            3 => &[ZkWatchKind::Child, ZkWatchKind::Data, ZkWatchKind::Persistent, ZkWatchKind::Recursive],
+            4 => &[ZkWatchKind::Persistent],
+            5 => &[ZkWatchKind::Recursive],
             _ => return Err(Code::BadArguments),
         };
         let lane = &self.tree.lane;
         match lane.has(&self.reader, &watch.path, kinds, removes) {
-            true => Ok(Answer::Empty),
+            true => Ok(ZkResponse::Empty),
             false => Err(Code::NoWatcher),
         }
     }
@@ -274,7 +274,7 @@ impl Client {
         }
         add(DIGEST, id);
         // With authentication enabled, the credentials may also identify a Caucus user.
-        if self.frontend.is_guarded() {
+        if self.frontend.is_auth_enabled() {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(proof));
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, HeaderValue::try_from(basic).ok()?);

@@ -11,21 +11,21 @@ use caucus_access::{Frontend, Peer};
 use caucus_api::shard::ZnodeId;
 use caucus_tls::Stream;
 use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
-use caucus_zookeeper::{Answer, Code, KeeperState, ReplyHeader, Request, WatcherEvent, xid};
+use caucus_zookeeper::{ZkResponse, Code, KeeperState, ReplyHeader, Request, WatcherEvent, xid};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::acl::IP;
-use super::alive::Place;
-use super::client::{Client, Ran};
-use super::failure::Failure;
-use super::greeting::{gone, greet};
-use super::pipeline::{self, Asked};
-use super::tree::Tree;
-use super::watches::{Reader, Told};
-use super::wire::Wire;
+use super::keepalive::SessionRegistration;
+use super::client::{Client, ZkBatchResult};
+use super::failure::ZkFailure;
+use super::handshake::{gone, greet};
+use super::pipeline::{self, PipelinedRequest};
+use super::tree::ZnodeTree;
+use super::watches::{WatchSubscriber, Notification};
+use super::wire::ZkFraming;
 
 /// The maximum number of queued requests. Reading pauses at this limit.
 const WAITING_MAX: usize = 1000;
@@ -33,24 +33,24 @@ const WAITING_MAX: usize = 1000;
 const EVENTS_MAX: usize = 10_000;
 
 /// A connection with a session.
-struct Talk {
-    wire: Wire,
-    queue: VecDeque<Asked>,
+struct ZkConnection {
+    wire: ZkFraming,
+    queue: VecDeque<PipelinedRequest>,
     client: Arc<Client>,
-    place: Place,
+    place: SessionRegistration,
     /// The number of outstanding requests.
     waiting: usize,
     /// The highest revision that the client has seen.
     seen: u64,
-    told: mpsc::Receiver<Told>,
-    run: Option<BoxFuture<'static, Result<Ran, Failure>>>,
+    notification: mpsc::Receiver<Notification>,
+    run: Option<BoxFuture<'static, Result<ZkBatchResult, ZkFailure>>>,
     /// The start time of the current batch.
     begun: Instant,
 }
 
-enum Turn {
-    Ran(Result<Ran, Failure>),
-    Told(Told),
+enum ConnectionEvent {
+    ZkBatchResult(Result<ZkBatchResult, ZkFailure>),
+    Notification(Notification),
     Arrived(io::Result<bool>),
     Silent,
 }
@@ -60,10 +60,10 @@ pub(super) async fn talk(
     stream: Stream,
     peer: Peer,
     visitor: Frontend,
-    tree: &Arc<Tree>,
+    tree: &Arc<ZnodeTree>,
     (greeting_max, cut): (Duration, CancellationToken),
 ) {
-    let mut wire = Wire {
+    let mut wire = ZkFraming {
         stream,
         arrived: Default::default(),
         out: Vec::new(),
@@ -83,17 +83,17 @@ pub(super) async fn talk(
         }
     };
     let number = tree.count();
-    let (events, told) = mpsc::channel(EVENTS_MAX);
+    let (events, notification) = mpsc::channel(EVENTS_MAX);
     let ids = vec![ZnodeId {
         scheme: IP.to_owned(),
         id: from.ip().to_canonical().to_string(),
     }];
-    let mut talk = Talk {
+    let mut talk = ZkConnection {
         wire,
         queue: VecDeque::new(),
         place: tree.keep(&session, (number, from), cut.clone()),
         client: Arc::new(Client {
-            reader: Reader::new(number, events, cut.clone(), &visitor, &ids),
+            reader: WatchSubscriber::new(number, events, cut.clone(), &visitor, &ids),
             tree: tree.clone(),
             frontend: visitor,
             peer: Arc::new(peer),
@@ -102,13 +102,13 @@ pub(super) async fn talk(
         }),
         seen,
         waiting: 0,
-        told,
+        notification,
         run: None,
         begun: Instant::now(),
     };
     let ended = tokio::select! {
-        ended = talk.go_on() => ended,
-        () = cut.cancelled() => Err(Failure::Cut(
+        ended = talk.serve_requests() => ended,
+        () = cut.cancelled() => Err(ZkFailure::Disconnect(
             "the node is shutting down, the session expired or moved, or the client is lagging".to_owned()
         )),
     };
@@ -120,22 +120,22 @@ pub(super) async fn talk(
     talk.wire.end().await;
 }
 
-impl Talk {
-    async fn go_on(&mut self) -> Result<(), Failure> {
-        let life = self.client.session.life;
+impl ZkConnection {
+    async fn serve_requests(&mut self) -> Result<(), ZkFailure> {
+        let session_timeout = self.client.session.session_timeout;
         let mut heard = Instant::now();
-        let mut silence = pin!(sleep(life));
+        let mut silence = pin!(sleep(session_timeout));
         loop {
             if !self.take_requests()? {
-                return self.flush(life).await;
+                return self.flush(session_timeout).await;
             }
             // Flush before waiting: the output holds the results of the last iteration and the ping responses.
-            self.flush(life).await?;
+            self.flush(session_timeout).await?;
             if self.run.is_none()
                 && let Some(run) = pipeline::next(&mut self.queue)
             {
                 // A concurrent renewal would find the lease revoked, and close the connection before the response.
-                if matches!(&run, pipeline::Run::Alone(only) if only.request == Request::Close) {
+                if matches!(&run, pipeline::ZkBatch::Alone(only) if only.request == Request::Close) {
                     self.place.release();
                 }
                 self.run = Some(self.client.clone().run(run, self.seen));
@@ -145,41 +145,41 @@ impl Talk {
             let has_room = self.queue.len() < WAITING_MAX;
             let turn = tokio::select! {
                 biased;
-                ran = finish(&mut self.run) => Turn::Ran(ran),
-                Some(told) = self.told.recv() => Turn::Told(told),
-                arrived = self.wire.read(), if has_room => Turn::Arrived(arrived),
-                () = &mut silence => Turn::Silent,
+                ran = finish(&mut self.run) => ConnectionEvent::ZkBatchResult(ran),
+                Some(notification) = self.notification.recv() => ConnectionEvent::Notification(notification),
+                arrived = self.wire.read(), if has_room => ConnectionEvent::Arrived(arrived),
+                () = &mut silence => ConnectionEvent::Silent,
             };
             match turn {
-                Turn::Ran(ran) => {
+                ConnectionEvent::ZkBatchResult(ran) => {
                     self.run = None;
                     if !self.write_all(ran?) {
-                        return self.flush(life).await;
+                        return self.flush(session_timeout).await;
                     }
                 }
-                Turn::Told(told) => self.write_event(&told),
-                Turn::Arrived(arrived) => {
+                ConnectionEvent::Notification(notification) => self.write_event(&notification),
+                ConnectionEvent::Arrived(arrived) => {
                     if !arrived.map_err(gone)? {
                         return Ok(());
                     }
                     heard = Instant::now();
-                    self.place.hear().await;
+                    self.place.record_message().await;
                 }
-                Turn::Silent if heard.elapsed() >= life => {
-                    return Err(Failure::Cut(
+                ConnectionEvent::Silent if heard.elapsed() >= session_timeout => {
+                    return Err(ZkFailure::Disconnect(
                         "no message from the client within the session timeout".to_owned(),
                     ));
                 }
-                Turn::Silent => silence.as_mut().reset(heard + life),
+                ConnectionEvent::Silent => silence.as_mut().reset(heard + session_timeout),
             }
         }
     }
 
     /// Flushes the output. A client that reads nothing for a whole session timeout is disconnected.
-    async fn flush(&mut self, life: Duration) -> Result<(), Failure> {
-        match timeout(life, self.wire.flush()).await {
+    async fn flush(&mut self, session_timeout: Duration) -> Result<(), ZkFailure> {
+        match timeout(session_timeout, self.wire.flush()).await {
             Ok(flushed) => flushed.map_err(gone),
-            Err(_) => Err(Failure::Cut(
+            Err(_) => Err(ZkFailure::Disconnect(
                 "the client is not reading responses".to_owned(),
             )),
         }
@@ -187,8 +187,8 @@ impl Talk {
 
     /// Parses and queues the received requests. Returns `false` after rejecting an unknown operation, which ends the
     /// connection.
-    fn take_requests(&mut self) -> Result<bool, Failure> {
-        let malformed = |Malformed| Failure::Cut("malformed message".to_owned());
+    fn take_requests(&mut self) -> Result<bool, ZkFailure> {
+        let malformed = |Malformed| ZkFailure::Disconnect("malformed message".to_owned());
         while self.queue.len() < WAITING_MAX
             && let Some(message) = self.wire.take().map_err(malformed)?
         {
@@ -201,7 +201,7 @@ impl Talk {
                 Some(request) => {
                     self.client.tree.meters.asked();
                     self.waiting += 1;
-                    self.queue.push_back(Asked { xid, request });
+                    self.queue.push_back(PipelinedRequest { xid, request });
                 }
                 None => {
                     self.write(xid, Code::Unimplemented, None);
@@ -212,7 +212,7 @@ impl Talk {
         Ok(true)
     }
 
-    fn write(&mut self, xid: i32, code: Code, answer: Option<&Answer>) {
+    fn write(&mut self, xid: i32, code: Code, answer: Option<&ZkResponse>) {
         let header = ReplyHeader {
             xid,
             zxid: self.seen.cast_signed(),
@@ -228,13 +228,13 @@ impl Talk {
 
     /// Writes a batch's responses, each after all events up to its revision. Returns `false` if the connection must
     /// close.
-    fn write_all(&mut self, ran: Ran) -> bool {
+    fn write_all(&mut self, ran: ZkBatchResult) -> bool {
         let took = self.begun.elapsed();
-        while let Ok(told) = self.told.try_recv() {
-            self.write_event(&told);
+        while let Ok(notification) = self.notification.try_recv() {
+            self.write_event(&notification);
         }
-        for told in &ran.told {
-            self.write_event(told);
+        for notification in &ran.notification {
+            self.write_event(notification);
         }
         for reply in ran.replies {
             let code = reply.answer.as_ref().err().copied().unwrap_or(Code::Ok);
@@ -246,8 +246,8 @@ impl Talk {
             for (path, kind) in &reply.set {
                 let client = self.client.clone();
                 let lane = &client.tree.lane;
-                if let Some(told) = lane.settle(&client.reader, path, *kind, reply.shown) {
-                    self.write_event(&told);
+                if let Some(notification) = lane.settle(&client.reader, path, *kind, reply.shown) {
+                    self.write_event(&notification);
                 }
             }
         }
@@ -257,17 +257,17 @@ impl Talk {
         !ran.ends
     }
 
-    fn write_event(&mut self, told: &Told) {
+    fn write_event(&mut self, notification: &Notification) {
         self.client.tree.meters.events.increment(1);
         let header = ReplyHeader {
             xid: xid::EVENT,
-            zxid: told.revision.cast_signed(),
+            zxid: notification.revision.cast_signed(),
             error: 0,
         };
         let event = WatcherEvent {
-            kind: told.what.number(),
+            kind: notification.what.number(),
             state: KeeperState::SyncConnected.number(),
-            path: told.path.to_string(),
+            path: notification.path.to_string(),
         };
         frame(&mut self.wire.out, |out| {
             header.write(out);
@@ -277,8 +277,8 @@ impl Talk {
 }
 
 async fn finish(
-    run: &mut Option<BoxFuture<'static, Result<Ran, Failure>>>,
-) -> Result<Ran, Failure> {
+    run: &mut Option<BoxFuture<'static, Result<ZkBatchResult, ZkFailure>>>,
+) -> Result<ZkBatchResult, ZkFailure> {
     match run {
         Some(run) => run.await,
         None => pending().await,

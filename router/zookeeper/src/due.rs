@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use tokio::time::{Instant, sleep};
 
-use super::failure::Failure;
-use super::tree::{Tree, write};
+use super::failure::ZkFailure;
+use super::tree::{ZnodeTree, write};
 
 /// The interval between sweeps.
 const EVERY: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const TOGETHER_MAX: usize = 500;
 const LOOKS_MAX: usize = 32;
 
 /// Sweeps periodically, until the future is dropped.
-pub(super) async fn remove_all(tree: &Tree) {
+pub(super) async fn remove_all(tree: &ZnodeTree) {
     loop {
         sleep(EVERY).await;
         if let Err(failure) = look(tree).await {
@@ -37,7 +37,7 @@ pub(super) async fn remove_all(tree: &Tree) {
     }
 }
 
-async fn look(tree: &Tree) -> Result<(), Failure> {
+async fn look(tree: &ZnodeTree) -> Result<(), ZkFailure> {
     let prefix = znode::all_due(&tree.root);
     let mut listing = Listing {
         end: prefix_end(&prefix).unwrap_or_default(),
@@ -75,10 +75,10 @@ async fn look(tree: &Tree) -> Result<(), Failure> {
 /// Returns the path if the znode is currently eligible for deletion. The state machine checks again when it applies the
 /// deletion.
 fn if_due(
-    tree: &Tree,
+    tree: &ZnodeTree,
     path: Bytes,
     deadline: Instant,
-) -> BoxFuture<'_, Result<Option<Bytes>, Failure>> {
+) -> BoxFuture<'_, Result<Option<Bytes>, ZkFailure>> {
     Box::pin(async move {
         let (key, below) = (
             znode::key(&tree.root, &path),

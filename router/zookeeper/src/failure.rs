@@ -6,50 +6,50 @@ use caucus_zookeeper::Code;
 
 /// The reason why a request failed or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum ZkFailure {
     /// The client receives this error code.
-    Told(Code),
+    Notification(Code),
     /// The connection is closed without a response. The client reconnects and determines the request's outcome itself.
-    Cut(String),
+    Disconnect(String),
 }
 
-impl From<Code> for Failure {
-    fn from(code: Code) -> Failure {
-        Failure::Told(code)
+impl From<Code> for ZkFailure {
+    fn from(code: Code) -> ZkFailure {
+        ZkFailure::Notification(code)
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
+impl From<Error> for ZkFailure {
+    fn from(error: Error) -> ZkFailure {
         match &error.reason {
-            Reason::Denied(_) => Failure::Told(Code::NoAuth),
-            Reason::Limited(_) => Failure::Told(Code::QuotaExceeded),
-            Reason::Invalid(_) => Failure::Told(Code::BadArguments),
+            Reason::Denied(_) => ZkFailure::Notification(Code::NoAuth),
+            Reason::Limited(_) => ZkFailure::Notification(Code::QuotaExceeded),
+            Reason::Invalid(_) => ZkFailure::Notification(Code::BadArguments),
             _ => {
                 metrics::counter!(super::metrics::SERVER_ERRORS_TOTAL).increment(1);
-                Failure::Cut(error.to_string())
+                ZkFailure::Disconnect(error.to_string())
             }
         }
     }
 }
 
-impl From<LeaseError> for Failure {
-    fn from(error: LeaseError) -> Failure {
+impl From<LeaseError> for ZkFailure {
+    fn from(error: LeaseError) -> ZkFailure {
         match error {
             LeaseError::Store(error) => error.into(),
-            LeaseError::NotFound | LeaseError::Exists => Failure::Told(Code::SessionExpired),
+            LeaseError::NotFound | LeaseError::Exists => ZkFailure::Notification(Code::SessionExpired),
         }
     }
 }
 
 /// Converts a group's rejection to a ZooKeeper error.
-pub(super) fn refused(refusal: ZnodeRefusal) -> Failure {
-    Failure::Told(match refusal {
+pub(super) fn refused(refusal: ZnodeRefusal) -> ZkFailure {
+    ZkFailure::Notification(match refusal {
         ZnodeRefusal::None => Code::Ok,
         ZnodeRefusal::Expired => Code::SessionExpired,
         // The client has moved to another connection and will not read the response.
         ZnodeRefusal::Moved => {
-            return Failure::Cut("the session moved to another connection".to_owned());
+            return ZkFailure::Disconnect("the session moved to another connection".to_owned());
         }
         ZnodeRefusal::NoNode => Code::NoNode,
         ZnodeRefusal::NoRight => Code::NoAuth,

@@ -15,12 +15,12 @@
 //! There are no stale reads: every read is linearizable.
 
 mod acl;
-mod alive;
+mod keepalive;
 mod client;
 mod connection;
 mod due;
 mod failure;
-mod greeting;
+mod handshake;
 mod metrics;
 mod pipeline;
 mod read;
@@ -30,7 +30,7 @@ mod stat;
 mod tree;
 mod watches;
 mod wire;
-mod words;
+mod four_letter;
 mod write;
 
 pub use self::metrics::describe as describe_metrics;

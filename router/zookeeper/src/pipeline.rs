@@ -11,30 +11,30 @@ const TOGETHER_BYTES: usize = 512 << 10;
 
 /// A request with the xid for its response.
 #[derive(Debug, PartialEq)]
-pub(super) struct Asked {
+pub(super) struct PipelinedRequest {
     pub(super) xid: i32,
     pub(super) request: Request,
 }
 
 /// A batch of requests. The next batch starts only after this one has completed.
 #[derive(Debug, PartialEq)]
-pub(super) enum Run {
+pub(super) enum ZkBatch {
     /// Reads, which execute concurrently.
-    Reads(Vec<Asked>),
+    Reads(Vec<PipelinedRequest>),
     /// Writes, which execute in order in one log entry.
-    Writes(Vec<Asked>),
+    Writes(Vec<PipelinedRequest>),
     /// A request that executes alone.
-    Alone(Asked),
+    Alone(PipelinedRequest),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ZkBatchKind {
     Read,
     Write,
     Alone,
 }
 
-fn kind(request: &Request) -> Kind {
+fn kind(request: &Request) -> ZkBatchKind {
     match request {
         Request::Exists(_)
         | Request::GetData(_)
@@ -44,7 +44,7 @@ fn kind(request: &Request) -> Kind {
         | Request::Sync(_)
         | Request::MultiRead(_)
         | Request::GetEphemerals(_)
-        | Request::GetAllChildrenNumber(_) => Kind::Read,
+        | Request::GetAllChildrenNumber(_) => ZkBatchKind::Read,
         Request::Create(_)
         | Request::Create2(_)
         | Request::CreateContainer(_)
@@ -53,7 +53,7 @@ fn kind(request: &Request) -> Kind {
         | Request::SetData(_)
         | Request::SetAcl(_)
         | Request::Check(_)
-        | Request::Multi(_) => Kind::Write,
+        | Request::Multi(_) => ZkBatchKind::Write,
         Request::CheckWatches(_)
         | Request::RemoveWatches(_)
         | Request::AddWatch(_)
@@ -62,7 +62,7 @@ fn kind(request: &Request) -> Kind {
         | Request::Auth(_)
         | Request::WhoAmI
         | Request::Ping
-        | Request::Close => Kind::Alone,
+        | Request::Close => ZkBatchKind::Alone,
     }
 }
 
@@ -80,11 +80,11 @@ fn bytes(request: &Request) -> usize {
 }
 
 /// Removes the next batch from the queue.
-pub(super) fn next(queue: &mut VecDeque<Asked>) -> Option<Run> {
+pub(super) fn next(queue: &mut VecDeque<PipelinedRequest>) -> Option<ZkBatch> {
     let first = queue.pop_front()?;
     let kind_of_all = kind(&first.request);
-    if kind_of_all == Kind::Alone {
-        return Some(Run::Alone(first));
+    if kind_of_all == ZkBatchKind::Alone {
+        return Some(ZkBatch::Alone(first));
     }
     let mut size = bytes(&first.request);
     let mut run = vec![first];
@@ -99,8 +99,8 @@ pub(super) fn next(queue: &mut VecDeque<Asked>) -> Option<Run> {
         run.extend(queue.pop_front());
     }
     Some(match kind_of_all {
-        Kind::Read => Run::Reads(run),
-        Kind::Write | Kind::Alone => Run::Writes(run),
+        ZkBatchKind::Read => ZkBatch::Reads(run),
+        ZkBatchKind::Write | ZkBatchKind::Alone => ZkBatch::Writes(run),
     })
 }
 
@@ -129,14 +129,14 @@ mod tests {
             get(),
         ];
         let asked = (1..).zip(requests);
-        let mut queue: VecDeque<Asked> =
-            asked.map(|(xid, request)| Asked { xid, request }).collect();
+        let mut queue: VecDeque<PipelinedRequest> =
+            asked.map(|(xid, request)| PipelinedRequest { xid, request }).collect();
         let mut runs = Vec::new();
         while let Some(run) = next(&mut queue) {
             runs.push(match run {
-                Run::Reads(run) => (1, run.len()),
-                Run::Writes(run) => (2, run.len()),
-                Run::Alone(_) => (3, 1),
+                ZkBatch::Reads(run) => (1, run.len()),
+                ZkBatch::Writes(run) => (2, run.len()),
+                ZkBatch::Alone(_) => (3, 1),
             });
         }
         assert_eq!(runs, [(1, 2), (2, 2), (2, 1), (3, 1), (1, 1)]);

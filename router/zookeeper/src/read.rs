@@ -6,38 +6,38 @@ use caucus_api::shard::{Directory, Item, Record, Znode};
 use caucus_api::znode::{self, permission};
 use caucus_ring::Revision;
 use caucus_router::{Listing, Page};
-use caucus_zookeeper::{Answer, Code, Done, Request, Stat};
+use caucus_zookeeper::{ZkResponse, Code, MultiStepResult, Request, Stat};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::Instant;
 
 use super::acl;
-use super::client::{Client, Found};
-use super::failure::Failure;
+use super::client::{Client, ZkReadResult};
+use super::failure::ZkFailure;
 use super::stat::stat;
-use super::watches::Kind;
+use super::watches::ZkWatchKind;
 
 /// The number of children listed per page.
 const PAGE: usize = 10_000;
 
 /// A znode as it was read.
-struct Node {
+struct LoadedZnode {
     record: Record,
     znode: Znode,
     directory: Option<Directory>,
     at: u64,
 }
 
-impl Node {
+impl LoadedZnode {
     fn stat(&self) -> Stat {
         stat(&self.record, &self.znode, self.directory.as_ref())
     }
 }
 
 /// Returns the path and kind of the watch that a request sets, if any.
-fn watched(request: &Request) -> Option<(&str, Kind)> {
+fn watched(request: &Request) -> Option<(&str, ZkWatchKind)> {
     let (read, kind) = match request {
-        Request::Exists(read) | Request::GetData(read) => (read, Kind::Data),
-        Request::GetChildren(read) | Request::GetChildren2(read) => (read, Kind::Child),
+        Request::Exists(read) | Request::GetData(read) => (read, ZkWatchKind::Data),
+        Request::GetChildren(read) | Request::GetChildren2(read) => (read, ZkWatchKind::Child),
         _ => return None,
     };
     read.watch.then_some((&read.path, kind))
@@ -50,11 +50,11 @@ impl Client {
         request: &Request,
         seen: u64,
         deadline: Instant,
-    ) -> Result<Found, Failure> {
+    ) -> Result<ZkReadResult, ZkFailure> {
         let Some((path, kind)) = watched(request) else {
             return self.look(request, seen, deadline).await;
         };
-        self.tree.lane.stand(deadline).await?;
+        self.tree.lane.ensure_started(deadline).await?;
         self.tree.lane.expect(&self.reader, path, kind);
         let mut found = self.look(request, seen, deadline).await?;
         let is_set = match &found.answer {
@@ -74,16 +74,16 @@ impl Client {
         request: &'a Request,
         seen: u64,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<Found, Failure>> {
+    ) -> BoxFuture<'a, Result<ZkReadResult, ZkFailure>> {
         Box::pin(async move {
             let (mut at, mut shown) = (u64::MAX, 0);
             let answer = self.answer(request, seen, deadline, (&mut at, &mut shown));
             let answer = match answer.await {
                 Ok(answer) => Ok(answer),
-                Err(Failure::Told(code)) => Err(code),
+                Err(ZkFailure::Notification(code)) => Err(code),
                 Err(cut) => return Err(cut),
             };
-            Ok(Found {
+            Ok(ZkReadResult {
                 answer,
                 at,
                 shown,
@@ -98,7 +98,7 @@ impl Client {
         seen: u64,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ZkResponse, ZkFailure> {
         let path = match request {
             Request::Exists(read)
             | Request::GetData(read)
@@ -118,8 +118,8 @@ impl Client {
                 let (names, node) = self.children(path, seen, deadline, (at, shown)).await?;
                 let names = names.into_iter().map(|name| text(&name)).collect();
                 return Ok(match request {
-                    Request::GetChildren(_) => Answer::Names(names),
-                    _ => Answer::Children(names, node),
+                    Request::GetChildren(_) => ZkResponse::Names(names),
+                    _ => ZkResponse::Children(names, node),
                 });
             }
             Request::GetEphemerals(_) => return self.ephemerals(path, deadline).await,
@@ -135,12 +135,12 @@ impl Client {
             Request::GetAllChildrenNumber(_) => {
                 self.may(&node.znode, permission::READ)?;
                 let count = self.count_below(path, deadline).await?;
-                Ok(Answer::Number(count))
+                Ok(ZkResponse::Number(count))
             }
             // All earlier events are sent before the response to `sync`.
             Request::Sync(_) => {
                 *shown = node.at;
-                Ok(Answer::Path(path.clone()))
+                Ok(ZkResponse::Path(path.clone()))
             }
             _ => Ok(self.shown(request, &node)?),
         }
@@ -152,34 +152,34 @@ impl Client {
         seen: u64,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ZkResponse, ZkFailure> {
         let found = reads.iter().map(|read| self.look(read, seen, deadline));
         let found = try_join_all(found).await?;
         let done = reads.iter().zip(found).map(|(read, found)| {
             *at = (*at).min(found.at);
             *shown = (*shown).max(found.shown);
             match found.answer {
-                Ok(answer) => Done::Answer(read.kind(), answer),
-                Err(code) => Done::Refused(code),
+                Ok(answer) => MultiStepResult::ZkResponse(read.kind(), answer),
+                Err(code) => MultiStepResult::Refused(code),
             }
         });
-        Ok(Answer::Multi(done.collect()))
+        Ok(ZkResponse::Multi(done.collect()))
     }
 
     /// Builds the response for a znode that was read, after checking its ACL.
-    fn shown(&self, request: &Request, node: &Node) -> Result<Answer, Code> {
+    fn shown(&self, request: &Request, node: &LoadedZnode) -> Result<ZkResponse, Code> {
         if let Request::GetAcl(_) = request {
             self.may(&node.znode, permission::READ | permission::ADMIN)?;
             let hides = self.may(&node.znode, permission::ADMIN).is_err();
-            return Ok(Answer::Acl(acl::shown(&node.znode.acl, hides), node.stat()));
+            return Ok(ZkResponse::Acl(acl::shown(&node.znode.acl, hides), node.stat()));
         }
         self.may(&node.znode, permission::READ)?;
         match request {
-            Request::Exists(_) => Ok(Answer::Stat(node.stat())),
+            Request::Exists(_) => Ok(ZkResponse::Stat(node.stat())),
             Request::GetData(read) => {
                 let is_null = node.znode.is_null && !is_built_in_empty(&read.path, &node.znode);
                 let data = (!is_null).then(|| node.record.value.clone());
-                Ok(Answer::Data(data, node.stat()))
+                Ok(ZkResponse::Data(data, node.stat()))
             }
             _ => Err(Code::BadArguments),
         }
@@ -198,7 +198,7 @@ impl Client {
         seen: u64,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
-    ) -> Result<Node, Failure> {
+    ) -> Result<LoadedZnode, ZkFailure> {
         let path = named(path)?;
         let (root, path) = (&self.tree.root, path.as_bytes());
         let (key, below) = (znode::key(root, path), znode::directory(root, path));
@@ -214,7 +214,7 @@ impl Client {
         };
         let beside_at = beside.as_ref().map_or(0, |record| record.mod_revision);
         *shown = record.mod_revision.max(beside_at);
-        Ok(Node {
+        Ok(LoadedZnode {
             znode,
             directory: beside.and_then(|record| Some(*record.directory?)),
             at: *at,
@@ -229,7 +229,7 @@ impl Client {
         seen: u64,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
-    ) -> Result<(Vec<Bytes>, Stat), Failure> {
+    ) -> Result<(Vec<Bytes>, Stat), ZkFailure> {
         let path = named(path)?;
         let prefix = znode::directory(&self.tree.root, path.as_bytes());
         let mut listing = Listing {
@@ -273,16 +273,16 @@ impl Client {
         Ok((names, stat(&record, &znode, directory.as_ref())))
     }
 
-    async fn ephemerals(&self, prefix: &str, deadline: Instant) -> Result<Answer, Failure> {
+    async fn ephemerals(&self, prefix: &str, deadline: Instant) -> Result<ZkResponse, ZkFailure> {
         let lease = self.frontend.lease(self.session.id, deadline).await?;
         let keys = self.frontend.lease_keys(&lease, deadline).await?;
         let paths = keys.iter();
         let paths = paths.filter_map(|key| znode::path(&self.tree.root, key));
         let paths = paths.filter(|path| path.starts_with(prefix.as_bytes()));
-        Ok(Answer::Names(paths.map(|path| text(&path)).collect()))
+        Ok(ZkResponse::Names(paths.map(|path| text(&path)).collect()))
     }
 
-    async fn count_below(&self, path: &str, deadline: Instant) -> Result<i32, Failure> {
+    async fn count_below(&self, path: &str, deadline: Instant) -> Result<i32, ZkFailure> {
         let prefix = znode::directory(&self.tree.root, path.as_bytes());
         let mut listing = Listing {
             end: prefix_end(&prefix).unwrap_or_default(),

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::{Frontend, Peer};
-use caucus_tls::{Door, Stream};
+use caucus_tls::{ClientAcceptor, Stream};
 use futures::future::BoxFuture;
 use metrics::Gauge;
 use tokio_util::sync::CancellationToken;
 
-use super::tree::Tree;
+use super::tree::ZnodeTree;
 use super::{connection, due};
 
 /// A client that has not completed the handshake within this time is disconnected.
@@ -32,7 +32,7 @@ pub struct Options {
     /// none.
     pub super_digest: String,
     /// The acceptor for plaintext or TLS connections.
-    pub door: Door,
+    pub door: ClientAcceptor,
     /// The id of this node.
     pub node: u32,
 }
@@ -41,12 +41,12 @@ pub struct Options {
 ///
 /// The futures are boxed, so that the protocol is compiled in this crate and not in the caller's.
 #[derive(Clone)]
-pub struct Server(Arc<Tree>);
+pub struct Server(Arc<ZnodeTree>);
 
 impl Server {
     /// Creates a server. `frontend` is the node's anonymous handle.
     pub fn new(frontend: Frontend, options: Options) -> Server {
-        Server(Arc::new(Tree::new(frontend, options)))
+        Server(Arc::new(ZnodeTree::new(frontend, options)))
     }
 
     /// The server's settings.

@@ -9,8 +9,8 @@ use caucus_api::{LeaseStepKind, ProblemKind};
 use caucus_router::LeaseError;
 use tokio::time::Instant;
 
-use super::failure::Failure;
-use super::tree::Tree;
+use super::failure::ZkFailure;
+use super::tree::ZnodeTree;
 
 const SECRET_BYTES: usize = 16;
 
@@ -19,13 +19,13 @@ pub(super) const MARGIN: Duration = Duration::from_secs(2);
 
 /// A session, as attached to one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Session {
+pub(super) struct ZkSession {
     /// The session id, which is the lease id.
     pub(super) id: u64,
     /// The revision at which this connection attached to the session.
     pub(super) attach: u64,
     /// The negotiated session timeout.
-    pub(super) life: Duration,
+    pub(super) session_timeout: Duration,
     /// The TTL of the lease: the timeout plus [`MARGIN`], or only the timeout if an earlier release created the session.
     pub(super) ttl: Duration,
     /// The start time of the request that granted or renewed the lease for this connection.
@@ -33,28 +33,28 @@ pub(super) struct Session {
     pub(super) secret: Bytes,
 }
 
-impl Tree {
+impl ZnodeTree {
     /// Negotiates the session timeout: clamps it to the configured bounds and rounds it up to whole seconds.
-    pub(super) fn life(&self, asked_ms: i32) -> Duration {
+    pub(super) fn session_timeout(&self, asked_ms: i32) -> Duration {
         let asked = Duration::from_millis(u64::try_from(asked_ms).unwrap_or(0));
         let (least, most) = (
             self.options.session_timeout_min,
             self.options.session_timeout_max,
         );
-        let life = asked.clamp(least, most.max(least));
-        Duration::from_secs(life.as_millis().div_ceil(1000).max(1) as u64)
+        let session_timeout = asked.clamp(least, most.max(least));
+        Duration::from_secs(session_timeout.as_millis().div_ceil(1000).max(1) as u64)
     }
 
     /// Opens a new session. A session grants no permissions, and a client authenticates only after it has one.
-    pub(super) async fn open(&self, life: Duration, deadline: Instant) -> Result<Session, Failure> {
+    pub(super) async fn open(&self, session_timeout: Duration, deadline: Instant) -> Result<ZkSession, ZkFailure> {
         let frontend = self.frontend.as_system();
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret)
-            .map_err(|_| Failure::Cut("failed to generate a session password".to_owned()))?;
+            .map_err(|_| ZkFailure::Disconnect("failed to generate a session password".to_owned()))?;
         let secret = Bytes::copy_from_slice(&secret);
         loop {
             let id = frontend.draw_beside(&self.root, None, deadline).await?;
-            let (ttl, renewed) = (life + MARGIN, Instant::now());
+            let (ttl, renewed) = (session_timeout + MARGIN, Instant::now());
             let grant = LeaseStep {
                 ttl_s: ttl.as_secs(),
                 secret: secret.clone(),
@@ -64,10 +64,10 @@ impl Tree {
             let done = frontend.txn(txn, None, deadline).await?.done;
             match done.problem.map(|problem| problem.kind()) {
                 None => {
-                    return Ok(Session {
+                    return Ok(ZkSession {
                         id,
                         attach: done.revision,
-                        life,
+                        session_timeout,
                         ttl,
                         renewed,
                         secret,
@@ -76,7 +76,7 @@ impl Tree {
                 // The random id collided, so retry.
                 Some(ProblemKind::LeaseExists) => {}
                 Some(problem) => {
-                    return Err(Failure::Cut(format!(
+                    return Err(ZkFailure::Disconnect(format!(
                         "failed to open a session: {problem:?}"
                     )));
                 }
@@ -91,7 +91,7 @@ impl Tree {
         secret: Bytes,
         requested: Duration,
         deadline: Instant,
-    ) -> Result<Option<Session>, Failure> {
+    ) -> Result<Option<ZkSession>, ZkFailure> {
         let frontend = self.frontend.as_system();
         let attach = LeaseStep {
             secret: secret.clone(),
@@ -104,10 +104,10 @@ impl Tree {
             None => {
                 let renewed = Instant::now();
                 match frontend.keep_alive(id, deadline).await {
-                    Ok(ttl) => Ok(Some(Session {
+                    Ok(ttl) => Ok(Some(ZkSession {
                         id,
                         attach: done.revision,
-                        life: resumed_timeout(requested, ttl),
+                        session_timeout: resumed_timeout(requested, ttl),
                         ttl,
                         renewed,
                         secret,
@@ -117,7 +117,7 @@ impl Tree {
                 }
             }
             Some(ProblemKind::LeaseNotFound) => Ok(None),
-            Some(problem) => Err(Failure::Cut(format!(
+            Some(problem) => Err(ZkFailure::Disconnect(format!(
                 "failed to resume the session: {problem:?}"
             ))),
         }

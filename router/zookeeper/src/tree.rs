@@ -13,30 +13,30 @@ use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, z
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
-use super::alive::Sessions;
-use super::failure::{Failure, refused};
+use super::keepalive::Sessions;
+use super::failure::{ZkFailure, refused};
 use super::metrics::Meters;
 use super::serve::Options;
-use super::watches::Lane;
+use super::watches::TreeWatch;
 
 /// A znode tree, as served by this node.
-pub(super) struct Tree {
+pub(super) struct ZnodeTree {
     /// The node's own frontend, which is not bound to a client.
     pub(super) frontend: Frontend,
     pub(super) options: Options,
     /// The prefix of all keys of the tree.
     pub(super) root: Bytes,
     pub(super) sessions: Sessions,
-    pub(super) lane: Arc<Lane>,
+    pub(super) lane: Arc<TreeWatch>,
     pub(super) meters: Meters,
     connections: AtomicU64,
 }
 
-impl Tree {
-    pub(super) fn new(frontend: Frontend, options: Options) -> Tree {
+impl ZnodeTree {
+    pub(super) fn new(frontend: Frontend, options: Options) -> ZnodeTree {
         let root = znode::root(&options.tree);
-        Tree {
-            lane: Arc::new(Lane::new(&frontend, root.clone())),
+        ZnodeTree {
+            lane: Arc::new(TreeWatch::new(&frontend, root.clone())),
             root,
             frontend,
             options,
@@ -55,17 +55,17 @@ impl Tree {
         (self.frontend.options().unix_ms)()
     }
 
-    /// Returns the deadline for an operation of a session with the timeout `life`.
-    pub(super) fn deadline(&self, life: Duration) -> Instant {
-        Instant::now() + life.min(self.frontend.options().timeout_max)
+    /// Returns the deadline for an operation of a session with the timeout `session_timeout`.
+    pub(super) fn deadline(&self, session_timeout: Duration) -> Instant {
+        Instant::now() + session_timeout.min(self.frontend.options().timeout_max)
     }
 
     /// Creates the built-in znodes if they are missing. The whole tree may have been deleted since the last client
     /// connected.
-    pub(super) async fn found(&self, deadline: Instant) -> Result<(), Failure> {
+    pub(super) async fn found(&self, deadline: Instant) -> Result<(), ZkFailure> {
         let map = self.frontend.map();
         if map.is_none_or(|map| map.under_way().level < LEVEL) {
-            return Err(Failure::Cut(TOO_OLD.to_owned()));
+            return Err(ZkFailure::Disconnect(TOO_OLD.to_owned()));
         }
         let top = znode::key(&self.root, b"/");
         let frontend = self.frontend.as_system();
@@ -83,7 +83,7 @@ impl Tree {
             Some(ZnodeRefusal::None) => Ok(()),
             Some(ZnodeRefusal::Occupied) => {
                 let root = String::from_utf8_lossy(&self.root);
-                Err(Failure::Cut(format!(
+                Err(ZkFailure::Disconnect(format!(
                     "the prefix {root} contains keys that are not znodes"
                 )))
             }
@@ -108,7 +108,7 @@ pub(super) async fn write(
     frontend: &Frontend,
     units: Vec<Znodes>,
     deadline: Instant,
-) -> Result<(u64, Vec<ZnodesDone>), Failure> {
+) -> Result<(u64, Vec<ZnodesDone>), ZkFailure> {
     let count = units.len();
     if count == 0 {
         return Ok((0, Vec::new()));
@@ -121,8 +121,8 @@ pub(super) async fn write(
     if let Some(problem) = &done.problem {
         let why = format!("the transaction failed: {:?}", problem.kind());
         return Err(match problem.kind() {
-            ProblemKind::TooManyBytes => Failure::Told(caucus_zookeeper::Code::SystemError),
-            _ => Failure::Cut(why),
+            ProblemKind::TooManyBytes => ZkFailure::Notification(caucus_zookeeper::Code::SystemError),
+            _ => ZkFailure::Disconnect(why),
         });
     }
     let answers = done.answers.into_iter().map(|answer| match answer.answer {
@@ -132,7 +132,7 @@ pub(super) async fn write(
     match answers.collect::<Option<Vec<_>>>() {
         Some(answers) if answers.len() == count => Ok((done.revision, answers)),
         // The write was applied earlier, and its result is no longer stored.
-        _ => Err(Failure::Cut(
+        _ => Err(ZkFailure::Disconnect(
             "the result of a write is no longer available".to_owned(),
         )),
     }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 const READ_BYTES: usize = 4096;
 
 /// A connection with its input and output buffers.
-pub(super) struct Wire {
+pub(super) struct ZkFraming {
     pub(super) stream: Stream,
     pub(super) arrived: BytesMut,
     pub(super) out: Vec<u8>,
@@ -19,7 +19,7 @@ pub(super) struct Wire {
     pub(super) frame_bytes_max: usize,
 }
 
-impl Wire {
+impl ZkFraming {
     /// Reads available data, and returns `false` at the end of the stream. This method is cancel safe.
     pub(super) async fn read(&mut self) -> io::Result<bool> {
         // Grow the buffer with the received data, not with the length that the client declares.

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeDone, ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
-use caucus_zookeeper::{Acl, Answer, Code, Create, Done, Request, operation, path};
+use caucus_zookeeper::{Acl, ZkResponse, Code, Create, MultiStepResult, Request, operation, path};
 use tokio::time::Instant;
 
 use super::acl;
-use super::client::{Client, Ran, Reply};
-use super::failure::{Failure, refused};
-use super::pipeline::Asked;
+use super::client::{Client, ZkBatchResult, PendingZkReply};
+use super::failure::{ZkFailure, refused};
+use super::pipeline::PipelinedRequest;
 use super::stat::stat;
 use super::tree::write;
 
@@ -28,7 +28,7 @@ mod flags {
 }
 
 /// A step, with the error code to return if it is invalid.
-struct Step {
+struct ValidatedZnodeStep {
     step: ZnodeStep,
     code: Code,
 }
@@ -37,30 +37,30 @@ impl Client {
     /// Executes writes in one log entry. If the batch is rejected as a whole, retries each write separately.
     pub(super) async fn write_all(
         &self,
-        asked: &[Asked],
+        asked: &[PipelinedRequest],
         deadline: Instant,
-    ) -> Result<Ran, Failure> {
+    ) -> Result<ZkBatchResult, ZkFailure> {
         match self.write_together(asked, deadline).await {
-            Err(Failure::Told(_)) if asked.len() > 1 => {}
-            Err(Failure::Told(code)) => {
+            Err(ZkFailure::Notification(_)) if asked.len() > 1 => {}
+            Err(ZkFailure::Notification(code)) => {
                 return Ok(asked.iter().map(|asked| refusal(asked, code)).collect());
             }
             done => return done,
         }
-        let mut all = Ran::default();
+        let mut all = ZkBatchResult::default();
         for one in asked {
             let one = std::slice::from_ref(one);
             match self.write_together(one, deadline).await {
                 Ok(ran) => all.replies.extend(ran.replies),
-                Err(Failure::Told(code)) => all.replies.push(refusal(&one[0], code)),
+                Err(ZkFailure::Notification(code)) => all.replies.push(refusal(&one[0], code)),
                 Err(cut) => return Err(cut),
             }
         }
         Ok(all)
     }
 
-    async fn write_together(&self, asked: &[Asked], deadline: Instant) -> Result<Ran, Failure> {
-        let units: Vec<Result<Vec<Step>, Code>> = asked
+    async fn write_together(&self, asked: &[PipelinedRequest], deadline: Instant) -> Result<ZkBatchResult, ZkFailure> {
+        let units: Vec<Result<Vec<ValidatedZnodeStep>, Code>> = asked
             .iter()
             .map(|asked| self.unit(&asked.request))
             .collect();
@@ -79,14 +79,14 @@ impl Client {
         for (asked, unit) in asked.iter().zip(&units) {
             let (mut shown, mut answered) = (0, None);
             if let (Ok(steps), Some(done)) = (unit, done_of(unit, &mut done)) {
-                let checks = |step: &Step| step.step.kind() == ZnodeStepKind::Check;
+                let checks = |step: &ValidatedZnodeStep| step.step.kind() == ZnodeStepKind::Check;
                 if done.refusal() == ZnodeRefusal::None && !steps.iter().all(checks) {
                     shown = revision;
                 }
                 answered = Some(answer(&asked.request, steps, done)?);
             }
             let code = unit.as_ref().err().copied();
-            replies.push(Reply {
+            replies.push(PendingZkReply {
                 xid: asked.xid,
                 kind: asked.request.kind(),
                 shown,
@@ -98,7 +98,7 @@ impl Client {
     }
 
     /// Converts a request to steps. An error fails the whole request.
-    fn unit(&self, request: &Request) -> Result<Vec<Step>, Code> {
+    fn unit(&self, request: &Request) -> Result<Vec<ValidatedZnodeStep>, Code> {
         let Request::Multi(steps) = request else {
             return Ok(vec![self.step(request)]);
         };
@@ -117,13 +117,13 @@ impl Client {
         }
     }
 
-    fn step(&self, request: &Request) -> Step {
+    fn step(&self, request: &Request) -> ValidatedZnodeStep {
         match self.sound_step(request) {
-            Ok(step) => Step {
+            Ok(step) => ValidatedZnodeStep {
                 step,
                 code: Code::BadArguments,
             },
-            Err(code) => Step {
+            Err(code) => ValidatedZnodeStep {
                 step: ZnodeStep::default(),
                 code,
             },
@@ -214,8 +214,8 @@ impl Client {
 }
 
 /// Builds the error response to a request.
-pub(super) fn refusal(asked: &Asked, code: Code) -> Reply {
-    Reply {
+pub(super) fn refusal(asked: &PipelinedRequest, code: Code) -> PendingZkReply {
+    PendingZkReply {
         xid: asked.xid,
         kind: asked.request.kind(),
         shown: 0,
@@ -230,7 +230,7 @@ fn is_kind(flags: i32) -> bool {
 
 /// Returns a unit's result, if the unit was sent.
 fn done_of(
-    unit: &Result<Vec<Step>, Code>,
+    unit: &Result<Vec<ValidatedZnodeStep>, Code>,
     done: &mut impl Iterator<Item = ZnodesDone>,
 ) -> Option<ZnodesDone> {
     unit.as_ref().ok().and_then(|_| done.next())
@@ -248,9 +248,9 @@ fn step(kind: ZnodeStepKind, path: &str, version: i32) -> ZnodeStep {
 /// Builds the response to a write request.
 fn answer(
     request: &Request,
-    steps: &[Step],
+    steps: &[ValidatedZnodeStep],
     done: ZnodesDone,
-) -> Result<Result<Answer, Code>, Failure> {
+) -> Result<Result<ZkResponse, Code>, ZkFailure> {
     let code = match done.refusal() {
         ZnodeRefusal::None => Code::Ok,
         ZnodeRefusal::Invalid => {
@@ -258,7 +258,7 @@ fn answer(
             step.map_or(Code::BadArguments, |step| step.code)
         }
         refusal => match refused(refusal) {
-            Failure::Told(code) => code,
+            ZkFailure::Notification(code) => code,
             cut => return Err(cut),
         },
     };
@@ -275,7 +275,7 @@ fn answer(
     // A failed step does not fail the `multi` request itself.
     let answers = asked.iter().enumerate().map(|(at, step)| {
         if code != Code::Ok {
-            return Done::Refused(match at.cmp(&(done.refused as usize)) {
+            return MultiStepResult::Refused(match at.cmp(&(done.refused as usize)) {
                 std::cmp::Ordering::Less => Code::Ok,
                 std::cmp::Ordering::Equal => code,
                 std::cmp::Ordering::Greater => Code::RuntimeInconsistency,
@@ -286,29 +286,29 @@ fn answer(
             operation::CREATE_CONTAINER | operation::CREATE_TTL => operation::CREATE2,
             kind => kind,
         };
-        Done::Answer(kind, answer_of_step(step, did))
+        MultiStepResult::ZkResponse(kind, answer_of_step(step, did))
     });
-    Ok(Ok(Answer::Multi(answers.collect())))
+    Ok(Ok(ZkResponse::Multi(answers.collect())))
 }
 
-fn answer_of_step(request: &Request, done: ZnodeDone) -> Answer {
+fn answer_of_step(request: &Request, done: ZnodeDone) -> ZkResponse {
     let path = || String::from_utf8_lossy(&done.path).into_owned();
     if let Request::Create(_) = request {
-        return Answer::Path(path());
+        return ZkResponse::Path(path());
     }
     let record = done.record.as_ref();
     let directory = done.directory.as_ref();
     let directory = directory.and_then(|record| record.directory.as_deref());
     let Some((record, znode)) = record.and_then(|record| Some((record, record.znode.as_deref()?)))
     else {
-        return Answer::Empty;
+        return ZkResponse::Empty;
     };
     let mut stat = stat(record, znode, directory);
     stat.data_length = i32::try_from(done.value_bytes).unwrap_or(i32::MAX);
     match request {
         Request::Create2(_) | Request::CreateContainer(_) | Request::CreateTtl(_) => {
-            Answer::Created(path(), stat)
+            ZkResponse::Created(path(), stat)
         }
-        _ => Answer::Stat(stat),
+        _ => ZkResponse::Stat(stat),
     }
 }

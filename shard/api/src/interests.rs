@@ -43,12 +43,12 @@ impl<T> Interests<T> {
     /// Returns the value of a span.
     pub fn get_mut(&mut self, span: &Span) -> Option<&mut T> {
         match shape(span) {
-            Shape::Key => self.keys.get_mut(&span.start),
-            Shape::Prefix => {
+            SpanShape::Key => self.keys.get_mut(&span.start),
+            SpanShape::Prefix => {
                 let prefixes = self.prefixes.get_mut(&span.start.len())?;
                 prefixes.get_mut(&span.start)
             }
-            Shape::Range => {
+            SpanShape::Range => {
                 let mut all = self.ranges.iter_mut();
                 let found = all.find(|(start, end, _)| *start == span.start && *end == span.end);
                 found.map(|(_, _, value)| value)
@@ -65,12 +65,12 @@ impl<T> Interests<T> {
         // Copy the keys, because a slice would keep the often much larger source buffer alive.
         let start = Bytes::copy_from_slice(&span.start);
         match shape(span) {
-            Shape::Key => _ = self.keys.insert(start, value),
-            Shape::Prefix => {
+            SpanShape::Key => _ = self.keys.insert(start, value),
+            SpanShape::Prefix => {
                 let prefixes = self.prefixes.entry(start.len()).or_default();
                 prefixes.insert(start, value);
             }
-            Shape::Range => {
+            SpanShape::Range => {
                 let end = Bytes::copy_from_slice(&span.end);
                 self.ranges.push((start, end, value));
             }
@@ -80,8 +80,8 @@ impl<T> Interests<T> {
     /// Removes a span and returns its value.
     pub fn remove(&mut self, span: &Span) -> Option<T> {
         match shape(span) {
-            Shape::Key => self.keys.remove(&span.start),
-            Shape::Prefix => {
+            SpanShape::Key => self.keys.remove(&span.start),
+            SpanShape::Prefix => {
                 let length = span.start.len();
                 let prefixes = self.prefixes.get_mut(&length)?;
                 let removed = prefixes.remove(&span.start);
@@ -90,7 +90,7 @@ impl<T> Interests<T> {
                 }
                 removed
             }
-            Shape::Range => {
+            SpanShape::Range => {
                 let mut all = self.ranges.iter();
                 let at =
                     all.position(|(start, end, _)| *start == span.start && *end == span.end)?;
@@ -144,17 +144,17 @@ impl<T> Interests<T> {
     }
 }
 
-enum Shape {
+enum SpanShape {
     Key,
     Prefix,
     Range,
 }
 
-fn shape(span: &Span) -> Shape {
+fn shape(span: &Span) -> SpanShape {
     match span.range {
-        false => Shape::Key,
-        true if is_prefix(&span.start, &span.end) => Shape::Prefix,
-        true => Shape::Range,
+        false => SpanShape::Key,
+        true if is_prefix(&span.start, &span.end) => SpanShape::Prefix,
+        true => SpanShape::Range,
     }
 }
 

@@ -7,28 +7,28 @@ use tokio::sync::oneshot;
 
 use crate::CallError;
 
-pub(crate) type Answer = Result<Reply, CallError>;
+pub(crate) type CallResult = Result<Reply, CallError>;
 
 /// In-flight requests by call id. An id combines a slot index with the slot's generation, so lookup needs no hashing
 /// and a stale id matches nothing.
 ///
 /// Invariant: `open` is the number of occupied slots and `bytes` is the sum of their sizes.
 #[derive(Debug, Default)]
-pub(crate) struct Calls {
-    places: Vec<Place>,
+pub(crate) struct CallTable {
+    slots: Vec<CallSlot>,
     free: Vec<u32>,
     open: usize,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Place {
-    users: u32,
+struct CallSlot {
+    generation: u32,
     bytes: usize,
-    waiting: Option<oneshot::Sender<Answer>>,
+    waiting: Option<oneshot::Sender<CallResult>>,
 }
 
-impl Calls {
+impl CallTable {
     /// Returns the number of in-flight requests.
     pub(crate) fn open(&self) -> usize {
         self.open
@@ -40,46 +40,46 @@ impl Calls {
     }
 
     /// Registers a request and returns its call id.
-    pub(crate) fn insert(&mut self, waiting: oneshot::Sender<Answer>, bytes: usize) -> u64 {
+    pub(crate) fn insert(&mut self, waiting: oneshot::Sender<CallResult>, bytes: usize) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.places.push(Place {
-                users: 0,
+            self.slots.push(CallSlot {
+                generation: 0,
                 bytes: 0,
                 waiting: None,
             });
-            (self.places.len() - 1) as u32
+            (self.slots.len() - 1) as u32
         });
-        let place = &mut self.places[index as usize];
-        place.users = place.users.wrapping_add(1);
-        place.bytes = bytes;
-        place.waiting = Some(waiting);
+        let slot = &mut self.slots[index as usize];
+        slot.generation = slot.generation.wrapping_add(1);
+        slot.bytes = bytes;
+        slot.waiting = Some(waiting);
         self.open += 1;
         self.bytes += bytes;
-        number(index, place.users)
+        number(index, slot.generation)
     }
 
     /// Removes a request. Returns `None` if it is not in flight.
-    pub(crate) fn remove(&mut self, call: u64) -> Option<oneshot::Sender<Answer>> {
+    pub(crate) fn remove(&mut self, call: u64) -> Option<oneshot::Sender<CallResult>> {
         let index = call as u32;
-        let place = self.places.get_mut(index as usize)?;
-        if number(index, place.users) != call {
+        let slot = self.slots.get_mut(index as usize)?;
+        if number(index, slot.generation) != call {
             return None;
         }
-        let waiting = place.waiting.take()?;
+        let waiting = slot.waiting.take()?;
         self.open -= 1;
-        self.bytes -= place.bytes;
+        self.bytes -= slot.bytes;
         self.free.push(index);
         Some(waiting)
     }
 
     /// Removes all requests except those in `kept`.
-    pub(crate) fn drain_but(&mut self, kept: &HashSet<u64>) -> Vec<oneshot::Sender<Answer>> {
+    pub(crate) fn drain_but(&mut self, kept: &HashSet<u64>) -> Vec<oneshot::Sender<CallResult>> {
         let open: Vec<u64> = self
-            .places
+            .slots
             .iter()
             .enumerate()
-            .filter(|(_, place)| place.waiting.is_some())
-            .map(|(index, place)| number(index as u32, place.users))
+            .filter(|(_, slot)| slot.waiting.is_some())
+            .map(|(index, slot)| number(index as u32, slot.generation))
             .filter(|call| !kept.contains(call))
             .collect();
         open.into_iter()
@@ -88,8 +88,8 @@ impl Calls {
     }
 }
 
-fn number(index: u32, users: u32) -> u64 {
-    u64::from(users) << 32 | u64::from(index)
+fn number(index: u32, generation: u32) -> u64 {
+    u64::from(generation) << 32 | u64::from(index)
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn call_id_matches_only_its_own_caller() {
-        let mut calls = Calls::default();
+        let mut calls = CallTable::default();
         let (first, _first) = oneshot::channel();
         let (second, _second) = oneshot::channel();
         let a = calls.insert(first, 10);
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn kept_calls_stay_open() {
-        let mut calls = Calls::default();
+        let mut calls = CallTable::default();
         let numbers: Vec<u64> = (0..4)
             .map(|_| calls.insert(oneshot::channel().0, 1))
             .collect();

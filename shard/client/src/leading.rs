@@ -26,10 +26,10 @@ impl Latest {
         }
     }
 
-    pub(crate) fn hear(&self, heard: Leading) {
+    pub(crate) fn observe(&self, observed: Leading) {
         // Read before writing: nearly every response reports the same leader.
-        if self.get() != heard && self.term.fetch_max(heard.term, Ordering::Relaxed) <= heard.term {
-            self.node.store(heard.node, Ordering::Relaxed);
+        if self.get() != observed && self.term.fetch_max(observed.term, Ordering::Relaxed) <= observed.term {
+            self.node.store(observed.node, Ordering::Relaxed);
         }
     }
 }
@@ -42,10 +42,10 @@ mod tests {
     fn older_term_is_ignored() {
         let latest = Latest::default();
         let (first, second) = (Leading { node: 3, term: 5 }, Leading { node: 1, term: 7 });
-        latest.hear(first);
+        latest.observe(first);
         assert_eq!(latest.get(), first);
-        latest.hear(second);
-        latest.hear(first);
+        latest.observe(second);
+        latest.observe(first);
         assert_eq!(latest.get(), second);
     }
 }

@@ -48,7 +48,7 @@ mod node;
 mod options;
 mod placement;
 mod progress;
-mod roster;
+mod auth_cache;
 
 pub use error::{CallError, PlacementError};
 pub use leading::Leading;
@@ -56,5 +56,5 @@ pub use links::{NodeHandle, NodeLinks, Pending};
 pub use maps::{MapFollower, MapFollowerOptions, Maps};
 pub use options::LinksOptions;
 pub use placement::{PlacementClient, PlacementOptions};
-pub use progress::Progress;
-pub use roster::{AskAccounts, Known, Roster};
+pub use progress::SessionWatermark;
+pub use auth_cache::{AccountsSource, AuthSnapshot, AuthCache};

@@ -14,9 +14,9 @@ use caucus_ring::NodeId;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::calls::Answer;
-use crate::node::{Node, Noted};
-use crate::{CallError, LinksOptions, Progress};
+use crate::calls::CallResult;
+use crate::node::{RemoteNode, QueuedCall};
+use crate::{CallError, LinksOptions, SessionWatermark};
 
 /// Session progress is reported to local groups each time it advances by this many sequence numbers.
 const LOCAL_PROGRESS_STEP: u64 = 64;
@@ -24,22 +24,22 @@ const LOCAL_PROGRESS_STEP: u64 = 64;
 /// The links to all nodes. Cheap to clone; the link tasks stop when the last clone is dropped.
 #[derive(Clone)]
 pub struct NodeLinks {
-    shared: Arc<Shared>,
+    shared: Arc<Inner>,
 }
 
-struct Shared {
+struct Inner {
     peers: Arc<Peers>,
     options: LinksOptions,
-    progress: Arc<Progress>,
+    progress: Arc<SessionWatermark>,
     local: Option<(NodeId, Arc<Local>)>,
     remote: Mutex<HashMap<String, (Arc<Remote>, DropGuard)>>,
 }
 
 /// The two links to another node. Each connects on its first request.
 struct Remote {
-    main: Arc<Node>,
+    main: Arc<RemoteNode>,
     /// Carries the pages of listings at a revision. Their megabytes would delay small replies on the main link.
-    bulk: Arc<Node>,
+    bulk: Arc<RemoteNode>,
 }
 
 impl Remote {
@@ -49,7 +49,7 @@ impl Remote {
             _ => &self.main,
         };
         let is_cancellable = request.is_cancellable();
-        let Noted { call, answer } = node.submit(request)?;
+        let QueuedCall { call, answer } = node.submit(request)?;
         let from = match is_cancellable {
             true => From::RemoteScan(node.clone(), call),
             false => From::Remote(node.clone(), call),
@@ -67,18 +67,18 @@ impl NodeLinks {
         session: u64,
         local: Option<(NodeId, Arc<dyn Groups>)>,
     ) -> NodeLinks {
-        let progress = Arc::new(Progress::new(session));
+        let progress = Arc::new(SessionWatermark::new(session));
         let local = local.map(|(node, groups)| {
             let local = Local {
                 addr: format!("node {node} (this process)").into(),
                 groups,
                 progress: progress.clone(),
-                told: AtomicU64::new(0),
+                reported: AtomicU64::new(0),
             };
             (node, Arc::new(local))
         });
         NodeLinks {
-            shared: Arc::new(Shared {
+            shared: Arc::new(Inner {
                 peers,
                 options,
                 progress,
@@ -89,7 +89,7 @@ impl NodeLinks {
     }
 
     /// Returns the session progress of this process, which is sent with every frame.
-    pub fn progress(&self) -> &Arc<Progress> {
+    pub fn progress(&self) -> &Arc<SessionWatermark> {
         &self.shared.progress
     }
 
@@ -103,16 +103,16 @@ impl NodeLinks {
         if let Some((node, local)) = &self.shared.local
             && *node == id
         {
-            return NodeHandle(Way::Local(local.clone()));
+            return NodeHandle(LinkTarget::Local(local.clone()));
         }
         let mut remote = self.remote();
         if let Some((node, _)) = remote.get(addr) {
-            return NodeHandle(Way::Remote(node.clone()));
+            return NodeHandle(LinkTarget::Remote(node.clone()));
         }
         let stop = CancellationToken::new();
         let start = || {
             let shared = &self.shared;
-            let node = Node::new(addr, shared.options.clone(), shared.progress.clone());
+            let node = RemoteNode::new(addr, shared.options.clone(), shared.progress.clone());
             tokio::spawn(node.clone().run(shared.peers.peer(addr), stop.clone()));
             node
         };
@@ -121,7 +121,7 @@ impl NodeLinks {
             bulk: start(),
         });
         remote.insert(addr.to_owned(), (node.clone(), stop.drop_guard()));
-        NodeHandle(Way::Remote(node))
+        NodeHandle(LinkTarget::Remote(node))
     }
 
     /// Closes the links to addresses for which `keep` returns false. Their in-flight requests fail with
@@ -140,10 +140,10 @@ impl NodeLinks {
 
 /// A handle for sending requests to one node. Cheap to clone.
 #[derive(Clone)]
-pub struct NodeHandle(Way);
+pub struct NodeHandle(LinkTarget);
 
 #[derive(Clone)]
-enum Way {
+enum LinkTarget {
     Local(Arc<Local>),
     Remote(Arc<Remote>),
 }
@@ -154,8 +154,8 @@ impl NodeHandle {
     /// is a scan.
     pub fn submit(&self, request: Request) -> Result<Pending, CallError> {
         match &self.0 {
-            Way::Local(local) => Ok(local.submit(request)),
-            Way::Remote(remote) => remote.submit(request),
+            LinkTarget::Local(local) => Ok(local.submit(request)),
+            LinkTarget::Remote(remote) => remote.submit(request),
         }
     }
 
@@ -166,12 +166,12 @@ impl NodeHandle {
         mut submitted: impl FnMut(Result<Pending, CallError>),
     ) {
         match &self.0 {
-            Way::Local(local) => {
+            LinkTarget::Local(local) => {
                 for request in requests {
                     submitted(Ok(local.submit(request)));
                 }
             }
-            Way::Remote(remote) => remote.main.submit_many(requests, |noted| {
+            LinkTarget::Remote(remote) => remote.main.submit_many(requests, |noted| {
                 submitted(noted.map(|noted| Pending::remote(&remote.main, noted)));
             }),
         }
@@ -182,16 +182,16 @@ impl NodeHandle {
 struct Local {
     addr: Arc<str>,
     groups: Arc<dyn Groups>,
-    progress: Arc<Progress>,
-    told: AtomicU64,
+    progress: Arc<SessionWatermark>,
+    reported: AtomicU64,
 }
 
 impl Local {
     fn submit(&self, request: Request) -> Pending {
         if let Some(RequestBody::Write(_)) = &request.body {
             let finished = self.progress.finished_below();
-            if finished >= self.told.load(Ordering::Relaxed) + LOCAL_PROGRESS_STEP {
-                self.told.store(finished, Ordering::Relaxed);
+            if finished >= self.reported.load(Ordering::Relaxed) + LOCAL_PROGRESS_STEP {
+                self.reported.store(finished, Ordering::Relaxed);
                 self.groups.progress(self.progress.message());
             }
         }
@@ -216,7 +216,7 @@ impl Local {
 /// An in-flight request that resolves to its reply.
 #[must_use = "dropping this future abandons the request"]
 pub struct Pending {
-    answer: oneshot::Receiver<Answer>,
+    answer: oneshot::Receiver<CallResult>,
     from: From,
 }
 
@@ -225,13 +225,13 @@ enum From {
         addr: Arc<str>,
         _scan: Option<ScanGuard>,
     },
-    Remote(Arc<Node>, u64),
-    RemoteScan(Arc<Node>, u64),
+    Remote(Arc<RemoteNode>, u64),
+    RemoteScan(Arc<RemoteNode>, u64),
     Answered,
 }
 
 impl Pending {
-    fn remote(node: &Arc<Node>, noted: Noted) -> Pending {
+    fn remote(node: &Arc<RemoteNode>, noted: QueuedCall) -> Pending {
         Pending {
             answer: noted.answer,
             from: From::Remote(node.clone(), noted.call),

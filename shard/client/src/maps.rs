@@ -18,10 +18,10 @@ use crate::PlacementClient;
 /// Invariant: the epoch never decreases.
 #[derive(Clone)]
 pub struct Maps {
-    shared: Arc<Shared>,
+    shared: Arc<Inner>,
 }
 
-struct Shared {
+struct Inner {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// The epoch of `map`, or 0 without a map. Read on the hot path.
     epoch: AtomicU64,
@@ -33,7 +33,7 @@ struct Shared {
 impl Default for Maps {
     fn default() -> Self {
         Maps {
-            shared: Arc::new(Shared {
+            shared: Arc::new(Inner {
                 map: watch::Sender::new(None),
                 epoch: AtomicU64::new(0),
                 wanted: AtomicU64::new(0),
@@ -164,7 +164,7 @@ impl MapFollower {
             self.options.poll
         };
         let known = self.placement.leading();
-        let question = PlacementRequestBody::FollowMap(FollowMap {
+        let request_body = PlacementRequestBody::FollowMap(FollowMap {
             known_epoch: self.maps.epoch().0,
             wait_ms: poll.as_millis() as u32,
             term: known.term + 1,
@@ -172,7 +172,7 @@ impl MapFollower {
         // The replica ends the poll by its own clock. After this margin the request counts as lost.
         let limit = poll + Duration::from_secs(2);
         let answer = tokio::select! {
-            answer = self.placement.ask_replica(addr, question, limit) => answer,
+            answer = self.placement.call_replica(addr, request_body, limit) => answer,
             () = self.shared().wake.notified() => return false,
         };
         match answer {
@@ -210,7 +210,7 @@ impl MapFollower {
         true
     }
 
-    fn shared(&self) -> &Shared {
+    fn shared(&self) -> &Inner {
         &self.maps.shared
     }
 }

@@ -21,8 +21,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::calls::{Answer, Calls};
-use crate::{CallError, LinksOptions, Progress};
+use crate::calls::{CallResult, CallTable};
+use crate::{CallError, LinksOptions, SessionWatermark};
 
 /// The target frame size. A frame is closed once it reaches this size.
 const FRAME_BYTES_AIM: usize = 256 << 10;
@@ -30,19 +30,19 @@ const FRAME_BYTES_AIM: usize = 256 << 10;
 /// The maximum queue capacity that is kept after a burst.
 const QUEUE_KEPT: usize = 4096;
 
-pub(crate) struct Node {
+pub(crate) struct RemoteNode {
     addr: Arc<str>,
     options: LinksOptions,
-    progress: Arc<Progress>,
+    progress: Arc<SessionWatermark>,
     state: Mutex<State>,
     wake: Notify,
     /// The number of frames received. The sender task uses it to detect a dead node.
-    heard: AtomicU64,
+    frames_received: AtomicU64,
 }
 
 #[derive(Default)]
 struct State {
-    calls: Calls,
+    calls: CallTable,
     queue: Vec<Request>,
     /// Scans that their callers abandoned. The next frame cancels them.
     cancelled: Vec<u64>,
@@ -53,24 +53,24 @@ struct State {
 }
 
 /// A queued request and the receiver of its reply.
-pub(crate) struct Noted {
+pub(crate) struct QueuedCall {
     pub(crate) call: u64,
-    pub(crate) answer: oneshot::Receiver<Answer>,
+    pub(crate) answer: oneshot::Receiver<CallResult>,
 }
 
-impl Node {
-    pub(crate) fn new(addr: &str, options: LinksOptions, progress: Arc<Progress>) -> Arc<Node> {
-        Arc::new(Node {
+impl RemoteNode {
+    pub(crate) fn new(addr: &str, options: LinksOptions, progress: Arc<SessionWatermark>) -> Arc<RemoteNode> {
+        Arc::new(RemoteNode {
             addr: addr.into(),
             options,
             progress,
             state: Mutex::default(),
             wake: Notify::new(),
-            heard: AtomicU64::new(0),
+            frames_received: AtomicU64::new(0),
         })
     }
 
-    pub(crate) fn submit(&self, request: Request) -> Result<Noted, CallError> {
+    pub(crate) fn submit(&self, request: Request) -> Result<QueuedCall, CallError> {
         let mut state = self.lock();
         let noted = self.note(&mut state, request)?;
         let was_idle = state.queue.len() == 1;
@@ -84,7 +84,7 @@ impl Node {
     pub(crate) fn submit_many(
         &self,
         requests: impl Iterator<Item = Request>,
-        mut noted: impl FnMut(Result<Noted, CallError>),
+        mut noted: impl FnMut(Result<QueuedCall, CallError>),
     ) {
         let mut state = self.lock();
         let was_idle = state.queue.is_empty();
@@ -97,7 +97,7 @@ impl Node {
         }
     }
 
-    fn note(&self, state: &mut State, mut request: Request) -> Result<Noted, CallError> {
+    fn note(&self, state: &mut State, mut request: Request) -> Result<QueuedCall, CallError> {
         if let Some((until, reason)) = &state.down {
             if Instant::now() < *until {
                 return Err(CallError::Unreachable {
@@ -127,7 +127,7 @@ impl Node {
         let call = state.calls.insert(sender, bytes);
         request.call = call;
         state.queue.push(request);
-        Ok(Noted { call, answer })
+        Ok(QueuedCall { call, answer })
     }
 
     /// Abandons a call. A late reply is dropped.
@@ -154,7 +154,7 @@ impl Node {
     }
 
     /// Sends requests until `stop` is cancelled.
-    pub(crate) async fn run(self: Arc<Node>, peer: Arc<Peer>, stop: CancellationToken) {
+    pub(crate) async fn run(self: Arc<RemoteNode>, peer: Arc<Peer>, stop: CancellationToken) {
         stop.run_until_cancelled(self.connect_and_send(&peer)).await;
         let everything = {
             let mut state = self.lock();
@@ -167,7 +167,7 @@ impl Node {
         }
     }
 
-    async fn connect_and_send(self: &Arc<Node>, peer: &Peer) {
+    async fn connect_and_send(self: &Arc<RemoteNode>, peer: &Peer) {
         loop {
             while self.lock().queue.is_empty() {
                 self.wake.notified().await;
@@ -187,7 +187,7 @@ impl Node {
     async fn send_on(&self, link: &Link) {
         let gone = link.gone();
         tokio::pin!(gone);
-        let mut silence = Silence::new(self.heard.load(Ordering::Relaxed));
+        let mut silence = Silence::new(self.frames_received.load(Ordering::Relaxed));
         let period = self.options.silence_max / 4;
         let mut ticks = interval_at(Instant::now() + period, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -210,8 +210,8 @@ impl Node {
                 () = &mut gone => return,
                 () = self.wake.notified() => {}
                 _ = ticks.tick() => {
-                    let heard = self.heard.load(Ordering::Relaxed);
-                    if silence.is_longer_than(self.options.silence_max, heard) {
+                    let frames_received = self.frames_received.load(Ordering::Relaxed);
+                    if silence.is_longer_than(self.options.silence_max, frames_received) {
                         tracing::warn!(addr = %self.addr, "node is unresponsive; closing its link");
                         return;
                     }
@@ -331,9 +331,9 @@ impl Node {
     }
 }
 
-impl Handler for Node {
+impl Handler for RemoteNode {
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
-        self.heard.fetch_add(1, Ordering::Relaxed);
+        self.frames_received.fetch_add(1, Ordering::Relaxed);
         if Service::from_number(frame.service) != Some(Service::Shard) {
             tracing::warn!(addr = %self.addr, service = frame.service, "received an unexpected frame");
             return;
@@ -348,15 +348,15 @@ impl Handler for Node {
 
 /// Detects a node that accepts requests but responds to neither requests nor pings. TCP alone would take minutes.
 struct Silence {
-    heard: u64,
+    frames_received: u64,
     sent: bool,
     since: Instant,
 }
 
 impl Silence {
-    fn new(heard: u64) -> Silence {
+    fn new(frames_received: u64) -> Silence {
         Silence {
-            heard,
+            frames_received,
             sent: false,
             since: Instant::now(),
         }
@@ -366,9 +366,9 @@ impl Silence {
         self.sent = true;
     }
 
-    fn is_longer_than(&mut self, limit: std::time::Duration, heard: u64) -> bool {
-        if heard != self.heard || !self.sent {
-            self.heard = heard;
+    fn is_longer_than(&mut self, limit: std::time::Duration, frames_received: u64) -> bool {
+        if frames_received != self.frames_received || !self.sent {
+            self.frames_received = frames_received;
             self.sent = false;
             self.since = Instant::now();
         }

@@ -36,21 +36,21 @@ impl Default for PlacementOptions {
 /// A client of the placement group. Cheap to clone; all clones share the cached leader.
 #[derive(Clone)]
 pub struct PlacementClient {
-    shared: Arc<Shared>,
+    shared: Arc<Inner>,
 }
 
-struct Shared {
+struct Inner {
     peers: Arc<Peers>,
     options: PlacementOptions,
     /// The configured addresses. They are tried even when the map lists other replicas, which may all be gone.
     seeds: Vec<String>,
-    known: Mutex<Known>,
+    known: Mutex<KnownReplicas>,
     leading: Latest,
     backer: OnceLock<Box<dyn Fn() -> Option<Backing> + Send + Sync>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownReplicas {
     /// The placement replicas in the cluster map followed by the seeds, without duplicates.
     addrs: Arc<Vec<String>>,
     leader: Option<String>,
@@ -59,7 +59,7 @@ struct Known {
 }
 
 /// The state of one request across its attempts.
-struct Search {
+struct LeaderSearch {
     /// The replica whose response is pending.
     asking: Option<String>,
     /// The error of the last attempt.
@@ -67,15 +67,15 @@ struct Search {
 }
 
 /// The result of one attempt on one replica.
-enum Said {
+enum PlacementAttempt {
     Answer(Box<PlacementResponseBody>),
     Final(PlacementError),
     NotLeader {
         leader: Option<String>,
     },
-    Again(String),
+    Retry(String),
     /// The node belongs to another cluster.
-    Stranger(String),
+    ForeignCluster(String),
 }
 
 /// The minimum number of redirects to follow: a node without a replica redirects to a replica, which redirects to the
@@ -90,7 +90,7 @@ impl PlacementClient {
         seeds: Vec<String>,
     ) -> PlacementClient {
         let client = PlacementClient {
-            shared: Arc::new(Shared {
+            shared: Arc::new(Inner {
                 peers,
                 options,
                 seeds,
@@ -120,12 +120,12 @@ impl PlacementClient {
         {
             *backing = self.shared.backer.get().and_then(|backer| backer());
         }
-        let question = Bytes::from(Request { body: Some(body) }.encode_to_vec());
-        let mut search = Search {
+        let request_body = Bytes::from(Request { body: Some(body) }.encode_to_vec());
+        let mut search = LeaderSearch {
             asking: None,
             last: "no address is known".to_owned(),
         };
-        let searching = self.search(question, &mut search);
+        let searching = self.search(request_body, &mut search);
         let searched = timeout_at(deadline, searching).await;
         searched.unwrap_or_else(|_| {
             // The replica did not respond. If it stayed the cached leader, every later request with an equally short
@@ -141,39 +141,39 @@ impl PlacementClient {
 
     /// Sends a request that any replica can serve to one replica, without retries. A node without a replica may
     /// redirect it.
-    pub async fn ask_replica(
+    pub async fn call_replica(
         &self,
         addr: &str,
         body: PlacementRequestBody,
         limit: Duration,
     ) -> Result<PlacementResponseBody, PlacementError> {
-        let question = Bytes::from(Request { body: Some(body) }.encode_to_vec());
-        let mut said = self.ask_once(addr, question.clone(), limit).await;
+        let request_body = Bytes::from(Request { body: Some(body) }.encode_to_vec());
+        let mut result = self.send_once(addr, request_body.clone(), limit).await;
         // A seed without a replica redirects to a node that has one.
-        if let Said::NotLeader {
+        if let PlacementAttempt::NotLeader {
             leader: Some(named),
-        } = &said
+        } = &result
         {
-            said = self.ask_once(named, question, limit).await;
+            result = self.send_once(named, request_body, limit).await;
         }
-        match said {
-            Said::Answer(answer) => Ok(*answer),
-            Said::Final(error) => Err(error),
-            Said::NotLeader { .. } => Err(PlacementError::Unavailable {
+        match result {
+            PlacementAttempt::Answer(answer) => Ok(*answer),
+            PlacementAttempt::Final(error) => Err(error),
+            PlacementAttempt::NotLeader { .. } => Err(PlacementError::Unavailable {
                 last: format!("{addr} has no replica of the group"),
             }),
-            Said::Again(last) | Said::Stranger(last) => Err(PlacementError::Unavailable { last }),
+            PlacementAttempt::Retry(last) | PlacementAttempt::ForeignCluster(last) => Err(PlacementError::Unavailable { last }),
         }
     }
 
-    /// Returns the latest leader that a replica has reported or that was passed to [`hear`](Self::hear).
+    /// Returns the latest leader that a replica has reported or that was passed to [`observe`](Self::observe).
     pub fn leading(&self) -> Leading {
         self.shared.leading.get()
     }
 
     /// Records a leader that was discovered elsewhere.
-    pub fn hear(&self, leading: Leading) {
-        self.shared.leading.hear(leading);
+    pub fn observe(&self, leading: Leading) {
+        self.shared.leading.observe(leading);
     }
 
     /// Returns the known replica addresses.
@@ -195,8 +195,8 @@ impl PlacementClient {
     /// Tries the known leader and then each replica in turn, following redirects.
     async fn search(
         &self,
-        question: Bytes,
-        search: &mut Search,
+        request_body: Bytes,
+        search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
         let options = &self.shared.options;
         loop {
@@ -206,28 +206,28 @@ impl PlacementClient {
             };
             // Limit redirects, so that two replicas that redirect to each other cannot hide the third.
             let mut detours = addrs.len().max(DETOURS_MIN);
-            let mut strangers = BTreeSet::new();
+            let mut foreign = BTreeSet::new();
             let first = first % addrs.len().max(1);
             let mut round = addrs.iter().cycle().skip(first).take(addrs.len());
             while let Some(addr) = named.take().or_else(|| round.next().cloned()) {
                 let limit = options.attempt_timeout;
                 let addr = &*search.asking.insert(addr);
-                match self.ask_once(addr, question.clone(), limit).await {
-                    Said::Answer(answer) => {
+                match self.send_once(addr, request_body.clone(), limit).await {
+                    PlacementAttempt::Answer(answer) => {
                         self.known().leader = search.asking.take();
                         return Ok(*answer);
                     }
-                    Said::Final(error) => return Err(error),
-                    Said::NotLeader { leader } => {
+                    PlacementAttempt::Final(error) => return Err(error),
+                    PlacementAttempt::NotLeader { leader } => {
                         search.last = format!("{addr} is not the leader");
                         if detours > 0 {
                             named = leader.filter(|leader| leader != addr);
                             detours -= 1;
                         }
                     }
-                    Said::Again(reason) => search.last = reason,
-                    Said::Stranger(reason) => {
-                        strangers.insert(addr.clone());
+                    PlacementAttempt::Retry(reason) => search.last = reason,
+                    PlacementAttempt::ForeignCluster(reason) => {
+                        foreign.insert(addr.clone());
                         search.last = reason;
                     }
                 }
@@ -237,57 +237,57 @@ impl PlacementClient {
             // A single address may point into another cluster. If most addresses or all seeds do, this node is the one
             // in the wrong cluster.
             let mut seeds = self.shared.seeds.iter();
-            let all_seeds = seeds.len() > 0 && seeds.all(|seed| strangers.contains(seed));
-            if all_seeds || 2 * strangers.len() > addrs.len() {
+            let all_seeds = seeds.len() > 0 && seeds.all(|seed| foreign.contains(seed));
+            if all_seeds || 2 * foreign.len() > addrs.len() {
                 return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
             }
             sleep(options.pause).await;
         }
     }
 
-    async fn ask_once(&self, addr: &str, question: Bytes, limit: Duration) -> Said {
+    async fn send_once(&self, addr: &str, request_body: Bytes, limit: Duration) -> PlacementAttempt {
         let peer = self.shared.peers.peer(addr);
-        let answer = match peer.call(Service::Placement, question, limit).await {
+        let answer = match peer.call(Service::Placement, request_body, limit).await {
             Ok(answer) => answer,
             Err(error) => {
                 return match peer.refusal().await {
-                    Some(reason) => Said::Stranger(format!("{addr}: {reason}")),
-                    None => Said::Again(error.to_string()),
+                    Some(reason) => PlacementAttempt::ForeignCluster(format!("{addr}: {reason}")),
+                    None => PlacementAttempt::Retry(error.to_string()),
                 };
             }
         };
         let answer = match Response::decode(answer) {
             Ok(answer) => answer,
             Err(error) => {
-                return Said::Again(format!(
+                return PlacementAttempt::Retry(format!(
                     "failed to decode the response from {addr}: {error}"
                 ));
             }
         };
-        if let Some(told) = answer.leading {
-            self.hear(Leading {
-                node: told.node,
-                term: told.term,
+        if let Some(reported) = answer.leading {
+            self.observe(Leading {
+                node: reported.node,
+                term: reported.term,
             });
         }
         let error = match answer.body {
             Some(PlacementResponseBody::Error(error)) => error,
-            Some(answer) => return Said::Answer(Box::new(answer)),
-            None => return Said::Again(format!("{addr} sent an empty response")),
+            Some(answer) => return PlacementAttempt::Answer(Box::new(answer)),
+            None => return PlacementAttempt::Retry(format!("{addr} sent an empty response")),
         };
         match error.code() {
-            Code::NotLeader => Said::NotLeader {
+            Code::NotLeader => PlacementAttempt::NotLeader {
                 leader: Some(error.leader_addr).filter(|leader| !leader.is_empty()),
             },
-            Code::Refused => Said::Final(PlacementError::Refused(error.message)),
-            Code::Invalid => Said::Final(PlacementError::Invalid(error.message)),
+            Code::Refused => PlacementAttempt::Final(PlacementError::Refused(error.message)),
+            Code::Invalid => PlacementAttempt::Final(PlacementError::Invalid(error.message)),
             Code::Unavailable | Code::Unspecified => {
-                Said::Again(format!("{addr}: {}", error.message))
+                PlacementAttempt::Retry(format!("{addr}: {}", error.message))
             }
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, KnownReplicas> {
         self.shared.known.lock().expect("the mutex is not poisoned")
     }
 }

@@ -7,16 +7,16 @@ use caucus_api::shard::SessionProgress;
 /// The session's watermark: all sequence numbers below `finished_below` are finished and will never be resent. The
 /// watermark only increases, so a stale read is safe.
 #[derive(Debug)]
-pub struct Progress {
+pub struct SessionWatermark {
     session: u64,
     finished_below: AtomicU64,
     stamp: AtomicU64,
 }
 
-impl Progress {
+impl SessionWatermark {
     /// Starts a session. `session` must be random and never reused.
-    pub fn new(session: u64) -> Progress {
-        Progress {
+    pub fn new(session: u64) -> SessionWatermark {
+        SessionWatermark {
             session,
             finished_below: AtomicU64::new(0),
             stamp: AtomicU64::new(0),

@@ -213,11 +213,11 @@ async fn removed_node_rejects_requests() {
 
 /// In-process groups that reply immediately with the key's length.
 #[derive(Default)]
-struct Here {
+struct LocalGroups {
     progress: Mutex<Vec<SessionProgress>>,
 }
 
-impl Groups for Here {
+impl Groups for LocalGroups {
     fn submit(&self, request: Request, reply: ReplyTo) {
         let revision = match &request.body {
             Some(RequestBody::Get(get)) => get.key.len() as u64,
@@ -237,7 +237,7 @@ impl Groups for Here {
 
 #[tokio::test]
 async fn local_requests_bypass_the_network() {
-    let here = Arc::new(Here::default());
+    let here = Arc::new(LocalGroups::default());
     let local = Some((NodeId(4), here.clone() as Arc<dyn Groups>));
     let links = NodeLinks::new(peers(), LinksOptions::default(), 5, local);
     assert_eq!(links.local(), Some(NodeId(4)));

@@ -9,13 +9,13 @@ use tokio::sync::oneshot;
 
 use crate::{Frame, Gone, Link, Service};
 
-type Open = HashMap<u64, oneshot::Sender<Bytes>>;
+type InFlightCalls = HashMap<u64, oneshot::Sender<Bytes>>;
 
 /// The in-flight requests of one link, by id.
 #[derive(Debug, Default)]
 pub struct Calls {
     next: AtomicU64,
-    open: Mutex<Open>,
+    open: Mutex<InFlightCalls>,
 }
 
 impl Calls {
@@ -63,7 +63,7 @@ impl Calls {
         self.lock().clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, InFlightCalls> {
         self.open.lock().expect("the mutex is not poisoned")
     }
 }

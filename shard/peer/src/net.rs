@@ -65,7 +65,7 @@ impl Net for TcpNet {
 
 /// A peer that acknowledges nothing for this long is considered dead. Otherwise TCP's retransmission backoff grows to
 /// two minutes, and the connection stalls that long after the peer returns.
-const SILENT_MAX: Duration = Duration::from_secs(5);
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Configures a connection for a link: disables Nagle's algorithm and enables dead-peer detection.
 pub fn set_up(stream: &TcpStream) -> io::Result<()> {
@@ -74,9 +74,9 @@ pub fn set_up(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     #[cfg(target_os = "linux")]
     {
-        sockopt::set_tcp_keepidle(stream, SILENT_MAX)?;
-        sockopt::set_tcp_keepintvl(stream, SILENT_MAX)?;
-        sockopt::set_tcp_user_timeout(stream, SILENT_MAX.as_millis() as u32)?;
+        sockopt::set_tcp_keepidle(stream, DEAD_PEER_TIMEOUT)?;
+        sockopt::set_tcp_keepintvl(stream, DEAD_PEER_TIMEOUT)?;
+        sockopt::set_tcp_user_timeout(stream, DEAD_PEER_TIMEOUT.as_millis() as u32)?;
     }
     Ok(())
 }

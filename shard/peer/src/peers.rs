@@ -41,12 +41,12 @@ impl Default for PeersOptions {
 
 /// All peers that this process talks to, by address.
 pub struct Peers {
-    caller: Arc<Caller>,
+    dialer: Arc<PeerDialer>,
     peers: Mutex<HashMap<String, Arc<Peer>>>,
 }
 
 /// The dialing state that all links of this process share.
-struct Caller {
+struct PeerDialer {
     net: Arc<dyn Net>,
     hello: Hello,
     /// Set later than the other fields of the hello.
@@ -54,7 +54,7 @@ struct Caller {
     options: PeersOptions,
 }
 
-impl Caller {
+impl PeerDialer {
     fn hello(&self) -> Hello {
         Hello {
             cluster_id: self.cluster_id.get().cloned().unwrap_or_default(),
@@ -66,14 +66,14 @@ impl Caller {
 impl Peers {
     /// Creates the peer table without connecting.
     pub fn new(net: Arc<dyn Net>, hello: Hello, options: PeersOptions) -> Arc<Peers> {
-        let caller = Caller {
+        let dialer = PeerDialer {
             net,
             hello,
             cluster_id: OnceLock::new(),
             options,
         };
         Arc::new(Peers {
-            caller: Arc::new(caller),
+            dialer: Arc::new(dialer),
             peers: Mutex::new(HashMap::new()),
         })
     }
@@ -81,12 +81,12 @@ impl Peers {
     /// Sets the cluster id, after which peers with another id are rejected. Only the first call has an effect.
     pub fn set_cluster_id(&self, id: Bytes) {
         // The id never changes, so a second call passes the same value.
-        let _ = self.caller.cluster_id.set(id);
+        let _ = self.dialer.cluster_id.set(id);
     }
 
     /// Returns the cluster id; empty while unknown.
     pub fn cluster_id(&self) -> Bytes {
-        self.caller.hello().cluster_id
+        self.dialer.hello().cluster_id
     }
 
     /// Returns the peer at an address (`host:port`). Connects on first use.
@@ -97,7 +97,7 @@ impl Peers {
         }
         let peer = Arc::new(Peer {
             addr: addr.into(),
-            caller: self.caller.clone(),
+            dialer: self.dialer.clone(),
             state: tokio::sync::Mutex::new(State::default()),
         });
         peers.insert(addr.to_owned(), peer.clone());
@@ -121,7 +121,7 @@ impl Peers {
 /// One peer.
 pub struct Peer {
     addr: Arc<str>,
-    caller: Arc<Caller>,
+    dialer: Arc<PeerDialer>,
     state: tokio::sync::Mutex<State>,
 }
 
@@ -138,7 +138,7 @@ struct State {
 #[derive(Clone)]
 pub struct Lane {
     addr: Arc<str>,
-    caller: Arc<Caller>,
+    dialer: Arc<PeerDialer>,
     link: Arc<Link>,
     calls: Arc<Calls>,
 }
@@ -172,7 +172,7 @@ impl Lane {
     /// Returns the reason why the peer rejected this node, if it did.
     fn refusal(&self) -> Option<String> {
         let theirs = self.link.hello()?;
-        let reason = self.caller.hello().refusal(theirs);
+        let reason = self.dialer.hello().refusal(theirs);
         Some(reason.unwrap_or_else(|| "the peer rejected the connection".to_owned()))
     }
 
@@ -240,7 +240,7 @@ impl Peer {
         if let Some(lane) = state.lane.as_ref().filter(|lane| !lane.link.is_gone()) {
             return Ok(lane.clone());
         }
-        let retry_after = self.caller.options.retry_after;
+        let retry_after = self.dialer.options.retry_after;
         if let Some((when, error)) = &state.failed
             && when.elapsed() < retry_after
         {
@@ -288,15 +288,15 @@ impl Peer {
         let link = self.start(socket, on_frame, move || ending.end())?;
         Ok(Lane {
             addr: self.addr.clone(),
-            caller: self.caller.clone(),
+            dialer: self.dialer.clone(),
             link,
             calls,
         })
     }
 
     async fn connect(&self) -> Result<Box<dyn Socket>, CallError> {
-        let connecting = self.caller.net.connect(self.addr.to_string());
-        let limit = self.caller.options.connect_timeout;
+        let connecting = self.dialer.net.connect(self.addr.to_string());
+        let limit = self.dialer.options.connect_timeout;
         let result = match timeout(limit, connecting).await {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("the connection attempt timed out".to_owned()),
@@ -332,7 +332,7 @@ impl Peer {
             false
         };
         let link = Link::start(socket, take, on_end);
-        let hello = Bytes::from(self.caller.hello().encode_to_vec());
+        let hello = Bytes::from(self.dialer.hello().encode_to_vec());
         match link.send_now(Frame::new(Service::Hello, 0, hello)) {
             Ok(()) => Ok(link),
             Err(_) => Err(CallError::Broken {

@@ -3,7 +3,7 @@
 //! A group must elect a new leader soon after losing the old one, and slow disks must not prevent the election.
 //! openraft ties both to one setting: the leader lease, after which a follower votes against a silent leader, is the
 //! maximum election timeout, and a vote that takes longer than the minimum is abandoned. openraft therefore gets
-//! timeouts long enough for a slow disk to persist a vote ([`PATIENCE`]), and this module implements the lease:
+//! timeouts long enough for a slow disk to persist a vote ([`SLOW_DISK_TIMEOUT`]), and this module implements the lease:
 //!
 //! - **A follower grants its leader a lease** of the configured maximum election timeout from each heartbeat or append.
 //!   During the lease it rejects vote requests (`net::receive`). Afterwards, openraft's own lease is bypassed.
@@ -34,14 +34,14 @@ use crate::{Group, wire};
 
 /// The time allowed for persisting a vote, including a preceding sync. It is also how long a leader accepts proposals
 /// without an acknowledged append.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
+pub(crate) const SLOW_DISK_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of times that the backoff after a failed election doubles.
 const DOUBLINGS_MAX: u64 = 3;
 /// The number of turns that a replica skips while its node is short of disk space. In a group of up to five, every
 /// other voter gets a turn in that time.
 const LOW_SPACE_TURNS: u32 = 6;
 /// A replica id that is never assigned.
-const NOBODY: u64 = u64::MAX;
+const NO_REPLICA: u64 = u64::MAX;
 
 /// The election timing of one node's replicas.
 #[derive(Debug, Clone, Copy)]
@@ -141,11 +141,11 @@ impl Turns {
 }
 
 /// Starts an election with a pre-vote.
-pub(crate) async fn stand(raft: &Raft) {
+pub(crate) async fn start_election(raft: &Raft) {
     let vote = raft.server_metrics().borrow_watched().vote;
     // openraft does not campaign during its own lease unless leadership is being transferred, so this simulates a
     // transfer to a nonexistent replica.
-    let hand_over = TransferLeaderRequest::new(vote, NOBODY, None);
+    let hand_over = TransferLeaderRequest::new(vote, NO_REPLICA, None);
     // An error means that the replica has stopped, which is reported elsewhere.
     if raft.handle_transfer_leader(hand_over).await.is_ok() {
         let _ = raft.trigger().elect(true).await;

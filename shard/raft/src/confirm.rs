@@ -48,7 +48,7 @@ pub struct Backing {
     pub replica: u64,
 }
 
-type Waiting = Vec<oneshot::Sender<Result<Confirmed, ConfirmError>>>;
+type ConfirmWaiters = Vec<oneshot::Sender<Result<Confirmed, ConfirmError>>>;
 
 pub(crate) struct Confirmer {
     pub(crate) group: u32,
@@ -67,7 +67,7 @@ pub(crate) struct Confirmer {
 #[derive(Default)]
 pub(crate) struct State {
     running: bool,
-    waiting: Waiting,
+    waiting: ConfirmWaiters,
 }
 
 impl Confirmer {

@@ -65,7 +65,7 @@ pub enum HostError {
     Engine(#[from] caucus_engine::Error),
     /// The stored data is inconsistent. The replica stays stopped and keeps its data.
     #[error("replica {replica} of group {group} is quarantined: {reason}")]
-    InDoubt {
+    Quarantined {
         /// The group.
         group: u32,
         /// The replica.

@@ -17,10 +17,10 @@ use crate::confirm::Confirmer;
 use crate::log::Log;
 use crate::metrics;
 use crate::net::{Acked, LeaderChecks};
-use crate::pulse::Heard;
+use crate::pulse::LeaderContact;
 use crate::space::SpaceReports;
-use crate::state::{Damage, StateView, applied, write_in_time};
-use crate::transfer::Door;
+use crate::state::{CorruptionMonitor, StateView, applied, write_in_time};
+use crate::transfer::TransferGate;
 use crate::types::{Member, Payload, Raft, Reply, committed};
 use crate::{Backing, ConfirmError, Confirmed, ProposeError};
 
@@ -59,9 +59,9 @@ pub struct Group {
     raft: Raft,
     view: StateView,
     pub(crate) log: Arc<Log>,
-    pub(crate) heard: Arc<Heard>,
+    pub(crate) heard: Arc<LeaderContact>,
     pub(crate) acked: Arc<Acked>,
-    pub(crate) door: Arc<Door>,
+    pub(crate) transfer_gate: Arc<TransferGate>,
     pub(crate) space_reports: Arc<SpaceReports>,
     confirmer: Arc<Confirmer>,
     leadership: watch::Receiver<Leadership>,
@@ -74,7 +74,7 @@ impl Group {
         id: u32,
         replica: u64,
         raft: Raft,
-        (view, damage): (StateView, Damage),
+        (view, damage): (StateView, CorruptionMonitor),
         log: Arc<Log>,
         leader_checks: Arc<LeaderChecks>,
         (acked, space_reports): (Arc<Acked>, Arc<SpaceReports>),
@@ -102,9 +102,9 @@ impl Group {
             raft,
             view,
             log,
-            heard: Arc::new(Heard::never()),
+            heard: Arc::new(LeaderContact::never()),
             acked,
-            door: Arc::new(Door::open()),
+            transfer_gate: Arc::new(TransferGate::open()),
             space_reports,
             leadership,
             meters,
@@ -172,7 +172,7 @@ impl Group {
         command: Bytes,
     ) -> Result<impl Future<Output = Result<Reply, ProposeError>> + Send + use<>, ProposeError>
     {
-        self.door.pass().await;
+        self.transfer_gate.pass().await;
         let (responder, answer) = ProgressResponder::complete_only();
         self.raft
             .write(Payload(command))
@@ -346,7 +346,7 @@ fn failure(
 fn follow_leadership(
     log: Arc<Log>,
     raft: Raft,
-    damage: Damage,
+    damage: CorruptionMonitor,
     (meters, leaders): (Arc<metrics::Group>, Arc<AtomicU64>),
 ) -> watch::Receiver<Leadership> {
     let (group, replica) = (log.place.group, log.place.replica);

@@ -17,15 +17,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::recovery::Recovery;
-use crate::campaign::PATIENCE;
-use crate::doubt::Doubts;
-use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Mark, Marks, OpenError, Writer};
+use crate::campaign::SLOW_DISK_TIMEOUT;
+use crate::quarantine::Quarantine;
+use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Mark, Marks, OpenError, LogWriterHandle};
 use crate::net::{
     Acked, DialerFactory, Directory, Inbox, LeaderChecks, RateLimit, ReplicaReceiver,
     nothing_committed,
 };
 use crate::space::SpaceReports;
-use crate::state::{Adapter, Damage, Places, StateMachine, StateView, applied, write_now};
+use crate::state::{Adapter, CorruptionMonitor, Places, StateMachine, StateView, applied, write_now};
 use crate::types::Raft;
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
 
@@ -55,8 +55,8 @@ pub struct Host {
     config: Arc<Config>,
     places: Arc<Places>,
     marks: Arc<Marks>,
-    doubts: Arc<Doubts>,
-    writer: Writer,
+    quarantined: Arc<Quarantine>,
+    writer: LogWriterHandle,
     leader_checks: Arc<LeaderChecks>,
     snapshot_rate: Arc<RateLimit>,
     inbox: Arc<Inbox>,
@@ -69,12 +69,12 @@ impl Host {
     /// Loads the node's replica metadata without starting any replica.
     pub fn open(parts: HostParts) -> Result<Arc<Host>, HostError> {
         let places = Arc::new(Places::open(parts.engine.clone())?);
-        let marks = Marks::open(parts.marks).map_err(|error| HostError::InDoubt {
+        let marks = Marks::open(parts.marks).map_err(|error| HostError::Quarantined {
             group: 0,
             replica: 0,
             reason: error.to_string(),
         })?;
-        let (writer, _task) = Writer::start(parts.engine.clone());
+        let (writer, _task) = LogWriterHandle::start(parts.engine.clone());
         let host = Arc::new(Host {
             inbox: Arc::new(Inbox::new(parts.engine.clone(), places.clone())),
             leader_checks: LeaderChecks::new(
@@ -90,7 +90,7 @@ impl Host {
             options: parts.options,
             places,
             marks: Arc::new(marks),
-            doubts: Arc::default(),
+            quarantined: Arc::default(),
             writer,
             groups: Mutex::new(BTreeMap::new()),
             recovery: Recovery::default(),
@@ -174,7 +174,7 @@ impl Host {
         let log = self
             .open_log(group, replica, place.log)
             .map_err(|error| self.refusal(group, replica, error))?;
-        let damage = Damage::default();
+        let damage = CorruptionMonitor::default();
         let view = StateView::new(damage.watch(self.engine.clone()), place.state);
         let adapter = Adapter::open(machine, view.clone(), log.clone(), self.places.clone())?;
         log.check_reaches(adapter.applied())
@@ -218,7 +218,7 @@ impl Host {
             raft,
             log,
             running.heard.clone(),
-            self.doubts.clone(),
+            self.quarantined.clone(),
             self.options.lease(),
         );
         self.inbox.add(group, replica, receiver);
@@ -247,9 +247,9 @@ impl Host {
     fn refusal(&self, group: u32, replica: u64, error: OpenError) -> HostError {
         match error {
             OpenError::Engine(error) => HostError::Engine(error),
-            OpenError::InDoubt(reason) => {
-                self.doubts.note(group, replica, None);
-                HostError::InDoubt {
+            OpenError::Quarantined(reason) => {
+                self.quarantined.note(group, replica, None);
+                HostError::Quarantined {
                     group,
                     replica,
                     reason,
@@ -287,20 +287,20 @@ impl Host {
         }
         // Remove the mark first, because a mark without its log would quarantine the replica.
         self.marks.forget(group, replica);
-        self.doubts.forget(group, replica);
+        self.quarantined.forget(group, replica);
         self.write_marks(Vec::new()).await;
         Ok(self.places.wipe(group, replica)?)
     }
 
     /// Transfers all leaderships to other nodes, the lowest group id last, and stops campaigning. Returns the number of
     /// groups that this node still leads at the deadline.
-    pub fn give_up_leads(&self, deadline: Instant) -> BoxFuture<'_, usize> {
+    pub fn transfer_all_leaderships(&self, deadline: Instant) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             let groups = self.groups();
-            groups.iter().for_each(Group::stand_aside);
+            groups.iter().for_each(Group::stop_campaigning);
             let mut kept = 0;
             for group in groups.iter().rev().filter(|group| group.leadership().here) {
-                kept += usize::from(!group.give_up_lead(deadline).await);
+                kept += usize::from(!group.resign_leadership(deadline).await);
             }
             kept
         })
@@ -344,7 +344,7 @@ impl Host {
                 _ = tick.tick() => {}
             }
             let groups = self.groups();
-            gauge(&groups, self.doubts.count());
+            gauge(&groups, self.quarantined.count());
             self.announce_restarts();
             self.write_marks(groups).await;
         }
@@ -376,7 +376,7 @@ impl Host {
     /// start again.
     fn mark(&self, group: &Group) {
         let (id, replica) = (group.id(), group.replica());
-        let missing = self.doubts.missing(id, replica);
+        let missing = self.quarantined.missing(id, replica);
         if missing.is_none() || self.marks.get(id, replica).is_none() {
             group.log.mark();
         }
@@ -389,7 +389,7 @@ impl Host {
     }
 }
 
-fn gauge(groups: &[Group], in_doubt: usize) {
+fn gauge(groups: &[Group], quarantined_count: usize) {
     let progress: Vec<_> = groups.iter().map(Group::progress).collect();
     let largest =
         |lag: fn(&crate::Progress) -> u64| progress.iter().map(lag).max().unwrap_or(0) as f64;
@@ -402,18 +402,18 @@ fn gauge(groups: &[Group], in_doubt: usize) {
     ::metrics::gauge!(metrics::LED).set(led as f64);
     ::metrics::gauge!(metrics::REPLICAS).set(groups.len() as f64);
     ::metrics::gauge!(metrics::STOPPED).set(stopped as f64);
-    ::metrics::gauge!(metrics::IN_DOUBT).set(in_doubt as f64);
+    ::metrics::gauge!(metrics::QUARANTINED).set(quarantined_count as f64);
 }
 
 /// Builds openraft's configuration. This crate triggers snapshots and purges (`Group::trim_log`) and elections
 /// (`campaign`) itself.
 fn config(options: &Options) -> Result<Config, HostError> {
-    let patience = PATIENCE.as_millis() as u64;
-    let lease = options.election_timeout_ms_max.max(patience + 1);
+    let slow_disk_ms = SLOW_DISK_TIMEOUT.as_millis() as u64;
+    let lease = options.election_timeout_ms_max.max(slow_disk_ms + 1);
     Config {
         cluster_name: "caucus".to_owned(),
         heartbeat_interval: options.heartbeat_interval_ms,
-        election_timeout_min: options.election_timeout_ms_min.max(patience),
+        election_timeout_min: options.election_timeout_ms_min.max(slow_disk_ms),
         election_timeout_max: lease,
         enable_pre_vote: Some(true),
         snapshot_policy: SnapshotPolicy::Never,

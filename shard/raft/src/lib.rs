@@ -58,7 +58,7 @@
 mod campaign;
 mod confirm;
 mod contact;
-mod doubt;
+mod quarantine;
 mod error;
 mod group;
 mod host;
@@ -90,5 +90,5 @@ pub use options::Options;
 pub use run_blocking::run_blocking;
 pub use space::GroupSpace;
 pub use state::{Position, StateMachine, StateView, Txn};
-pub use transfer::Heir;
+pub use transfer::TransferTarget;
 pub use types::Reply;

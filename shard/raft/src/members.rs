@@ -21,7 +21,7 @@ use crate::types::{LogId, Member, TypeConfig};
 use crate::{Group, ProposeError};
 
 /// The time without a response after which a replica may be down.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSIVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The membership of a group, as recorded in the leader's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Group {
             .heartbeat
             .as_ref()
             .and_then(|all| *all.get(&replica)?);
-        let is_heard = heard.is_some_and(|heard| heard.elapsed() <= HEARD_WITHIN);
+        let is_heard = heard.is_some_and(|heard| heard.elapsed() <= RESPONSIVE_WITHIN);
         let last = metrics.last_log_index.unwrap_or(0);
         is_heard && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
     }
@@ -92,7 +92,7 @@ impl Group {
         };
         let is_heard = |id: &u64| {
             let heard = heard.get(id).copied().flatten();
-            heard.is_some_and(|heard| heard.elapsed() <= HEARD_WITHIN)
+            heard.is_some_and(|heard| heard.elapsed() <= RESPONSIVE_WITHIN)
         };
         let last = metrics.last_log_index.unwrap_or(0);
         let others = matched

@@ -50,7 +50,7 @@ caucus_metrics::table! {
     /// Replicas on this node that stopped because of a fault
     pub(crate) STOPPED = describe_gauge "caucus_raft_stopped_replicas" in Count;
     /// Replicas on this node that are quarantined because their logs have lost data
-    pub(crate) IN_DOUBT = describe_gauge "caucus_raft_doubted_replicas" in Count;
+    pub(crate) QUARANTINED = describe_gauge "caucus_raft_doubted_replicas" in Count;
 }
 
 pub(crate) struct LogWriter {

@@ -21,16 +21,16 @@ use crate::{Group, Options};
 
 /// The time of a replica's last contact with its leader.
 #[derive(Debug)]
-pub(crate) struct Heard {
+pub(crate) struct LeaderContact {
     born: Instant,
     /// Milliseconds since `born`, plus one. Zero means never.
     at: AtomicU64,
     elections: Mutex<Elections>,
 }
 
-impl Heard {
-    pub(crate) fn never() -> Heard {
-        Heard {
+impl LeaderContact {
+    pub(crate) fn never() -> LeaderContact {
+        LeaderContact {
             born: Instant::now(),
             at: AtomicU64::new(0),
             elections: Mutex::default(),
@@ -93,8 +93,8 @@ pub(crate) async fn beat(
         each_group(&mut |group| {
             let leads = group.leadership().here;
             let silence = group.heard.silence();
-            let stands = !leads && !group.stands_aside() && !group.log.stop.has_stopped();
-            let ticks = stands && silence.is_none_or(|silence| silence >= quiet);
+            let may_campaign = !leads && !group.is_campaigning_disabled() && !group.log.stop.has_stopped();
+            let ticks = may_campaign && silence.is_none_or(|silence| silence >= quiet);
             group.raft().runtime_config().tick(ticks);
             if leads && beats {
                 leaders.push(group.raft().clone());
@@ -103,19 +103,19 @@ pub(crate) async fn beat(
                 candidates.push(group.raft().clone());
             }
         });
-        let stand = |raft: Raft| async move { campaign::stand(&raft).await };
-        ask_all(period, candidates.into_iter().map(stand)).await;
+        let start_election = |raft: Raft| async move { campaign::start_election(&raft).await };
+        trigger_all(period, candidates.into_iter().map(start_election)).await;
         if !beats {
             continue;
         }
         heartbeats_at = due + heartbeat_every;
         let beat = |raft: Raft| async move { raft.trigger().heartbeat().await };
-        ask_all(period, leaders.into_iter().map(beat)).await;
+        trigger_all(period, leaders.into_iter().map(beat)).await;
     }
 }
 
 /// Awaits all triggers for at most `limit`, so that a replica with a full queue does not delay the others. An error
 /// means that a replica has stopped, which is reported elsewhere.
-async fn ask_all<F: Future>(limit: Duration, asked: impl Iterator<Item = F>) {
+async fn trigger_all<F: Future>(limit: Duration, asked: impl Iterator<Item = F>) {
     let _ = tokio::time::timeout(limit, futures::future::join_all(asked)).await;
 }

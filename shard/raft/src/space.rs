@@ -21,11 +21,11 @@ use caucus_engine::SpaceState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
-use crate::campaign::PATIENCE;
+use crate::campaign::SLOW_DISK_TIMEOUT;
 use crate::{Group, TransferError, wire};
 
 /// A follower that has not responded for this long does not count towards the quorum.
-const REPORT_LIFETIME: Duration = PATIENCE;
+const REPORT_LIFETIME: Duration = SLOW_DISK_TIMEOUT;
 /// The time limit for the election that completes a transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -196,12 +196,12 @@ impl Group {
 
     /// Tries each voter with enough room once. The next heartbeat repeats a failed attempt.
     async fn transfer_for_space(self, space: GroupSpace) {
-        for heir in self.heirs() {
-            if heir.space > space.quorum || !self.keeps_up(heir.replica) {
+        for transfer_target in self.transfer_targets() {
+            if transfer_target.space > space.quorum || !self.keeps_up(transfer_target.replica) {
                 continue;
             }
-            let (group, to) = (self.id(), heir.node);
-            match self.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await {
+            let (group, to) = (self.id(), transfer_target.node);
+            match self.transfer_lead(transfer_target.replica, TRANSFER_TIMEOUT).await {
                 Ok(_) => {
                     tracing::warn!(
                         group,

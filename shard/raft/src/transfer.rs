@@ -30,16 +30,16 @@ pub(crate) const NEARLY_ENTRIES: u64 = 1000;
 
 /// The gate that blocks proposals during a leadership transfer.
 #[derive(Debug)]
-pub(crate) struct Door {
+pub(crate) struct TransferGate {
     is_closed: watch::Sender<bool>,
-    stands_aside: AtomicBool,
+    is_campaigning_disabled: AtomicBool,
 }
 
-impl Door {
-    pub(crate) fn open() -> Door {
-        Door {
+impl TransferGate {
+    pub(crate) fn open() -> TransferGate {
+        TransferGate {
             is_closed: watch::Sender::new(false),
-            stands_aside: AtomicBool::new(false),
+            is_campaigning_disabled: AtomicBool::new(false),
         }
     }
 
@@ -60,7 +60,7 @@ impl Door {
     }
 }
 
-struct Closed<'a>(&'a Door);
+struct Closed<'a>(&'a TransferGate);
 
 impl Drop for Closed<'_> {
     fn drop(&mut self) {
@@ -70,7 +70,7 @@ impl Drop for Closed<'_> {
 
 /// A candidate target of a leadership transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Heir {
+pub struct TransferTarget {
     /// The replica id.
     pub replica: u64,
     /// The replica's node.
@@ -84,7 +84,7 @@ pub struct Heir {
 impl Group {
     /// Returns the other voters, best transfer target first, or none if this replica is not the leader. Each group
     /// breaks ties differently, so that one node does not inherit all leaderships of another.
-    pub fn heirs(&self) -> Vec<Heir> {
+    pub fn transfer_targets(&self) -> Vec<TransferTarget> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let Some(replication) = &metrics.replication else {
@@ -93,10 +93,10 @@ impl Group {
         let last = metrics.last_log_index.unwrap_or(0);
         let membership = &metrics.membership_config;
         let voters = membership.voter_ids().filter(|id| *id != self.replica());
-        let mut heirs: Vec<Heir> = voters
+        let mut transfer_targets: Vec<TransferTarget> = voters
             .filter_map(|id| {
                 let matched = replication.get(&id).copied().flatten();
-                Some(Heir {
+                Some(TransferTarget {
                     replica: id,
                     node: membership.get_node(&id)?.node,
                     behind: last.saturating_sub(matched.map_or(0, |matched| matched.index)),
@@ -104,11 +104,11 @@ impl Group {
                 })
             })
             .collect();
-        heirs.sort_unstable_by_key(|heir| heir.replica);
-        let first = self.id() as usize % heirs.len().max(1);
-        heirs.rotate_left(first);
-        heirs.sort_by_key(|heir| (heir.behind.saturating_sub(NEARLY_ENTRIES), heir.space));
-        heirs
+        transfer_targets.sort_unstable_by_key(|transfer_target| transfer_target.replica);
+        let first = self.id() as usize % transfer_targets.len().max(1);
+        transfer_targets.rotate_left(first);
+        transfer_targets.sort_by_key(|transfer_target| (transfer_target.behind.saturating_sub(NEARLY_ENTRIES), transfer_target.space));
+        transfer_targets
     }
 
     /// Transfers leadership to another voter, and waits for a new leader, which is normally that voter.
@@ -124,21 +124,21 @@ impl Group {
     ) -> BoxFuture<'_, Result<Leadership, TransferError>> {
         Box::pin(async move {
             let begun = Instant::now();
-            let handed = self.hand_to(to, limit).await;
+            let handed = self.transfer_to(to, limit).await;
             metrics::transfer(begun.elapsed(), handed.is_ok());
             handed
         })
     }
 
-    async fn hand_to(&self, to: u64, limit: Duration) -> Result<Leadership, TransferError> {
+    async fn transfer_to(&self, to: u64, limit: Duration) -> Result<Leadership, TransferError> {
         let mut leadership = self.watch_leadership();
         if !leadership.borrow().here {
             return Err(TransferError::NotLeader);
         }
-        if !self.heirs().iter().any(|heir| heir.replica == to) {
+        if !self.transfer_targets().iter().any(|transfer_target| transfer_target.replica == to) {
             return Err(TransferError::NoVoter);
         }
-        let _closed = self.door.close().ok_or(TransferError::UnderWay)?;
+        let _closed = self.transfer_gate.close().ok_or(TransferError::UnderWay)?;
         let caught_up = timeout_at(Instant::now() + CATCH_UP, self.caught_up(to));
         if !planted::is(planted::TRANSFER_TO_ONE_BEHIND) && caught_up.await.is_err() {
             return Err(TransferError::Behind);
@@ -181,23 +181,23 @@ impl Group {
     }
 
     /// Stops this replica from campaigning, because its node is shutting down.
-    pub(crate) fn stand_aside(&self) {
-        self.door.stands_aside.store(true, Ordering::Relaxed);
+    pub(crate) fn stop_campaigning(&self) {
+        self.transfer_gate.is_campaigning_disabled.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn stands_aside(&self) -> bool {
-        self.door.stands_aside.load(Ordering::Relaxed)
+    pub(crate) fn is_campaigning_disabled(&self) -> bool {
+        self.transfer_gate.is_campaigning_disabled.load(Ordering::Relaxed)
     }
 
     /// Transfers leadership to any voter that accepts it. Returns `false` if none does before the deadline.
-    pub(crate) async fn give_up_lead(&self, deadline: Instant) -> bool {
+    pub(crate) async fn resign_leadership(&self, deadline: Instant) -> bool {
         while self.leadership().here && Instant::now() < deadline {
-            for heir in self.heirs() {
+            for transfer_target in self.transfer_targets() {
                 let left = deadline.saturating_duration_since(Instant::now());
-                match self.transfer_lead(heir.replica, left).await {
+                match self.transfer_lead(transfer_target.replica, left).await {
                     Ok(_) => return true,
                     Err(error) => {
-                        let (group, to) = (self.id(), heir.node);
+                        let (group, to) = (self.id(), transfer_target.node);
                         tracing::debug!(group, to, %error, "leadership transfer failed");
                     }
                 }

@@ -7,7 +7,7 @@ use caucus_planted as planted;
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
-use super::expiry::Alive;
+use super::expiry::KeepAliveResult;
 use super::{Lessor, all, over, step};
 use crate::caller::Caller;
 use crate::read::{self, engine_failure};
@@ -21,13 +21,13 @@ impl Lessor {
     /// Handles a request in its own task.
     pub(crate) fn take(
         &self,
-        asked: LeaseCall,
+        request: LeaseCall,
         rules_version: u64,
         deadline: Instant,
         caller: Caller,
     ) {
         let arrived = Instant::now();
-        let Some(call) = asked.call else {
+        let Some(call) = request.call else {
             return caller.fail(Failure::Invalid("unknown lease request".to_owned()));
         };
         if let Err(failure) = self.check(&call, rules_version) {
@@ -92,7 +92,7 @@ impl Lessor {
         };
         // Check again: the leases may have moved before the confirmation.
         self.check(&call, rules_version)?;
-        let (answer, asked) = match &call {
+        let (answer, request) = match &call {
             Call::KeepAlive(named) => {
                 // Run concurrently, so that logged renewals share log entries.
                 let each = named.ids.iter();
@@ -110,13 +110,13 @@ impl Lessor {
                 return self.now(term, all.into_iter().map(|(id, _)| id));
             }
             Call::Revoke(id) => (self.revoke(term, *id, deadline).await?, 1),
-            Call::Attached(asked) => {
-                self.attaching_over(asked.id).await;
-                return self.attached(asked);
+            Call::Attached(request) => {
+                self.wait_for_attaches(request.id).await;
+                return self.attached(request);
             }
         };
         // A missing lease may have moved in the meantime and still be alive.
-        if matches!(&answer, ReplyBody::Leases(found) if found.leases.len() < asked) {
+        if matches!(&answer, ReplyBody::Leases(found) if found.leases.len() < request) {
             self.check(&call, rules_version)?;
         }
         Ok(answer)
@@ -140,8 +140,8 @@ impl Lessor {
             settled.borrow_and_update();
             let found = self.with(term, |expiry| expiry.keep_alive(id, arrived));
             match found.ok_or_else(over)? {
-                Alive::Gone => return Ok(None),
-                Alive::Prolonged { ttl } => {
+                KeepAliveResult::Gone => return Ok(None),
+                KeepAliveResult::Renewed { ttl } => {
                     self.parts.replica.meters.keepalives.increment(1);
                     return Ok(Some(LeaseNow {
                         id,
@@ -150,8 +150,8 @@ impl Lessor {
                         ..LeaseNow::default()
                     }));
                 }
-                Alive::Busy => _ = settled.changed().await,
-                Alive::Renew { grant } => {
+                KeepAliveResult::Busy => _ = settled.changed().await,
+                KeepAliveResult::Renew { grant } => {
                     let this = self.clone();
                     // Spawn the renewal, so that it completes even if the caller is cancelled.
                     let renewing = tokio::spawn(async move {
@@ -225,7 +225,7 @@ impl Lessor {
 
     /// Waits until no prepared transaction attaches a key to the lease. The client of such a transaction may already
     /// have seen it commit.
-    async fn attaching_over(&self, id: u64) {
+    async fn wait_for_attaches(&self, id: u64) {
         let lock = leases::lock_key(id);
         let prepared = self.parts.replica.published.prepared();
         while let Some(attempt) = prepared.holds_key(&lock) {
@@ -233,14 +233,14 @@ impl Lessor {
         }
     }
 
-    fn attached(&self, asked: &AttachedTo) -> Result<ReplyBody, Failure> {
-        let limit = (asked.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
+    fn attached(&self, request: &AttachedTo) -> Result<ReplyBody, Failure> {
+        let limit = (request.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
         let view = self.parts.replica.group.view();
         let snapshot = view.engine().snapshot();
         let (reader, storage) = (snapshot.as_ref(), view.storage());
         // Read from the same snapshot as the keys: vnodes that had left by then are already in another group.
         let left = last_left(reader, storage).map_err(engine_failure)?;
-        let (found, more) = leases::attached(reader, storage, asked.id, &asked.start, limit)
+        let (found, more) = leases::attached(reader, storage, request.id, &request.start, limit)
             .map_err(engine_failure)?;
         let scope = self.parts.replica.published.scope();
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;

@@ -33,7 +33,7 @@ use crate::state::leases;
 const KEYS_MAX: usize = 1000;
 
 /// A lease to end: its id and its grant revision.
-pub(super) type Ending = (u64, u64);
+pub(super) type LeaseToEnd = (u64, u64);
 
 impl Lessor {
     /// Ends leases, skipping those that are gone. Safe to restart at any step. If the batch has more keys than one
@@ -41,7 +41,7 @@ impl Lessor {
     pub(super) async fn end(
         &self,
         term: u64,
-        leases: &[Ending],
+        leases: &[LeaseToEnd],
         deadline: Instant,
     ) -> Result<(), Failure> {
         let mut by_steps = false;

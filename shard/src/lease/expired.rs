@@ -13,25 +13,25 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::ending::Ending;
-use super::{AGAIN_AFTER, Lessor, STEP_WAIT};
+use super::ending::LeaseToEnd;
+use super::{RETRY_DELAY, Lessor, STEP_WAIT};
 
 /// The maximum number of leases per batch: large enough to amortize an entry, and small enough not to delay other
 /// writes for long.
-const TOGETHER_MAX: usize = 112;
+const BATCH_LEASES_MAX: usize = 112;
 /// The timeout of a batch. It bounds how long other leases wait for one whose keys are in a group without a leader.
 /// Completed steps are not repeated.
-const TOGETHER_WAIT: Duration = Duration::from_secs(2);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leases that expired in one term and are waiting to be ended.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct ExpiredLeases {
     term: u64,
-    leases: VecDeque<Ending>,
+    leases: VecDeque<LeaseToEnd>,
 }
 
 impl Lessor {
-    fn expired(&self) -> MutexGuard<'_, Queue> {
+    fn expired(&self) -> MutexGuard<'_, ExpiredLeases> {
         self.parts
             .expired
             .lock()
@@ -39,7 +39,7 @@ impl Lessor {
     }
 
     /// Queues expired leases to be ended in the background.
-    pub(super) fn end_soon(&self, term: u64, leases: Vec<Ending>) {
+    pub(super) fn end_soon(&self, term: u64, leases: Vec<LeaseToEnd>) {
         if leases.is_empty() {
             return;
         }
@@ -49,7 +49,7 @@ impl Lessor {
             let mut queue = self.expired();
             if queue.term != term {
                 // Leases that expired in another term cannot be ended in this one.
-                *queue = Queue {
+                *queue = ExpiredLeases {
                     term,
                     leases: VecDeque::new(),
                 };
@@ -66,9 +66,9 @@ impl Lessor {
             return;
         };
         loop {
-            let some: Vec<Ending> = {
+            let some: Vec<LeaseToEnd> = {
                 let mut queue = self.expired();
-                let count = queue.leases.len().min(TOGETHER_MAX);
+                let count = queue.leases.len().min(BATCH_LEASES_MAX);
                 match queue.term == term {
                     true => queue.leases.drain(..count).collect(),
                     false => Vec::new(),
@@ -77,7 +77,7 @@ impl Lessor {
             if some.is_empty() {
                 return;
             }
-            let deadline = Instant::now() + TOGETHER_WAIT;
+            let deadline = Instant::now() + BATCH_TIMEOUT;
             if let Err(failure) = self.end(term, &some, deadline).await {
                 let group = self.parts.replica.group.id();
                 tracing::debug!(
@@ -97,15 +97,15 @@ impl Lessor {
     }
 
     /// Ends one lease, retrying with backoff.
-    async fn end_alone(&self, term: u64, lease: Ending) {
-        let mut again = AGAIN_AFTER;
+    async fn end_alone(&self, term: u64, lease: LeaseToEnd) {
+        let mut again = RETRY_DELAY;
         while self.with(term, |_| ()).is_some() {
             // Hold the permit for one attempt only, so that leases with keys in an unavailable group do not block
             // others.
             let Ok(place) = self.parts.alone.acquire().await else {
                 return;
             };
-            let deadline = Instant::now() + TOGETHER_WAIT;
+            let deadline = Instant::now() + BATCH_TIMEOUT;
             match self.end(term, &[lease], deadline).await {
                 Ok(()) => break,
                 Err(failure) => {

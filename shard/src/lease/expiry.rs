@@ -22,12 +22,12 @@ const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// The leases of a group in one term of its leader.
 pub(super) struct ExpiryQueue {
     pub(super) term: u64,
-    leases: HashMap<u64, Live>,
+    leases: HashMap<u64, LeaseTimer>,
     /// Timers by time, id and grant. An entry is valid only if it matches the lease's `place`.
     due: BinaryHeap<Reverse<(Instant, u64, u64)>>,
 }
 
-struct Live {
+struct LeaseTimer {
     grant: u64,
     ttl: Duration,
     until: Instant,
@@ -52,9 +52,9 @@ pub(super) enum Due {
 
 /// The result of a keepalive.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Alive {
+pub(super) enum KeepAliveResult {
     /// The lease has its full TTL again.
-    Prolonged { ttl: Duration },
+    Renewed { ttl: Duration },
     /// The lease has its full TTL again once a renewal is logged.
     Renew { grant: u64 },
     /// Another operation is in flight; retry later.
@@ -63,14 +63,14 @@ pub(super) enum Alive {
     Gone,
 }
 
-impl Live {
-    fn new(lease: &Lease, now: Instant) -> Live {
+impl LeaseTimer {
+    fn new(lease: &Lease, now: Instant) -> LeaseTimer {
         let ttl = Duration::from_secs(lease.ttl_s).min(FOREVER);
         let recorded = match lease.rest_ms {
             0 => ttl,
             rest => Duration::from_millis(rest).min(ttl),
         };
-        Live {
+        LeaseTimer {
             grant: lease.grant,
             ttl,
             // A lease that is ending has no time left.
@@ -113,7 +113,7 @@ impl ExpiryQueue {
             due: BinaryHeap::with_capacity(leases.len()),
         };
         for (id, lease) in leases {
-            let mut live = Live::new(&lease, now);
+            let mut live = LeaseTimer::new(&lease, now);
             if planted::is(planted::LEASE_SHORTENED_BY_NEW_LEADER) {
                 live.until = now + live.recorded / 2;
             }
@@ -122,7 +122,7 @@ impl ExpiryQueue {
         expiry
     }
 
-    fn take(&mut self, id: u64, live: Live) {
+    fn take(&mut self, id: u64, live: LeaseTimer) {
         self.leases.insert(id, live);
         self.place(id);
     }
@@ -152,7 +152,7 @@ impl ExpiryQueue {
     }
 
     /// Updates the queue with applied lease changes.
-    pub(super) fn hear(&mut self, news: Vec<(u64, Option<Lease>)>, now: Instant) {
+    pub(super) fn apply_changes(&mut self, news: Vec<(u64, Option<Lease>)>, now: Instant) {
         for (id, lease) in news {
             match lease {
                 None => _ = self.leases.remove(&id),
@@ -167,7 +167,7 @@ impl ExpiryQueue {
                             self.place(id);
                         }
                     }
-                    Some(_) | None => self.take(id, Live::new(&lease, now)),
+                    Some(_) | None => self.take(id, LeaseTimer::new(&lease, now)),
                 },
             }
         }
@@ -181,7 +181,7 @@ impl ExpiryQueue {
             }
             self.due.pop();
             let live = self.leases.get_mut(&id);
-            let is_place = |live: &&mut Live| live.grant == grant && live.place == Some(at);
+            let is_place = |live: &&mut LeaseTimer| live.grant == grant && live.place == Some(at);
             let Some(live) = live.filter(is_place) else {
                 continue;
             };
@@ -213,25 +213,25 @@ impl ExpiryQueue {
     }
 
     /// Handles a keepalive. Leadership must have been confirmed after `arrived`.
-    pub(super) fn keep_alive(&mut self, id: u64, arrived: Instant) -> Alive {
+    pub(super) fn keep_alive(&mut self, id: u64, arrived: Instant) -> KeepAliveResult {
         let Some(live) = self.leases.get_mut(&id) else {
-            return Alive::Gone;
+            return KeepAliveResult::Gone;
         };
         if (live.ends || live.busy) && planted::is(planted::KEEPALIVE_OF_ENDING) {
-            return Alive::Prolonged { ttl: live.ttl };
+            return KeepAliveResult::Renewed { ttl: live.ttl };
         }
         if live.ends {
-            return Alive::Gone;
+            return KeepAliveResult::Gone;
         }
         if live.busy {
-            return Alive::Busy;
+            return KeepAliveResult::Busy;
         }
         if live.is_checkpointed && !planted::is(planted::RENEWAL_NOT_LOGGED) {
             live.busy = true;
-            return Alive::Renew { grant: live.grant };
+            return KeepAliveResult::Renew { grant: live.grant };
         }
         live.until = live.until.max(arrived + live.ttl);
-        Alive::Prolonged { ttl: live.ttl }
+        KeepAliveResult::Renewed { ttl: live.ttl }
     }
 
     /// Completes a logged renewal. Returns whether the lease has its full TTL again.
@@ -270,7 +270,7 @@ impl ExpiryQueue {
         self.end_turn(id, grant, |_| {});
     }
 
-    fn end_turn(&mut self, id: u64, grant: u64, change: impl FnOnce(&mut Live)) {
+    fn end_turn(&mut self, id: u64, grant: u64, change: impl FnOnce(&mut LeaseTimer)) {
         if let Some(live) = self.leases.get_mut(&id).filter(|live| live.grant == grant) {
             change(live);
             live.busy = false;
@@ -317,20 +317,20 @@ mod tests {
             None,
             "the expiry is already in flight"
         );
-        assert_eq!(expiry.keep_alive(7, begun + 2 * S), Alive::Busy);
+        assert_eq!(expiry.keep_alive(7, begun + 2 * S), KeepAliveResult::Busy);
         // The expiry failed, so the lease is due again.
         expiry.release(7, 3);
         let again = expiry.next_due(begun + 10 * S);
         assert_eq!(again, Some((7, Due::End { grant: 3 })));
-        expiry.hear(vec![(7, None)], begun);
-        assert_eq!(expiry.keep_alive(7, begun), Alive::Gone);
+        expiry.apply_changes(vec![(7, None)], begun);
+        assert_eq!(expiry.keep_alive(7, begun), KeepAliveResult::Gone);
         assert_eq!(expiry.len(), 0);
     }
 
     #[test]
     fn keepalive_counts_from_its_arrival() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 1))]);
-        let prolonged = Alive::Prolonged { ttl: S };
+        let prolonged = KeepAliveResult::Renewed { ttl: S };
         assert_eq!(expiry.keep_alive(7, begun + 900 * MS), prolonged);
         // An earlier keepalive that is processed late does not shorten the lease.
         assert_eq!(expiry.keep_alive(7, begun + 100 * MS), prolonged);
@@ -345,14 +345,14 @@ mod tests {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 8))]);
         let checkpoint = |rest| Some((7, Due::Checkpoint { grant: 3, rest }));
         assert_eq!(expiry.next_due(begun + 4 * S), checkpoint(4 * S));
-        assert_eq!(expiry.keep_alive(7, begun + 4 * S), Alive::Busy);
+        assert_eq!(expiry.keep_alive(7, begun + 4 * S), KeepAliveResult::Busy);
         expiry.checkpointed(7, 3, Some(4 * S));
         assert_eq!(expiry.next_due(begun + 6 * S), checkpoint(2 * S));
         expiry.checkpointed(7, 3, Some(2 * S));
         // The renewal is logged, because a new leader would use the checkpoint.
         assert_eq!(
             expiry.keep_alive(7, begun + 7 * S),
-            Alive::Renew { grant: 3 }
+            KeepAliveResult::Renew { grant: 3 }
         );
         assert!(expiry.renewed(7, 3, begun + 7 * S, true));
         assert_eq!(expiry.next_due(begun + 10 * S), None);
@@ -361,7 +361,7 @@ mod tests {
         // The checkpoint may have been applied.
         assert_eq!(
             expiry.keep_alive(7, begun + 12 * S),
-            Alive::Renew { grant: 3 }
+            KeepAliveResult::Renew { grant: 3 }
         );
         assert!(!expiry.renewed(7, 3, begun + 12 * S, false));
         assert_eq!(expiry.rest(7, begun + 12 * S), Some(3 * S));
@@ -380,8 +380,8 @@ mod tests {
         let (mut expiry, begun) = expiry(&[(7, half), (8, ending), (9, lease(5, 8))]);
         assert_eq!(expiry.rest(7, begun), Some(1500 * MS));
         assert_eq!(expiry.rest(9, begun), Some(8 * S));
-        assert_eq!(expiry.keep_alive(8, begun), Alive::Gone);
-        assert_eq!(expiry.keep_alive(7, begun), Alive::Renew { grant: 3 });
+        assert_eq!(expiry.keep_alive(8, begun), KeepAliveResult::Gone);
+        assert_eq!(expiry.keep_alive(7, begun), KeepAliveResult::Renew { grant: 3 });
         let ended = expiry.next_due(begun + 200 * MS);
         assert_eq!(ended, Some((8, Due::End { grant: 4 })));
     }
@@ -400,8 +400,8 @@ mod tests {
             if !claimed_for_long {
                 expiry.release(7, 3);
             }
-            expiry.hear(vec![(7, Some(ending.clone()))], begun + S);
-            assert_eq!(expiry.keep_alive(7, begun + S), Alive::Gone);
+            expiry.apply_changes(vec![(7, Some(ending.clone()))], begun + S);
+            assert_eq!(expiry.keep_alive(7, begun + S), KeepAliveResult::Gone);
             if claimed_for_long {
                 assert_eq!(expiry.next_due(begun + 2 * S), None);
                 expiry.release(7, 3);
@@ -416,7 +416,7 @@ mod tests {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 1))]);
         assert_eq!(expiry.claim(7), Some(Some(3)));
         assert_eq!(expiry.claim(7), Some(None));
-        expiry.hear(vec![(7, Some(lease(9, 1)))], begun + S);
+        expiry.apply_changes(vec![(7, Some(lease(9, 1)))], begun + S);
         // These calls refer to the previous grant.
         expiry.release(7, 3);
         expiry.checkpointed(7, 3, Some(MS));
@@ -432,8 +432,8 @@ mod tests {
     fn timers_of_removed_leases_are_purged() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 86_400))]);
         for grant in 0..10_000 {
-            expiry.hear(vec![(8, Some(lease(grant, 86_400)))], begun);
-            expiry.hear(vec![(8, None)], begun);
+            expiry.apply_changes(vec![(8, Some(lease(grant, 86_400)))], begun);
+            expiry.apply_changes(vec![(8, None)], begun);
         }
         assert!(expiry.due.len() <= DUE_SPARE + 3, "{}", expiry.due.len());
         let due = expiry.next_due(begun + 100_000 * S);
@@ -445,7 +445,7 @@ mod tests {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 4))]);
         for second in 0..100 {
             let now = begun + second * S;
-            assert_eq!(expiry.keep_alive(7, now), Alive::Prolonged { ttl: 4 * S });
+            assert_eq!(expiry.keep_alive(7, now), KeepAliveResult::Renewed { ttl: 4 * S });
             assert_eq!(expiry.next_due(now), None);
             assert_eq!(expiry.due.len(), 1);
         }

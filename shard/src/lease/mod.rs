@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::expiry::{Due, ExpiryQueue};
 use crate::metrics;
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 
 /// The maximum number of concurrent expiry batches per group. The limit lets other writes through.
@@ -46,7 +46,7 @@ const CHECKPOINTS_MAX: usize = 256;
 /// The maximum number of concurrent requests from routers.
 const CALLS_MAX: usize = 16_384;
 /// The delay before a retry.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The timeout of one step through the log.
 const STEP_WAIT: Duration = Duration::from_secs(10);
 /// The maximum time for which the loop sleeps.
@@ -55,11 +55,11 @@ const IDLE: Duration = Duration::from_secs(3600);
 /// The leases of one group. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Lessor {
-    parts: Arc<Parts>,
+    parts: Arc<Inner>,
 }
 
-struct Parts {
-    replica: Arc<Replica>,
+struct Inner {
+    replica: Arc<LocalReplica>,
     txns: TxnCoordinator,
     alive: Gauge,
     /// This group's share of the `alive` gauge.
@@ -67,7 +67,7 @@ struct Parts {
     expiry: Mutex<Option<ExpiryQueue>>,
     /// Changes whenever an in-flight operation on a lease finishes.
     settled: watch::Sender<u64>,
-    expired: Mutex<expired::Queue>,
+    expired: Mutex<expired::ExpiredLeases>,
     together: Arc<Semaphore>,
     alone: Arc<Semaphore>,
     checkpoints: Arc<Semaphore>,
@@ -75,9 +75,9 @@ struct Parts {
 }
 
 impl Lessor {
-    pub(crate) fn new(replica: Arc<Replica>, txns: TxnCoordinator) -> Lessor {
+    pub(crate) fn new(replica: Arc<LocalReplica>, txns: TxnCoordinator) -> Lessor {
         Lessor {
-            parts: Arc::new(Parts {
+            parts: Arc::new(Inner {
                 alive: metrics::leases(),
                 counted: AtomicUsize::new(0),
                 replica,
@@ -100,7 +100,7 @@ impl Lessor {
             let now = *leadership.borrow_and_update();
             if now.here {
                 self.lead(now.term, &mut leadership).await;
-                self.parts.replica.published.leases().end_news();
+                self.parts.replica.published.leases().stop_tracking();
                 *self.lock() = None;
                 self.count(0);
                 self.settle();
@@ -123,9 +123,9 @@ impl Lessor {
             if !still(&leadership.borrow_and_update()) {
                 return;
             }
-            _ = timeout(AGAIN_AFTER, leadership.changed()).await;
+            _ = timeout(RETRY_DELAY, leadership.changed()).await;
         }
-        let leases = self.parts.replica.published.leases().begin_news();
+        let leases = self.parts.replica.published.leases().start_tracking();
         *self.lock() = Some(ExpiryQueue::new(term, leases, Instant::now()));
         let mut settled = self.parts.settled.subscribe();
         loop {
@@ -150,7 +150,7 @@ impl Lessor {
         let mut guard = self.lock();
         let expiry = guard.as_mut()?;
         let now = Instant::now();
-        expiry.hear(self.parts.replica.published.leases().news(), now);
+        expiry.apply_changes(self.parts.replica.published.leases().news(), now);
         let mut over = Vec::new();
         while let Some((id, due)) = expiry.next_due(now) {
             match due {
@@ -198,7 +198,7 @@ impl Lessor {
     fn with<T>(&self, term: u64, work: impl FnOnce(&mut ExpiryQueue) -> T) -> Option<T> {
         let mut guard = self.lock();
         let expiry = guard.as_mut().filter(|expiry| expiry.term == term)?;
-        expiry.hear(self.parts.replica.published.leases().news(), Instant::now());
+        expiry.apply_changes(self.parts.replica.published.leases().news(), Instant::now());
         Some(work(expiry))
     }
 

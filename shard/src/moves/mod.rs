@@ -32,24 +32,24 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::receive::{PartOrder, receive};
 use self::send::Sender;
-use crate::Activations;
+use crate::PlacementReporter;
 use crate::read;
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::state::MoveStep;
 use crate::txn::TxnCoordinator;
 
 /// The delay before a retry.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The pause between the entries of a multi-entry step, which lets other writes through.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 /// The timeout of a request to another group.
-const ASK_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The task that drives moves on one replica.
 pub(crate) struct Mover {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<LocalReplica>,
     pub(crate) txns: TxnCoordinator,
-    pub(crate) placement: Arc<dyn Activations>,
+    pub(crate) placement: Arc<dyn PlacementReporter>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// See [`Options::move_bytes_per_second`](crate::Options::move_bytes_per_second).
     pub(crate) bytes_per_second: u64,
@@ -78,7 +78,7 @@ impl Mover {
                 Err(failure) => {
                     let group = self.replica.group.id();
                     tracing::debug!(group, ?failure, "vnode move failed; will retry");
-                    AGAIN_AFTER
+                    RETRY_DELAY
                 }
             };
             let changed = async {
@@ -129,7 +129,7 @@ impl Mover {
             } else if *number > self.replica.published.taken() {
                 // The source group also requests this step, if it is available.
                 self.txns
-                    .take_vnodes(*number, Instant::now() + ASK_WITHIN)
+                    .take_vnodes(*number, Instant::now() + REQUEST_TIMEOUT)
                     .await?;
             }
         }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caller::Caller;
 use crate::read;
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::state::MoveStep;
 use crate::txn::TxnCoordinator;
 
@@ -23,7 +23,7 @@ const BEHIND_MAX: u64 = 128;
 /// The maximum throttling delay. The sender treats a leader that is silent for longer as lost.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The interval between checks of the slowest replica.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Orders the parts of a sender. Several parts are in flight at a time and may arrive out of order.
 pub(crate) struct PartOrder {
@@ -72,13 +72,13 @@ impl PartOrder {
 
 /// Handles a request from the source group's leader.
 pub(crate) async fn receive(
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     txns: TxnCoordinator,
-    asked: MoveCall,
+    request: MoveCall,
     deadline: Instant,
     caller: Caller,
 ) {
-    let stepped = timeout_at(deadline, step(&replica, &txns, asked, deadline)).await;
+    let stepped = timeout_at(deadline, step(&replica, &txns, request, deadline)).await;
     match stepped.unwrap_or(Err(Failure::Deadline { unknown: true })) {
         Ok(stepped) => {
             let result = stepped.into();
@@ -89,12 +89,12 @@ pub(crate) async fn receive(
 }
 
 async fn step(
-    replica: &Replica,
+    replica: &LocalReplica,
     txns: &TxnCoordinator,
-    asked: MoveCall,
+    request: MoveCall,
     deadline: Instant,
 ) -> Result<Stepped, Failure> {
-    match asked.call {
+    match request.call {
         Some(Call::Adopt(adopt)) => {
             let confirmed = replica.group.confirm().await;
             let term = confirmed.map_err(read::failure)?.term;
@@ -106,7 +106,7 @@ async fn step(
             }
             Ok(stepped)
         }
-        Some(Call::Content(content)) => take_in(replica, content).await,
+        Some(Call::Content(content)) => propose_content(replica, content).await,
         Some(Call::Take(number)) => match txns.take_vnodes(number, deadline).await {
             Ok(()) => Ok(Stepped::Done),
             Err(Failure::Conflict) => Ok(Stepped::Refused),
@@ -125,7 +125,7 @@ fn stepped(step: Option<MoveStep>) -> Stepped {
 }
 
 /// Proposes a part. No leadership confirmation is needed, because only the leader can commit the entry.
-async fn take_in(replica: &Replica, mut content: Content) -> Result<Stepped, Failure> {
+async fn propose_content(replica: &LocalReplica, mut content: Content) -> Result<Stepped, Failure> {
     let space = replica.group.space();
     if space.quorum.max(space.leader) != SpaceState::Ok {
         return Err(Failure::NoSpace(caucus_api::FullNodes(space.short_nodes)));
@@ -141,7 +141,7 @@ async fn take_in(replica: &Replica, mut content: Content) -> Result<Stepped, Fai
     let taken_in = stepped(answer.await?.take());
     let until = Instant::now() + WAIT_MAX;
     while !is_urgent && replica.group.behind() > BEHIND_MAX && Instant::now() < until {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(taken_in)
 }

@@ -17,7 +17,7 @@ use prost::Message;
 
 use super::{Mover, no_placement};
 use crate::read::{self, engine_failure};
-use crate::state::rules::Search;
+use crate::state::rules::RelocationSearch;
 
 impl Mover {
     /// Performs this group's part of a change of the routing rules.
@@ -82,7 +82,7 @@ impl Mover {
             found: found.unwrap_or_default(),
             is_closed: change.is_closing,
         };
-        match self.placement.tell_of_rules(news).await {
+        match self.placement.report_rules(news).await {
             true => Ok(()),
             false => Err(no_placement()),
         }
@@ -102,7 +102,7 @@ impl Mover {
         let vnodes = published.occupied().intersection(vnodes);
         let (rules, others) = (rules.clone(), others.clone());
         let search = move || {
-            let search = Search {
+            let search = RelocationSearch {
                 reader: snapshot.as_ref(),
                 storage,
                 compacted,

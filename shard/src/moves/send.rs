@@ -15,9 +15,9 @@ use caucus_ring::{ClusterMap, VnodeMove};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{AGAIN_AFTER, ASK_WITHIN, Mover, no_placement};
+use super::{RETRY_DELAY, REQUEST_TIMEOUT, Mover, no_placement};
 use crate::read::engine_failure;
-use crate::state::departure::{Departure, Granted, unpacked_bytes};
+use crate::state::departure::{Departure, LeaseGrantId, unpacked_bytes};
 use crate::txn::TxnCoordinator;
 
 /// The vnodes are frozen once a pass has copied no more than this.
@@ -25,7 +25,7 @@ const LAST_BYTES: usize = 256 << 10;
 /// The vnodes are also frozen after this many passes, because they change as fast as they are copied.
 const PASSES_MAX: usize = 20;
 /// The maximum freeze time. A move that has not finished by then restarts.
-const STILL_MAX: Duration = Duration::from_millis(1500);
+const FREEZE_MAX: Duration = Duration::from_millis(1500);
 /// The backoff after a move was aborted because the destination lacks disk space.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(10);
 /// The maximum number of leases registered in one transaction.
@@ -35,18 +35,18 @@ const PARTS_MAX: usize = 4;
 /// The interval of progress messages in the log.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// The maximum pause between parts.
-const REST_MAX: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Paces a copy while the vnodes are served. Clients write to the same disks, so the time by which a part exceeds the
 /// fastest part has delayed them too. The next part waits for that excess.
-struct Pace {
+struct CopyPace {
     next: Instant,
     quickest: Duration,
 }
 
-impl Pace {
-    fn new() -> Pace {
-        Pace {
+impl CopyPace {
+    fn new() -> CopyPace {
+        CopyPace {
             next: Instant::now(),
             quickest: Duration::MAX,
         }
@@ -55,7 +55,7 @@ impl Pace {
     /// Records the latency of a part.
     fn note(&mut self, took: Duration) {
         self.quickest = self.quickest.min(took);
-        let rest = (took - self.quickest).min(REST_MAX);
+        let rest = (took - self.quickest).min(PAUSE_MAX);
         self.next = self.next.max(Instant::now() + rest);
     }
 
@@ -78,11 +78,11 @@ pub(super) struct Sender<'a> {
     /// The number of the next part.
     part: u64,
     /// Set while the vnodes are served; the copy is not paced during the freeze.
-    pace: Option<Pace>,
+    pace: Option<CopyPace>,
     /// The in-flight parts, which resolve to their result and latency.
     sent: JoinSet<(Result<Stepped, Failure>, Duration)>,
     /// Leases whose home groups know that the destination has keys attached to them.
-    registered: BTreeSet<Granted>,
+    registered: BTreeSet<LeaseGrantId>,
 }
 
 impl<'a> Sender<'a> {
@@ -113,24 +113,24 @@ impl<'a> Sender<'a> {
         let is_flipped = match here.frozen.contains_key(&self.number) {
             _ if self.known.is_flipped => true,
             // An earlier attempt froze the vnodes and may have requested the flip.
-            true => self.take_back(Step::Again).await?,
-            false => self.carry().await?,
+            true => self.roll_back(Step::Again).await?,
+            false => self.copy_and_flip().await?,
         };
         match is_flipped {
-            true => self.give().await,
+            true => self.complete().await,
             // The move was cancelled, or restarted under a new number that the next map shows.
             false => Ok(()),
         }
     }
 
     /// Copies the vnodes, the last pass while they are frozen. Returns whether ownership flipped to the destination.
-    async fn carry(&mut self) -> Result<bool, Failure> {
-        let told = match self.tell().await {
+    async fn copy_and_flip(&mut self) -> Result<bool, Failure> {
+        let copy = match self.copy_while_serving().await {
             Err(Failure::NoSpace(_)) => return self.give_up().await,
-            told => told?,
+            copy => copy?,
         };
         let begun = Instant::now();
-        let finished = timeout(STILL_MAX, self.finish(told)).await;
+        let finished = timeout(FREEZE_MAX, self.finish(copy)).await;
         if let Ok(Err(Failure::NoSpace(_))) = finished {
             return self.give_up().await;
         }
@@ -141,7 +141,7 @@ impl<'a> Sender<'a> {
             }
             Ok(Err(_)) | Err(_) => false,
         };
-        if !flipped && !self.take_back(Step::Again).await? {
+        if !flipped && !self.roll_back(Step::Again).await? {
             tracing::info!(number = self.number, ?finished, "restarting a vnode move");
             return Ok(false);
         }
@@ -153,7 +153,7 @@ impl<'a> Sender<'a> {
     /// Aborts a move whose destination lacks disk space. Backs off, because the same move may be planned again
     /// immediately.
     async fn give_up(&self) -> Result<bool, Failure> {
-        let is_flipped = self.take_back(Step::Abort).await?;
+        let is_flipped = self.roll_back(Step::Abort).await?;
         if !is_flipped {
             sleep(NO_SPACE_PAUSE).await;
         }
@@ -161,7 +161,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Rolls the move back unless ownership has already flipped. Returns whether it has flipped.
-    async fn take_back(&self, step: Step) -> Result<bool, Failure> {
+    async fn roll_back(&self, step: Step) -> Result<bool, Failure> {
         loop {
             match self.mover.placement.step_move(self.number, step).await {
                 Some(State::Flipped) => return Ok(true),
@@ -174,18 +174,18 @@ impl<'a> Sender<'a> {
                     if !leadership.here || leadership.term != self.term {
                         return Err(no_placement());
                     }
-                    sleep(AGAIN_AFTER).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
     }
 
     /// Completes a flipped move: the destination starts serving the vnodes, and the source drops them.
-    async fn give(&mut self) -> Result<(), Failure> {
+    async fn complete(&mut self) -> Result<(), Failure> {
         // The destination has all data, unless another source leader has restarted the copy in the meantime.
         while self.ask(Call::Take(self.number)).await? != Stepped::Done {
-            let told = self.tell().await?;
-            self.finish(told).await?;
+            let copy = self.copy_while_serving().await?;
+            self.finish(copy).await?;
         }
         let gone = CommandBody::LetGo(self.number);
         self.mover.settle(self.term, gone).await?;
@@ -201,7 +201,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Copies most of the data while the vnodes are served.
-    async fn tell(&mut self) -> Result<Departure, Failure> {
+    async fn copy_while_serving(&mut self) -> Result<Departure, Failure> {
         self.name = self.mover.next_sender(self.term);
         self.part = 0;
         // Parts that were sent under the previous sender id are obsolete.
@@ -218,27 +218,27 @@ impl<'a> Sender<'a> {
         let groups = (replica.group.id(), self.known.to.0);
         let vnodes = self.known.vnodes.clone();
         let (published, view) = (&replica.published, replica.group.view());
-        let mut told = Departure::new(vnodes, routing, groups, published, view);
-        self.pace = Some(Pace::new());
+        let mut copy = Departure::new(vnodes, routing, groups, published, view);
+        self.pace = Some(CopyPace::new());
         for _ in 0..PASSES_MAX {
             let bytes;
-            (told, bytes) = self.pass(told).await?;
-            let is_registered = self.register(&told).await;
+            (copy, bytes) = self.pass(copy).await?;
+            let is_registered = self.register(&copy).await;
             if is_registered && bytes <= LAST_BYTES {
                 break;
             }
             if !is_registered {
                 // The keys of leases that are ending will be deleted soon.
-                sleep(AGAIN_AFTER).await;
+                sleep(RETRY_DELAY).await;
             }
-            self.next_pass(&mut told, false)?;
+            self.next_pass(&mut copy, false)?;
         }
         self.arrived(0).await?;
-        Ok(told)
+        Ok(copy)
     }
 
     /// Freezes the vnodes and copies the remaining data.
-    async fn finish(&mut self, mut told: Departure) -> Result<(), Failure> {
+    async fn finish(&mut self, mut copy: Departure) -> Result<(), Failure> {
         self.pace = None;
         let freeze = Freeze {
             r#move: self.number,
@@ -246,18 +246,18 @@ impl<'a> Sender<'a> {
         };
         let freeze = CommandBody::Freeze(freeze);
         self.mover.settle(self.term, freeze).await?;
-        self.next_pass(&mut told, true)?;
-        let (told, _) = self.pass(told).await?;
-        if !self.register(&told).await {
+        self.next_pass(&mut copy, true)?;
+        let (copy, _) = self.pass(copy).await?;
+        if !self.register(&copy).await {
             return Err(Failure::Conflict);
         }
-        self.send(told.end().map_err(engine_failure)?).await?;
+        self.send(copy.end().map_err(engine_failure)?).await?;
         self.arrived(0).await
     }
 
-    fn next_pass(&self, told: &mut Departure, is_last: bool) -> Result<(), Failure> {
+    fn next_pass(&self, copy: &mut Departure, is_last: bool) -> Result<(), Failure> {
         let replica = &self.mover.replica;
-        let more = told.go_on(is_last, &replica.published, replica.group.view());
+        let more = copy.start_next_pass(is_last, &replica.published, replica.group.view());
         match more.map_err(engine_failure)? {
             true => Ok(()),
             // The required changes were compacted.
@@ -266,7 +266,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Runs one pass and returns the number of bytes sent.
-    async fn pass(&mut self, mut told: Departure) -> Result<(Departure, usize), Failure> {
+    async fn pass(&mut self, mut copy: Departure) -> Result<(Departure, usize), Failure> {
         let (mut bytes, mut report_at) = (0, Instant::now() + REPORT_EVERY);
         loop {
             if Instant::now() >= report_at {
@@ -276,14 +276,14 @@ impl<'a> Sender<'a> {
             }
             let engine = self.mover.replica.group.view().engine().clone();
             let read = move || {
-                let part = told.read();
-                (told, part)
+                let part = copy.read();
+                (copy, part)
             };
             let read = run_blocking(engine.as_ref(), read).await;
             let part;
-            (told, part) = read.map_err(|error| Failure::Internal(error.to_string()))?;
+            (copy, part) = read.map_err(|error| Failure::Internal(error.to_string()))?;
             let Some(content) = part.map_err(engine_failure)? else {
-                return Ok((told, bytes));
+                return Ok((copy, bytes));
             };
             bytes += unpacked_bytes(&content);
             self.send(content).await?;
@@ -348,9 +348,9 @@ impl<'a> Sender<'a> {
 
     /// Registers the destination with the home groups of leases that have keys in the moving vnodes. Returns `false` if
     /// a registration failed, for example because the lease is ending.
-    async fn register(&mut self, told: &Departure) -> bool {
-        let mut homes: BTreeMap<u32, Vec<Granted>> = BTreeMap::new();
-        for lease in told.leases().difference(&self.registered) {
+    async fn register(&mut self, copy: &Departure) -> bool {
+        let mut homes: BTreeMap<u32, Vec<LeaseGrantId>> = BTreeMap::new();
+        for lease in copy.leases().difference(&self.registered) {
             let home = self.map.owner(self.map.ring().lease_vnode(lease.0));
             if home != self.known.to {
                 homes.entry(home.0).or_default().push(*lease);
@@ -370,7 +370,7 @@ impl<'a> Sender<'a> {
         all
     }
 
-    async fn register_at(&mut self, home: u32, leases: &[Granted]) -> bool {
+    async fn register_at(&mut self, home: u32, leases: &[LeaseGrantId]) -> bool {
         let steps = leases.iter().map(|(id, grant)| {
             let step = LeaseStep {
                 group: self.known.to.0,
@@ -383,7 +383,7 @@ impl<'a> Sender<'a> {
             then: steps.collect(),
             ..Txn::default()
         };
-        let deadline = Instant::now() + ASK_WITHIN;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let done = self.mover.txns.run_txn_in(home, register, deadline).await;
         let is_done = done.is_ok_and(|done| done.problem.is_none());
         if is_done {
@@ -395,7 +395,7 @@ impl<'a> Sender<'a> {
 
 async fn ask(txns: &TxnCoordinator, to: u32, call: Call) -> Result<Stepped, Failure> {
     let ask = RequestBody::Move(MoveCall { call: Some(call) });
-    match txns.ask_group(to, ask, Instant::now() + ASK_WITHIN).await? {
+    match txns.ask_group(to, ask, Instant::now() + REQUEST_TIMEOUT).await? {
         ReplyBody::MoveStepped(stepped) => Ok(stepped.result()),
         _ => Err(Failure::Internal(
             "unexpected response to a move step".to_owned(),

@@ -11,13 +11,13 @@ use caucus_raft::Group;
 use caucus_ring::{ClusterMap, GroupId, wire};
 use prost::Message;
 
-use crate::Activations;
+use crate::PlacementReporter;
 use crate::state::ReplicaView;
 
 /// The delay before retrying a replica start or a report.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the other replicas wait for the first replica to initialize a new group before they do so themselves.
-const FIRST_WITHIN: Duration = Duration::from_secs(5);
+const FIRST_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds the first command of a group from the map.
 pub(crate) fn bootstrap(map: &ClusterMap, group: GroupId) -> Bootstrap {
@@ -46,7 +46,7 @@ pub(crate) fn members(group: &caucus_ring::Group) -> BTreeMap<u64, u32> {
 /// Bootstraps a group. A replica initializes the membership, and the leader proposes the first command and reports once
 /// it is applied. Any replica may repeat any step: all use the same members and so produce the same first entry.
 pub(crate) async fn begin(
-    activations: Arc<dyn Activations>,
+    activations: Arc<dyn PlacementReporter>,
     group: Group,
     published: Arc<ReplicaView>,
     bootstrap: Bootstrap,
@@ -58,7 +58,7 @@ pub(crate) async fn begin(
     if !first {
         // The first replica may have failed permanently.
         let begun = leadership.wait_for(|now| now.term > 0);
-        _ = tokio::time::timeout(FIRST_WITHIN, begun).await;
+        _ = tokio::time::timeout(FIRST_REPLICA_TIMEOUT, begun).await;
     }
     if leadership.borrow().term == 0
         && let Err(error) = group.initialize(members).await

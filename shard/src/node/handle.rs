@@ -13,14 +13,14 @@ use crate::caller::{Caller, queue_is_full};
 use crate::lease::Lessor;
 use crate::node::requests::read_job;
 use crate::read::{ReadJob, Reads};
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
 use crate::write::job::WriteJob;
 
 /// The queues and handlers through which requests reach one replica.
 pub(crate) struct ReplicaHandle {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<LocalReplica>,
     pub(crate) txns: TxnCoordinator,
     pub(crate) writes: mpsc::Sender<WriteJob>,
     pub(crate) reads: mpsc::Sender<ReadJob>,

@@ -14,12 +14,12 @@ pub(crate) async fn transfer(group: Group, to: u32, deadline: Instant, caller: C
     let leadership = group.leadership();
     let own = leadership.leader.filter(|_| leadership.here);
     if to != 0 && own == Some(to) {
-        return caller.answer(told(Refusal::None, own), 0);
+        return caller.answer(transfer_reply(Refusal::None, own), 0);
     }
-    let heirs = group.heirs();
-    let mut wanted = heirs.iter().filter(|heir| to == 0 || heir.node == to);
+    let transfer_targets = group.transfer_targets();
+    let mut wanted = transfer_targets.iter().filter(|heir| to == 0 || heir.node == to);
     let Some(heir) = wanted.next() else {
-        return caller.answer(told(Refusal::NoVoter, own), 0);
+        return caller.answer(transfer_reply(Refusal::NoVoter, own), 0);
     };
     let limit = deadline.saturating_duration_since(Instant::now());
     let (refusal, leader) = match group.transfer_lead(heir.replica, limit).await {
@@ -34,10 +34,10 @@ pub(crate) async fn transfer(group: Group, to: u32, deadline: Instant, caller: C
         Err(TransferError::Behind) => (Refusal::Behind, own),
         Err(TransferError::Untaken) => (Refusal::Untaken, None),
     };
-    caller.answer(told(refusal, leader), 0);
+    caller.answer(transfer_reply(refusal, leader), 0);
 }
 
-fn told(refusal: Refusal, leader: Option<u32>) -> ReplyBody {
+fn transfer_reply(refusal: Refusal, leader: Option<u32>) -> ReplyBody {
     ReplyBody::LeadTransfer(LeadTransfer {
         refusal: refusal.into(),
         leader: leader.unwrap_or(0),

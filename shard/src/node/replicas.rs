@@ -23,25 +23,25 @@ use caucus_ring::{ClusterMap, GroupId, ReplicaChange};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::Activations;
+use crate::PlacementReporter;
 use crate::caller::Caller;
 
 /// The interval between checks of a change in progress.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A learner is promoted after it has kept up for this many consecutive checks.
-const LOOKS: u32 = 4;
+const CAUGHT_UP_CHECKS: u32 = 4;
 /// The timeout of the leadership transfer when the leader itself is being removed.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A membership change of this group, according to the map.
-struct Wanted {
+struct MembershipTarget {
     change: ReplicaChange,
     /// The final voters and their nodes.
     voters: BTreeMap<u64, u32>,
 }
 
-impl Wanted {
-    fn of(map: &ClusterMap, group: u32) -> Option<Wanted> {
+impl MembershipTarget {
+    fn of(map: &ClusterMap, group: u32) -> Option<MembershipTarget> {
         let change = *map.under_way().replicas.get(&GroupId(group))?;
         let record = map.group(GroupId(group))?;
         let voters = change.voters(record);
@@ -49,7 +49,7 @@ impl Wanted {
             .replicas
             .iter()
             .map(|replica| (replica.id.0, replica.node.0));
-        Some(Wanted {
+        Some(MembershipTarget {
             change,
             voters: replicas.filter(|(id, _)| voters.contains(id)).collect(),
         })
@@ -65,18 +65,18 @@ impl Wanted {
 pub async fn follow_changes(
     group: Group,
     mut maps: watch::Receiver<Option<Arc<ClusterMap>>>,
-    placement: Arc<dyn Activations>,
+    placement: Arc<dyn PlacementReporter>,
 ) {
     let mut leadership = group.watch_leadership();
     let mut looks = 0;
     loop {
         let leads = leadership.borrow_and_update().here;
         let map = maps.borrow_and_update().clone();
-        let wanted = map.and_then(|map| Wanted::of(&map, group.id()));
+        let wanted = map.and_then(|map| MembershipTarget::of(&map, group.id()));
         let pause = match wanted.filter(|_| leads) {
             Some(wanted) => {
                 step(&group, &wanted, &*placement, &mut looks).await;
-                LOOK_EVERY
+                POLL_INTERVAL
             }
             None => {
                 looks = 0;
@@ -97,7 +97,7 @@ pub async fn follow_changes(
 }
 
 /// Takes the next step, if one is due. A failed step is retried at the next check.
-async fn step(group: &Group, wanted: &Wanted, placement: &dyn Activations, looks: &mut u32) {
+async fn step(group: &Group, wanted: &MembershipTarget, placement: &dyn PlacementReporter, looks: &mut u32) {
     let Some(seen) = group.members() else { return };
     let (number, voters) = (wanted.change.number, wanted.voters());
     if seen.voters == voters && seen.learners.is_empty() && !seen.is_joint {
@@ -122,7 +122,7 @@ async fn step(group: &Group, wanted: &Wanted, placement: &dyn Activations, looks
 
 async fn next(
     group: &Group,
-    wanted: &Wanted,
+    wanted: &MembershipTarget,
     seen: &Members,
     voters: BTreeSet<u64>,
     looks: &mut u32,
@@ -159,15 +159,15 @@ async fn next(
         return Err("no quorum of the new voters has caught up".to_owned());
     }
     *looks += 1;
-    if *looks < LOOKS {
+    if *looks < CAUGHT_UP_CHECKS {
         return Ok(());
     }
     if !voters.contains(&group.replica()) {
         // The next leader continues the change.
-        let heirs = group.heirs();
-        let heir = heirs.iter().find(|heir| voters.contains(&heir.replica));
+        let transfer_targets = group.transfer_targets();
+        let heir = transfer_targets.iter().find(|heir| voters.contains(&heir.replica));
         let heir = heir.ok_or("no replica can take over leadership")?;
-        let handed = group.transfer_lead(heir.replica, HAND_OVER_WITHIN).await;
+        let handed = group.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await;
         return handed.map(drop).map_err(|error| error.to_string());
     }
     let set = group.set_voters(voters, seen).await;

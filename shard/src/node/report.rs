@@ -11,17 +11,17 @@ use caucus_ring::{Vnode, VnodeSet};
 
 use super::handle::ReplicaHandle;
 use super::shard::Shard;
-use crate::load::{Counted, SAMPLE};
+use crate::load::{VnodeRequests, SAMPLE};
 use crate::metrics;
 
 /// The maximum number of hot keys per report.
 const KEYS_MAX: usize = 16;
 /// The timeout of a leadership transfer.
-const VOTES_WITHIN: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A group that this node leads, for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Led {
+pub struct LedGroup {
     /// The group.
     pub group: u32,
     /// The term.
@@ -32,11 +32,11 @@ pub struct Led {
 
 impl Shard {
     /// Returns the groups that this node leads.
-    pub fn led(&self) -> Vec<Led> {
+    pub fn led(&self) -> Vec<LedGroup> {
         let replicas = self.replicas();
         let led = replicas.values().filter_map(|handle| {
             let leadership = handle.replica.group.leadership();
-            leadership.here.then(|| Led {
+            leadership.here.then(|| LedGroup {
                 group: handle.replica.group.id(),
                 term: leadership.term,
                 replica: handle.replica.group.replica(),
@@ -77,24 +77,24 @@ impl Shard {
             let (reader, held) = (engine.clone(), vnodes.clone());
             let sizes = run_blocking(engine.as_ref(), move || sizes(&*reader, storage, &held));
             let sizes = sizes.await.unwrap_or_default();
-            let mut told: HashMap<Vnode, VnodeLoad> = HashMap::new();
+            let mut vnode_load: HashMap<Vnode, VnodeLoad> = HashMap::new();
             for (vnode, bytes) in vnodes.iter().zip(sizes) {
                 let values = published.value_bytes().get(&vnode).copied();
-                told.entry(vnode).or_default().bytes = bytes + values.unwrap_or(0);
+                vnode_load.entry(vnode).or_default().bytes = bytes + values.unwrap_or(0);
             }
-            for Counted {
+            for VnodeRequests {
                 vnode,
                 reads,
                 writes,
             } in counted
             {
-                let told = told.entry(vnode).or_default();
-                (told.reads, told.writes) = (rate(reads), rate(writes));
+                let vnode_load = vnode_load.entry(vnode).or_default();
+                (vnode_load.reads, vnode_load.writes) = (rate(reads), rate(writes));
             }
             load.vnodes
-                .extend(told.into_iter().map(|(vnode, told)| VnodeLoad {
+                .extend(vnode_load.into_iter().map(|(vnode, vnode_load)| VnodeLoad {
                     vnode: vnode.0.into(),
-                    ..told
+                    ..vnode_load
                 }));
             let Some(routing) = &scope.routing else {
                 continue;
@@ -106,7 +106,7 @@ impl Shard {
                     requests: rate(seen.saturating_mul(SAMPLE)),
                 }));
         }
-        load.vnodes.sort_unstable_by_key(|told| told.vnode);
+        load.vnodes.sort_unstable_by_key(|vnode_load| vnode_load.vnode);
         load.keys.sort_unstable_by(|one, other| {
             let by_requests = other.requests.total_cmp(&one.requests);
             by_requests.then_with(|| one.key.cmp(&other.key))
@@ -122,11 +122,11 @@ impl Shard {
             return;
         };
         let group = &handle.replica.group;
-        let heirs = group.heirs();
-        let heir = heirs.iter().find(|heir| heir.node == wanted.to);
+        let transfer_targets = group.transfer_targets();
+        let heir = transfer_targets.iter().find(|heir| heir.node == wanted.to);
         // A node that is short of disk space would transfer the leadership away again.
         if let Some(heir) = heir.filter(|heir| heir.space == SpaceState::Ok) {
-            let handed = group.transfer_lead(heir.replica, VOTES_WITHIN).await;
+            let handed = group.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await;
             tracing::info!(
                 group = wanted.group,
                 to = wanted.to,

@@ -14,7 +14,7 @@ use crate::state::txn;
 use crate::write::job::{Step, WriteKeys};
 
 /// A validated write.
-pub(crate) struct Checked {
+pub(crate) struct ValidatedWrite {
     pub(crate) write: Write,
     pub(crate) keys: WriteKeys,
     pub(crate) step: Option<Step>,
@@ -28,7 +28,7 @@ pub(crate) struct Checked {
 }
 
 /// Validates a write. The caller fills in the nodes of a [`Failure::NoSpace`].
-pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Checked, Failure> {
+pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<ValidatedWrite, Failure> {
     let write = Write::decode(encoded.clone())
         .map_err(|error| Failure::Invalid(format!("failed to decode the write: {error}")))?;
     let id = write
@@ -67,7 +67,7 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Checked,
         // Only the coordinator's leader creates Settle.
         Some(WriteAction::Settle(_)) | None => return Err(invalid("unknown write action")),
     };
-    Ok(Checked {
+    Ok(ValidatedWrite {
         keys,
         step,
         session: id.session,

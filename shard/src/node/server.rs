@@ -23,18 +23,18 @@ const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 /// Handles the frames of [`Service::Shard`].
 pub struct Server {
     groups: Arc<dyn Groups>,
-    sessions: Mutex<HashMap<u64, Arc<Session>>>,
+    sessions: Mutex<HashMap<u64, Arc<LinkSession>>>,
 }
 
 /// The state of one link.
-struct Session {
+struct LinkSession {
     link: Arc<Link>,
     answers: mpsc::Sender<Reply>,
     /// The in-flight scans by call id. Removing an entry cancels the scan. `None` marks a scan that is being submitted.
     scans: Mutex<HashMap<u64, Option<ScanGuard>>>,
 }
 
-impl Session {
+impl LinkSession {
     fn submit(self: Arc<Self>, groups: &dyn Groups, request: Request) {
         if !request.is_cancellable() {
             return groups.submit(request, Box::new(move |reply| self.answer(reply)));
@@ -73,14 +73,14 @@ impl Server {
         })
     }
 
-    fn session_of(&self, link: &Arc<Link>) -> Arc<Session> {
+    fn session_of(&self, link: &Arc<Link>) -> Arc<LinkSession> {
         let mut all = self.sessions.lock().expect("the mutex is not poisoned");
         if let Some(session) = all.get(&link.id()) {
             return session.clone();
         }
         all.retain(|_, session| !session.answers.is_closed());
         let (answers, queue) = mpsc::channel(QUEUE_REPLIES_MAX);
-        let session = Arc::new(Session {
+        let session = Arc::new(LinkSession {
             link: link.clone(),
             answers,
             scans: Mutex::default(),

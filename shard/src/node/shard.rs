@@ -33,25 +33,25 @@ use crate::node::lead;
 use crate::node::replicas::{find_member, follow_changes, leaves_too_soon};
 use crate::node::space;
 use crate::read::{self, Reads, Scans};
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::state::{GroupState, ReplicaView};
 use crate::txn::{OtherGroups, TxnCoordinator};
 use crate::watch::{FollowJob, WatchServer};
 use crate::write::adaptive_timeout::AdaptiveTimeout;
-use crate::write::idempotency_clock::{Clock, IdempotencyClock};
+use crate::write::idempotency_clock::{MonotonicClock, IdempotencyClock};
 use crate::write::job::{Step as TxnStep, WriteJob};
 use crate::write::revisions::Revisions;
 use crate::write::sequencer::{Sequencer, Sessions};
-use crate::write::spared::changes_nothing;
+use crate::write::no_op::changes_nothing;
 use crate::{Options, RevisionSource};
 
 /// The timeout of a request that specifies none.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 /// The timeout for checking whether a replica is still a member of its group.
-const FIND_WITHIN: Duration = Duration::from_secs(2);
+const FIND_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reports the progress of groups to the placement group.
-pub trait Activations: Send + Sync + 'static {
+pub trait PlacementReporter: Send + Sync + 'static {
     /// Reports that `group` has applied its first command. Returns `false` if the report was not delivered.
     fn activate(&self, group: u32) -> BoxFuture<'static, bool>;
 
@@ -70,7 +70,7 @@ pub trait Activations: Send + Sync + 'static {
     fn step_move(&self, number: u64, step: Step) -> BoxFuture<'static, Option<State>>;
 
     /// Reports a group's progress with pending routing rules. Returns `false` if the report must be retried.
-    fn tell_of_rules(&self, news: RulesNews) -> BoxFuture<'static, bool>;
+    fn report_rules(&self, news: RulesNews) -> BoxFuture<'static, bool>;
 }
 
 /// The dependencies of a [`Shard`].
@@ -84,9 +84,9 @@ pub struct ShardParts {
     /// The client for other groups, used by cross-group transactions.
     pub others: Arc<dyn OtherGroups>,
     /// The client for reports to the placement group.
-    pub activations: Arc<dyn Activations>,
+    pub activations: Arc<dyn PlacementReporter>,
     /// The clock by which idempotency keys expire.
-    pub clock: Clock,
+    pub clock: MonotonicClock,
     /// The stream of cluster maps.
     pub maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// The options of all groups.
@@ -158,7 +158,7 @@ impl Shard {
             let map = maps.borrow_and_update().clone();
             self.release_restartable().await;
             let complete = match map {
-                Some(map) => self.let_go(&map).await & self.take_up(&map, &mut errors).await,
+                Some(map) => self.remove_departed_replicas(&map).await & self.start_assigned_replicas(&map, &mut errors).await,
                 None => true,
             };
             let changed = async {
@@ -180,7 +180,7 @@ impl Shard {
         }
     }
 
-    /// Releases the replicas that a full disk has stopped, so that `take_up` starts them again.
+    /// Releases the replicas that a full disk has stopped, so that `start_assigned_replicas` starts them again.
     async fn release_restartable(&self) {
         let host = &self.inner.parts.host;
         for (group, replica) in host.restartable() {
@@ -192,7 +192,7 @@ impl Shard {
 
     /// Deletes the replicas that the map no longer assigns to this node, once their groups confirm the removal: the map
     /// alone may be stale. Returns `false` if a retry is needed.
-    async fn let_go(&self, map: &ClusterMap) -> bool {
+    async fn remove_departed_replicas(&self, map: &ClusterMap) -> bool {
         let mut complete = true;
         for (group, replica) in self.inner.parts.host.stored() {
             let is_data = group != GroupId::PLACEMENT.0;
@@ -212,7 +212,7 @@ impl Shard {
             match self.inner.parts.host.wipe(group, replica).await {
                 Ok(()) => {
                     tracing::info!(group, replica, "deleted a replica that left its group");
-                    self.bear_again(map, group, replica).await;
+                    self.restart_removed_replica(map, group, replica).await;
                 }
                 Err(error) => {
                     tracing::error!(group, replica, %error, "failed to delete a replica that left its group");
@@ -224,7 +224,7 @@ impl Shard {
     }
 
     /// Planted bug: restarts a removed replica with empty state, as if a stale map still listed it.
-    async fn bear_again(&self, map: &ClusterMap, group: u32, replica: u64) {
+    async fn restart_removed_replica(&self, map: &ClusterMap, group: u32, replica: u64) {
         if planted::is(planted::REPLICA_BORN_TWICE)
             && let Some(record) = map.group(GroupId(group))
         {
@@ -236,7 +236,7 @@ impl Shard {
     async fn has_left(&self, group: u32, replica: u64) -> bool {
         let asked = RequestBody::FindMember(FindMember { replica });
         let others = &self.inner.parts.others;
-        let asked = others.ask(group, asked, Instant::now() + FIND_WITHIN).await;
+        let asked = others.ask(group, asked, Instant::now() + FIND_MEMBER_TIMEOUT).await;
         let found = asked.ok().and_then(|reply| reply.body);
         let gone = MemberFound { is_member: false };
         found == Some(ReplyBody::MemberFound(gone))
@@ -244,7 +244,7 @@ impl Shard {
 
     /// Starts the replicas that the map assigns to this node and that are not running. Returns `false` if any failed to
     /// start. `errors` holds the last error of each group, so that retries do not log it again.
-    async fn take_up(&self, map: &ClusterMap, errors: &mut HashMap<u32, String>) -> bool {
+    async fn start_assigned_replicas(&self, map: &ClusterMap, errors: &mut HashMap<u32, String>) -> bool {
         let mut complete = true;
         for group in map.groups() {
             let Some(replica) = group.replica_on(self.inner.parts.node) else {
@@ -294,7 +294,7 @@ impl Shard {
         let (follows, follow_queue) = mpsc::channel(options.queue_reads_max);
         let time =
             IdempotencyClock::new(self.inner.parts.clock.clone(), options.idempotency_window);
-        let replica = Arc::new(Replica {
+        let replica = Arc::new(LocalReplica {
             group,
             published,
             inflight: Arc::default(),
@@ -356,7 +356,7 @@ impl Shard {
     /// Spawns the replica's tasks for membership changes, vnode moves and format conversion.
     fn follow_changes(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         txns: &TxnCoordinator,
         removed: &CancellationToken,
     ) {

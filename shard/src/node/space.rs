@@ -4,10 +4,10 @@ use bytes::Bytes;
 use caucus_api::{Failure, FullNodes};
 use caucus_raft::Group;
 
-use super::requests::{Checked, check_write};
+use super::requests::{ValidatedWrite, check_write};
 
 /// Checks a write on the leader of `group`. The leader and a quorum must both have room for it.
-pub(super) fn admit(group: &Group, encoded: &Bytes) -> Result<Checked, Failure> {
+pub(super) fn admit(group: &Group, encoded: &Bytes) -> Result<ValidatedWrite, Failure> {
     let space = group.space();
     match check_write(encoded, space.quorum.max(space.leader)) {
         // The router retries this failure and reaches the next leader.

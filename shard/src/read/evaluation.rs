@@ -7,7 +7,7 @@ use caucus_engine::{Reader, keys};
 use super::budget::{Budget, Interrupted};
 use super::metered::MeteredReader;
 use super::{Reads, engine_failure, unconfirmed};
-use crate::state::txn::{self, Trouble, View};
+use crate::state::txn::{self, ExecError, View};
 use crate::state::versions::ReadAt;
 
 impl Reads {
@@ -57,7 +57,7 @@ impl Reads {
             compacted: self.replica.published.compacted(),
             cache: None,
             records: None,
-            is_asked: true,
+            needs_response: true,
             leases: None,
         };
         if request.guess {
@@ -77,8 +77,8 @@ impl Reads {
                 answers,
                 ..TxnDone::default()
             })),
-            Err(Trouble::Engine(error)) => Err(engine_failure(error)),
-            Err(Trouble::Problem(problem)) => Ok(ReplyBody::Txn(TxnDone {
+            Err(ExecError::Engine(error)) => Err(engine_failure(error)),
+            Err(ExecError::Problem(problem)) => Ok(ReplyBody::Txn(TxnDone {
                 problem: Some(problem),
                 ..TxnDone::default()
             })),
@@ -94,8 +94,8 @@ pub(super) fn survey(tree: &Txn, view: &View<'_>) -> Result<Part, caucus_engine:
             compared,
             ..Part::default()
         }),
-        Err(Trouble::Engine(error)) => Err(error),
-        Err(Trouble::Problem(problem)) => Ok(Part {
+        Err(ExecError::Engine(error)) => Err(error),
+        Err(ExecError::Problem(problem)) => Ok(Part {
             problems: vec![problem],
             ..Part::default()
         }),

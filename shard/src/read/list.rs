@@ -10,7 +10,7 @@ use caucus_api::shard::{Item, List, Listed};
 
 use super::budget::{Budget, Interrupted};
 use crate::state::range_scan::{FirstKeys, KeyRange, RangeScan};
-use crate::state::values::Stored;
+use crate::state::values::StoredRecord;
 
 /// Lists a range. `known` must be valid for the start of the range, and is valid for the start of the page on return.
 pub(crate) fn list(
@@ -49,7 +49,7 @@ pub(crate) fn list(
 }
 
 /// Keys with their records, or folded prefixes without one.
-type Page = Vec<(Bytes, Option<Stored>)>;
+type PageItems = Vec<(Bytes, Option<StoredRecord>)>;
 
 /// Selects the page from the heads and charges for the values that it will load. Also returns the first key that is not
 /// counted yet.
@@ -58,12 +58,12 @@ fn select(
     (list, limit): (&List, usize),
     listed: &mut Listed,
     budget: &mut Budget,
-) -> Result<(Page, Option<Bytes>), Interrupted> {
+) -> Result<(PageItems, Option<Bytes>), Interrupted> {
     let bytes_max = match list.bytes_max as usize {
         0 => PAGE_BYTES_MAX,
         asked => asked.min(PAGE_BYTES_MAX),
     };
-    let (mut page, mut bytes) = (Page::new(), 0);
+    let (mut page, mut bytes) = (PageItems::new(), 0);
     while let Some((key, stored)) = scan.next()? {
         budget.spend(key.len() + stored.record.value.len())?;
         listed.more = page.len() >= limit || (bytes >= bytes_max && !page.is_empty());

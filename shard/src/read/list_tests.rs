@@ -22,7 +22,7 @@ fn unbounded(
     reader: &dyn Reader,
     storage: keys::StorageId,
     vnodes: &VnodeSet,
-    asked: &List,
+    request: &List,
     when: ReadAt,
 ) -> Result<Listed, Interrupted> {
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(3600);
@@ -30,17 +30,17 @@ fn unbounded(
         reader,
         storage,
         vnodes,
-        start: &asked.start,
-        end: &asked.end,
+        start: &request.start,
+        end: &request.end,
         when,
         routing: None,
     };
     let mut budget = Budget::until(deadline);
-    list(range, asked, &mut FirstKeys::new(), &mut budget)
+    list(range, request, &mut FirstKeys::new(), &mut budget)
 }
 
 /// User keys, each with its vnode and value length.
-type Stored = BTreeMap<Vec<u8>, (u16, usize)>;
+type ModelKeys = BTreeMap<Vec<u8>, (u16, usize)>;
 
 fn record(key: &[u8], bytes: usize) -> Record {
     Record {
@@ -52,7 +52,7 @@ fn record(key: &[u8], bytes: usize) -> Record {
 }
 
 /// Writes the keys, along with keys of other storages, vnodes and kinds that no listing may return.
-fn store(engine: &dyn Engine, stored: &Stored) {
+fn store(engine: &dyn Engine, stored: &ModelKeys) {
     let mut batch = WriteBatch::new();
     for (key, (vnode, bytes)) in stored {
         let value = record(key, *bytes).encode_to_vec();
@@ -70,13 +70,13 @@ fn store(engine: &dyn Engine, stored: &Stored) {
     engine.write(batch).unwrap();
 }
 
-fn fill(stored: &Stored) -> MemoryEngine {
+fn fill(stored: &ModelKeys) -> MemoryEngine {
     let engine = MemoryEngine::new();
     store(&engine, stored);
     engine
 }
 
-fn stored(keys: &[&str]) -> Stored {
+fn stored(keys: &[&str]) -> ModelKeys {
     let vnode = |key: &&str| key.bytes().map(u16::from).sum::<u16>() % 4;
     let entry = |key: &&str| (key.as_bytes().to_vec(), (vnode(key), 1));
     keys.iter().map(entry).collect()
@@ -110,7 +110,7 @@ fn walk(engine: &dyn Engine, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
 }
 
 /// Returns the items that the model expects.
-fn expected(stored: &Stored, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
+fn expected(stored: &ModelKeys, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
     let mut folded = BTreeSet::new();
     let mut items = Vec::new();
     for (key, (vnode, bytes)) in stored {
@@ -147,7 +147,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(byte, 1..7)
 }
 
-fn keys_in_vnodes() -> impl Strategy<Value = Stored> {
+fn keys_in_vnodes() -> impl Strategy<Value = ModelKeys> {
     prop::collection::btree_map(key(), (0..6_u16, 0..50_usize), 0..40)
 }
 
@@ -207,7 +207,7 @@ fn keys_of(listed: &Listed) -> Vec<&str> {
         .collect()
 }
 
-fn asked(start: &'static str, end: &'static str) -> List {
+fn request(start: &'static str, end: &'static str) -> List {
     List {
         start: Bytes::from_static(start.as_bytes()),
         end: Bytes::from_static(end.as_bytes()),
@@ -231,7 +231,7 @@ fn empty_range_lists_nothing() {
             for keys_only in [false, true] {
                 let list = List {
                     keys_only,
-                    ..asked(start, end)
+                    ..request(start, end)
                 };
                 let listed =
                     unbounded(engine.as_ref(), STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
@@ -242,7 +242,7 @@ fn empty_range_lists_nothing() {
             engine.as_ref(),
             STORAGE,
             &vnodes(),
-            &asked("", ""),
+            &request("", ""),
             ReadAt::Now,
         )
         .unwrap();
@@ -251,7 +251,7 @@ fn empty_range_lists_nothing() {
             engine.as_ref(),
             STORAGE,
             &VnodeSet::new(),
-            &asked("", ""),
+            &request("", ""),
             ReadAt::Now,
         );
         assert_eq!(none.unwrap(), Listed::default());
@@ -276,7 +276,7 @@ fn single_and_multi_byte_delimiters_fold_keys() {
         let list = List {
             delimiter: Bytes::from_static(delimiter.as_bytes()),
             prefix_length,
-            ..asked("/p/", "/p0")
+            ..request("/p/", "/p0")
         };
         unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap()
     };
@@ -302,14 +302,14 @@ fn single_and_multi_byte_delimiters_fold_keys() {
 
 #[test]
 fn page_ends_at_its_byte_limit() {
-    let sizes: Stored = [("a", 100), ("b", 100), ("c", 100)]
+    let sizes: ModelKeys = [("a", 100), ("b", 100), ("c", 100)]
         .map(|(key, bytes)| (key.as_bytes().to_vec(), (0, bytes)))
         .into();
     let engine = fill(&sizes);
     for (bytes_max, count) in [(1, 1), (101, 1), (102, 2), (202, 2), (203, 3), (0, 3)] {
         let list = List {
             bytes_max,
-            ..asked("", "")
+            ..request("", "")
         };
         let page = unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
         assert_eq!(
@@ -322,7 +322,7 @@ fn page_ends_at_its_byte_limit() {
     let list = List {
         bytes_max: 102,
         keys_only: true,
-        ..asked("", "")
+        ..request("", "")
     };
     let page = unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
     assert_eq!((page.items.len(), page.more), (3, false));
@@ -335,7 +335,7 @@ fn zero_and_oversized_limits_are_clamped() {
         let list = List {
             limit,
             bytes_max: u32::MAX,
-            ..asked("", "")
+            ..request("", "")
         };
         let page = unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
         assert_eq!((page.items.len(), page.more), (count, count < 2), "{limit}");

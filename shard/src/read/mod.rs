@@ -33,12 +33,12 @@ use self::paging::Pages;
 pub(crate) use self::scans::Scans;
 use self::scans::{Class, Permit};
 use crate::caller::Caller;
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::state::Scope;
 use crate::state::txn::ReadWriteSet;
 use crate::state::versions::{self, Needs, ReadAt};
 use crate::watch;
-use crate::write::inflight::{Settled, Wait};
+use crate::write::inflight::{Settled, InFlightWait};
 
 /// The maximum number of reads that share a confirmation.
 const ROUND_READS_MAX: usize = 4096;
@@ -104,7 +104,7 @@ impl ReadRequest {
 /// The read task of one group.
 #[derive(Clone)]
 pub(crate) struct Reads {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<LocalReplica>,
     pub(crate) waiting: Arc<Semaphore>,
     pub(crate) pages: Arc<Pages<Scope>>,
 }
@@ -123,19 +123,19 @@ impl Reads {
             }
             self.replica.meters.read_round.record(jobs.len() as f64);
             // Collected after the reads arrived, so the waits cover all writes that were in flight then.
-            let mut waits: Vec<Wait> = jobs.iter().map(|job| self.wait_for(&job.what)).collect();
+            let mut waits: Vec<InFlightWait> = jobs.iter().map(|job| self.wait_for(&job.what)).collect();
             match self.confirm().await {
                 Ok(()) => {
                     if planted::is(planted::CONFIRMED_BY_EARLIER_ROUND) {
                         jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-                        waits.resize_with(jobs.len(), Wait::default);
+                        waits.resize_with(jobs.len(), InFlightWait::default);
                     }
                     // A leader never installs a snapshot, so this storage is complete and open.
                     let storage = self.replica.group.view().storage();
                     let now = Instant::now();
                     for (mut job, wait) in jobs.drain(..).zip(waits) {
                         job.caller.taken(now);
-                        self.serve_when_over(job, wait, storage);
+                        self.serve_when_settled(job, wait, storage);
                     }
                 }
                 Err(error) => {
@@ -158,13 +158,13 @@ impl Reads {
         }
     }
 
-    fn wait_for(&self, what: &ReadRequest) -> Wait {
+    fn wait_for(&self, what: &ReadRequest) -> InFlightWait {
         let passes = match what.at() {
             None => planted::READ_PASSES_WRITES,
             Some(_) => planted::SNAPSHOT_READ_PASSES_GRANTS,
         };
         if planted::is(passes) {
-            return Wait::default();
+            return InFlightWait::default();
         }
         match what {
             ReadRequest::Get(get) => self.replica.inflight.on_keys(&get.key, &get.beside),
@@ -175,7 +175,7 @@ impl Reads {
             ReadRequest::History(history) => self.replica.inflight.on_key(&history.key),
             ReadRequest::Evaluate(_, set) => self.replica.inflight.on_all(set),
             // An unapplied decision does not count, and replayed changes were already applied in this group.
-            ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => Wait::default(),
+            ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => InFlightWait::default(),
         }
     }
 
@@ -204,9 +204,9 @@ impl Reads {
         }
     }
 
-    fn serve_when_over(&self, job: ReadJob, wait: Wait, storage: keys::StorageId) {
+    fn serve_when_settled(&self, job: ReadJob, wait: InFlightWait, storage: keys::StorageId) {
         let mut job = job;
-        if wait.is_over() && job.class == Class::Inline {
+        if wait.is_settled() && job.class == Class::Inline {
             match self.serve(job, storage) {
                 None => return,
                 Some(Stopped::Locked(stopped, _) | Stopped::Long(stopped)) => job = stopped,
@@ -218,7 +218,7 @@ impl Reads {
         let this = self.clone();
         tokio::spawn(async move {
             let _place = place;
-            if !wait.is_over() {
+            if !wait.is_settled() {
                 this.replica.meters.read_waits.increment(1);
                 match tokio::time::timeout_at(job.deadline, wait.over()).await {
                     Ok(Settled::Yes) => {}

@@ -34,11 +34,11 @@ pub(crate) struct Pages<S> {
 }
 
 /// Cached results, oldest first.
-type Recent<S, T> = Mutex<VecDeque<(Page<S>, T)>>;
+type Recent<S, T> = Mutex<VecDeque<(PageKey<S>, T)>>;
 
 /// The request that produced a cached result.
 #[derive(Debug)]
-struct Page<S> {
+struct PageKey<S> {
     /// The replica's vnodes at the time. A scan that overlapped an ownership change may have missed keys.
     scope: Arc<S>,
     storage: u32,
@@ -59,9 +59,9 @@ struct Count {
 /// The state that a listing reads: the replica's vnodes and its storage id.
 type State<'a, S> = (&'a Arc<S>, u32);
 
-impl<S> Page<S> {
-    fn new((scope, storage): State<'_, S>, list: &List) -> Page<S> {
-        Page {
+impl<S> PageKey<S> {
+    fn new((scope, storage): State<'_, S>, list: &List) -> PageKey<S> {
+        PageKey {
             scope: scope.clone(),
             storage,
             revision: list.revision,
@@ -104,7 +104,7 @@ impl<S> Pages<S> {
         let mut known = self.take_first_keys(state, list);
         let listed = self.list_with_count(state, list, |list| scan(list, &mut known))?;
         if listed.more && known.len() > 1 {
-            let found = (Page::new(state, list), known);
+            let found = (PageKey::new(state, list), known);
             remember(&self.first_keys, found, LISTINGS_MAX);
         }
         Ok(listed)
@@ -141,7 +141,7 @@ impl<S> Pages<S> {
                 end: successor(&last.key),
                 beyond: listed.count - listed.items.len() as u64,
             };
-            remember(&self.counts, (Page::new(state, list), count), PAGES_MAX);
+            remember(&self.counts, (PageKey::new(state, list), count), PAGES_MAX);
         }
         Ok(listed)
     }
@@ -168,7 +168,7 @@ impl<S> Pages<S> {
     }
 }
 
-fn remember<S, T>(recent: &Recent<S, T>, found: (Page<S>, T), max: usize) {
+fn remember<S, T>(recent: &Recent<S, T>, found: (PageKey<S>, T), max: usize) {
     let mut recent = lock(recent);
     if recent.len() == max {
         recent.pop_front();

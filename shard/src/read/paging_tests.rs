@@ -20,14 +20,14 @@ const REVISION: u64 = 7;
 const VALUE_BYTES: usize = 10_000;
 
 /// A store that counts the records that its scans return.
-struct Store {
+struct CountingStore {
     engine: MemoryEngine,
     read: AtomicUsize,
 }
 
-struct Counted<'a>(Box<dyn Scan + Send + 'a>, &'a AtomicUsize);
+struct CountedScan<'a>(Box<dyn Scan + Send + 'a>, &'a AtomicUsize);
 
-impl Scan for Counted<'_> {
+impl Scan for CountedScan<'_> {
     fn seek(&mut self, key: &[u8]) {
         self.0.seek(key);
     }
@@ -38,7 +38,7 @@ impl Scan for Counted<'_> {
     }
 }
 
-impl Reader for Store {
+impl Reader for CountingStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, Error> {
         self.engine.get(space, key)
     }
@@ -51,7 +51,7 @@ impl Reader for Store {
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>, Error> {
         let scan = self.engine.scan(space, start, end, direction)?;
-        Ok(Box::new(Counted(scan, &self.read)))
+        Ok(Box::new(CountedScan(scan, &self.read)))
     }
 }
 
@@ -59,8 +59,8 @@ fn key(number: usize) -> Bytes {
     format!("/pods/{number:06}").into()
 }
 
-impl Store {
-    fn with(keys: usize) -> Store {
+impl CountingStore {
+    fn with(keys: usize) -> CountingStore {
         let record = Record {
             mod_revision: 1,
             value: vec![b'v'; VALUE_BYTES].into(),
@@ -75,7 +75,7 @@ impl Store {
         let engine = MemoryEngine::new();
         engine.write(batch).unwrap();
         let read = AtomicUsize::new(0);
-        Store { engine, read }
+        CountingStore { engine, read }
     }
 
     fn list(&self, list: &List, mut budget: Budget) -> Result<Listed, Interrupted> {
@@ -116,7 +116,7 @@ fn counted_page(start: usize, limit: u32) -> List {
 #[test]
 fn paging_reads_each_record_a_bounded_number_of_times() {
     for (keys, consumed) in [(500, 50), (4000, 50), (500, 17), (4000, 17)] {
-        let (store, pages, scope) = (Store::with(keys), Pages::default(), Arc::new(()));
+        let (store, pages, scope) = (CountingStore::with(keys), Pages::default(), Arc::new(()));
         for start in (0..keys).step_by(consumed) {
             let page = store.page(&pages, &scope, &counted_page(start, 51));
             assert_eq!(page.count as usize, keys - start);
@@ -133,7 +133,7 @@ fn paging_reads_each_record_a_bounded_number_of_times() {
 /// A router completes a page that reached its byte limit with requests that need no count.
 #[test]
 fn pages_without_a_count_keep_the_position() {
-    let (store, pages, scope) = (Store::with(2000), Pages::default(), Arc::new(()));
+    let (store, pages, scope) = (CountingStore::with(2000), Pages::default(), Arc::new(()));
     store.page(&pages, &scope, &counted_page(0, 50));
     store.take_read();
     let uncounted = List {
@@ -151,7 +151,7 @@ fn pages_without_a_count_keep_the_position() {
 
 #[test]
 fn a_count_is_reused_only_for_the_same_state_and_range() {
-    let (before, after) = (Store::with(100), Store::with(200));
+    let (before, after) = (CountingStore::with(100), CountingStore::with(200));
     let (pages, scope) = (Pages::default(), Arc::new(()));
     before.page(&pages, &scope, &counted_page(0, 10));
     let next = counted_page(9, 10);
@@ -173,7 +173,7 @@ fn a_count_is_reused_only_for_the_same_state_and_range() {
 #[test]
 fn long_scan_exceeds_the_inline_budget_and_stops_at_its_deadline() {
     for keys in [500, 4000] {
-        let (store, list) = (Store::with(keys), counted_page(0, 1));
+        let (store, list) = (CountingStore::with(keys), counted_page(0, 1));
         let inline = store.list(&list, Budget::inline());
         assert!(matches!(inline, Err(Interrupted::TooLong)), "{inline:?}");
         assert!(store.take_read() < 120);

@@ -75,8 +75,8 @@ const HISTORY: Rate = Rate {
 /// The scan budget that all groups of a node share.
 pub(crate) struct Scans {
     short: Arc<Semaphore>,
-    listings: Arc<Queue>,
-    history: Arc<Queue>,
+    listings: Arc<ScanQueue>,
+    history: Arc<ScanQueue>,
     foreground: Arc<Foreground>,
     paged: Mutex<VecDeque<u64>>,
 }
@@ -85,7 +85,7 @@ impl Scans {
     pub(crate) fn new(options: &Options, meters: &Arc<Meters>) -> Scans {
         let foreground = Arc::new(Foreground::default());
         let queue = |rate, rejection| {
-            Arc::new(Queue {
+            Arc::new(ScanQueue {
                 rate,
                 rejection,
                 cores: options.scan_cores.max(1),
@@ -160,7 +160,7 @@ impl Scans {
 pub(crate) struct Permit {
     _thread: OwnedSemaphorePermit,
     /// The queue to charge, and the start of the scan.
-    charge: Option<(Arc<Queue>, Instant)>,
+    charge: Option<(Arc<ScanQueue>, Instant)>,
     /// The size of the response.
     pub(crate) bytes: usize,
 }
@@ -198,7 +198,7 @@ impl Foreground {
 }
 
 /// The scans of one class.
-struct Queue {
+struct ScanQueue {
     rate: Rate,
     rejection: Failure,
     cores: u32,
@@ -207,13 +207,13 @@ struct Queue {
     /// Held by the first scan of the queue. Tokio's mutex is fair.
     head: tokio::sync::Mutex<()>,
     waiting: AtomicU32,
-    pace: Mutex<Pace>,
+    pace: Mutex<ScanPace>,
     foreground: Arc<Foreground>,
     meters: Arc<Meters>,
 }
 
 #[derive(Default)]
-struct Pace {
+struct ScanPace {
     last_start: Option<Instant>,
     /// The end of the pause that finished scans have incurred.
     pause_end: Option<Instant>,
@@ -221,13 +221,13 @@ struct Pace {
     delay: Duration,
 }
 
-impl Queue {
+impl ScanQueue {
     async fn admit(self: &Arc<Self>, deadline: Instant) -> Result<Permit, Failure> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(Failure::Deadline { unknown: false });
         }
-        let (_place, ahead) = Place::take(self);
+        let (_place, ahead) = ScanQueueSlot::take(self);
         let expected = lock(&self.pace).delay * ahead;
         let give_up = deadline - (left / 10).min(MARGIN_MAX);
         if ahead < WAITING_MAX
@@ -286,17 +286,17 @@ impl Queue {
 }
 
 /// Counts a scan as waiting until it is dropped.
-struct Place<'a>(&'a Queue);
+struct ScanQueueSlot<'a>(&'a ScanQueue);
 
-impl Place<'_> {
+impl ScanQueueSlot<'_> {
     /// Joins the queue and returns the number of scans ahead.
-    fn take(queue: &Queue) -> (Place<'_>, u32) {
+    fn take(queue: &ScanQueue) -> (ScanQueueSlot<'_>, u32) {
         queue.meters.scans_waiting.increment(1.0);
-        (Place(queue), queue.waiting.fetch_add(1, Ordering::Relaxed))
+        (ScanQueueSlot(queue), queue.waiting.fetch_add(1, Ordering::Relaxed))
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for ScanQueueSlot<'_> {
     fn drop(&mut self) {
         self.0.meters.scans_waiting.decrement(1.0);
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);

@@ -26,14 +26,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::scans::Class;
 use super::{ReadJob, ReadRequest, Reads, engine_failure};
 use crate::caller::Caller;
-use crate::state::txn::{self, Trouble, View};
+use crate::state::txn::{self, ExecError, View};
 use crate::state::versions::ReadAt;
 use crate::txn::TxnCoordinator;
 use crate::watch;
-use crate::write::spared::LOOKED_BYTES_MAX;
+use crate::write::no_op::NO_OP_CHECK_BYTES_MAX;
 
 /// The interval for polling the applied index, because not every applied entry triggers a notification.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Reads {
     /// Serves a no-op check, or a read at a revision once this replica has reached that revision.
@@ -125,7 +125,7 @@ impl Reads {
             if Instant::now() >= deadline {
                 return late;
             }
-            _ = timeout(LOOK_EVERY, position.changed()).await;
+            _ = timeout(POLL_INTERVAL, position.changed()).await;
         }
         self.replica.published.feed().resolve_up_to(revision);
         Ok(())
@@ -194,7 +194,7 @@ pub(super) fn guess(
     asked: &Evaluate,
     store: txn::LocalStore<'_>,
 ) -> Result<ReplyBody, Failure> {
-    let view = View::new(store, ReadAt::Now, u64::MAX).within(LOOKED_BYTES_MAX);
+    let view = View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX);
     if !asked.answers {
         let part: Part = super::evaluation::survey(tree, &view).map_err(engine_failure)?;
         return Ok(ReplyBody::Prepared(part));
@@ -202,7 +202,7 @@ pub(super) fn guess(
     match txn::would_write(tree, &asked.path, &view) {
         Ok(false) => Ok(ReplyBody::Spared(Unit {})),
         // Execution reports the problem.
-        Ok(true) | Err(Trouble::Problem(_)) => Ok(ReplyBody::Txn(TxnDone::default())),
-        Err(Trouble::Engine(error)) => Err(engine_failure(error)),
+        Ok(true) | Err(ExecError::Problem(_)) => Ok(ReplyBody::Txn(TxnDone::default())),
+        Err(ExecError::Engine(error)) => Err(engine_failure(error)),
     }
 }

@@ -27,9 +27,9 @@ use prost::Message;
 
 use super::record::{self, corrupt};
 use super::replica_view::Routing;
-use super::values::Stored;
+use super::values::StoredRecord;
 use super::versions::{self, ReadAt};
-use crate::watch::Change;
+use crate::watch::FeedChange;
 
 /// The keys that one entry changed.
 #[derive(Clone, PartialEq, Message)]
@@ -96,10 +96,10 @@ pub(crate) fn is_removal_noted(
 pub(super) fn index(
     txn: &mut Txn,
     block: Range<u64>,
-    changes: &[Change],
+    changes: &[FeedChange],
     has_others: bool,
 ) -> Result<(), Error> {
-    let of = |change: &Change| match block.contains(&change.revision) {
+    let of = |change: &FeedChange| match block.contains(&change.revision) {
         true => block.start,
         false => change.revision,
     };
@@ -259,7 +259,7 @@ pub(crate) fn changed(stored: Bytes) -> Result<ChangesRecord, Error> {
 }
 
 /// A query for historical changes.
-pub(crate) struct Past<'a> {
+pub(crate) struct HistoryQuery<'a> {
     pub(crate) reader: &'a dyn Reader,
     pub(crate) storage: keys::StorageId,
     pub(crate) routing: &'a Routing,
@@ -273,7 +273,7 @@ pub(crate) struct Past<'a> {
     pub(crate) looked_max: usize,
 }
 
-impl Past<'_> {
+impl HistoryQuery<'_> {
     /// Returns events in revision order, and the revision up to which they are complete.
     pub(crate) fn read(&self) -> Result<(Vec<Event>, u64), Error> {
         let (after, through) = (self.between.start, self.between.end);
@@ -330,7 +330,7 @@ impl Past<'_> {
             false => None,
         };
         let whole = |stored| {
-            let record = Stored::decode(vnode, stored)?.load(self.reader, self.storage, &key)?;
+            let record = StoredRecord::decode(vnode, stored)?.load(self.reader, self.storage, &key)?;
             Ok::<Bytes, Error>(record.encode_to_vec().into())
         };
         let previous = previous.map(whole).transpose()?;

@@ -28,7 +28,7 @@ pub(super) const ITEMS_MAX: usize = 100_000;
 
 /// The status of a request id.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Known {
+pub(super) enum DedupStatus {
     /// The request has not been executed in this group.
     Fresh,
     /// The request was executed with this outcome.
@@ -60,9 +60,9 @@ impl Forgotten {
 
 #[derive(Debug, Default)]
 pub(super) struct Dedup {
-    sessions: HashMap<u64, Session>,
+    sessions: HashMap<u64, DedupSession>,
     /// The number of live items and the highest revision of each entry, by log index.
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, DedupEntry>,
     /// The items of the entry that is being applied.
     noted: Vec<DedupItem>,
     items: usize,
@@ -71,21 +71,21 @@ pub(super) struct Dedup {
 }
 
 #[derive(Debug, Default)]
-struct Session {
+struct DedupSession {
     record: SessionRecord,
-    items: BTreeMap<u64, Item>,
+    items: BTreeMap<u64, DedupOutcome>,
     /// The number of references to this session in `Dedup::entries`, including those of evicted requests.
     named: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Item {
+struct DedupOutcome {
     entry: u64,
     outcome: Outcome,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct DedupEntry {
     live: usize,
     revision: u64,
     ids: Vec<(u64, u64)>,
@@ -105,15 +105,15 @@ impl Dedup {
         self.floor
     }
 
-    pub(super) fn look_up(&self, id: &RequestId) -> Known {
+    pub(super) fn look_up(&self, id: &RequestId) -> DedupStatus {
         let session = self.sessions.get(&id.session);
         if let Some(item) = session.and_then(|session| session.items.get(&id.sequence)) {
-            return Known::Done(item.outcome);
+            return DedupStatus::Done(item.outcome);
         }
         let finished = session.map_or(0, |session| session.record.finished_below);
         match id.stamp < self.floor || id.sequence < finished {
-            true => Known::Expired,
-            false => Known::Fresh,
+            true => DedupStatus::Expired,
+            false => DedupStatus::Fresh,
         }
     }
 
@@ -130,7 +130,7 @@ impl Dedup {
 
     /// Records a request as soon as the entry at `index` has executed it, because its retry may be in the same batch.
     pub(super) fn note(&mut self, index: u64, item: DedupItem) {
-        let kept = Item {
+        let kept = DedupOutcome {
             entry: index,
             outcome: item.outcome,
         };
@@ -143,7 +143,7 @@ impl Dedup {
     /// Finishes the entry at `index`. Returns its record if it executed any request.
     pub(super) fn close(&mut self, index: u64) -> Option<DedupRecord> {
         let items = std::mem::take(&mut self.noted);
-        let entry = Entry {
+        let entry = DedupEntry {
             live: items.len(),
             revision: items.iter().map(|item| item.outcome.revision).max()?,
             ids: items
@@ -325,15 +325,15 @@ mod tests {
     #[test]
     fn finished_id_is_rejected_after_eviction() {
         let mut dedup = Dedup::new(0, 10);
-        assert_eq!(dedup.look_up(&id(1, 1, 0)), Known::Fresh);
+        assert_eq!(dedup.look_up(&id(1, 1, 0)), DedupStatus::Fresh);
         dedup.record(5, &entry(&[(1, 1, 10), (1, 2, 11)]));
-        assert!(matches!(dedup.look_up(&id(1, 1, 0)), Known::Done(_)));
+        assert!(matches!(dedup.look_up(&id(1, 1, 0)), DedupStatus::Done(_)));
         assert!(progress(&mut dedup, 1, 2, 10).entries.is_empty());
-        assert_eq!(dedup.look_up(&id(1, 1, 0)), Known::Expired);
-        assert!(matches!(dedup.look_up(&id(1, 2, 0)), Known::Done(_)));
+        assert_eq!(dedup.look_up(&id(1, 1, 0)), DedupStatus::Expired);
+        assert!(matches!(dedup.look_up(&id(1, 2, 0)), DedupStatus::Done(_)));
         assert_eq!(progress(&mut dedup, 1, 3, 11).entries, [5]);
-        assert_eq!(dedup.look_up(&id(1, 2, 11)), Known::Expired);
-        assert_eq!(dedup.look_up(&id(1, 3, 11)), Known::Fresh);
+        assert_eq!(dedup.look_up(&id(1, 2, 11)), DedupStatus::Expired);
+        assert_eq!(dedup.look_up(&id(1, 3, 11)), DedupStatus::Fresh);
         assert_eq!(dedup.items, 0);
     }
 
@@ -346,11 +346,11 @@ mod tests {
         dedup.limit(&mut forgotten);
         assert_eq!(forgotten.entries, [1]);
         assert_eq!(dedup.floor(), 11);
-        assert_eq!(dedup.look_up(&id(1, 1, 9)), Known::Expired);
-        assert_eq!(dedup.look_up(&id(1, 1, 10)), Known::Expired);
+        assert_eq!(dedup.look_up(&id(1, 1, 9)), DedupStatus::Expired);
+        assert_eq!(dedup.look_up(&id(1, 1, 10)), DedupStatus::Expired);
         // A request stamped at or above the floor cannot have executed before revision 11.
-        assert_eq!(dedup.look_up(&id(3, 1, 11)), Known::Fresh);
-        assert!(matches!(dedup.look_up(&id(1, 2, 0)), Known::Done(_)));
+        assert_eq!(dedup.look_up(&id(3, 1, 11)), DedupStatus::Fresh);
+        assert!(matches!(dedup.look_up(&id(1, 2, 0)), DedupStatus::Done(_)));
         assert_eq!(forgotten.sessions, [2], "session 2 has nothing left");
     }
 

@@ -28,7 +28,7 @@ use super::ReplicaView;
 use super::changes::{self, ChangedKey};
 use super::record::{self, DedupRecord, IdempotentRecord, SessionRecord, corrupt};
 use super::replica_view::Routing;
-use super::values::{self, Stored};
+use super::values::{self, StoredRecord};
 
 /// The target size of a part.
 const PART_BYTES: usize = 256 << 10;
@@ -38,21 +38,21 @@ const COMPRESSION_MAX: usize = 4;
 const ITEM_BYTES: usize = 24;
 
 /// A lease id and its grant revision, because an id may be granted again.
-pub(crate) type Granted = (u64, u64);
+pub(crate) type LeaseGrantId = (u64, u64);
 
 /// The snapshot that a pass reads.
-struct Moment {
+struct PassSnapshot {
     /// The snapshot contains all changes up to this revision.
     through: u64,
     storage: keys::StorageId,
     snapshot: Arc<dyn Snapshot>,
 }
 
-impl Moment {
-    fn now(published: &ReplicaView, view: &StateView) -> Moment {
+impl PassSnapshot {
+    fn now(published: &ReplicaView, view: &StateView) -> PassSnapshot {
         // Load the position before taking the snapshot.
         let through = published.feed().position();
-        Moment {
+        PassSnapshot {
             through,
             storage: view.storage(),
             snapshot: view.engine().snapshot(),
@@ -66,7 +66,7 @@ pub(crate) struct Departure {
     routing: Routing,
     /// The source and destination groups.
     groups: (u32, u32),
-    moment: Moment,
+    moment: PassSnapshot,
     /// The revision up to which earlier passes sent changes; `None` in the first pass.
     after: Option<u64>,
     /// The next log entry whose requests must be sent. `time` is the timestamp of the last idempotency key read.
@@ -76,16 +76,16 @@ pub(crate) struct Departure {
     ranges: VecDeque<Range<Bytes>>,
     changes: VecDeque<(u64, ChangedKey)>,
     /// The lease of each key that has one.
-    leased: HashMap<Bytes, Granted>,
+    leased: HashMap<Bytes, LeaseGrantId>,
 }
 
 #[derive(Default)]
-struct Part {
+struct MovePart {
     content: Content,
     bytes: usize,
 }
 
-impl Part {
+impl MovePart {
     fn add(&mut self, bytes: usize) {
         self.bytes += bytes + ITEM_BYTES;
     }
@@ -100,7 +100,7 @@ impl Departure {
         published: &ReplicaView,
         view: &StateView,
     ) -> Departure {
-        let moment = Moment::now(published, view);
+        let moment = PassSnapshot::now(published, view);
         let storage = moment.storage;
         let of = |kind| {
             let ranges = vnodes.iter();
@@ -128,14 +128,14 @@ impl Departure {
 
     /// Starts the next pass. Returns `false` if the required changes were compacted, in which case the copy must
     /// restart.
-    pub(crate) fn go_on(
+    pub(crate) fn start_next_pass(
         &mut self,
         is_last: bool,
         published: &ReplicaView,
         view: &StateView,
     ) -> Result<bool, Error> {
         let after = self.moment.through;
-        self.moment = Moment::now(published, view);
+        self.moment = PassSnapshot::now(published, view);
         self.after = Some(after);
         let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
         if changes::removed_through(reader, storage)? > after {
@@ -160,7 +160,7 @@ impl Departure {
 
     /// Returns the next part, or `None` at the end of the pass.
     pub(crate) fn read(&mut self) -> Result<Option<Content>, Error> {
-        let mut part = Part::default();
+        let mut part = MovePart::default();
         self.read_changes(&mut part)?;
         while part.bytes < PART_BYTES
             && let Some(range) = self.ranges.front().cloned()
@@ -196,13 +196,13 @@ impl Departure {
     }
 
     /// Returns the leases that have keys in the moving vnodes but are homed in other vnodes.
-    pub(crate) fn leases(&self) -> BTreeSet<Granted> {
+    pub(crate) fn leases(&self) -> BTreeSet<LeaseGrantId> {
         let home = |id| self.routing.ring.lease_vnode(id);
-        let is_elsewhere = |(id, _): &Granted| !self.vnodes.contains(home(*id));
+        let is_elsewhere = |(id, _): &LeaseGrantId| !self.vnodes.contains(home(*id));
         self.leased.values().copied().filter(is_elsewhere).collect()
     }
 
-    fn read_changes(&mut self, part: &mut Part) -> Result<(), Error> {
+    fn read_changes(&mut self, part: &mut MovePart) -> Result<(), Error> {
         while part.bytes < PART_BYTES
             && let Some((revision, change)) = self.changes.pop_front()
         {
@@ -211,7 +211,7 @@ impl Departure {
         Ok(())
     }
 
-    fn change(&mut self, part: &mut Part, revision: u64, change: ChangedKey) -> Result<(), Error> {
+    fn change(&mut self, part: &mut MovePart, revision: u64, change: ChangedKey) -> Result<(), Error> {
         let ChangedKey { key, replaces, .. } = change;
         // The first pass reads the records directly.
         if self.after.is_some() {
@@ -237,11 +237,11 @@ impl Departure {
     /// Adds a current record in its stored form, which is empty for a deleted key.
     fn current(
         &mut self,
-        part: &mut Part,
+        part: &mut MovePart,
         (vnode, key): (Vnode, Bytes),
         record: Bytes,
     ) -> Result<(), Error> {
-        let stored = Stored::decode(vnode, record.clone())?;
+        let stored = StoredRecord::decode(vnode, record.clone())?;
         match (stored.record.lease, stored.record.lease_grant) {
             (0, _) => drop(self.leased.remove(&key)),
             lease => drop(self.leased.insert(key.clone(), lease)),
@@ -258,12 +258,12 @@ impl Departure {
 
     fn past(
         &self,
-        part: &mut Part,
+        part: &mut MovePart,
         (vnode, key, until): (Vnode, Bytes, u64),
         record: Bytes,
     ) -> Result<(), Error> {
         part.add(key.len() + record.len());
-        let stored = Stored::decode(vnode, record.clone())?;
+        let stored = StoredRecord::decode(vnode, record.clone())?;
         let packed_value = self.packed_value(part, &key, &stored)?;
         part.content.past.push(MovedPast {
             key,
@@ -275,7 +275,7 @@ impl Departure {
     }
 
     /// Returns a record's separately stored value; empty for an inline record.
-    fn packed_value(&self, part: &mut Part, key: &[u8], stored: &Stored) -> Result<Bytes, Error> {
+    fn packed_value(&self, part: &mut MovePart, key: &[u8], stored: &StoredRecord) -> Result<Bytes, Error> {
         let packed = stored.packed(&*self.moment.snapshot, self.moment.storage, key)?;
         if let Some(packed) = &packed {
             part.bytes += packed.len().max(stored.value_bytes() / COMPRESSION_MAX);
@@ -283,7 +283,7 @@ impl Departure {
         Ok(packed.unwrap_or_default())
     }
 
-    fn record(&mut self, part: &mut Part, key: &Bytes, value: Bytes) -> Result<(), Error> {
+    fn record(&mut self, part: &mut MovePart, key: &Bytes, value: Bytes) -> Result<(), Error> {
         let storage = self.moment.storage;
         match key[size_of::<keys::StorageId>()] {
             state_kind::CURRENT => {
@@ -318,7 +318,7 @@ impl Departure {
         Ok(())
     }
 
-    fn requests(&mut self, part: &mut Part, key: &[u8], value: Bytes) -> Result<(), Error> {
+    fn requests(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
         let index = key[size_of::<keys::StorageId>() + 1..].try_into();
         let index = index.map_err(|_| corrupt("the key of a request record"))?;
         self.entry = u64::from_be_bytes(index) + 1;
@@ -338,7 +338,7 @@ impl Departure {
         Ok(())
     }
 
-    fn name(&mut self, part: &mut Part, key: &[u8], value: Bytes) -> Result<(), Error> {
+    fn name(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
         let place = keys::parse_idempotent(self.moment.storage, key);
         let (time, session, sequence) =
             place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
@@ -362,7 +362,7 @@ impl Departure {
     }
 
     /// Adds a lease whose home is moving. Its keys that stay behind are then in a group other than its home.
-    fn lease(&mut self, part: &mut Part, key: &[u8], value: Bytes) -> Result<(), Error> {
+    fn lease(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
         let (own, to) = self.groups;
         let id = keys::parse_lease(self.moment.storage, key);
         let (_, id) = id.ok_or_else(|| corrupt("the key of a lease"))?;
@@ -407,7 +407,7 @@ pub(crate) fn unpacked_bytes(content: &Content) -> usize {
 }
 
 fn session(
-    part: &mut Part,
+    part: &mut MovePart,
     storage: keys::StorageId,
     key: &[u8],
     value: Bytes,

@@ -13,9 +13,9 @@ use caucus_engine::{Direction, Error, Scan, Space};
 use caucus_ring::Vnode;
 
 use super::changes;
-use super::range_scan::{Cursor, Found, KeyRange, Portion, is_before, successor};
+use super::range_scan::{Cursor, VnodeRecords, KeyRange, Portion, is_before, successor};
 use super::record::corrupt;
-use super::values::Stored;
+use super::values::StoredRecord;
 use super::versions::ReadAt;
 
 /// The number of walk steps that cost less than opening the index.
@@ -37,13 +37,13 @@ pub(super) struct HistoryScan<'a> {
 /// The state of the search in the change index.
 enum Index<'a> {
     Unopened,
-    Reading(Search<'a>),
+    Reading(IndexSearch<'a>),
     /// All keys of the range that were replaced or deleted after the revision.
     Complete(BTreeSet<(Vnode, Bytes)>),
     Unusable,
 }
 
-struct Search<'a> {
+struct IndexSearch<'a> {
     scan: Box<dyn Scan + Send + 'a>,
     keys: BTreeSet<(Vnode, Bytes)>,
     key_bytes: usize,
@@ -77,7 +77,7 @@ impl<'a> HistoryScan<'a> {
         vnode: Vnode,
         keys: (&[u8], &[u8]),
         portion: Portion,
-    ) -> Result<Found, Error> {
+    ) -> Result<VnodeRecords, Error> {
         if !matches!(self.index, Index::Complete(_))
             && let Some(found) = self.walk(vnode, keys, portion)?
         {
@@ -93,10 +93,10 @@ impl<'a> HistoryScan<'a> {
         vnode: Vnode,
         (from, until): (&[u8], &[u8]),
         mut portion: Portion,
-    ) -> Result<Option<Found>, Error> {
+    ) -> Result<Option<VnodeRecords>, Error> {
         let storage = self.range.storage;
         let end = history_end(storage, vnode, until);
-        let (mut found, mut skipped) = (Found::default(), None);
+        let (mut found, mut skipped) = (VnodeRecords::default(), None);
         self.cursor
             .seek(keys::history_range(storage, vnode.0, from).start);
         while let Some((at, stored)) = self.cursor.next_before(&end)? {
@@ -129,8 +129,8 @@ impl<'a> HistoryScan<'a> {
         vnode: Vnode,
         (from, until): (&[u8], &[u8]),
         mut portion: Portion,
-    ) -> Result<Found, Error> {
-        let mut found = Found::default();
+    ) -> Result<VnodeRecords, Error> {
+        let mut found = VnodeRecords::default();
         let Index::Complete(named) = &self.index else {
             return Ok(found);
         };
@@ -161,7 +161,7 @@ impl<'a> HistoryScan<'a> {
     /// exhausted.
     fn add(
         &self,
-        found: &mut Found,
+        found: &mut VnodeRecords,
         portion: &mut Portion,
         (vnode, key): (Vnode, Bytes),
         stored: Option<Bytes>,
@@ -170,7 +170,7 @@ impl<'a> HistoryScan<'a> {
         if !has_room {
             found.resume = Some(successor(&key));
         }
-        let stored = stored.map(|stored| Stored::decode(vnode, stored));
+        let stored = stored.map(|stored| StoredRecord::decode(vnode, stored));
         if let Some(stored) = stored.transpose()?
             && stored.record.mod_revision <= self.revision
         {
@@ -223,7 +223,7 @@ impl<'a> HistoryScan<'a> {
         let first = changes::record_start(reader, storage, self.revision.saturating_add(1))?;
         let start = keys::changes(storage, first.max(1));
         let end = keys::kind_range(storage, state_kind::CHANGES).end;
-        Ok(Index::Reading(Search {
+        Ok(Index::Reading(IndexSearch {
             scan: reader.scan(Space::State, &start, &end, Direction::Forward)?,
             keys: BTreeSet::new(),
             key_bytes: 0,

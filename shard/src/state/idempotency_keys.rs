@@ -24,26 +24,26 @@ use super::record::{IdempotentRecord, corrupt};
 
 /// The status of an idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Name {
+pub(super) enum IdempotencyStatus {
     /// The key is unknown or has expired.
     Fresh,
     /// A request with this key and the same body was executed, with this outcome.
     Done(Outcome),
     /// A request with this key and a different body was executed.
-    Clash,
+    Mismatch,
 }
 
-type Id = (u64, u64);
+type IdempotencyId = (u64, u64);
 
 /// The idempotency keys of one group.
 #[derive(Debug, Default)]
 pub(super) struct IdempotencyTable {
-    names: HashMap<Id, Kept>,
-    by_time: BTreeSet<(u64, Id)>,
+    names: HashMap<IdempotencyId, IdempotencyEntry>,
+    by_time: BTreeSet<(u64, IdempotencyId)>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Kept {
+struct IdempotencyEntry {
     fingerprint: u64,
     outcome: Outcome,
 }
@@ -74,7 +74,7 @@ impl IdempotencyTable {
 
     /// Returns the count and time range of the retained keys.
     pub(super) fn names(&self) -> IdempotencyKeys {
-        let time = |place: Option<&(u64, Id)>| place.map_or(0, |(time, _)| *time);
+        let time = |place: Option<&(u64, IdempotencyId)>| place.map_or(0, |(time, _)| *time);
         IdempotencyKeys {
             count: self.names.len(),
             oldest: time(self.by_time.first()),
@@ -82,11 +82,11 @@ impl IdempotencyTable {
         }
     }
 
-    pub(super) fn look_up(&self, id: &RequestId, fingerprint: u64) -> Name {
+    pub(super) fn look_up(&self, id: &RequestId, fingerprint: u64) -> IdempotencyStatus {
         match self.names.get(&(id.session, id.sequence)) {
-            None => Name::Fresh,
-            Some(kept) if kept.fingerprint == fingerprint => Name::Done(kept.outcome),
-            Some(_) => Name::Clash,
+            None => IdempotencyStatus::Fresh,
+            Some(kept) if kept.fingerprint == fingerprint => IdempotencyStatus::Done(kept.outcome),
+            Some(_) => IdempotencyStatus::Mismatch,
         }
     }
 
@@ -140,10 +140,10 @@ impl IdempotencyTable {
         }
     }
 
-    fn insert(&mut self, time: u64, id: Id, fingerprint: u64, outcome: Outcome) {
+    fn insert(&mut self, time: u64, id: IdempotencyId, fingerprint: u64, outcome: Outcome) {
         self.names.insert(
             id,
-            Kept {
+            IdempotencyEntry {
                 fingerprint,
                 outcome,
             },

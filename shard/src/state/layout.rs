@@ -115,7 +115,7 @@ impl GroupState {
             if until >= self.compacted {
                 txn.frees(inline.len() as u64);
                 let mut effects = self.effects(txn);
-                effects.import_past((Vnode(vnode), &key, until), &inline, &Bytes::new())?;
+                effects.import_history((Vnode(vnode), &key, until), &inline, &Bytes::new())?;
             }
         }
         let record = LayoutRecord { next }.encode_to_vec();

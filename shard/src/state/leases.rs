@@ -32,12 +32,12 @@ use super::record::corrupt;
 /// The leases of one replica's state.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
-    table: Mutex<Table>,
+    table: Mutex<LeaseTableInner>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct LeaseTableInner {
     home: HashMap<u64, Lease>,
     /// The revision of the OPEN record of each lease that is open here.
     open: HashMap<u64, u64>,
@@ -56,7 +56,7 @@ pub(crate) struct LeaseChanges {
 }
 
 impl LeaseTable {
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, LeaseTableInner> {
         self.table.lock().expect("the mutex is not poisoned")
     }
 
@@ -67,7 +67,7 @@ impl LeaseTable {
         is_here: impl Fn(Vnode) -> bool,
     ) -> Result<(), Error> {
         let storage = view.storage();
-        let mut read = Table::default();
+        let mut read = LeaseTableInner::default();
         let mut scan = view.scan(&keys::kind_range(storage, keys::state_kind::LEASE))?;
         while let Some((key, stored)) = scan.next()? {
             let (vnode, id) =
@@ -150,13 +150,13 @@ impl LeaseTable {
     }
 
     /// Starts tracking changes and returns the current leases.
-    pub(crate) fn begin_news(&self) -> Vec<(u64, Lease)> {
+    pub(crate) fn start_tracking(&self) -> Vec<(u64, Lease)> {
         self.lock().news = Some(Vec::new());
         self.all()
     }
 
     /// Stops tracking changes.
-    pub(crate) fn end_news(&self) {
+    pub(crate) fn stop_tracking(&self) {
         self.lock().news = None;
     }
 

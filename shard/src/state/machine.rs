@@ -15,9 +15,9 @@ use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
 use super::changes;
-use super::dedup::{self, Dedup, Forgotten, ITEMS_MAX, Known};
-use super::idempotency_keys::{IdempotencyTable, Name};
-use super::known_records::Successors;
+use super::dedup::{self, Dedup, Forgotten, ITEMS_MAX, DedupStatus};
+use super::idempotency_keys::{IdempotencyTable, IdempotencyStatus};
+use super::read_cache::Successors;
 use super::leases::LeaseChanges;
 use super::ownership::Ownership;
 use super::packing::PackedValues;
@@ -26,17 +26,17 @@ use super::record::{
     self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
     corrupt,
 };
-use super::record_cache::RecordCache;
+use super::write_cache::WriteCache;
 use super::replica_view::{ReplicaView, Routing, Scope};
 use super::txn::Holder;
 use super::write::Effects;
-use crate::watch::Change;
+use crate::watch::FeedChange;
 
 /// The result of a batch: one verdict per write, in order.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Applied {
+pub struct AppliedBatch {
     /// The verdicts.
-    pub verdicts: Vec<Verdict>,
+    pub verdicts: Vec<WriteVerdict>,
     /// The highest revision applied in the group, including this batch.
     pub highest: u64,
     /// The log position of the batch.
@@ -45,7 +45,7 @@ pub struct Applied {
     pub first: u64,
 }
 
-impl Applied {
+impl AppliedBatch {
     /// Returns the log position of a write that was executed at `revision`, or `None` if it was executed before this
     /// batch.
     pub(crate) fn position(&self, revision: u64) -> Option<shard::Position> {
@@ -59,7 +59,7 @@ impl Applied {
 
 /// The result of one write.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Verdict {
+pub enum WriteVerdict {
     /// The write was executed, either now or on an earlier attempt.
     Done(Outcome),
     /// A transaction was executed now. A transaction that was executed earlier yields `Done`.
@@ -85,12 +85,12 @@ pub enum Verdict {
     /// A step of a cross-group transaction completed or was a no-op.
     Stepped,
     /// The write was rejected and changed nothing.
-    Refused(Refusal),
+    Refused(WriteRejection),
 }
 
 /// The reason a write was rejected without changing the state.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Refusal {
+pub enum WriteRejection {
     /// The group doesn't own the key's vnode.
     Moved,
     /// The group no longer knows whether it executed this request id.
@@ -126,7 +126,7 @@ pub struct GroupState {
     /// The id of this group.
     pub(super) group: u32,
     pub(super) vnodes: Ownership,
-    pub(super) cache: RecordCache,
+    pub(super) cache: WriteCache,
     pub(super) attempts: TxnTable,
     pub(super) dedup: Dedup,
     pub(super) idempotent: IdempotencyTable,
@@ -151,14 +151,14 @@ pub struct GroupState {
     round_end: u64,
     dedup_items_max: usize,
     /// The changes of this round, in log order.
-    changes: Vec<Change>,
+    changes: Vec<FeedChange>,
     successors: Successors,
     /// The bytes that the current entry has moved into the history.
     replaced: usize,
     /// The maximum bytes that a transaction in the current entry may read and replace.
     pub(super) room: usize,
     /// Whether a local caller is waiting for the entry's result.
-    pub(super) is_asked: bool,
+    pub(super) needs_response: bool,
 }
 
 impl GroupState {
@@ -170,7 +170,7 @@ impl GroupState {
             routing: None,
             group: 0,
             vnodes: Ownership::default(),
-            cache: RecordCache::default(),
+            cache: WriteCache::default(),
             attempts: TxnTable::default(),
             dedup: Dedup::new(0, ITEMS_MAX),
             idempotent: IdempotencyTable::default(),
@@ -189,7 +189,7 @@ impl GroupState {
             successors: Successors::default(),
             replaced: 0,
             room: TXN_BYTES_MAX,
-            is_asked: true,
+            needs_response: true,
         };
         (state, published)
     }
@@ -234,7 +234,7 @@ impl GroupState {
         txn: &mut Txn,
         at: Position,
         batch: &Batch,
-    ) -> Result<Applied, caucus_engine::Error> {
+    ) -> Result<AppliedBatch, caucus_engine::Error> {
         let mut forgotten = Forgotten::default();
         for progress in &batch.progress {
             if let Some(record) = self.dedup.progress(progress, &mut forgotten) {
@@ -274,7 +274,7 @@ impl GroupState {
         }
         self.dedup.limit(&mut forgotten);
         forgotten.remove(txn);
-        Ok(Applied {
+        Ok(AppliedBatch {
             verdicts,
             highest: self.highest,
             at,
@@ -289,15 +289,15 @@ impl GroupState {
         at: Position,
         bytes: &Bytes,
         revision: u64,
-    ) -> Result<Verdict, caucus_engine::Error> {
+    ) -> Result<WriteVerdict, caucus_engine::Error> {
         let Some(write) = self.packed.decode(bytes) else {
-            return Ok(Verdict::Refused(Refusal::Malformed));
+            return Ok(WriteVerdict::Refused(WriteRejection::Malformed));
         };
         let Some(action) = &write.action else {
             return Err(unknown(at, "unknown write action"));
         };
         if self.routing.is_none() {
-            return Ok(Verdict::Refused(Refusal::Moved));
+            return Ok(WriteVerdict::Refused(WriteRejection::Moved));
         }
         let begins = matches!(
             action,
@@ -308,7 +308,7 @@ impl GroupState {
                 | WriteAction::Settle(_)
         );
         if begins && self.replaced >= REPLACED_MAX.min(self.room) {
-            return Ok(Verdict::Refused(Refusal::Later));
+            return Ok(WriteVerdict::Refused(WriteRejection::Later));
         }
         match action {
             WriteAction::Txn(tree) => self.transact(txn, &write, tree, revision),
@@ -329,31 +329,31 @@ impl GroupState {
         txn: &mut Txn,
         write: &Write,
         revision: u64,
-    ) -> Result<Verdict, caucus_engine::Error> {
+    ) -> Result<WriteVerdict, caucus_engine::Error> {
         let Some(routing) = &self.routing else {
-            return Ok(Verdict::Refused(Refusal::Moved));
+            return Ok(WriteVerdict::Refused(WriteRejection::Moved));
         };
         if write.rules_version != routing.rules.version() {
-            return Ok(Verdict::Refused(Refusal::Rules));
+            return Ok(WriteVerdict::Refused(WriteRejection::Rules));
         }
         let vnode = routing.vnode(&write.key);
         if !self.vnodes.owns(vnode) {
-            return Ok(Verdict::Refused(Refusal::Moved));
+            return Ok(WriteVerdict::Refused(WriteRejection::Moved));
         }
         if let Some(WriteAction::Put(put)) = &write.action
             && let Some(refusal) = self.lacks_lease(routing, put)
         {
-            return Ok(Verdict::Refused(refusal));
+            return Ok(WriteVerdict::Refused(refusal));
         }
         let id = write.id.unwrap_or_default();
         if let Some(verdict) = self.seen(&id, write.fingerprint) {
             return Ok(verdict);
         }
         if revision <= self.highest && !planted::is(planted::OVERTAKEN_IS_APPLIED) {
-            return Ok(Verdict::Refused(Refusal::Overtaken));
+            return Ok(WriteVerdict::Refused(WriteRejection::Overtaken));
         }
-        if let Some(holder) = self.attempts.in_the_way_of_key(&write.key) {
-            return Ok(Verdict::Refused(Refusal::Locked(holder)));
+        if let Some(holder) = self.attempts.conflicting_holder_of_key(&write.key) {
+            return Ok(WriteVerdict::Refused(WriteRejection::Locked(holder)));
         }
         let lease_grant = match &write.action {
             Some(WriteAction::Put(put)) => {
@@ -362,7 +362,7 @@ impl GroupState {
                     Err(kind) => {
                         let kind = kind as i32;
                         let problem = Problem { operation: 0, kind };
-                        return Ok(Verdict::Refused(Refusal::Problem(problem)));
+                        return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
                     }
                 }
             }
@@ -371,29 +371,29 @@ impl GroupState {
         if self.effects(txn).is_kept(vnode, write)? {
             let kind = ProblemKind::Znode as i32;
             let problem = Problem { operation: 0, kind };
-            return Ok(Verdict::Refused(Refusal::Problem(problem)));
+            return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
         }
         let outcome = self
             .effects(txn)
             .execute(vnode, write, revision, lease_grant)?;
         self.highest = revision;
         self.remember(txn, &id, write.fingerprint, (vnode, outcome));
-        Ok(Verdict::Done(outcome))
+        Ok(WriteVerdict::Done(outcome))
     }
 
     /// Returns the verdict for a duplicate or expired request id, or `None` for a new one.
-    pub(super) fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<Verdict> {
+    pub(super) fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<WriteVerdict> {
         if fingerprint != 0 {
             return match self.idempotent.look_up(id, fingerprint) {
-                Name::Fresh => None,
-                Name::Done(outcome) => Some(Verdict::Done(outcome)),
-                Name::Clash => Some(Verdict::Refused(Refusal::NameTaken)),
+                IdempotencyStatus::Fresh => None,
+                IdempotencyStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
+                IdempotencyStatus::Mismatch => Some(WriteVerdict::Refused(WriteRejection::NameTaken)),
             };
         }
         match self.dedup.look_up(id) {
-            Known::Done(outcome) => Some(Verdict::Done(outcome)),
-            Known::Expired => Some(Verdict::Refused(Refusal::Expired)),
-            Known::Fresh => None,
+            DedupStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
+            DedupStatus::Expired => Some(WriteVerdict::Refused(WriteRejection::Expired)),
+            DedupStatus::Fresh => None,
         }
     }
 
@@ -471,7 +471,7 @@ impl StateMachine for GroupState {
         self.published.set_compacted(position.compacted);
         self.vnodes = Ownership::load(state)?;
         self.load_layout(state)?;
-        self.cache = RecordCache::default();
+        self.cache = WriteCache::default();
         self.cleared = None;
         self.attempts = TxnTable::load(state, self.published.prepared())?;
         let mut occupied = self.vnodes.occupied();
@@ -489,7 +489,7 @@ impl StateMachine for GroupState {
         let resolved = self.attempts.resolved(self.highest);
         self.published.feed().begin(resolved, self.highest);
         self.published.set_storage(storage);
-        self.published.records().begin_anew(storage);
+        self.published.records().reset(storage);
         Ok(())
     }
 
@@ -501,7 +501,7 @@ impl StateMachine for GroupState {
         wanted: bool,
     ) -> Result<Reply, caucus_engine::Error> {
         self.round_end = at.index;
-        self.is_asked = wanted;
+        self.needs_response = wanted;
         let command = Command::decode(command).map_err(|error| unknown(at, &error.to_string()))?;
         if super::moves::skips_unknown(&command, wanted) {
             return Ok(Reply::none());
@@ -535,7 +535,7 @@ impl StateMachine for GroupState {
             Some(CommandBody::Content(content)) => Ok(Reply::new(self.content(txn, at, &content)?)),
             Some(CommandBody::Freeze(freeze)) => Ok(Reply::new(self.freeze(&freeze))),
             Some(CommandBody::Thaw(number)) => Ok(Reply::new(self.thaw(number))),
-            Some(CommandBody::LetGo(number)) => Ok(Reply::new(self.let_go(txn, number)?)),
+            Some(CommandBody::LetGo(number)) => Ok(Reply::new(self.drop_moved_vnodes(txn, number)?)),
             Some(CommandBody::Close(close)) => Ok(Reply::new(self.close(&close))),
             Some(CommandBody::Rules(rules)) => Ok(Reply::new(self.set_rules(txn, &rules)?)),
             Some(CommandBody::Convert(step)) => self.convert(txn, &step).map(|()| Reply::none()),
@@ -571,7 +571,7 @@ impl StateMachine for GroupState {
         records.end(std::mem::take(&mut self.successors));
         if std::mem::take(&mut self.rescoped) {
             // Clear the cache before any reader can see the keys that have arrived.
-            records.begin_anew(self.published.storage());
+            records.reset(self.published.storage());
             self.published.set_scope(Scope {
                 routing: self.routing.clone(),
                 owned: self.vnodes.owned(),

@@ -18,7 +18,7 @@ pub(crate) mod departure;
 mod directories;
 mod history_scan;
 mod idempotency_keys;
-pub(crate) mod known_records;
+pub(crate) mod read_cache;
 pub(crate) mod layout;
 pub(crate) mod leases;
 mod machine;
@@ -29,7 +29,7 @@ pub(crate) mod packing;
 mod prepared;
 pub(crate) mod range_scan;
 pub(crate) mod record;
-mod record_cache;
+mod write_cache;
 mod replica_view;
 pub(crate) mod rules;
 mod settle;
@@ -41,12 +41,12 @@ pub(crate) mod values;
 pub(crate) mod versions;
 mod write;
 
-pub use machine::{Applied, GroupState, Refusal, Verdict};
+pub use machine::{AppliedBatch, GroupState, WriteRejection, WriteVerdict};
 pub use moves::MoveStep;
 pub(crate) use moves::last_left;
 pub(crate) use prepared::PreparedTxns;
 pub use replica_view::ReplicaView;
-pub(crate) use replica_view::{MovesHere, Scope};
+pub(crate) use replica_view::{LocalMoves, Scope};
 pub use txn::Holder;
 
 /// Returns the highest applied revision in the state that a reader sees.

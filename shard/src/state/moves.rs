@@ -21,9 +21,9 @@ use caucus_ring::{Vnode, VnodeSet};
 use prost::Message;
 
 use super::changes;
-use super::dedup::{Forgotten, Known};
+use super::dedup::{Forgotten, DedupStatus};
 use super::leases::{self, LeaseChanges};
-use super::machine::{GroupState, Refusal, Verdict};
+use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::record::{
     self, ARRIVING, Arrival, ArrivalsRecord, DedupItem, DedupRecord, FROZEN, LEFT, META_ARRIVALS,
     OWNED, corrupt,
@@ -62,30 +62,30 @@ impl GroupState {
     }
 
     /// Returns the moves that this group takes part in.
-    pub(super) fn under_way(&self) -> super::MovesHere {
+    pub(super) fn under_way(&self) -> super::LocalMoves {
         let arrivals = self.arrivals.arrivals.iter();
-        super::MovesHere {
+        super::LocalMoves {
             arriving: arrivals.map(|arrival| arrival.number).collect(),
             frozen: self.vnodes.frozen(),
         }
     }
 
     /// Rejects a put whose lease is leaving or has left this group. The sender then looks up the lease's new home.
-    pub(super) fn lacks_lease(&self, routing: &Routing, put: &Put) -> Option<Refusal> {
+    pub(super) fn lacks_lease(&self, routing: &Routing, put: &Put) -> Option<WriteRejection> {
         if put.lease == 0 {
             return None;
         }
         let home = routing.ring.lease_vnode(put.lease);
         // Reject even a put that names an OPEN record from before the lease was homed here. The lease would accept the
         // key until it has left, and its new home would not know of the key.
-        if self.vnodes.stands_still(home) {
-            return Some(Refusal::Moved);
+        if self.vnodes.is_frozen(home) {
+            return Some(WriteRejection::Moved);
         }
         let has_moves = self.arrivals.taken > 0 || self.arrivals.left > 0;
         let kind = ProblemKind::LeaseNotOpen as i32;
         let problem = Problem { operation: 0, kind };
         let has_left = has_moves && !self.vnodes.owns(home);
-        (has_left && leases::is_at_home_here(put)).then_some(Refusal::Problem(problem))
+        (has_left && leases::is_at_home_here(put)).then_some(WriteRejection::Problem(problem))
     }
 
     /// Clears the vnodes of an incoming move.
@@ -177,7 +177,7 @@ impl GroupState {
             // Include the records that the compacted revision itself replaced, because a watch may start there.
             if past.until >= compacted && vnodes.contains(vnode) {
                 let place = (vnode, &past.key[..], past.until);
-                effects.import_past(place, &past.record, &past.packed_value)?;
+                effects.import_history(place, &past.record, &past.packed_value)?;
             }
         }
         let moved = content.changes.iter();
@@ -187,7 +187,7 @@ impl GroupState {
             let lease = moved.lease.clone().unwrap_or_default();
             self.import_lease(txn, vnode, moved.id, &lease)?;
         }
-        self.hear_of_requests(txn, at, content);
+        self.import_requests(txn, at, content);
         Ok(MoveStep::Done)
     }
 
@@ -211,7 +211,7 @@ impl GroupState {
     }
 
     /// Imports de-duplication state, so that requests executed in the source group do not execute again here.
-    fn hear_of_requests(&mut self, txn: &mut Txn, at: Position, content: &Content) {
+    fn import_requests(&mut self, txn: &mut Txn, at: Position, content: &Content) {
         let mut forgotten = Forgotten::default();
         for progress in &content.sessions {
             if let Some(record) = self.dedup.progress(progress, &mut forgotten) {
@@ -245,7 +245,7 @@ impl GroupState {
                 sequence: item.sequence,
                 stamp: u64::MAX,
             };
-            self.dedup.look_up(&id) == Known::Fresh
+            self.dedup.look_up(&id) == DedupStatus::Fresh
         });
         let executed = DedupRecord {
             items: news.collect(),
@@ -265,17 +265,17 @@ impl GroupState {
         txn: &mut Txn,
         number: u64,
         revision: u64,
-    ) -> Result<Verdict, Error> {
+    ) -> Result<WriteVerdict, Error> {
         if number <= self.arrivals.taken {
-            return Ok(Verdict::Stepped);
+            return Ok(WriteVerdict::Stepped);
         }
         let mut arrivals = self.arrivals.arrivals.iter();
         let complete = arrivals.position(|known| known.number == number && known.is_complete);
         let Some(place) = complete else {
-            return Ok(Verdict::Refused(Refusal::Aborted));
+            return Ok(WriteVerdict::Refused(WriteRejection::Aborted));
         };
         if revision <= self.highest {
-            return Ok(Verdict::Refused(Refusal::Overtaken));
+            return Ok(WriteVerdict::Refused(WriteRejection::Overtaken));
         }
         let arrival = self.arrivals.arrivals.remove(place);
         let vnodes = VnodeSet::from_packed(&arrival.vnodes).unwrap_or_default();
@@ -306,19 +306,19 @@ impl GroupState {
         if let Some(routing) = self.routing.clone() {
             self.effects(txn).install_leases(&routing, changes);
         }
-        Ok(Verdict::Stepped)
+        Ok(WriteVerdict::Stepped)
     }
 
     /// Freezes vnodes. Prepared transactions on them run to completion, and the step returns `More` until then.
     pub(super) fn freeze(&mut self, freeze: &Freeze) -> MoveStep {
         match VnodeSet::from_packed(&freeze.vnodes) {
-            Ok(vnodes) => self.stand_still(&vnodes, FROZEN, freeze.r#move),
+            Ok(vnodes) => self.stop_serving(&vnodes, FROZEN, freeze.r#move),
             Err(_) => MoveStep::Refused,
         }
     }
 
     /// Stops serving vnodes by putting them into `state`, for a move or a change of the routing rules.
-    pub(super) fn stand_still(&mut self, vnodes: &VnodeSet, state: u32, number: u64) -> MoveStep {
+    pub(super) fn stop_serving(&mut self, vnodes: &VnodeSet, state: u32, number: u64) -> MoveStep {
         let Some(routing) = &self.routing else {
             return MoveStep::Refused;
         };
@@ -360,7 +360,7 @@ impl GroupState {
     }
 
     /// Drops the vnodes of a move, whether outgoing or incoming.
-    pub(super) fn let_go(&mut self, txn: &mut Txn, number: u64) -> Result<MoveStep, Error> {
+    pub(super) fn drop_moved_vnodes(&mut self, txn: &mut Txn, number: u64) -> Result<MoveStep, Error> {
         let vnodes = self.vnodes.of_move(number);
         self.arrivals
             .arrivals

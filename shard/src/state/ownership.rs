@@ -21,7 +21,7 @@ const JOURNAL_RECORDS_MAX: usize = 512;
 /// The in-memory vnode records and their dirty sets.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
-    vnodes: HashMap<Vnode, Held>,
+    vnodes: HashMap<Vnode, VnodeState>,
     /// The vnodes that changed in this round.
     changed: VnodeSet,
     /// The vnodes with changes in the journal.
@@ -35,7 +35,7 @@ pub(super) struct Ownership {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Held {
+struct VnodeState {
     keys: u64,
     hash: u128,
     state: u32,
@@ -54,7 +54,7 @@ impl Ownership {
                 .map_err(|_| corrupt("the key of a vnode record"))?;
             let record = VnodeRecord::decode(value).map_err(|_| corrupt("a vnode record"))?;
             let vnode = Vnode(u16::from_be_bytes(number));
-            this.vnodes.insert(vnode, Held::read(record)?);
+            this.vnodes.insert(vnode, VnodeState::read(record)?);
         }
         this.load_journal(view)?;
         let hashes = this.vnodes.values().map(|held| held.hash);
@@ -88,7 +88,7 @@ impl Ownership {
             for change in record.changes {
                 let vnode = u16::try_from(change.vnode).map_err(|_| corrupt("a vnode number"))?;
                 self.journaled.insert(Vnode(vnode));
-                self.vnodes.insert(Vnode(vnode), Held::read(change.record)?);
+                self.vnodes.insert(Vnode(vnode), VnodeState::read(change.record)?);
             }
             self.journal.push(u64::from_be_bytes(index));
         }
@@ -133,7 +133,7 @@ impl Ownership {
         held.is_some_and(|held| matches!(held.state, OWNED | FROZEN | CLOSED))
     }
 
-    pub(super) fn stands_still(&self, vnode: Vnode) -> bool {
+    pub(super) fn is_frozen(&self, vnode: Vnode) -> bool {
         let held = self.vnodes.get(&vnode);
         held.is_some_and(|held| matches!(held.state, FROZEN | CLOSED))
     }
@@ -265,10 +265,10 @@ impl Ownership {
     }
 }
 
-impl Held {
-    fn read(record: VnodeRecord) -> Result<Held, caucus_engine::Error> {
+impl VnodeState {
+    fn read(record: VnodeRecord) -> Result<VnodeState, caucus_engine::Error> {
         let hash = record.hash.try_into();
-        Ok(Held {
+        Ok(VnodeState {
             keys: record.keys,
             hash: u128::from_le_bytes(hash.map_err(|_| corrupt("a vnode hash"))?),
             state: record.state,

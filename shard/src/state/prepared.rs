@@ -88,18 +88,18 @@ impl TxnTable {
         floors.min().map_or(highest, |floor| floor.min(highest))
     }
 
-    pub(super) fn in_the_way<S: Borrow<ReadWriteSet>>(
+    pub(super) fn conflicting_holder<S: Borrow<ReadWriteSet>>(
         &self,
         set: impl FnOnce() -> S,
     ) -> Option<Holder> {
         match self.locks.is_empty() {
             true => None,
-            false => self.locks.in_the_way(set().borrow()),
+            false => self.locks.conflicting_holder(set().borrow()),
         }
     }
 
-    pub(super) fn in_the_way_of_key(&self, key: &[u8]) -> Option<Holder> {
-        self.locks.in_the_way_of_key(key)
+    pub(super) fn conflicting_holder_of_key(&self, key: &[u8]) -> Option<Holder> {
+        self.locks.conflicting_holder_of_key(key)
     }
 
     /// Prepares an attempt and takes its locks, which readers see immediately.
@@ -173,12 +173,12 @@ fn read_write_set(attempt: &PreparedTxn) -> ReadWriteSet {
 /// The view of prepared transactions for readers and the leader's tasks.
 #[derive(Debug)]
 pub(crate) struct PreparedTxns {
-    table: Mutex<Table>,
+    table: Mutex<PreparedTxnsInner>,
     changed: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct PreparedTxnsInner {
     all: BTreeMap<u64, Arc<PreparedTxn>>,
     locks: Locks,
 }
@@ -193,11 +193,11 @@ impl Default for PreparedTxns {
 }
 
 impl PreparedTxns {
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, PreparedTxnsInner> {
         self.table.lock().expect("the mutex is not poisoned")
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         self.changed.send_modify(|turn| *turn += 1);
     }
 
@@ -206,7 +206,7 @@ impl PreparedTxns {
         table.all = attempts.all.clone();
         table.locks = attempts.locks.clone();
         drop(table);
-        self.tell();
+        self.notify();
     }
 
     fn add(&self, attempt: &Arc<PreparedTxn>, set: Arc<ReadWriteSet>) {
@@ -216,7 +216,7 @@ impl PreparedTxns {
             .lock(attempt.attempt, attempt.priority, attempt.floor, set);
         table.all.insert(attempt.attempt, attempt.clone());
         drop(table);
-        self.tell();
+        self.notify();
     }
 
     fn end(&self, ended: impl Iterator<Item = (u64, Option<Arc<PreparedTxn>>)>) {
@@ -229,7 +229,7 @@ impl PreparedTxns {
             }
         }
         drop(table);
-        self.tell();
+        self.notify();
     }
 
     /// Returns all prepared or decided attempts.
@@ -274,11 +274,11 @@ impl PreparedTxns {
     }
 
     /// Returns the holder of a lock that blocks a write or a transaction.
-    pub(crate) fn in_the_way(&self, what: &WriteKeys) -> Option<Holder> {
+    pub(crate) fn conflicting_holder(&self, what: &WriteKeys) -> Option<Holder> {
         let table = self.lock();
         match what {
-            WriteKeys::Key(key) => table.locks.in_the_way_of_key(key),
-            WriteKeys::Many(set) => table.locks.in_the_way(set),
+            WriteKeys::Key(key) => table.locks.conflicting_holder_of_key(key),
+            WriteKeys::Many(set) => table.locks.conflicting_holder(set),
             WriteKeys::Nothing => None,
         }
     }
@@ -311,7 +311,7 @@ impl PreparedTxns {
     pub(crate) fn ends(&self, attempt: u64, is_ending: bool) {
         self.lock().locks.ends(attempt, is_ending);
         if is_ending {
-            self.tell();
+            self.notify();
         }
     }
 }

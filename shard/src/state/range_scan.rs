@@ -12,7 +12,7 @@ use caucus_ring::{Vnode, VnodeSet};
 use super::history_scan::HistoryScan;
 use super::record::corrupt;
 use super::replica_view::Routing;
-use super::values::{self, Stored};
+use super::values::{self, StoredRecord};
 use super::versions::ReadAt;
 
 /// The maximum read-ahead per vnode, in records.
@@ -69,8 +69,8 @@ impl Portion {
 
 /// Records of one vnode in key order, and the key from which to continue if the read ended early.
 #[derive(Default)]
-pub(super) struct Found {
-    pub(super) records: Vec<(Bytes, Stored)>,
+pub(super) struct VnodeRecords {
+    pub(super) records: Vec<(Bytes, StoredRecord)>,
     pub(super) resume: Option<Bytes>,
 }
 
@@ -88,7 +88,7 @@ impl<'a> KeyRange<'a> {
         let mut parts = Vec::with_capacity(starts.len());
         for (vnode, from) in starts {
             heads.extend(from.clone().map(|from| Reverse((from, parts.len()))));
-            parts.push(Part {
+            parts.push(VnodeCursor {
                 vnode,
                 ahead: VecDeque::new(),
                 first: from.clone(),
@@ -263,15 +263,15 @@ pub(crate) struct RangeScan<'a> {
     range: KeyRange<'a>,
     current: Cursor<'a>,
     history: Option<HistoryScan<'a>>,
-    parts: Vec<Part>,
+    parts: Vec<VnodeCursor>,
     /// The next key of each vnode that may have one, or a lower bound of it if nothing is read ahead.
     heads: BinaryHeap<Reverse<(Bytes, usize)>>,
 }
 
 /// The state of one vnode in a merge.
-struct Part {
+struct VnodeCursor {
     vnode: Vnode,
-    ahead: VecDeque<(Bytes, Stored)>,
+    ahead: VecDeque<(Bytes, StoredRecord)>,
     /// The key from which to read next; `None` at the end.
     from: Option<Bytes>,
     /// The entry for [`FirstKeys`].
@@ -283,7 +283,7 @@ struct Part {
 
 impl RangeScan<'_> {
     /// Returns the next key and its record.
-    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Stored)>, Error> {
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
         while let Some(Reverse((_, part))) = self.heads.pop() {
             let next = self.parts[part].ahead.pop_front();
             if next.is_none() {
@@ -378,16 +378,16 @@ impl RangeScan<'_> {
         vnode: Vnode,
         from: &[u8],
         mut portion: Portion,
-    ) -> Result<Found, Error> {
+    ) -> Result<VnodeRecords, Error> {
         let KeyRange { storage, when, .. } = self.range;
         let end = self.range.current_end(vnode);
-        let mut found = Found::default();
+        let mut found = VnodeRecords::default();
         self.current.seek(keys::current(storage, vnode.0, from));
         while let Some((at, stored)) = self.current.next_before(&end)? {
             let parsed = keys::parse_current(storage, &at);
             let (_, key) = parsed.ok_or_else(|| corrupt("the key of a record"))?;
             let has_room = portion.take(key.len() + stored.len());
-            let stored = Stored::decode(vnode, stored)?;
+            let stored = StoredRecord::decode(vnode, stored)?;
             if when.shows(stored.record.mod_revision) {
                 found.records.push((at.slice_ref(key), stored));
             }

@@ -11,10 +11,10 @@ use caucus_raft::Position;
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, parse_lease_key};
 use foldhash::HashMap;
 
-use super::known_records::KnownRecords;
+use super::read_cache::ReadCache;
 use super::leases::LeaseTable;
 use super::prepared::PreparedTxns;
-use crate::load::Load;
+use crate::load::RequestCounters;
 use crate::watch::Feed;
 use crate::write::idempotency_clock::IdempotencyKeys;
 
@@ -30,21 +30,21 @@ pub struct ReplicaView {
     leases: LeaseTable,
     names: Mutex<IdempotencyKeys>,
     feed: Feed,
-    records: KnownRecords,
+    records: ReadCache,
     hash: Mutex<Hashed>,
     /// Shrinks only when the state is reloaded.
     occupied: Mutex<Arc<VnodeSet>>,
     /// The last move in which the group gained vnodes.
     taken: AtomicU64,
-    moves: Mutex<MovesHere>,
-    load: Load,
+    moves: Mutex<LocalMoves>,
+    load: RequestCounters,
     separates_values: AtomicBool,
     value_bytes: Mutex<HashMap<Vnode, u64>>,
 }
 
 /// The moves that a group takes part in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct MovesHere {
+pub(crate) struct LocalMoves {
     /// The incoming moves.
     pub(crate) arriving: Vec<u64>,
     /// The frozen vnodes, by move.
@@ -172,7 +172,7 @@ impl ReplicaView {
     }
 
     /// Returns the group's request counters.
-    pub(crate) fn load(&self) -> &Load {
+    pub(crate) fn load(&self) -> &RequestCounters {
         &self.load
     }
 
@@ -182,7 +182,7 @@ impl ReplicaView {
     }
 
     /// Returns the read cache.
-    pub(crate) fn records(&self) -> &KnownRecords {
+    pub(crate) fn records(&self) -> &ReadCache {
         &self.records
     }
 
@@ -207,14 +207,14 @@ impl ReplicaView {
     }
 
     /// Returns the moves that the group takes part in.
-    pub(crate) fn moves(&self) -> MovesHere {
+    pub(crate) fn moves(&self) -> LocalMoves {
         self.moves
             .lock()
             .expect("the mutex is not poisoned")
             .clone()
     }
 
-    pub(super) fn set_moves(&self, taken: u64, moves: MovesHere) {
+    pub(super) fn set_moves(&self, taken: u64, moves: LocalMoves) {
         self.taken.store(taken, Ordering::Release);
         *self.moves.lock().expect("the mutex is not poisoned") = moves;
     }

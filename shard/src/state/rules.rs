@@ -18,7 +18,7 @@ use super::record::{CLOSED, GroupRecord, META_GROUP, OWNED, corrupt};
 use super::{MoveStep, replica_view::Routing};
 
 /// The maximum number of keys to scan, because the vnodes are frozen during the scan.
-const LOOKED_MAX: usize = 100_000;
+const SCANNED_MAX: usize = 100_000;
 
 impl GroupState {
     /// Freezes vnodes until the rules of a version take effect. Rejected if that version is already in effect.
@@ -26,7 +26,7 @@ impl GroupState {
         let version = self.routing.as_ref().map(|known| known.rules.version());
         match (VnodeSet::from_packed(&close.vnodes), version) {
             (Ok(vnodes), Some(version)) if version < close.version => {
-                self.stand_still(&vnodes, CLOSED, close.version)
+                self.stop_serving(&vnodes, CLOSED, close.version)
             }
             _ => MoveStep::Refused,
         }
@@ -63,7 +63,7 @@ impl GroupState {
 }
 
 /// A search for keys that new routing rules would relocate.
-pub(crate) struct Search<'a> {
+pub(crate) struct RelocationSearch<'a> {
     pub(crate) reader: &'a dyn Reader,
     pub(crate) storage: keys::StorageId,
     /// The compacted revision. Records replaced up to it are not retained.
@@ -73,7 +73,7 @@ pub(crate) struct Search<'a> {
     pub(crate) others: &'a Rules,
 }
 
-impl Search<'_> {
+impl RelocationSearch<'_> {
     /// Returns the first such key in the current state or the retained history. If there are too many keys to scan, the
     /// key at the limit counts as a match.
     pub(crate) fn first(&self) -> Result<Option<Bytes>, Error> {
@@ -118,7 +118,7 @@ impl Search<'_> {
                 };
                 *looked += 1;
                 let place = self.rules.routing_key(&key);
-                if place != self.others.routing_key(&key) || *looked > LOOKED_MAX {
+                if place != self.others.routing_key(&key) || *looked > SCANNED_MAX {
                     return Ok(Some(key));
                 }
             }

@@ -8,9 +8,9 @@ use caucus_api::shard::{PreparedTxn, Settle, Write};
 use caucus_engine::Error;
 use caucus_raft::Txn;
 
-use super::machine::{GroupState, Refusal, Verdict};
+use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::transact::outcome;
-use super::txn::{self, Trouble};
+use super::txn::{self, ExecError};
 
 impl GroupState {
     pub(super) fn settle(
@@ -19,10 +19,10 @@ impl GroupState {
         write: &Write,
         settle: &Settle,
         revision: u64,
-    ) -> Result<Verdict, Error> {
-        let refused = |refusal| Ok(Verdict::Refused(refusal));
+    ) -> Result<WriteVerdict, Error> {
+        let refused = |refusal| Ok(WriteVerdict::Refused(refusal));
         let Some(prepare) = &settle.prepare else {
-            return refused(Refusal::Malformed);
+            return refused(WriteRejection::Malformed);
         };
         let (routing, tree, vnodes) = match self.part_of(write, prepare) {
             Ok(part) => part,
@@ -30,7 +30,7 @@ impl GroupState {
         };
         let home = routing.home_vnode(&write.key);
         if !self.vnodes.owns(home) {
-            return refused(Refusal::Moved);
+            return refused(WriteRejection::Moved);
         }
         if let Some(refusal) = self.lacks_leases(tree, &routing) {
             return refused(refusal);
@@ -39,15 +39,15 @@ impl GroupState {
         if let Some(verdict) = self.seen(&id, write.fingerprint) {
             return Ok(verdict);
         }
-        let refusal = self.is_in_the_way(|| txn::read_write_set(tree), revision);
+        let refusal = self.check_conflicts(|| txn::read_write_set(tree), revision);
         if let Some(refusal) = refusal.or_else(|| self.is_full()) {
             return refused(refusal);
         }
         let evaluated = self.evaluate(txn, &routing, &vnodes, (tree, &settle.parts), revision);
         let (path, answers, written) = match evaluated {
             Ok(evaluated) => evaluated,
-            Err(Trouble::Problem(problem)) => return refused(Refusal::Problem(problem)),
-            Err(Trouble::Engine(error)) => return Err(error),
+            Err(ExecError::Problem(problem)) => return refused(WriteRejection::Problem(problem)),
+            Err(ExecError::Engine(error)) => return Err(error),
         };
         self.install(txn, &routing, written, revision)?;
         let did = (home, outcome(revision));
@@ -66,7 +66,7 @@ impl GroupState {
         };
         self.attempts.record(txn, decided);
         self.highest = revision;
-        Ok(Verdict::Committed {
+        Ok(WriteVerdict::Committed {
             revision,
             path,
             answers: Some(answers),

@@ -24,16 +24,16 @@ use caucus_raft::Txn;
 use caucus_ring::VnodeSet;
 
 use super::leases::LeaseChanges;
-use super::machine::{GroupState, Refusal, Verdict};
+use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::replica_view::Routing;
-use super::txn::{self, LocalStore, ReadWriteSet, Trouble, View};
+use super::txn::{self, LocalStore, ReadWriteSet, ExecError, View};
 use super::versions::ReadAt;
 
 /// The maximum number of cross-group transactions that a group holds at a time.
 const ATTEMPTS_MAX: usize = 4096;
 
 /// The buffered writes of a transaction.
-pub(super) struct Written {
+pub(super) struct TxnWrites {
     keys: BTreeMap<Bytes, Option<api::Record>>,
     leases: LeaseChanges,
 }
@@ -46,17 +46,17 @@ impl GroupState {
         write: &Write,
         tree: &api::Txn,
         revision: u64,
-    ) -> Result<Verdict, Error> {
+    ) -> Result<WriteVerdict, Error> {
         let (routing, vnodes) = match self.place(write, tree) {
             Ok(place) => place,
-            Err(refusal) => return Ok(Verdict::Refused(refusal)),
+            Err(refusal) => return Ok(WriteVerdict::Refused(refusal)),
         };
         let id = write.id.unwrap_or_default();
         if let Some(verdict) = self.seen(&id, write.fingerprint) {
             return Ok(verdict);
         }
         let verdict = self.execute_alone(txn, &routing, &vnodes, tree, revision)?;
-        if let Verdict::Txn(_) = verdict {
+        if let WriteVerdict::Txn(_) = verdict {
             let did = (routing.home_vnode(&write.key), outcome(revision));
             self.remember(txn, &id, write.fingerprint, did);
         }
@@ -70,24 +70,24 @@ impl GroupState {
         write: &Write,
         tree: &api::Txn,
         revision: u64,
-    ) -> Result<Verdict, Error> {
+    ) -> Result<WriteVerdict, Error> {
         match self.place(write, tree) {
             Ok((routing, vnodes)) => self.execute_alone(txn, &routing, &vnodes, tree, revision),
-            Err(refusal) => Ok(Verdict::Refused(refusal)),
+            Err(refusal) => Ok(WriteVerdict::Refused(refusal)),
         }
     }
 
     /// Returns the vnodes of a transaction if this group owns all of them. The group must also own the write's key,
     /// which may serve only for routing.
-    fn place(&self, write: &Write, tree: &api::Txn) -> Result<(Routing, VnodeSet), Refusal> {
-        let routing = self.routing.clone().ok_or(Refusal::Moved)?;
+    fn place(&self, write: &Write, tree: &api::Txn) -> Result<(Routing, VnodeSet), WriteRejection> {
+        let routing = self.routing.clone().ok_or(WriteRejection::Moved)?;
         if write.rules_version != routing.rules.version() {
-            return Err(Refusal::Rules);
+            return Err(WriteRejection::Rules);
         }
-        let vnodes = txn::vnodes(tree, &routing).map_err(|_| Refusal::Malformed)?;
+        let vnodes = txn::vnodes(tree, &routing).map_err(|_| WriteRejection::Malformed)?;
         let names = |key: &[u8]| key.is_empty() || self.vnodes.owns(routing.home_vnode(key));
         if !self.vnodes.owns_all(&vnodes) || !names(&write.key) {
-            return Err(Refusal::Moved);
+            return Err(WriteRejection::Moved);
         }
         match self.lacks_leases(tree, &routing) {
             None => Ok((routing, vnodes)),
@@ -96,7 +96,7 @@ impl GroupState {
     }
 
     /// Applies [`lacks_lease`](Self::lacks_lease) to all puts of a transaction.
-    pub(super) fn lacks_leases(&self, tree: &api::Txn, routing: &Routing) -> Option<Refusal> {
+    pub(super) fn lacks_leases(&self, tree: &api::Txn, routing: &Routing) -> Option<WriteRejection> {
         txn::attaching(tree).find_map(|put| self.lacks_lease(routing, put))
     }
 
@@ -107,23 +107,23 @@ impl GroupState {
         vnodes: &VnodeSet,
         tree: &api::Txn,
         revision: u64,
-    ) -> Result<Verdict, Error> {
-        if let Some(refusal) = self.is_in_the_way(|| txn::read_write_set(tree), revision) {
-            return Ok(Verdict::Refused(refusal));
+    ) -> Result<WriteVerdict, Error> {
+        if let Some(refusal) = self.check_conflicts(|| txn::read_write_set(tree), revision) {
+            return Ok(WriteVerdict::Refused(refusal));
         }
         let evaluated = self.evaluate(txn, routing, vnodes, (tree, &[]), revision);
         let (path, answers, written) = match evaluated {
             Ok(evaluated) => evaluated,
-            Err(Trouble::Problem(problem)) => {
-                return Ok(Verdict::Refused(Refusal::Problem(problem)));
+            Err(ExecError::Problem(problem)) => {
+                return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
             }
-            Err(Trouble::Engine(error)) => return Err(error),
+            Err(ExecError::Engine(error)) => return Err(error),
         };
         self.install(txn, routing, written, revision)?;
         self.highest = revision;
-        Ok(Verdict::Txn(TxnDone {
+        Ok(WriteVerdict::Txn(TxnDone {
             revision,
-            answers: match self.is_asked {
+            answers: match self.needs_response {
                 true => txn::merge_answers(tree, &path, vec![answers]),
                 false => Vec::new(),
             },
@@ -134,23 +134,23 @@ impl GroupState {
 
     /// Returns the reason why a transaction cannot execute at a revision, if any. `set` is not called while no locks
     /// are held.
-    pub(super) fn is_in_the_way<S: Borrow<ReadWriteSet>>(
+    pub(super) fn check_conflicts<S: Borrow<ReadWriteSet>>(
         &self,
         set: impl FnOnce() -> S,
         revision: u64,
-    ) -> Option<Refusal> {
+    ) -> Option<WriteRejection> {
         if revision <= self.highest {
-            return Some(Refusal::Overtaken);
+            return Some(WriteRejection::Overtaken);
         }
-        let holder = self.attempts.in_the_way(set);
-        holder.map(Refusal::Locked)
+        let holder = self.attempts.conflicting_holder(set);
+        holder.map(WriteRejection::Locked)
     }
 
     pub(super) fn install(
         &mut self,
         txn: &mut Txn,
         routing: &Routing,
-        written: Written,
+        written: TxnWrites,
         revision: u64,
     ) -> Result<(), Error> {
         let mut effects = self.effects(txn);
@@ -168,7 +168,7 @@ impl GroupState {
         vnodes: &VnodeSet,
         (tree, others): (&api::Txn, &[Part]),
         revision: u64,
-    ) -> Result<(Vec<bool>, Vec<Answer>, Written), Trouble> {
+    ) -> Result<(Vec<bool>, Vec<Answer>, TxnWrites), ExecError> {
         let occupied = self.published.occupied();
         let store = self.store(txn, routing, vnodes, &occupied);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
@@ -186,18 +186,18 @@ impl GroupState {
         let path = txn::path(tree, &txn::holds(tree, &found));
         let theirs = || others.iter().flat_map(|part| &part.problems);
         let answers = match txn::answer(tree, &path, &mut view) {
-            Err(Trouble::Problem(problem)) => {
+            Err(ExecError::Problem(problem)) => {
                 let before = View::new(store, ReadAt::Now, revision).within(self.room);
                 let problems = txn::problems(tree, &before)?;
                 let first = txn::first_problem(tree, &path, problems.iter().chain(theirs()));
-                return Err(Trouble::Problem(first.unwrap_or(problem)));
+                return Err(ExecError::Problem(first.unwrap_or(problem)));
             }
             answered => answered?,
         };
         if let Some(problem) = txn::first_problem(tree, &path, theirs()) {
-            return Err(Trouble::Problem(problem));
+            return Err(ExecError::Problem(problem));
         }
-        let written = Written {
+        let written = TxnWrites {
             keys: view.written,
             leases: view.leases,
         };
@@ -220,7 +220,7 @@ impl GroupState {
             compacted: self.compacted,
             cache: Some(&self.cache),
             records: None,
-            is_asked: self.is_asked,
+            needs_response: self.needs_response,
             leases: Some(self.published.leases()),
         }
     }
@@ -230,16 +230,16 @@ impl GroupState {
         &self,
         write: &Write,
         prepare: &'p Prepare,
-    ) -> Result<(Routing, &'p api::Txn, VnodeSet), Refusal> {
-        let routing = self.routing.clone().ok_or(Refusal::Moved)?;
+    ) -> Result<(Routing, &'p api::Txn, VnodeSet), WriteRejection> {
+        let routing = self.routing.clone().ok_or(WriteRejection::Moved)?;
         if write.rules_version != routing.rules.version() {
-            return Err(Refusal::Rules);
+            return Err(WriteRejection::Rules);
         }
-        let tree = prepare.txn.as_ref().ok_or(Refusal::Malformed)?;
-        let vnodes = txn::share(prepare, self.group).ok_or(Refusal::Malformed)?;
+        let tree = prepare.txn.as_ref().ok_or(WriteRejection::Malformed)?;
+        let vnodes = txn::share(prepare, self.group).ok_or(WriteRejection::Malformed)?;
         match self.vnodes.owns_all(&vnodes) {
             true => Ok((routing, tree, vnodes)),
-            false => Err(Refusal::Moved),
+            false => Err(WriteRejection::Moved),
         }
     }
 
@@ -250,13 +250,13 @@ impl GroupState {
         write: &Write,
         prepare: &Prepare,
         revision: u64,
-    ) -> Result<Verdict, Error> {
+    ) -> Result<WriteVerdict, Error> {
         let (routing, tree, vnodes) = match self.part_of(write, prepare) {
             Ok(part) => part,
-            Err(refusal) => return Ok(Verdict::Refused(refusal)),
+            Err(refusal) => return Ok(WriteVerdict::Refused(refusal)),
         };
         if let Some(refusal) = self.lacks_leases(tree, &routing) {
-            return Ok(Verdict::Refused(refusal));
+            return Ok(WriteVerdict::Refused(refusal));
         }
         let attempt = match prepare.coordinator == self.group {
             true => revision,
@@ -268,14 +268,14 @@ impl GroupState {
         };
         let is_new = self.attempts.get(attempt).is_none();
         let set = txn::read_write_set(tree);
-        if is_new && let Some(verdict) = self.hinders(write, prepare, &set, revision) {
+        if is_new && let Some(verdict) = self.prepare_blocker(write, prepare, &set, revision) {
             return Ok(verdict);
         }
         let part = match self.look(txn, &routing, &vnodes, tree, revision) {
             Ok(part) => part,
-            Err(Trouble::Engine(error)) => return Err(error),
-            Err(Trouble::Problem(problem)) => {
-                return Ok(Verdict::Refused(Refusal::Problem(problem)));
+            Err(ExecError::Engine(error)) => return Err(error),
+            Err(ExecError::Problem(problem)) => {
+                return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
             }
         };
         if is_new {
@@ -294,7 +294,7 @@ impl GroupState {
             self.attempts.prepare(txn, record, set, prepared);
             self.highest = revision;
         }
-        Ok(Verdict::Prepared {
+        Ok(WriteVerdict::Prepared {
             attempt,
             priority,
             part,
@@ -302,26 +302,26 @@ impl GroupState {
     }
 
     /// Returns the verdict that prevents a new attempt from being prepared, if any.
-    fn hinders(
+    fn prepare_blocker(
         &self,
         write: &Write,
         prepare: &Prepare,
         set: &ReadWriteSet,
         revision: u64,
-    ) -> Option<Verdict> {
+    ) -> Option<WriteVerdict> {
         let id = write.id.unwrap_or_default();
         if prepare.coordinator == self.group
             && let Some(verdict) = self.seen(&id, write.fingerprint)
         {
             return Some(verdict);
         }
-        let refusal = self.is_in_the_way(|| set, revision);
+        let refusal = self.check_conflicts(|| set, revision);
         let refusal = refusal.or_else(|| self.is_full());
-        refusal.map(Verdict::Refused)
+        refusal.map(WriteVerdict::Refused)
     }
 
-    pub(super) fn is_full(&self) -> Option<Refusal> {
-        (self.attempts.len() >= ATTEMPTS_MAX).then_some(Refusal::Full)
+    pub(super) fn is_full(&self) -> Option<WriteRejection> {
+        (self.attempts.len() >= ATTEMPTS_MAX).then_some(WriteRejection::Full)
     }
 
     fn look(
@@ -331,14 +331,14 @@ impl GroupState {
         vnodes: &VnodeSet,
         tree: &api::Txn,
         revision: u64,
-    ) -> Result<Part, Trouble> {
+    ) -> Result<Part, ExecError> {
         let occupied = self.published.occupied();
         let store = self.store(txn, routing, vnodes, &occupied);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
         Ok(Part {
             compared: txn::survey(tree, &view)?,
-            problems: match self.is_asked {
-                true => txn::troubles(tree, &mut view)?,
+            problems: match self.needs_response {
+                true => txn::trial_problems(tree, &mut view)?,
                 // Only the deciding coordinator needs the problems.
                 false => Vec::new(),
             },
@@ -351,22 +351,22 @@ impl GroupState {
         txn: &mut Txn,
         decide: &Decide,
         revision: u64,
-    ) -> Result<Verdict, Error> {
+    ) -> Result<WriteVerdict, Error> {
         let Some(attempt) = self.attempts.get(decide.attempt).cloned() else {
-            return Ok(Verdict::Refused(Refusal::Aborted));
+            return Ok(WriteVerdict::Refused(WriteRejection::Aborted));
         };
         if attempt.revision > 0 {
-            return Ok(Verdict::Committed {
+            return Ok(WriteVerdict::Committed {
                 revision: attempt.revision,
                 path: attempt.path.clone(),
                 answers: None,
             });
         }
         if !self.coordinates(&attempt) {
-            return Ok(Verdict::Refused(Refusal::Malformed));
+            return Ok(WriteVerdict::Refused(WriteRejection::Malformed));
         }
         if revision <= self.highest {
-            return Ok(Verdict::Refused(Refusal::Overtaken));
+            return Ok(WriteVerdict::Refused(WriteRejection::Overtaken));
         }
         let id = attempt.id.unwrap_or_default();
         let seen = self.seen(&id, attempt.fingerprint);
@@ -375,7 +375,7 @@ impl GroupState {
             // executes once, and its recorded outcome must be the same after a restart. The driver retries and then
             // receives that outcome.
             self.attempts.remove(txn, decide.attempt);
-            return Ok(Verdict::Refused(Refusal::Aborted));
+            return Ok(WriteVerdict::Refused(WriteRejection::Aborted));
         }
         let answers = self.execute(txn, &attempt, &decide.path, revision)?;
         if let Some(routing) = self.routing.clone() {
@@ -387,7 +387,7 @@ impl GroupState {
         self.attempts
             .decide(txn, decide.attempt, revision, path.clone());
         self.highest = revision;
-        Ok(Verdict::Committed {
+        Ok(WriteVerdict::Committed {
             revision,
             path,
             answers,
@@ -401,22 +401,22 @@ impl GroupState {
 
     /// Commits this group's share of a transaction that another group decided. Its keys are locked, so its revision may
     /// be below revisions applied in the meantime.
-    pub(super) fn commit(&mut self, txn: &mut Txn, commit: &Commit) -> Result<Verdict, Error> {
+    pub(super) fn commit(&mut self, txn: &mut Txn, commit: &Commit) -> Result<WriteVerdict, Error> {
         let Some(attempt) = self.attempts.get(commit.attempt).cloned() else {
-            return Ok(Verdict::Committed {
+            return Ok(WriteVerdict::Committed {
                 revision: commit.revision,
                 path: commit.path.clone(),
                 answers: None,
             });
         };
         if self.coordinates(&attempt) {
-            return Ok(Verdict::Refused(Refusal::Malformed));
+            return Ok(WriteVerdict::Refused(WriteRejection::Malformed));
         }
         // A commit revision is granted after the last Prepare was applied, so it is above everything this group had
         // applied by then. Otherwise this Prepare is a delayed duplicate that arrived after the commit.
         if commit.revision <= attempt.floor {
             self.attempts.remove(txn, commit.attempt);
-            return Ok(Verdict::Committed {
+            return Ok(WriteVerdict::Committed {
                 revision: commit.revision,
                 path: commit.path.clone(),
                 answers: None,
@@ -425,7 +425,7 @@ impl GroupState {
         let answers = self.execute(txn, &attempt, &commit.path, commit.revision)?;
         self.attempts.remove(txn, commit.attempt);
         self.highest = self.highest.max(commit.revision);
-        Ok(Verdict::Committed {
+        Ok(WriteVerdict::Committed {
             revision: commit.revision,
             path: commit.path.clone(),
             answers,
@@ -458,30 +458,30 @@ impl GroupState {
     }
 
     /// Aborts an undecided attempt.
-    pub(super) fn abort(&mut self, txn: &mut Txn, attempt: u64) -> Verdict {
+    pub(super) fn abort(&mut self, txn: &mut Txn, attempt: u64) -> WriteVerdict {
         match self.attempts.get(attempt) {
-            Some(decided) if decided.revision > 0 => Verdict::Committed {
+            Some(decided) if decided.revision > 0 => WriteVerdict::Committed {
                 revision: decided.revision,
                 path: decided.path.clone(),
                 answers: None,
             },
             Some(_) => {
                 self.attempts.remove(txn, attempt);
-                Verdict::Stepped
+                WriteVerdict::Stepped
             }
-            None => Verdict::Stepped,
+            None => WriteVerdict::Stepped,
         }
     }
 
     /// Drops decisions that all participants have confirmed.
-    pub(super) fn forget(&mut self, txn: &mut Txn, forget: &Forget) -> Verdict {
+    pub(super) fn forget(&mut self, txn: &mut Txn, forget: &Forget) -> WriteVerdict {
         for attempt in forget.others.iter().chain([&forget.attempt]) {
             let decided = self.attempts.get(*attempt);
             if decided.is_some_and(|decided| decided.revision > 0) {
                 self.attempts.remove(txn, *attempt);
             }
         }
-        Verdict::Stepped
+        WriteVerdict::Stepped
     }
 }
 

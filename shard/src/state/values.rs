@@ -77,29 +77,29 @@ pub(crate) fn head(record: &Record, packed_bytes: usize, hash: u128) -> Bytes {
 
 /// A decoded stored form.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Stored {
+pub(crate) struct StoredRecord {
     /// The record. Its value is empty if it is stored separately.
     pub(crate) record: Record,
     separate: Option<(Vnode, ValueRef)>,
 }
 
-impl From<Record> for Stored {
-    fn from(record: Record) -> Stored {
-        Stored {
+impl From<Record> for StoredRecord {
+    fn from(record: Record) -> StoredRecord {
+        StoredRecord {
             record,
             separate: None,
         }
     }
 }
 
-impl Stored {
-    pub(crate) fn decode(vnode: Vnode, stored: Bytes) -> Result<Stored, Error> {
+impl StoredRecord {
+    pub(crate) fn decode(vnode: Vnode, stored: Bytes) -> Result<StoredRecord, Error> {
         let (value, _) = parse(&stored)?;
         let encoded = match value {
             Some(_) => stored.slice(HEAD_BYTES..),
             None => stored,
         };
-        Ok(Stored {
+        Ok(StoredRecord {
             record: record::decode(encoded)?,
             separate: value.map(|value| (vnode, value)),
         })
@@ -178,7 +178,7 @@ pub(crate) fn encoded(
     if !is_head(&stored) {
         return Ok(stored);
     }
-    let record = Stored::decode(vnode, stored)?.load(reader, storage, key)?;
+    let record = StoredRecord::decode(vnode, stored)?.load(reader, storage, key)?;
     Ok(record.encode_to_vec().into())
 }
 
@@ -240,10 +240,10 @@ mod tests {
             record::decode(head.clone()).is_err(),
             "an older release must reject a head"
         );
-        let stored = Stored::decode(Vnode(3), head).unwrap();
+        let stored = StoredRecord::decode(Vnode(3), head).unwrap();
         let key = b"\0\0\0\x01\x0e\0\x03a\0\x01\0\0\0\0\0\0\0\x09";
         assert_eq!(stored.value_key(1, b"a").unwrap(), key[..]);
-        assert!(Stored::decode(Vnode(3), Bytes::from_static(&[0; 24])).is_err());
+        assert!(StoredRecord::decode(Vnode(3), Bytes::from_static(&[0; 24])).is_err());
     }
 
     #[test]

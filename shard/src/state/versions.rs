@@ -20,7 +20,7 @@ use caucus_ring::Vnode;
 
 use super::range_scan::successor;
 use super::record::corrupt;
-use super::values::Stored;
+use super::values::StoredRecord;
 
 /// The point in time of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub(crate) fn read(
     key: &[u8],
     when: ReadAt,
     needs: Needs,
-) -> Result<Option<Stored>, Error> {
+) -> Result<Option<StoredRecord>, Error> {
     match (find(reader, storage, vnode, key, when)?, needs) {
         (Some(found), Needs::Value) => Ok(Some(found.load(reader, storage, key)?.into())),
         (found, _) => Ok(found),
@@ -92,10 +92,10 @@ pub(crate) fn find(
     vnode: Vnode,
     key: &[u8],
     when: ReadAt,
-) -> Result<Option<Stored>, Error> {
+) -> Result<Option<StoredRecord>, Error> {
     let stored = reader.get(Space::State, &keys::current(storage, vnode.0, key))?;
     if let Some(stored) = stored {
-        let stored = Stored::decode(vnode, stored)?;
+        let stored = StoredRecord::decode(vnode, stored)?;
         if when.shows(stored.record.mod_revision) {
             return Ok(Some(stored));
         }
@@ -109,7 +109,7 @@ pub(crate) fn find(
     let Some((_, stored)) = scan.next()? else {
         return Ok(None);
     };
-    let stored = Stored::decode(vnode, stored)?;
+    let stored = StoredRecord::decode(vnode, stored)?;
     Ok(when.shows(stored.record.mod_revision).then_some(stored))
 }
 
@@ -129,9 +129,9 @@ pub(crate) fn changes(
     // The start revision of the next newer record. A record that ends before it was deleted.
     let mut above = None;
     // Returns whether the page is full.
-    let mut add = |stored: Option<Stored>, revision: u64| {
+    let mut add = |stored: Option<StoredRecord>, revision: u64| {
         if revision < below {
-            bytes += stored.as_ref().map_or(0, Stored::value_bytes);
+            bytes += stored.as_ref().map_or(0, StoredRecord::value_bytes);
             more = changes.len() >= limit || (bytes > PAGE_BYTES_MAX && !changes.is_empty());
             if !more {
                 let record = stored.map(|stored| stored.load(reader, storage, key));
@@ -159,7 +159,7 @@ pub(crate) fn changes(
         if until <= compacted {
             break;
         }
-        let stored = Stored::decode(vnode, stored)?;
+        let stored = StoredRecord::decode(vnode, stored)?;
         if above != Some(until) && add(None, until)? {
             break;
         }

@@ -15,21 +15,21 @@ use super::leases::LeaseChanges;
 use super::ownership::Ownership;
 use super::packing::PackedValues;
 use super::record;
-use super::record_cache::{CachedRecord, Head, RecordCache};
+use super::write_cache::{CachedRecord, RecordHead, WriteCache};
 use super::replica_view::Routing;
 use super::txn::znode::is_kept;
-use super::values::{self, SEPARATE_BYTES_MIN, Stored};
-use crate::watch::Change;
+use super::values::{self, SEPARATE_BYTES_MIN, StoredRecord};
+use crate::watch::FeedChange;
 
 /// The state that a write changes.
 pub(super) struct Effects<'a> {
     pub(super) txn: &'a mut Txn,
     pub(super) vnodes: &'a mut Ownership,
-    pub(super) cache: &'a mut RecordCache,
+    pub(super) cache: &'a mut WriteCache,
     pub(super) published: &'a ReplicaView,
     pub(super) packed: &'a PackedValues,
     /// The changes of this apply round.
-    pub(super) changes: &'a mut Vec<Change>,
+    pub(super) changes: &'a mut Vec<FeedChange>,
     /// The bytes that this entry has moved into the history.
     pub(super) replaced: &'a mut usize,
 }
@@ -174,7 +174,7 @@ impl Effects<'_> {
             previous = Some(whole);
         }
         let encoded = new.map(|new| Bytes::from(new.encode_to_vec()));
-        self.changes.push(Change {
+        self.changes.push(FeedChange {
             revision,
             // Copy, because the slice would pin the much larger request buffer.
             key: Bytes::copy_from_slice(key),
@@ -207,7 +207,7 @@ impl Effects<'_> {
     fn set_current(
         &mut self,
         (vnode, key, at): (Vnode, &[u8], Bytes),
-        old: Option<Head>,
+        old: Option<RecordHead>,
         new: Option<NewRecord>,
     ) {
         let came = i64::from(new.is_some()) - i64::from(old.is_some());
@@ -259,7 +259,7 @@ impl Effects<'_> {
     }
 
     /// Like [`import`](Self::import), for a record that was replaced at `until`.
-    pub(super) fn import_past(
+    pub(super) fn import_history(
         &mut self,
         (vnode, key, until): (Vnode, &[u8], u64),
         stored: &Bytes,
@@ -281,7 +281,7 @@ impl Effects<'_> {
     ) -> Result<NewRecord, caucus_engine::Error> {
         // Copy, because the slice would pin the much larger entry buffer.
         let stored = Bytes::copy_from_slice(stored);
-        let decoded = Stored::decode(vnode, stored.clone())?;
+        let decoded = StoredRecord::decode(vnode, stored.clone())?;
         let Some(at) = decoded.value_key(self.txn.storage(), key) else {
             return Ok(self.store((vnode, key), &decoded.record, stored));
         };
@@ -354,7 +354,7 @@ impl Effects<'_> {
         }
         let found = match self.txn.get(at)? {
             Some(stored) => {
-                let decoded = Stored::decode(vnode, stored.clone())?;
+                let decoded = StoredRecord::decode(vnode, stored.clone())?;
                 let hash = match decoded.is_separate() {
                     true => decoded.hash(key),
                     false => record::hash(key, &stored),
@@ -372,18 +372,18 @@ impl Effects<'_> {
 }
 
 /// The summary of a record, and its stored form.
-type NewRecord = (Head, Bytes);
+type NewRecord = (RecordHead, Bytes);
 
 fn without_value(
     vnode: Vnode,
     stored: Option<Bytes>,
 ) -> Result<Option<Record>, caucus_engine::Error> {
-    let stored = stored.map(|stored| Stored::decode(vnode, stored));
+    let stored = stored.map(|stored| StoredRecord::decode(vnode, stored));
     Ok(stored.transpose()?.map(|stored| stored.record))
 }
 
-fn head(record: &Record, hash: u128, packed_bytes: u32) -> Head {
-    Head {
+fn head(record: &Record, hash: u128, packed_bytes: u32) -> RecordHead {
+    RecordHead {
         create_revision: record.create_revision,
         mod_revision: record.mod_revision,
         version: record.version,
@@ -393,7 +393,7 @@ fn head(record: &Record, hash: u128, packed_bytes: u32) -> Head {
     }
 }
 
-fn successor(put: &Put, old: Option<Head>, revision: u64, lease_grant: u64) -> Record {
+fn successor(put: &Put, old: Option<RecordHead>, revision: u64, lease_grant: u64) -> Record {
     let created = record::created(revision, put.lease);
     Record {
         create_revision: old.map_or(created, |old| old.create_revision),
@@ -407,7 +407,7 @@ fn successor(put: &Put, old: Option<Head>, revision: u64, lease_grant: u64) -> R
     }
 }
 
-fn holds(condition: Option<&shard::Condition>, old: Option<Head>) -> bool {
+fn holds(condition: Option<&shard::Condition>, old: Option<RecordHead>) -> bool {
     let Some(condition) = condition.and_then(|condition| condition.kind.as_ref()) else {
         return true;
     };

@@ -7,8 +7,8 @@ use caucus_api::shard::Request;
 
 use crate::Options;
 
-use super::oracle::Answering;
-use super::support::{Cluster, failure, outcome, patient, until, value, within};
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, failure, outcome, patient, until, value, within};
 
 fn soon(request: Request) -> Request {
     Request {
@@ -18,7 +18,7 @@ fn soon(request: Request) -> Request {
 }
 
 /// Returns options with a short oracle timeout.
-fn hasty() -> Options {
+fn short_oracle_timeout() -> Options {
     Options {
         ask_timeout: Duration::from_millis(5),
         ..Options::default()
@@ -27,9 +27,9 @@ fn hasty() -> Options {
 
 #[tokio::test]
 async fn blocked_read_fails_at_its_deadline() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let write = cluster.send(1, cluster.put(&key, "x"));
     let ask = within("an oracle request", cluster.asks.recv())
         .await
@@ -43,9 +43,9 @@ async fn blocked_read_fails_at_its_deadline() {
 
 #[tokio::test]
 async fn write_that_expires_in_the_queue_is_not_applied() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let (key, queued) = (cluster.key(1, 0), cluster.key(1, 1));
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&key, "x"));
     let ask = within("an oracle request", cluster.asks.recv())
         .await
@@ -53,7 +53,7 @@ async fn write_that_expires_in_the_queue_is_not_applied() {
     let late = cluster.send(1, soon(cluster.put(&queued, "x")));
     // The sleep is required: the deadline must pass.
     tokio::time::sleep(Duration::from_millis(40)).await;
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     ask.grant();
     outcome(first.reply().await);
     let late = failure(late.reply().await);
@@ -64,10 +64,10 @@ async fn write_that_expires_in_the_queue_is_not_applied() {
 
 #[tokio::test]
 async fn without_revisions_writes_fail_definitely_and_reads_continue() {
-    let cluster = Cluster::start(1, hasty()).await;
+    let cluster = TestShardCluster::start(1, short_oracle_timeout()).await;
     let key = cluster.key(1, 0);
     outcome(cluster.ask(cluster.put(&key, "before")).await);
-    cluster.oracle.set(Answering::Refuse);
+    cluster.oracle.set(OracleMode::Refuse);
     // Send this write first, because it may form a batch of its own.
     let refused = cluster.send(1, soon(cluster.put(&key, "x")));
     let patient = cluster.send(1, cluster.put(&cluster.key(1, 1), "later"));
@@ -80,7 +80,7 @@ async fn without_revisions_writes_fail_definitely_and_reads_continue() {
     let read = cluster.ask(cluster.get(&key)).await;
     assert_eq!(value(read).as_deref(), Some(&b"before"[..]));
     // A write with a long deadline succeeds once the oracle is back.
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     outcome(patient.reply().await);
     outcome(cluster.ask(cluster.put(&key, "after")).await);
     cluster.end().await;
@@ -93,19 +93,19 @@ async fn each_write_in_a_batch_has_its_own_deadline() {
         ask_timeout: Duration::from_secs(2),
         ..Options::default()
     };
-    let mut cluster = Cluster::start(1, options).await;
-    cluster.oracle.set(Answering::Hold);
+    let mut cluster = TestShardCluster::start(1, options).await;
+    cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
     let ask = within("an oracle request", cluster.asks.recv())
         .await
         .unwrap();
     // These writes queue up while the first one waits for its revision.
-    cluster.oracle.set(Answering::Refuse);
+    cluster.oracle.set(OracleMode::Refuse);
     let late = cluster.send(1, soon(cluster.put(&cluster.key(1, 1), "x")));
     let live = cluster.send(1, cluster.put(&cluster.key(1, 2), "x"));
     ask.grant();
     assert!(!failure(late.reply().await).is_unknown());
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     outcome(first.reply().await);
     outcome(live.reply().await);
     let read = cluster.ask(cluster.get(&cluster.key(1, 1))).await;
@@ -117,10 +117,10 @@ async fn each_write_in_a_batch_has_its_own_deadline() {
 async fn proposed_write_that_times_out_has_an_unknown_outcome() {
     // The second entry does not wait for the first.
     let options = Options {
-        beside_writes_min: 1,
+        pipelined_writes_min: 1,
         ..patient()
     };
-    let cluster = Cluster::start(1, options).await;
+    let cluster = TestShardCluster::start(1, options).await;
     let key = cluster.key(1, 0);
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
@@ -138,7 +138,7 @@ async fn proposed_write_that_times_out_has_an_unknown_outcome() {
 /// While an entry is stalled, the small batch after it is not proposed.
 #[tokio::test]
 async fn write_that_expires_waiting_for_another_entry_is_not_applied() {
-    let cluster = Cluster::start(1, patient()).await;
+    let cluster = TestShardCluster::start(1, patient()).await;
     let [first, queued] = [0, 1].map(|n| cluster.key(1, n));
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
@@ -161,9 +161,9 @@ async fn write_that_expires_waiting_for_another_entry_is_not_applied() {
 /// An oracle request that times out is abandoned: it blocks no read, and its late grant is not used.
 #[tokio::test]
 async fn late_grant_is_discarded() {
-    let mut cluster = Cluster::start(1, hasty()).await;
+    let mut cluster = TestShardCluster::start(1, short_oracle_timeout()).await;
     let key = cluster.key(1, 0);
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let write = cluster.send(1, cluster.put(&key, "x"));
     let slow = within("an oracle request", cluster.asks.recv())
         .await
@@ -175,7 +175,7 @@ async fn late_grant_is_discarded() {
     let next = within("the next oracle request", cluster.asks.recv())
         .await
         .unwrap();
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     next.grant();
     let revision = outcome(write.reply().await).revision;
     assert!(revision > void, "{revision} after {void}");
@@ -185,9 +185,9 @@ async fn late_grant_is_discarded() {
 /// After a timeout the next oracle request gets more time, so a distant oracle still works.
 #[tokio::test]
 async fn timeout_grows_for_a_slow_oracle() {
-    let mut cluster = Cluster::start(1, hasty()).await;
+    let mut cluster = TestShardCluster::start(1, short_oracle_timeout()).await;
     let key = cluster.key(1, 0);
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let reply = tokio::spawn(cluster.send(1, cluster.put(&key, "x")).reply());
     let mut asks = 0;
     while !reply.is_finished() {

@@ -7,23 +7,23 @@ use caucus_api::shard::{Put, Request, RequestId, Write};
 use caucus_api::{Failure, RequestBody, WriteAction};
 use prost::Message;
 
-use super::support::{Cluster, failure, outcome, patient, value};
+use super::support::{TestShardCluster, failure, outcome, patient, value};
 use crate::Options;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const NAMES_MAX: usize = 3;
 
-async fn cluster() -> Cluster {
+async fn cluster() -> TestShardCluster {
     let options = Options {
         idempotency_window: WINDOW,
         idempotency_keys_max: NAMES_MAX,
         ..patient()
     };
-    Cluster::start(1, options).await
+    TestShardCluster::start(1, options).await
 }
 
 /// Builds a put with an idempotency key, from an unknown router session.
-fn named(cluster: &Cluster, key: &Bytes, text: &'static str, (name, print): (u64, u64)) -> Request {
+fn named(cluster: &TestShardCluster, key: &Bytes, text: &'static str, (name, print): (u64, u64)) -> Request {
     let put = Put {
         value: Bytes::from_static(text.as_bytes()),
         ..Put::default()

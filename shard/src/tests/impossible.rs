@@ -9,12 +9,12 @@ use caucus_engine::SpaceState;
 use caucus_ring::VnodeSet;
 use prost::Message;
 
-use super::support::{Cluster, outcome};
+use super::support::{TestShardCluster, outcome};
 use super::transactions::{add, done, operation, place, text, version_is};
 
 #[tokio::test]
 async fn failing_operation_changes_no_group() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let leader = cluster.leader(2).await;
     cluster
@@ -38,7 +38,7 @@ async fn failing_operation_changes_no_group() {
 /// whichever group they are in.
 #[tokio::test]
 async fn an_impossible_operation_leaves_nothing_of_its_transaction_in_any_group() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let inner = |operations| {
         operation(TxnOp::Txn(Txn {
@@ -80,8 +80,8 @@ async fn an_impossible_operation_leaves_nothing_of_its_transaction_in_any_group(
             then,
             ..Txn::default()
         };
-        let told = done(cluster.ask(cluster.over_both(&mine, txn)).await);
-        let problem = told
+        let response = done(cluster.ask(cluster.over_both(&mine, txn)).await);
+        let problem = response
             .problem
             .map(|problem| (problem.operation, problem.kind()));
         assert_eq!(problem, wrong);
@@ -98,7 +98,7 @@ async fn an_impossible_operation_leaves_nothing_of_its_transaction_in_any_group(
 /// A compare that a group cannot evaluate must not count as false.
 #[tokio::test]
 async fn compare_that_exceeds_a_group_limit_rejects_the_transaction() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     outcome(cluster.ask(cluster.put(&mine, "a")).await);
     let leader = cluster.leader(2).await;

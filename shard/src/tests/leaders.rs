@@ -5,15 +5,15 @@ use caucus_api::shard::lead_transfer::Refusal;
 use caucus_api::shard::{Hash, Hashed, Request, TransferLead};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 
-use super::oracle::Answering;
-use super::support::{Cluster, failure, outcome, patient, until, value, within};
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, failure, outcome, patient, until, value, within};
 
-async fn three() -> Cluster {
-    Cluster::start(3, patient()).await
+async fn three() -> TestShardCluster {
+    TestShardCluster::start(3, patient()).await
 }
 
 /// Transfers the leadership of group 1 to a node.
-async fn elect(cluster: &Cluster, node: u32) {
+async fn elect(cluster: &TestShardCluster, node: u32) {
     let from = cluster.group(1, cluster.leader(1).await);
     let to = cluster.group(1, node);
     // A lagging replica cannot win the election.
@@ -25,7 +25,7 @@ async fn elect(cluster: &Cluster, node: u32) {
 }
 
 /// Returns the leader of group 1 once a quorum has acknowledged it. A new leader rejects proposals until then.
-async fn confirmed_leader(cluster: &Cluster) -> u32 {
+async fn confirmed_leader(cluster: &TestShardCluster) -> u32 {
     let confirmed = async {
         loop {
             let leader = cluster.leader(1).await;
@@ -130,7 +130,7 @@ async fn grant_after_loss_of_leadership_is_not_used() {
     let keys: Vec<Bytes> = (0..5).map(|n| cluster.key(1, n)).collect();
     let puts: Vec<Request> = keys.iter().map(|key| cluster.put(key, "x")).collect();
     let before = cluster.leader(1).await;
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(before, puts[0].clone());
     let ask = within("an oracle request", cluster.asks.recv())
         .await
@@ -147,7 +147,7 @@ async fn grant_after_loss_of_leadership_is_not_used() {
         let refused = failure(pending.reply().await);
         assert_eq!(refused, Failure::NotLeader { leader });
     }
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     let none = cluster.send(next, cluster.list(b"", b"")).reply().await;
     assert!(super::support::keys(none).is_empty());
     for put in puts {
@@ -166,7 +166,7 @@ async fn grant_after_loss_of_leadership_is_not_used() {
     cluster.end().await;
 }
 
-async fn hashed(cluster: &Cluster, node: u32) -> Hashed {
+async fn hashed(cluster: &TestShardCluster, node: u32) -> Hashed {
     let asked = cluster.request(RequestBody::Hash(Hash {}));
     match cluster.send(node, asked).reply().await.body {
         Some(ReplyBody::Hashed(hashed)) => hashed,
@@ -217,7 +217,7 @@ async fn replicas_at_the_same_index_have_the_same_hash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_recovers_its_state_after_a_crash() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let put = cluster.put(&key, "x");
     let first = outcome(cluster.ask(put.clone()).await);
@@ -235,10 +235,10 @@ async fn group_recovers_its_state_after_a_crash() {
     cluster.end().await;
 }
 
-async fn transfer(cluster: &Cluster, from: u32, to: u32) -> (Refusal, u32) {
+async fn transfer(cluster: &TestShardCluster, from: u32, to: u32) -> (Refusal, u32) {
     let asked = cluster.request(RequestBody::TransferLead(TransferLead { to }));
     match cluster.send(from, asked).reply().await.body {
-        Some(ReplyBody::LeadTransfer(told)) => (told.refusal(), told.leader),
+        Some(ReplyBody::LeadTransfer(response)) => (response.refusal(), response.leader),
         other => panic!("{other:?}"),
     }
 }

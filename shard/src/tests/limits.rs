@@ -5,8 +5,8 @@ use caucus_engine::SpaceState;
 
 use crate::Options;
 
-use super::oracle::Answering;
-use super::support::{Cluster, failure, outcome, patient, value, within};
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, failure, outcome, patient, value, within};
 
 #[tokio::test]
 async fn a_full_queue_of_writes_is_busy() {
@@ -14,8 +14,8 @@ async fn a_full_queue_of_writes_is_busy() {
         queue_writes_max: 2,
         ..patient()
     };
-    let mut cluster = Cluster::start(1, options).await;
-    cluster.oracle.set(Answering::Hold);
+    let mut cluster = TestShardCluster::start(1, options).await;
+    cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
     let ask = within("an oracle request", cluster.asks.recv())
         .await
@@ -29,7 +29,7 @@ async fn a_full_queue_of_writes_is_busy() {
         Failure::Busy("the group's queue of writes".to_owned())
     );
     assert!(!busy.is_unknown());
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     ask.grant();
     for write in [first, second, third] {
         outcome(write.reply().await);
@@ -48,7 +48,7 @@ async fn full_read_queue_returns_busy() {
         queue_reads_max: 2,
         ..patient()
     };
-    let cluster = Cluster::start(1, options).await;
+    let cluster = TestShardCluster::start(1, options).await;
     let key = cluster.key(1, 0);
     let [first, second, third] = [0, 1, 2].map(|_| cluster.send(1, cluster.get(&key)));
     let busy = failure(third.reply().await);
@@ -61,7 +61,7 @@ async fn full_read_queue_returns_busy() {
 
 #[tokio::test]
 async fn filling_disk_rejects_puts_and_then_deletes() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     outcome(cluster.ask(cluster.put(&key, "x")).await);
     let engine = cluster.nodes[&1].engine.clone();

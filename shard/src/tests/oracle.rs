@@ -9,7 +9,7 @@ use crate::RevisionSource;
 
 /// How the oracle responds to a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Answering {
+pub(super) enum OracleMode {
     /// Grants the next block immediately.
     Grant,
     /// Holds the request until the test grants it.
@@ -20,38 +20,38 @@ pub(super) enum Answering {
 
 /// The oracle that all nodes of a test share.
 #[derive(Clone)]
-pub(super) struct Oracle {
+pub(super) struct MockOracle {
     state: Arc<Mutex<State>>,
-    held: mpsc::UnboundedSender<Held>,
+    held: mpsc::UnboundedSender<HeldOracleRequest>,
 }
 
 struct State {
-    answering: Answering,
+    answering: OracleMode,
     next: u64,
     refused: u64,
 }
 
 /// An oracle request that waits for the test.
-pub(super) struct Held {
+pub(super) struct HeldOracleRequest {
     pub(super) count: u32,
-    oracle: Oracle,
+    oracle: MockOracle,
     answer: oneshot::Sender<Option<u64>>,
 }
 
-impl Oracle {
-    pub(super) fn new() -> (Oracle, mpsc::UnboundedReceiver<Held>) {
+impl MockOracle {
+    pub(super) fn new() -> (MockOracle, mpsc::UnboundedReceiver<HeldOracleRequest>) {
         let (held, asks) = mpsc::unbounded_channel();
         let state = State {
-            answering: Answering::Grant,
+            answering: OracleMode::Grant,
             next: 1,
             refused: 0,
         };
         let state = Arc::new(Mutex::new(state));
-        (Oracle { state, held }, asks)
+        (MockOracle { state, held }, asks)
     }
 
     /// Sets how later requests are handled.
-    pub(super) fn set(&self, answering: Answering) {
+    pub(super) fn set(&self, answering: OracleMode) {
         self.state.lock().unwrap().answering = answering;
     }
 
@@ -73,7 +73,7 @@ impl Oracle {
     }
 }
 
-impl Held {
+impl HeldOracleRequest {
     /// Grants the block and returns its first revision, whether or not the requester is still waiting.
     pub(super) fn grant(self) -> u64 {
         let first = self.oracle.grant(self.count);
@@ -82,20 +82,20 @@ impl Held {
     }
 }
 
-impl RevisionSource for Oracle {
+impl RevisionSource for MockOracle {
     fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
         let this = self.clone();
         Box::pin(async move {
             let answering = this.state.lock().unwrap().answering;
             match answering {
-                Answering::Grant => Some(this.grant(count)),
-                Answering::Refuse => {
+                OracleMode::Grant => Some(this.grant(count)),
+                OracleMode::Refuse => {
                     this.state.lock().unwrap().refused += 1;
                     None
                 }
-                Answering::Hold => {
+                OracleMode::Hold => {
                     let (answer, told) = oneshot::channel();
-                    let held = Held {
+                    let held = HeldOracleRequest {
                         count,
                         oracle: this.clone(),
                         answer,

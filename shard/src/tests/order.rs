@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use crate::Options;
 
-use super::oracle::Answering;
-use super::support::{Cluster, outcome, patient, peers, until, value, within};
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, outcome, patient, peers, until, value, within};
 
 const WRITES: usize = 500;
 const VALUES: [&str; 3] = [
@@ -21,9 +21,9 @@ const VALUES: [&str; 3] = [
     "",
 ];
 
-struct Answers(mpsc::UnboundedSender<Reply>);
+struct ReplyCollector(mpsc::UnboundedSender<Reply>);
 
-impl Handler for Answers {
+impl Handler for ReplyCollector {
     fn frame(&self, _link: &Arc<Link>, frame: Frame) {
         for reply in Replies::decode(frame.body).unwrap().replies {
             // The receiver is gone if the test has failed.
@@ -33,12 +33,12 @@ impl Handler for Answers {
 }
 
 async fn writes_of_one_connection(options: Options) {
-    let cluster = Cluster::start(1, options).await;
+    let cluster = TestShardCluster::start(1, options).await;
     let key = cluster.key(1, 0);
     let (answers, mut replies) = mpsc::unbounded_channel();
     let peers = peers(9);
     let peer = peers.peer(&cluster.nodes[&1].addr);
-    let link = peer.open(Arc::new(Answers(answers))).await.unwrap();
+    let link = peer.open(Arc::new(ReplyCollector(answers))).await.unwrap();
     let requests: Vec<_> = (0..WRITES)
         .map(|call| {
             let mut request = cluster.put(&key, VALUES[call % VALUES.len()]);
@@ -107,7 +107,7 @@ async fn order_is_kept_in_entries_with_few_bytes() {
 async fn order_is_kept_with_one_entry_in_flight() {
     let options = Options {
         batch_writes_max: 5,
-        entries_under_way_max: 1,
+        entries_in_flight_max: 1,
         ..patient()
     };
     writes_of_one_connection(options).await;
@@ -116,15 +116,15 @@ async fn order_is_kept_with_one_entry_in_flight() {
 #[tokio::test]
 async fn small_batch_waits_to_grow_while_an_entry_is_in_flight() {
     let options = Options {
-        beside_writes_min: 3,
+        pipelined_writes_min: 3,
         ..patient()
     };
-    let mut cluster = Cluster::start(1, options).await;
+    let mut cluster = TestShardCluster::start(1, options).await;
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
     until("the first write is in the log", || engine.held_syncs() > 0).await;
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let put = |n| cluster.send(1, cluster.put(&cluster.key(1, n), "x"));
     let (second, third) = (put(1), put(2));
     // This read is sent after both writes, so its reply shows that they have arrived.
@@ -135,7 +135,7 @@ async fn small_batch_waits_to_grow_while_an_entry_is_in_flight() {
         .await
         .unwrap();
     assert_eq!(ask.count, 3, "the first two writes must wait for the third");
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     ask.grant();
     engine.release_syncs();
     for write in [first, second, third, fourth] {

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use caucus_api::Failure;
 
-use super::oracle::Answering;
-use super::support::{Cluster, failure, keys, outcome, value, within};
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, failure, keys, outcome, value, within};
 
 #[tokio::test]
 async fn a_read_waits_for_the_writes_of_its_keys() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     outcome(cluster.ask(cluster.put(&other, "before")).await);
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let write = cluster.send(1, cluster.put(&key, "new"));
     let ask = within("an oracle request", cluster.asks.recv())
         .await
@@ -41,9 +41,9 @@ async fn a_read_waits_for_the_writes_of_its_keys() {
 /// A queued write has no revision yet, and may get a later one than any read.
 #[tokio::test]
 async fn read_does_not_wait_for_a_queued_write() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let (key, queued) = (cluster.key(1, 0), cluster.key(1, 1));
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&key, "a"));
     let ask = within("an oracle request", cluster.asks.recv())
         .await
@@ -51,7 +51,7 @@ async fn read_does_not_wait_for_a_queued_write() {
     let second = cluster.send(1, cluster.put(&queued, "b"));
     let read = cluster.send(1, cluster.get(&queued)).reply().await;
     assert_eq!(value(read), None);
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     ask.grant();
     outcome(first.reply().await);
     outcome(second.reply().await);
@@ -63,7 +63,7 @@ async fn read_does_not_wait_for_a_queued_write() {
 /// A write that is granted and proposed but not committed is still in flight.
 #[tokio::test]
 async fn read_waits_for_a_proposed_write() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
@@ -82,7 +82,7 @@ async fn read_waits_for_a_proposed_write() {
 
 #[tokio::test]
 async fn read_blocked_by_a_lost_write_is_redirected() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
@@ -104,7 +104,7 @@ async fn read_blocked_by_a_lost_write_is_redirected() {
 
 #[tokio::test]
 async fn reply_revision_is_at_least_the_requested_one() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let revision = outcome(cluster.ask(cluster.put(&key, "x")).await).revision;
     for (at_least, wanted) in [(0, revision), (revision, revision), (900, 900)] {
@@ -123,7 +123,7 @@ async fn reply_revision_is_at_least_the_requested_one() {
 
 #[tokio::test]
 async fn listings_reflect_puts_and_deletes() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let mut all: Vec<Bytes> = (0..30).map(|n| cluster.key(1, n)).collect();
     for key in &all {
         outcome(cluster.ask(cluster.put(key, "x")).await);

@@ -5,10 +5,10 @@ use caucus_api::shard::{Reply, Request, Txn};
 use caucus_api::{RequestBody, WriteAction};
 use futures::future::join_all;
 
-use super::support::{Cluster, failure, patient, value};
+use super::support::{TestShardCluster, failure, patient, value};
 use super::transactions::{done, is, place, text};
 
-impl Cluster {
+impl TestShardCluster {
     /// Reads a key at a revision from the replica on each running node.
     async fn near(&self, group: u32, key: &Bytes, revision: u64) -> Vec<Reply> {
         let asks = self.nodes.keys().map(|node| {
@@ -25,7 +25,7 @@ impl Cluster {
 
 #[tokio::test]
 async fn isolated_replica_serves_revisions_it_has_reached() {
-    let mut cluster = Cluster::start(3, patient()).await;
+    let mut cluster = TestShardCluster::start(3, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let revision = cluster.ask(cluster.put(&mine, "a")).await.revision;
     // Group 2 has no writes, so its leader must resolve the revision.
@@ -49,7 +49,7 @@ async fn isolated_replica_serves_revisions_it_has_reached() {
 
 #[tokio::test]
 async fn no_replica_shows_half_of_a_transaction() {
-    let cluster = Cluster::start(3, patient()).await;
+    let cluster = TestShardCluster::start(3, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     cluster.reach.gate(|_, body| {
         let commits = is(body, |action| matches!(action, WriteAction::Commit(_)));

@@ -7,7 +7,7 @@ use caucus_api::{Failure, Groups, RequestBody, WriteAction};
 use caucus_ring::VnodeSet;
 use prost::Message;
 
-use super::support::{Cluster, failure, keys, outcome, value};
+use super::support::{TestShardCluster, failure, keys, outcome, value};
 
 fn encoded(write: Write) -> RequestBody {
     RequestBody::Write(write.encode_to_vec().into())
@@ -15,7 +15,7 @@ fn encoded(write: Write) -> RequestBody {
 
 #[tokio::test]
 async fn malformed_requests_are_invalid() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let delete = WriteAction::Delete(Delete {});
     let key = cluster.key(1, 0);
     let good = || cluster.write(&key, delete.clone());
@@ -87,7 +87,7 @@ async fn malformed_requests_are_invalid() {
 
 #[tokio::test]
 async fn requests_for_keys_of_another_group_return_moved() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let moved = Failure::Moved { epoch: 0 };
     for request in [cluster.put(&theirs, "x"), cluster.get(&theirs)] {
@@ -138,7 +138,7 @@ fn failure_of(reply: &caucus_api::shard::Reply) -> Option<Failure> {
 
 #[tokio::test]
 async fn mismatched_routing_rules_are_rejected() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let write = Write {
         rules_version: 1,
@@ -163,7 +163,7 @@ async fn mismatched_routing_rules_are_rejected() {
 
 #[tokio::test]
 async fn request_id_is_deduplicated_until_it_is_finished() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let first = cluster.put(&key, "x");
     let outcome_first = outcome(cluster.ask(first.clone()).await);

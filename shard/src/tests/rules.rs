@@ -9,8 +9,8 @@ use caucus_api::{CommandBody, Failure, RequestBody, WriteAction};
 use caucus_ring::{GroupId, Rule, RuleEntry, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
-use super::oracle::Answering;
-use super::support::{Cluster, failure, outcome, value, within};
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, failure, outcome, value, within};
 use super::transactions::{done, place, read, text};
 
 fn new_rules() -> Rules {
@@ -43,7 +43,7 @@ fn made_by(rules_version: u64, vnodes: &[Vnode], mut request: Request) -> Reques
     request
 }
 
-impl Cluster {
+impl TestShardCluster {
     async fn give_new_rules(&self, group: u32) {
         let rules = wire::Rules::from(&new_rules()).encode_to_vec();
         let command = Command {
@@ -72,7 +72,7 @@ impl Cluster {
 /// new rules a moment later, it would commit that empty value.
 #[tokio::test]
 async fn coordinator_with_old_rules_sends_no_prepare() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (home, (key, [_, new])) = (cluster.key(1, 0), cluster.displaced(2));
     cluster.give_new_rules(2).await;
     let prepared = Arc::new(Mutex::new(Vec::new()));
@@ -100,7 +100,7 @@ async fn coordinator_with_old_rules_sends_no_prepare() {
 /// The coordinator's node has a newer map than the router that named the vnodes, so the key would be in none of them.
 #[tokio::test]
 async fn participant_rejects_a_read_routed_by_old_rules() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (home, (key, [old, _])) = (cluster.key(1, 0), cluster.displaced(2));
     cluster.give_new_rules(2).await;
     cluster.reach.follow_rules(1);
@@ -117,9 +117,9 @@ async fn participant_rejects_a_read_routed_by_old_rules() {
 /// Otherwise the read would select vnodes by the old rules and look up the key by the new ones.
 #[tokio::test]
 async fn single_group_read_is_rejected_even_if_its_rules_arrive_later() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let (other, (key, _)) = (cluster.key(1, 0), cluster.displaced(1));
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let put = cluster.send(1, made_by(1, &[], cluster.put(&key, "there")));
     let ask = within("an oracle request", cluster.asks.recv())
         .await

@@ -13,13 +13,13 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::support::{Cluster, NAME, failure, keys, outcome, patient, peers, within};
+use super::support::{TestShardCluster, NAME, failure, keys, outcome, patient, peers, within};
 use super::transactions::{done, values};
 use crate::{Options, Server};
 
 #[tokio::test]
 async fn a_listing_beyond_the_inline_budget_is_complete_on_every_path() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (value, mut revision) = ("x".repeat(300 << 10).leak(), 0);
     for number in 0..4 {
         let put = cluster.put(&cluster.key(1, number), value);
@@ -44,7 +44,7 @@ async fn a_large_range_in_a_transaction_needs_the_scan_budget() {
             long_reads_max,
             ..patient()
         };
-        let cluster = Cluster::start(1, options).await;
+        let cluster = TestShardCluster::start(1, options).await;
         let home = cluster.key(1, 0);
         let key =
             |number: usize| Bytes::from([&home[..], format!("{number:04}").as_bytes()].concat());
@@ -93,7 +93,7 @@ async fn a_cancelled_scan_leaves_the_queue() {
         long_reads_max: 0,
         ..patient()
     };
-    let cluster = Cluster::start(1, options).await;
+    let cluster = TestShardCluster::start(1, options).await;
     let history = cluster.request(RequestBody::History(History {
         key: cluster.key(1, 0),
         ..History::default()

@@ -27,9 +27,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::oracle::{Held, Oracle};
-use super::reach::Reach;
-use crate::{Activations, Options, Server, Shard, ShardParts};
+use super::oracle::{HeldOracleRequest, MockOracle};
+use super::other_groups::MockGroupClient;
+use crate::{PlacementReporter, Options, Server, Shard, ShardParts};
 
 pub(super) const NAME: &str = "shard-tests";
 const VNODES: u32 = 16;
@@ -118,12 +118,12 @@ impl Directory for Addrs {
 }
 
 /// Dispatches frames by service, as a node does.
-struct Desk {
+struct ShardFrameHandler {
     inbox: Arc<Inbox>,
     server: Arc<Server>,
 }
 
-impl Handler for Desk {
+impl Handler for ShardFrameHandler {
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         match Service::from_number(frame.service) {
             Some(Service::Shard) => self.server.frame(link, frame),
@@ -133,9 +133,9 @@ impl Handler for Desk {
 }
 
 /// Forwards group activations to the test.
-struct Begun(mpsc::UnboundedSender<u32>);
+struct ActivationRecorder(mpsc::UnboundedSender<u32>);
 
-impl Activations for Begun {
+impl PlacementReporter for ActivationRecorder {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
         let told = self.0.send(group).is_ok();
         Box::pin(async move { told })
@@ -157,7 +157,7 @@ impl Activations for Begun {
         Box::pin(async { None })
     }
 
-    fn tell_of_rules(&self, _: RulesNews) -> BoxFuture<'static, bool> {
+    fn report_rules(&self, _: RulesNews) -> BoxFuture<'static, bool> {
         Box::pin(async { false })
     }
 }
@@ -172,10 +172,10 @@ pub(super) struct Node {
     serving: JoinHandle<()>,
 }
 
-pub(super) struct Cluster {
+pub(super) struct TestShardCluster {
     pub(super) nodes: BTreeMap<u32, Node>,
-    pub(super) oracle: Oracle,
-    pub(super) asks: mpsc::UnboundedReceiver<Held>,
+    pub(super) oracle: MockOracle,
+    pub(super) asks: mpsc::UnboundedReceiver<HeldOracleRequest>,
     options: Options,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     addrs: Arc<Addrs>,
@@ -183,7 +183,7 @@ pub(super) struct Cluster {
     sequence: AtomicU64,
     /// The clock by which idempotency keys expire, in milliseconds.
     clock: Arc<AtomicU64>,
-    pub(super) reach: Arc<Reach>,
+    pub(super) reach: Arc<MockGroupClient>,
 }
 
 pub(super) fn peers(node: u32) -> Arc<Peers> {
@@ -191,17 +191,17 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
     Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default())
 }
 
-impl Cluster {
+impl TestShardCluster {
     /// Starts nodes 1 to `nodes` and waits until their groups are active and have leaders.
-    pub(super) async fn start(nodes: u32, options: Options) -> Cluster {
-        Cluster::start_at(FormatLevel::LATEST.number(), nodes, options).await
+    pub(super) async fn start(nodes: u32, options: Options) -> TestShardCluster {
+        TestShardCluster::start_at(FormatLevel::LATEST.number(), nodes, options).await
     }
 
     /// Like `start`, at a given format level.
-    pub(super) async fn start_at(level: u32, nodes: u32, options: Options) -> Cluster {
-        let (oracle, asks) = Oracle::new();
+    pub(super) async fn start_at(level: u32, nodes: u32, options: Options) -> TestShardCluster {
+        let (oracle, asks) = MockOracle::new();
         let (begun, mut reports) = mpsc::unbounded_channel();
-        let mut cluster = Cluster {
+        let mut cluster = TestShardCluster {
             nodes: BTreeMap::new(),
             oracle,
             asks,
@@ -228,8 +228,8 @@ impl Cluster {
     }
 
     /// Starts one node, which leads both groups.
-    pub(super) async fn one() -> Cluster {
-        Cluster::start(1, patient()).await
+    pub(super) async fn one() -> TestShardCluster {
+        TestShardCluster::start(1, patient()).await
     }
 
     pub(super) async fn start_node(&mut self, node: u32, engine: MemoryEngine) {
@@ -250,7 +250,7 @@ impl Cluster {
             host: host.clone(),
             revisions: Arc::new(self.oracle.clone()),
             others: self.reach.clone(),
-            activations: Arc::new(Begun(self.begun.clone())),
+            activations: Arc::new(ActivationRecorder(self.begun.clone())),
             clock: {
                 let clock = self.clock.clone();
                 Arc::new(move || Duration::from_millis(clock.load(Ordering::Relaxed)))
@@ -260,7 +260,7 @@ impl Cluster {
             shutdown: stop.clone(),
         });
         self.reach.add(node, shard.clone());
-        let desk = Desk {
+        let desk = ShardFrameHandler {
             inbox: host.inbox(),
             server: Server::new(Arc::new(shard.clone())),
         };
@@ -416,7 +416,7 @@ impl Cluster {
     }
 
     /// Submits a request to a node without waiting for the reply.
-    pub(super) fn send(&self, node: u32, request: Request) -> Pending {
+    pub(super) fn send(&self, node: u32, request: Request) -> PendingTestReply {
         let (reply, answer) = oneshot::channel();
         let call = request.call;
         self.nodes[&node].shard.submit(
@@ -427,7 +427,7 @@ impl Cluster {
                 let _ = reply.send(answered);
             }),
         );
-        Pending(answer)
+        PendingTestReply(answer)
     }
 
     /// Sends a request to the leader of group 1 and waits for the reply.
@@ -438,9 +438,9 @@ impl Cluster {
 }
 
 /// A pending reply.
-pub(super) struct Pending(oneshot::Receiver<Reply>);
+pub(super) struct PendingTestReply(oneshot::Receiver<Reply>);
 
-impl Pending {
+impl PendingTestReply {
     pub(super) async fn reply(self) -> Reply {
         let reply = within("a reply", self.0).await;
         reply.expect("every request gets a reply")

@@ -12,8 +12,8 @@ use prost::Message;
 
 use caucus_ring::FormatLevel;
 
-use super::oracle::Answering;
-use super::support::{Cluster, failure, patient, until, value, within};
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, failure, patient, until, value, within};
 
 /// The last format level at which the coordinator prepares first.
 const PREPARED_FIRST: u32 = FormatLevel::Settle.number() - 1;
@@ -57,7 +57,7 @@ pub(super) fn version_is(key: &Bytes, version: i64) -> Compare {
     }
 }
 
-impl Cluster {
+impl TestShardCluster {
     /// Builds a transaction over groups 1 and 2, coordinated by group 1.
     pub(super) fn over_both(&self, home: &Bytes, txn: Txn) -> Request {
         self.prepared(
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Waits until no node has a prepared or decided transaction.
-    pub(super) async fn transactions_over(&self) {
+    pub(super) async fn wait_for_transactions(&self) {
         until("the end of all transactions", || {
             let shards = self.nodes.values().map(|node| &node.shard);
             shards
@@ -152,7 +152,7 @@ pub(super) fn values(done: &TxnDone) -> Vec<Vec<Bytes>> {
 
 #[tokio::test]
 async fn compares_choose_the_branch_in_one_group() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let txn = Txn {
         compares: vec![version_is(&key, 0)],
@@ -185,7 +185,7 @@ async fn compares_choose_the_branch_in_one_group() {
 /// A limited read skips the rest of its span, but includes the transaction's own writes.
 #[tokio::test]
 async fn limited_range_read_returns_the_first_keys() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     // A common prefix puts all keys in one group.
     let home = cluster.key(1, 0);
     let key = |n: u32| Bytes::from([&home[..], format!("{n:02}").as_bytes()].concat());
@@ -255,7 +255,7 @@ async fn cross_group_transaction_commits_at_one_revision() {
 }
 
 async fn happens_at_one_revision(level: u32) {
-    let cluster = Cluster::start_at(level, 1, patient()).await;
+    let cluster = TestShardCluster::start_at(level, 1, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         compares: vec![version_is(&mine, 0), version_is(&theirs, 0)],
@@ -292,7 +292,7 @@ async fn happens_at_one_revision(level: u32) {
 
 #[tokio::test]
 async fn requests_wait_for_the_end_of_a_prepared_transaction() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let other = cluster.key(2, 1);
     let leader = cluster.leader(2).await;
@@ -333,7 +333,7 @@ async fn requests_wait_for_the_end_of_a_prepared_transaction() {
     assert!([text("b"), text("c")].contains(&read), "{read:?}");
     write.reply().await;
     assert_eq!(cluster.read_of(2, &theirs).await, text("c"));
-    cluster.transactions_over().await;
+    cluster.wait_for_transactions().await;
     cluster.end().await;
 }
 
@@ -350,7 +350,7 @@ pub(super) fn is(body: &RequestBody, matches: impl Fn(&WriteAction) -> bool) -> 
 
 /// The point at which the coordinator's leader fails.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Moment {
+enum FailurePoint {
     /// The coordinator has prepared and is sending Prepare to the participants.
     Prepared,
     /// The participants have prepared, and the coordinator is requesting the commit revision.
@@ -360,8 +360,8 @@ enum Moment {
 }
 
 /// Checks the outcome of a transaction, and of its retry under the same id, when the coordinator's leader fails.
-async fn coordinator_goes(level: u32, moment: Moment) {
-    let mut cluster = Cluster::start_at(level, 3, patient()).await;
+async fn fail_coordinator(level: u32, moment: FailurePoint) {
+    let mut cluster = TestShardCluster::start_at(level, 3, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         then: vec![add(&mine, 1), add(&theirs, 1)],
@@ -370,16 +370,16 @@ async fn coordinator_goes(level: u32, moment: Moment) {
     let write = cluster.write(&mine, WriteAction::Delete(Default::default()));
     let leader = cluster.leader(1).await;
     cluster.reach.gate(move |_, body| match moment {
-        Moment::Prepared => !is(body, |action| matches!(action, WriteAction::Prepare(_))),
-        Moment::Deciding => true,
-        Moment::Decided => !is(body, |action| matches!(action, WriteAction::Commit(_))),
+        FailurePoint::Prepared => !is(body, |action| matches!(action, WriteAction::Prepare(_))),
+        FailurePoint::Deciding => true,
+        FailurePoint::Decided => !is(body, |action| matches!(action, WriteAction::Commit(_))),
     });
-    if moment == Moment::Deciding {
-        cluster.oracle.set(Answering::Hold);
+    if moment == FailurePoint::Deciding {
+        cluster.oracle.set(OracleMode::Hold);
     }
     let pending = cluster.send(leader, cluster.prepared(write.clone(), txn.clone()));
     let mut held = None;
-    if moment == Moment::Deciding {
+    if moment == FailurePoint::Deciding {
         // Grant the attempt id and the revision of the participant's entry.
         for _ in 0..2 {
             within("an oracle request", cluster.asks.recv())
@@ -390,9 +390,9 @@ async fn coordinator_goes(level: u32, moment: Moment) {
         held = within("the last oracle request", cluster.asks.recv()).await;
     }
     let (group, decided) = match moment {
-        Moment::Prepared => (1, false),
-        Moment::Deciding => (2, false),
-        Moment::Decided => (1, true),
+        FailurePoint::Prepared => (1, false),
+        FailurePoint::Deciding => (2, false),
+        FailurePoint::Decided => (1, true),
     };
     until("the step", || {
         let shards = cluster.nodes.values().map(|node| &node.shard);
@@ -404,10 +404,10 @@ async fn coordinator_goes(level: u32, moment: Moment) {
     .await;
     let engine = cluster.stop_node(leader).await;
     drop((pending, held));
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     cluster.reach.open();
     let successor = cluster.leader(1).await;
-    cluster.transactions_over().await;
+    cluster.wait_for_transactions().await;
     let expected = decided.then(|| Bytes::from_static(b"1"));
     assert_eq!(cluster.read_of(1, &mine).await, expected);
     assert_eq!(cluster.read_of(2, &theirs).await, expected);
@@ -434,21 +434,21 @@ async fn coordinator_goes(level: u32, moment: Moment) {
 
 #[tokio::test]
 async fn coordinator_failure_before_the_decision_aborts() {
-    coordinator_goes(PREPARED_FIRST, Moment::Prepared).await;
-    coordinator_goes(FormatLevel::LATEST.number(), Moment::Deciding).await;
+    fail_coordinator(PREPARED_FIRST, FailurePoint::Prepared).await;
+    fail_coordinator(FormatLevel::LATEST.number(), FailurePoint::Deciding).await;
 }
 
 #[tokio::test]
 async fn coordinator_failure_after_the_decision_commits() {
     for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
-        coordinator_goes(level, Moment::Decided).await;
+        fail_coordinator(level, FailurePoint::Decided).await;
     }
 }
 
 /// The coordinator's state has no record of the attempt yet, so only the driver knows that it is not aborted.
 #[tokio::test]
 async fn participant_waits_while_the_coordinator_is_deciding() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let (asked, mut asks) = tokio::sync::mpsc::unbounded_channel();
     cluster.reach.gate(move |_, body| {
@@ -457,7 +457,7 @@ async fn participant_waits_while_the_coordinator_is_deciding() {
         }
         true
     });
-    cluster.oracle.set(Answering::Hold);
+    cluster.oracle.set(OracleMode::Hold);
     let txn = Txn {
         then: vec![place(&mine, "a"), place(&theirs, "b")],
         ..Txn::default()
@@ -476,7 +476,7 @@ async fn participant_waits_while_the_coordinator_is_deciding() {
     for _ in 0..2 {
         within("a question", asks.recv()).await.unwrap();
     }
-    cluster.oracle.set(Answering::Grant);
+    cluster.oracle.set(OracleMode::Grant);
     last.grant();
     assert!(done(pending.reply().await).problem.is_none());
     assert_eq!(cluster.read_of(1, &mine).await, text("a"));
@@ -486,7 +486,7 @@ async fn participant_waits_while_the_coordinator_is_deciding() {
 
 #[tokio::test]
 async fn leaderless_participant_fails_the_transaction_definitely() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     cluster.reach.gate(|group, _| group != 2);
     let txn = Txn {
@@ -513,7 +513,7 @@ async fn conflicting_transactions_commit_once_and_atomically() {
 }
 
 async fn all_happen_once(level: u32) {
-    let cluster = Cluster::start_at(level, 3, patient()).await;
+    let cluster = TestShardCluster::start_at(level, 3, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         then: vec![add(&mine, 1), add(&theirs, 1)],
@@ -552,7 +552,7 @@ async fn all_happen_once(level: u32) {
 #[tokio::test]
 async fn waiters_for_one_key_do_not_all_reenter_the_log() {
     const WAITERS: u64 = 64;
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         then: vec![add(&mine, 1), add(&theirs, 1)],
@@ -571,7 +571,7 @@ async fn waiters_for_one_key_do_not_all_reenter_the_log() {
 
 #[tokio::test]
 async fn compacted_revision_cannot_be_read() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let first = cluster.ask(cluster.put(&key, "one")).await.revision;
     let second = cluster.ask(cluster.put(&key, "two")).await.revision;

@@ -8,17 +8,17 @@ use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::{Space, WriteBatch, keys};
 use prost::Message;
 
-use super::support::{Cluster, failure, outcome, patient};
+use super::support::{TestShardCluster, failure, outcome, patient};
 use super::transactions::place;
 
 /// A router that watches group 1.
-struct Watcher {
+struct MockWatchRouter {
     turn: u64,
 }
 
-impl Watcher {
-    fn new() -> Watcher {
-        Watcher { turn: 0 }
+impl MockWatchRouter {
+    fn new() -> MockWatchRouter {
+        MockWatchRouter { turn: 0 }
     }
 
     fn next(&mut self, follow: Follow) -> RequestBody {
@@ -52,7 +52,7 @@ fn key_interest(key: &Bytes) -> Interest {
     }
 }
 
-fn all_of(cluster: &Cluster, group: u32) -> Interest {
+fn all_of(cluster: &TestShardCluster, group: u32) -> Interest {
     Interest {
         span: Some(Span {
             range: true,
@@ -89,9 +89,9 @@ fn text(text: &'static str) -> Option<Bytes> {
 
 #[tokio::test]
 async fn poll_waits_for_a_watched_change() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
-    let mut watcher = Watcher::new();
+    let mut watcher = MockWatchRouter::new();
     let begin = watcher.next(Follow {
         anew: true,
         now: true,
@@ -108,16 +108,16 @@ async fn poll_waits_for_a_watched_change() {
     let first = outcome(cluster.ask(cluster.put(&other, "not watched")).await).revision;
     assert!(pending.is_open());
     let one = outcome(cluster.ask(cluster.put(&key, "one")).await).revision;
-    let told = followed(pending.reply().await);
-    assert_eq!(seen(&told), [(one, text("one"), None)]);
-    assert!(told.position >= one && one > first);
+    let response = followed(pending.reply().await);
+    assert_eq!(seen(&response), [(one, text("one"), None)]);
+    assert!(response.position >= one && one > first);
 
     let two = outcome(cluster.ask(cluster.put(&key, "two")).await).revision;
     let gone = outcome(cluster.ask(cluster.delete(&key)).await).revision;
     let next = watcher.next(Follow::default());
-    let told = followed(cluster.ask(cluster.request(next)).await);
+    let response = followed(cluster.ask(cluster.request(next)).await);
     assert_eq!(
-        seen(&told),
+        seen(&response),
         [(two, text("two"), text("one")), (gone, None, text("two"))]
     );
     cluster.end().await;
@@ -125,9 +125,9 @@ async fn poll_waits_for_a_watched_change() {
 
 #[tokio::test]
 async fn second_poll_completes_the_first_and_a_gap_is_detected() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
-    let mut watcher = Watcher::new();
+    let mut watcher = MockWatchRouter::new();
     let begin = watcher.begin(vec![key_interest(&key)]);
     let first = cluster.send(1, cluster.request(begin));
     let more = watcher.next(Follow {
@@ -135,11 +135,11 @@ async fn second_poll_completes_the_first_and_a_gap_is_detected() {
         ..Follow::default()
     });
     let second = cluster.send(1, cluster.request(more));
-    let told = followed(first.reply().await);
-    assert!(told.events.is_empty());
+    let response = followed(first.reply().await);
+    assert!(response.events.is_empty());
     let put = outcome(cluster.ask(cluster.put(&other, "x")).await).revision;
-    let told = followed(second.reply().await);
-    assert_eq!(seen(&told), [(put, text("x"), None)]);
+    let response = followed(second.reply().await);
+    assert_eq!(seen(&response), [(put, text("x"), None)]);
 
     let remove = watcher.next(Follow {
         remove: vec![key_interest(&other).span.unwrap()],
@@ -161,9 +161,9 @@ async fn second_poll_completes_the_first_and_a_gap_is_detected() {
 
 #[tokio::test]
 async fn idle_group_advances_its_resolved_revision() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let mine = cluster.key(1, 0);
-    let mut watcher = Watcher::new();
+    let mut watcher = MockWatchRouter::new();
     let begin = watcher.begin(vec![all_of(&cluster, 1)]);
     let begin = cluster.send(1, cluster.request(begin));
     // Another group takes a revision.
@@ -178,28 +178,28 @@ async fn idle_group_advances_its_resolved_revision() {
     });
     let reached = cluster.send(1, cluster.request(reach));
     assert!(followed(begin.reply().await).events.is_empty());
-    let told = followed(reached.reply().await);
-    assert!(told.events.is_empty());
-    assert!(told.position >= elsewhere);
+    let response = followed(reached.reply().await);
+    assert!(response.events.is_empty());
+    assert!(response.position >= elsewhere);
     let put = outcome(cluster.ask(cluster.put(&mine, "y")).await).revision;
     let next = watcher.next(Follow::default());
-    let told = followed(cluster.ask(cluster.request(next)).await);
-    assert_eq!(seen(&told), [(put, text("y"), None)]);
+    let response = followed(cluster.ask(cluster.request(next)).await);
+    assert_eq!(seen(&response), [(put, text("y"), None)]);
     cluster.end().await;
 }
 
 #[tokio::test]
 async fn prepared_transaction_holds_back_later_changes() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let other = cluster.key(2, 1);
     let of_two = |body| Request {
         group: 2,
         ..cluster.request(body)
     };
-    let mut watcher = Watcher::new();
+    let mut watcher = MockWatchRouter::new();
     let begin = watcher.begin(vec![all_of(&cluster, 2)]);
-    let mut told = cluster.send(1, of_two(begin));
+    let mut response = cluster.send(1, of_two(begin));
     // The participant does not receive the commit.
     cluster.reach.gate(|_, body| {
         let RequestBody::Write(write) = body else {
@@ -223,15 +223,15 @@ async fn prepared_transaction_holds_back_later_changes() {
     let later = outcome(cluster.send(1, later).reply().await).revision;
     assert!(later > done.revision);
     assert!(
-        told.is_open(),
+        response.is_open(),
         "the later change must not precede the earlier commit"
     );
     cluster.reach.open();
     let mut events = Vec::new();
     while events.len() < 2 {
-        events.extend(seen(&followed(told.reply().await)));
+        events.extend(seen(&followed(response.reply().await)));
         let next = watcher.next(Follow::default());
-        told = cluster.send(1, of_two(next));
+        response = cluster.send(1, of_two(next));
     }
     assert_eq!(
         events,
@@ -245,7 +245,7 @@ async fn prepared_transaction_holds_back_later_changes() {
 
 #[tokio::test]
 async fn changes_evicted_from_memory_are_read_from_the_index() {
-    let mut cluster = Cluster::one().await;
+    let mut cluster = TestShardCluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let mut expected = Vec::new();
     let mut before = None;
@@ -262,15 +262,15 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
     let engine = cluster.stop_node(1).await;
     cluster.start_node(1, engine).await;
     cluster.leader(1).await;
-    let mut watcher = Watcher::new();
+    let mut watcher = MockWatchRouter::new();
     let begin = watcher.next(Follow {
         anew: true,
         after: expected[0].0 - 1,
         add: vec![key_interest(&key)],
         ..Follow::default()
     });
-    let told = followed(cluster.ask(cluster.request(begin)).await);
-    assert_eq!(seen(&told), expected);
+    let response = followed(cluster.ask(cluster.request(begin)).await);
+    assert_eq!(seen(&response), expected);
 
     let replay = |after| {
         cluster.request(RequestBody::Replay(Replay {
@@ -279,23 +279,23 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
             through: 0,
         }))
     };
-    let told = followed(cluster.ask(replay(expected[0].0)).await);
-    assert_eq!(seen(&told), expected[1..]);
+    let response = followed(cluster.ask(replay(expected[0].0)).await);
+    assert_eq!(seen(&response), expected[1..]);
     let compact = RequestBody::Compact(Compact {
         revision: expected[1].0,
     });
     cluster.ask(cluster.request(compact)).await;
     // The changes of the compacted revision itself are kept, with their previous records.
-    let told = followed(cluster.ask(replay(expected[0].0)).await);
-    assert_eq!(seen(&told), expected[1..]);
+    let response = followed(cluster.ask(replay(expected[0].0)).await);
+    assert_eq!(seen(&response), expected[1..]);
 
     remove_as_before(&cluster, expected[1].0);
     let compacted = Failure::Compacted {
         revision: expected[1].0 + 1,
     };
     assert_eq!(failure(cluster.ask(replay(expected[0].0)).await), compacted);
-    let told = followed(cluster.ask(replay(expected[1].0)).await);
-    assert_eq!(seen(&told), expected[2..]);
+    let response = followed(cluster.ask(replay(expected[1].0)).await);
+    assert_eq!(seen(&response), expected[2..]);
     let begin = watcher.next(Follow {
         anew: true,
         after: expected[0].0,
@@ -311,7 +311,7 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
 
 /// Compacts group 1's change index on the only node like an earlier release, which also removed the changes of the
 /// compacted revision and the compaction marker.
-fn remove_as_before(cluster: &Cluster, upto: u64) {
+fn remove_as_before(cluster: &TestShardCluster, upto: u64) {
     let group = cluster.group(1, 1);
     let storage = group.view().storage();
     let mut batch = WriteBatch::new();
@@ -322,10 +322,10 @@ fn remove_as_before(cluster: &Cluster, upto: u64) {
 
 #[tokio::test]
 async fn watch_resumes_on_a_new_leader() {
-    let mut cluster = Cluster::start(3, patient()).await;
+    let mut cluster = TestShardCluster::start(3, patient()).await;
     let key = cluster.key(1, 0);
     let old = cluster.leader(1).await;
-    let mut watcher = Watcher::new();
+    let mut watcher = MockWatchRouter::new();
     let begin = watcher.begin(vec![key_interest(&key)]);
     let pending = cluster.send(old, cluster.request(begin));
     let one = outcome(cluster.ask(cluster.put(&key, "one")).await).revision;
@@ -346,16 +346,16 @@ async fn watch_resumes_on_a_new_leader() {
     });
     let pending = cluster.send(new, cluster.request(again));
     let two = outcome(cluster.ask(cluster.put(&key, "two")).await).revision;
-    let told = followed(pending.reply().await);
-    assert_eq!(seen(&told), [(two, text("two"), text("one"))]);
+    let response = followed(pending.reply().await);
+    assert_eq!(seen(&response), [(two, text("two"), text("one"))]);
     cluster.end().await;
 }
 
 #[tokio::test]
 async fn keys_of_other_groups_cannot_be_watched() {
-    let cluster = Cluster::one().await;
+    let cluster = TestShardCluster::one().await;
     let theirs = cluster.key(2, 0);
-    let mut watcher = Watcher::new();
+    let mut watcher = MockWatchRouter::new();
     for add in [key_interest(&theirs), all_of(&cluster, 2)] {
         let begin = watcher.begin(vec![add]);
         let refused = failure(cluster.ask(cluster.request(begin)).await);

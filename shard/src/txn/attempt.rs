@@ -10,7 +10,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use super::TxnCoordinator;
-use super::live::Live;
+use super::live::AttemptGuard;
 use crate::caller::Caller;
 use crate::state::txn;
 use crate::write::job::WriteJob;
@@ -23,7 +23,7 @@ pub(super) const END_WAIT: Duration = Duration::from_secs(10);
 pub(super) const CONFLICT_PAUSE: Duration = Duration::from_millis(2);
 
 /// The outcome of an attempt.
-pub(super) enum End {
+pub(super) enum AttemptOutcome {
     /// The attempt finished with this response.
     Answer(TxnDone),
     /// The attempt definitely did not commit.
@@ -33,7 +33,7 @@ pub(super) enum End {
 }
 
 /// The reason a participant did not prepare.
-pub(super) enum No {
+pub(super) enum PrepareFailure {
     /// An operation or compare is invalid.
     Problem(Problem),
     /// The transaction would be a no-op.
@@ -42,7 +42,7 @@ pub(super) enum No {
 }
 
 impl TxnCoordinator {
-    pub(super) async fn run(&self, job: WriteJob, live: Live, priority: u64, part: Part) {
+    pub(super) async fn run(&self, job: WriteJob, live: AttemptGuard, priority: u64, part: Part) {
         let Some((write, prepare)) = decode(&job) else {
             return job.caller.fail(Failure::Internal(
                 "failed to decode a previously validated transaction".to_owned(),
@@ -51,19 +51,19 @@ impl TxnCoordinator {
         let begun = Instant::now();
         let end = self.attempt(&write, &prepare, &live, priority, part, job.deadline);
         match end.await {
-            End::Failed(Failure::Conflict) => {
+            AttemptOutcome::Failed(Failure::Conflict) => {
                 self.parts.replica.meters.conflicts.increment(1);
-                self.begin_anew(job, write, prepare, priority).await;
+                self.retry(job, write, prepare, priority).await;
             }
-            end => self.tell(job.caller, end, begun),
+            end => self.report_outcome(job.caller, end, begun),
         }
     }
 
     /// Reports a transaction's outcome to its caller. `begun` is its start time.
-    pub(super) fn tell(&self, caller: Caller, end: End, begun: Instant) {
+    pub(super) fn report_outcome(&self, caller: Caller, end: AttemptOutcome, begun: Instant) {
         let meters = &self.parts.replica.meters;
         match end {
-            End::Answer(done) => {
+            AttemptOutcome::Answer(done) => {
                 if done.problem.is_none() {
                     meters.committed.increment(1);
                     meters.txn_seconds.record(begun.elapsed().as_secs_f64());
@@ -71,16 +71,16 @@ impl TxnCoordinator {
                 let revision = done.revision;
                 caller.answer(ReplyBody::Txn(done), revision);
             }
-            End::Failed(failure) => {
+            AttemptOutcome::Failed(failure) => {
                 meters.aborted.increment(1);
                 caller.fail(failure);
             }
-            End::Lost(failure) => caller.fail(failure),
+            AttemptOutcome::Lost(failure) => caller.fail(failure),
         }
     }
 
     /// Retries a request with the priority of its first attempt.
-    async fn begin_anew(
+    async fn retry(
         &self,
         mut job: WriteJob,
         mut write: Write,
@@ -103,14 +103,14 @@ impl TxnCoordinator {
         &self,
         write: &Write,
         prepare: &Prepare,
-        live: &Live,
+        live: &AttemptGuard,
         priority: u64,
         own: Part,
         deadline: Instant,
-    ) -> End {
+    ) -> AttemptOutcome {
         let attempt = live.attempt;
         let Some(tree) = &prepare.txn else {
-            return End::Failed(Failure::Invalid(
+            return AttemptOutcome::Failed(Failure::Invalid(
                 "the request has no transaction".to_owned(),
             ));
         };
@@ -122,13 +122,13 @@ impl TxnCoordinator {
         for part in others {
             match part {
                 Ok(part) => parts.push(part),
-                Err(No::Problem(problem)) => {
+                Err(PrepareFailure::Problem(problem)) => {
                     return self.refuse(write, prepare, attempt, problem).await;
                 }
-                Err(No::Failure(failure)) => {
+                Err(PrepareFailure::Failure(failure)) => {
                     return self.abort(write, prepare, attempt, failure).await;
                 }
-                Err(No::Spared) => {
+                Err(PrepareFailure::Spared) => {
                     return self.abort(write, prepare, attempt, Failure::Conflict).await;
                 }
             }
@@ -148,21 +148,21 @@ impl TxnCoordinator {
         );
         match self.propose_step(decided, deadline).await {
             Ok(ReplyBody::Txn(done)) => self.finish(write, prepare, attempt, done, deadline).await,
-            Ok(_) => End::Lost(Failure::Internal(
+            Ok(_) => AttemptOutcome::Lost(Failure::Internal(
                 "unexpected response to a commit decision".to_owned(),
             )),
             // Another task has aborted the attempt.
-            Err(Failure::Conflict) => End::Failed(Failure::Conflict),
+            Err(Failure::Conflict) => AttemptOutcome::Failed(Failure::Conflict),
             Err(Failure::Deadline { unknown: false }) => {
                 let failure = Failure::Deadline { unknown: false };
                 self.abort(write, prepare, attempt, failure).await
             }
-            Err(_) if planted::is(planted::TOLD_BEFORE_DECIDED) => End::Answer(TxnDone {
+            Err(_) if planted::is(planted::TOLD_BEFORE_DECIDED) => AttemptOutcome::Answer(TxnDone {
                 revision: attempt,
                 forgotten: true,
                 ..TxnDone::default()
             }),
-            Err(failure) => End::Lost(unknown(failure)),
+            Err(failure) => AttemptOutcome::Lost(unknown(failure)),
         }
     }
 
@@ -173,7 +173,7 @@ impl TxnCoordinator {
         attempt: u64,
         priority: u64,
         deadline: Instant,
-    ) -> Vec<Result<Part, No>> {
+    ) -> Vec<Result<Part, PrepareFailure>> {
         let joined = step(
             write,
             WriteAction::Prepare(Prepare {
@@ -195,7 +195,7 @@ impl TxnCoordinator {
         group: u32,
         encoded: bytes::Bytes,
         deadline: Instant,
-    ) -> Result<Part, No> {
+    ) -> Result<Part, PrepareFailure> {
         let ask = RequestBody::Write(encoded);
         match self.ask_group(group, ask, deadline).await {
             Ok(ReplyBody::Prepared(part)) => Ok(part),
@@ -203,10 +203,10 @@ impl TxnCoordinator {
             Ok(ReplyBody::Txn(TxnDone {
                 problem: Some(problem),
                 ..
-            })) => Err(No::Problem(problem)),
-            Ok(ReplyBody::Spared(_)) => Err(No::Spared),
-            Ok(_) => Err(No::Failure(Failure::Conflict)),
-            Err(failure) => Err(No::Failure(failure)),
+            })) => Err(PrepareFailure::Problem(problem)),
+            Ok(ReplyBody::Spared(_)) => Err(PrepareFailure::Spared),
+            Ok(_) => Err(PrepareFailure::Failure(Failure::Conflict)),
+            Err(failure) => Err(PrepareFailure::Failure(failure)),
         }
     }
 
@@ -229,9 +229,9 @@ impl TxnCoordinator {
         prepare: &Prepare,
         attempt: u64,
         problem: Problem,
-    ) -> End {
+    ) -> AttemptOutcome {
         match self.abort(write, prepare, attempt, Failure::Conflict).await {
-            End::Failed(_) => End::Answer(TxnDone {
+            AttemptOutcome::Failed(_) => AttemptOutcome::Answer(TxnDone {
                 problem: Some(problem),
                 ..TxnDone::default()
             }),
@@ -240,7 +240,7 @@ impl TxnCoordinator {
     }
 
     /// Aborts an undecided attempt. The failure is definite only once the abort is in the log.
-    async fn abort(&self, write: &Write, prepare: &Prepare, attempt: u64, failure: Failure) -> End {
+    async fn abort(&self, write: &Write, prepare: &Prepare, attempt: u64, failure: Failure) -> AttemptOutcome {
         let aborted = step(write, WriteAction::Abort(Abort { attempt }));
         let deadline = Instant::now() + END_WAIT;
         match self.propose_step(aborted, deadline).await {
@@ -248,10 +248,10 @@ impl TxnCoordinator {
                 return self.finish(write, prepare, attempt, done, deadline).await;
             }
             Ok(_) => {}
-            Err(failure) => return End::Lost(unknown(failure)),
+            Err(failure) => return AttemptOutcome::Lost(unknown(failure)),
         }
         self.abort_others(write, prepare, attempt);
-        End::Failed(definite(failure))
+        AttemptOutcome::Failed(definite(failure))
     }
 
     /// Completes a decided attempt: commits in all groups, collects the responses, and forgets the decision.
@@ -262,7 +262,7 @@ impl TxnCoordinator {
         attempt: u64,
         decided: TxnDone,
         deadline: Instant,
-    ) -> End {
+    ) -> AttemptOutcome {
         planted::at(planted::TXN_DECIDED);
         let (revision, path) = (decided.revision, decided.path.clone());
         let forgotten = decided.forgotten;
@@ -277,13 +277,13 @@ impl TxnCoordinator {
                 .await
         });
         let Some(tree) = &prepare.txn else {
-            return End::Failed(Failure::Invalid(
+            return AttemptOutcome::Failed(Failure::Invalid(
                 "the request has no transaction".to_owned(),
             ));
         };
         if !forgotten && let Some(answers) = txn::known(tree, &path, &decided.answers) {
             // The decision is in the log, and the locks hide the groups that have not committed yet.
-            return End::Answer(TxnDone {
+            return AttemptOutcome::Answer(TxnDone {
                 revision,
                 path,
                 answers,
@@ -292,7 +292,7 @@ impl TxnCoordinator {
         }
         let answers = match tokio::time::timeout_at(deadline, committing).await {
             Ok(Ok(answers)) => answers,
-            Ok(Err(_)) | Err(_) => return End::Lost(Failure::Deadline { unknown: true }),
+            Ok(Err(_)) | Err(_) => return AttemptOutcome::Lost(Failure::Deadline { unknown: true }),
         };
         let all: Option<Vec<Vec<Answer>>> = answers.into_iter().collect();
         let done = TxnDone {
@@ -302,7 +302,7 @@ impl TxnCoordinator {
         match all {
             Some(mut parts) if !forgotten => {
                 parts.insert(0, decided.answers);
-                End::Answer(TxnDone {
+                AttemptOutcome::Answer(TxnDone {
                     answers: txn::merge_answers(tree, &path, parts),
                     path,
                     ..done
@@ -310,8 +310,8 @@ impl TxnCoordinator {
             }
             // An earlier driver received the responses, so reconstruct them from the history.
             Some(_) | None => match self.read_again(write, prepare, revision, deadline).await {
-                Ok(done) => End::Answer(done),
-                Err(failure) => End::Lost(unknown(failure)),
+                Ok(done) => AttemptOutcome::Answer(done),
+                Err(failure) => AttemptOutcome::Lost(unknown(failure)),
             },
         }
     }
@@ -375,11 +375,11 @@ pub(super) fn step(write: &Write, action: WriteAction) -> Write {
 }
 
 pub(super) fn decode(job: &WriteJob) -> Option<(Write, Prepare)> {
-    take_apart(Write::decode(job.encoded.clone()).ok()?)
+    split_prepare(Write::decode(job.encoded.clone()).ok()?)
 }
 
 /// Splits a write into its envelope and its Prepare, if it is a cross-group transaction.
-pub(super) fn take_apart(mut write: Write) -> Option<(Write, Prepare)> {
+pub(super) fn split_prepare(mut write: Write) -> Option<(Write, Prepare)> {
     match write.action.take() {
         Some(WriteAction::Prepare(prepare)) => Some((write, prepare)),
         Some(_) | None => None,

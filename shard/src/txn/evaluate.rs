@@ -115,23 +115,23 @@ impl TxnCoordinator {
             .map(|participant| (participant.group, participant.vnodes.clone()))
             .collect();
         let asks = shares.into_iter().map(|(group, vnodes)| {
-            let asked = Evaluate {
+            let request = Evaluate {
                 vnodes,
                 rules_version: Some(write.rules_version),
                 ..evaluate.clone()
             };
             async move {
-                if group != self.this_group() || asked.guess {
+                if group != self.this_group() || request.guess {
                     return self
-                        .ask_group(group, RequestBody::Evaluate(asked), deadline)
+                        .ask_group(group, RequestBody::Evaluate(request), deadline)
                         .await;
                 }
-                let set = asked
+                let set = request
                     .txn
                     .as_ref()
                     .map(txn::read_write_set)
                     .unwrap_or_default();
-                let what = ReadRequest::Evaluate(asked, set);
+                let what = ReadRequest::Evaluate(request, set);
                 self.read_state(what, write.rules_version, deadline).await
             }
         });

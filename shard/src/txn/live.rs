@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub(crate) struct LiveAttempts(Mutex<HashSet<u64>>);
 
 /// A guard that owns an attempt. While it exists, no other task drives the attempt or presumes it aborted.
-pub(crate) struct Live {
+pub(crate) struct AttemptGuard {
     all: Arc<LiveAttempts>,
     pub(super) attempt: u64,
 }
@@ -19,8 +19,8 @@ impl LiveAttempts {
     }
 
     /// Claims an attempt. Returns `None` if another task is driving it.
-    pub(super) fn take(self: &Arc<Self>, attempt: u64) -> Option<Live> {
-        self.lock().insert(attempt).then(|| Live {
+    pub(super) fn take(self: &Arc<Self>, attempt: u64) -> Option<AttemptGuard> {
+        self.lock().insert(attempt).then(|| AttemptGuard {
             all: self.clone(),
             attempt,
         })
@@ -32,7 +32,7 @@ impl LiveAttempts {
     }
 }
 
-impl Drop for Live {
+impl Drop for AttemptGuard {
     fn drop(&mut self) {
         self.all.lock().remove(&self.attempt);
     }

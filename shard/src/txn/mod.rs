@@ -16,9 +16,9 @@
 mod attempt;
 mod evaluate;
 mod forget;
-mod guess;
+mod no_op_check;
 mod live;
-mod names;
+mod attempt_ids;
 mod read_only;
 mod recovery;
 mod replay;
@@ -37,12 +37,12 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 use self::forget::Forgetting;
-use self::live::Live;
+use self::live::AttemptGuard;
 pub(crate) use self::live::LiveAttempts;
-use self::names::Names;
+use self::attempt_ids::AttemptIds;
 use crate::caller::{Caller, queue_is_full};
 use crate::read::{ReadJob, ReadRequest};
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::state::{PreparedTxns, txn};
 use crate::write::job::{Step, WriteJob, WriteKeys};
 use crate::write::revisions::Revisions;
@@ -74,16 +74,16 @@ pub trait OtherGroups: Send + Sync + 'static {
 /// Drives the transactions of one group. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct TxnCoordinator {
-    parts: Arc<Parts>,
+    parts: Arc<Inner>,
 }
 
-struct Parts {
-    replica: Arc<Replica>,
+struct Inner {
+    replica: Arc<LocalReplica>,
     others: Arc<dyn OtherGroups>,
     writes: mpsc::Sender<WriteJob>,
     reads: mpsc::Sender<ReadJob>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
-    names: Names,
+    names: AttemptIds,
     forgetting: Forgetting,
     waiting: Arc<Semaphore>,
     driving: Arc<Semaphore>,
@@ -91,7 +91,7 @@ struct Parts {
 
 impl TxnCoordinator {
     pub(crate) fn new(
-        replica: Arc<Replica>,
+        replica: Arc<LocalReplica>,
         others: Arc<dyn OtherGroups>,
         writes: mpsc::Sender<WriteJob>,
         reads: mpsc::Sender<ReadJob>,
@@ -99,13 +99,13 @@ impl TxnCoordinator {
         maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     ) -> TxnCoordinator {
         TxnCoordinator {
-            parts: Arc::new(Parts {
+            parts: Arc::new(Inner {
                 replica,
                 others,
                 writes,
                 reads,
                 maps,
-                names: Names::new(revisions),
+                names: AttemptIds::new(revisions),
                 forgetting: Forgetting::default(),
                 waiting: Arc::new(Semaphore::new(WAITING_MAX)),
                 driving: Arc::new(Semaphore::new(DRIVING_MAX)),
@@ -168,7 +168,7 @@ impl TxnCoordinator {
     /// Reconstructs the response to a transaction that was already executed.
     pub(crate) fn replay(&self, job: WriteJob, outcome: Outcome) {
         let this = self.clone();
-        tokio::spawn(async move { this.answer_again(job, outcome.revision).await });
+        tokio::spawn(async move { this.replay_response(job, outcome.revision).await });
     }
 
     /// Returns the group's prepared and decided cross-group transactions.
@@ -176,7 +176,7 @@ impl TxnCoordinator {
         self.parts.replica.published.prepared()
     }
 
-    fn take(&self, attempt: u64) -> Option<Live> {
+    fn take(&self, attempt: u64) -> Option<AttemptGuard> {
         self.parts.replica.driven.take(attempt)
     }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::TxnCoordinator;
 use crate::write::job::WriteJob;
-use crate::write::spared::has_changed;
+use crate::write::no_op::has_changed;
 
 impl TxnCoordinator {
     /// Serves a read-only transaction. With `unsure`, the transaction may turn out to write, which the reply then

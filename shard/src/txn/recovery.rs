@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep};
 
 use super::TxnCoordinator;
 use super::attempt::step;
-use super::live::Live;
+use super::live::AttemptGuard;
 
 /// The interval between checks.
-const TURN: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The age at which a participant queries the coordinator about an attempt. Most attempts end sooner.
-const ASK_AFTER: Duration = Duration::from_secs(1);
+const QUERY_AFTER: Duration = Duration::from_secs(1);
 /// The timeout of one recovery attempt.
 const END_WAIT: Duration = Duration::from_secs(5);
 
@@ -42,8 +42,8 @@ impl TxnCoordinator {
                 let since = *first_seen.entry(attempt.attempt).or_insert(now);
                 let waits = match self.coordinates(&attempt) {
                     // Wait one interval, because a local driver may be about to claim the attempt.
-                    true => TURN,
-                    false => ASK_AFTER,
+                    true => CHECK_INTERVAL,
+                    false => QUERY_AFTER,
                 };
                 if now.duration_since(since) >= waits
                     && let Some(live) = self.take(attempt.attempt)
@@ -56,7 +56,7 @@ impl TxnCoordinator {
             let next = async {
                 match first_seen.is_empty() {
                     true => _ = changed.changed().await,
-                    false => sleep(TURN).await,
+                    false => sleep(CHECK_INTERVAL).await,
                 }
             };
             tokio::select! {
@@ -73,7 +73,7 @@ impl TxnCoordinator {
         prepare.is_some_and(|prepare| prepare.coordinator == self.this_group())
     }
 
-    async fn end(&self, attempt: &Arc<PreparedTxn>, _live: Live) {
+    async fn end(&self, attempt: &Arc<PreparedTxn>, _live: AttemptGuard) {
         let Some(prepare) = &attempt.prepare else {
             return;
         };

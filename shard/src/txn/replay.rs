@@ -9,7 +9,7 @@ use super::TxnCoordinator;
 use crate::write::job::WriteJob;
 
 impl TxnCoordinator {
-    pub(super) async fn answer_again(&self, job: WriteJob, revision: u64) {
+    pub(super) async fn replay_response(&self, job: WriteJob, revision: u64) {
         let answer = match Write::decode(job.encoded.clone()) {
             Ok(write) => {
                 self.read_request_again(&write, revision, job.deadline)

@@ -19,19 +19,19 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::{
-    CONFLICT_PAUSE, END_WAIT, End, No, definite, reserve, step, take_apart, unknown,
+    CONFLICT_PAUSE, END_WAIT, AttemptOutcome, PrepareFailure, definite, reserve, step, split_prepare, unknown,
 };
 use super::evaluate::refused;
-use super::live::Live;
+use super::live::AttemptGuard;
 use super::{TxnCoordinator, replay};
 use crate::state::txn;
 use crate::write::job::{Step, WriteJob, WriteKeys};
-use crate::write::spared::fails_here;
+use crate::write::no_op::fails_here;
 
 impl TxnCoordinator {
     /// Executes a write, which may be a cross-group transaction.
     pub(crate) fn execute(&self, job: WriteJob, write: Write) {
-        match take_apart(write) {
+        match split_prepare(write) {
             Some(asked) if job.step == Some(Step::Drive) && self.settles() => {
                 self.settle(job, asked, false);
             }
@@ -66,7 +66,7 @@ impl TxnCoordinator {
             let highest = this.parts.replica.published.highest();
             job.caller.at_least = job.caller.at_least.max(highest);
             match end {
-                Some(end) => this.tell(job.caller, end, begun),
+                Some(end) => this.report_outcome(job.caller, end, begun),
                 None => job.caller.answer(ReplyBody::Spared(Unit {}), 0),
             }
             drop(place);
@@ -80,7 +80,7 @@ impl TxnCoordinator {
         prepare: Prepare,
         guess: bool,
         deadline: Instant,
-    ) -> Option<End> {
+    ) -> Option<AttemptOutcome> {
         let mut asked = Prepare {
             guess,
             waits: prepare.participants.len() == 2,
@@ -93,10 +93,10 @@ impl TxnCoordinator {
                 return None;
             }
             match self.settle_once(write, &mut asked, deadline).await {
-                Some(End::Failed(Failure::Conflict)) => {
+                Some(AttemptOutcome::Failed(Failure::Conflict)) => {
                     replica.meters.conflicts.increment(1);
                     if deadline <= Instant::now() + CONFLICT_PAUSE {
-                        return Some(End::Failed(Failure::Deadline { unknown: false }));
+                        return Some(AttemptOutcome::Failed(Failure::Deadline { unknown: false }));
                     }
                     sleep(CONFLICT_PAUSE).await;
                 }
@@ -110,14 +110,14 @@ impl TxnCoordinator {
         write: &Write,
         prepare: &mut Prepare,
         deadline: Instant,
-    ) -> Option<End> {
+    ) -> Option<AttemptOutcome> {
         let led = self.parts.replica.group.leadership();
         if !led.here {
-            return Some(End::Failed(Failure::NotLeader { leader: led.leader }));
+            return Some(AttemptOutcome::Failed(Failure::NotLeader { leader: led.leader }));
         }
         let name = self.parts.names.name(deadline).await;
         let Some(live) = name.and_then(|name| self.take(name)) else {
-            return Some(End::Failed(Failure::Unavailable {
+            return Some(AttemptOutcome::Failed(Failure::Unavailable {
                 reason: "failed to get a revision from the placement group".to_owned(),
                 unknown: false,
             }));
@@ -134,9 +134,9 @@ impl TxnCoordinator {
                 Err(no) => {
                     self.abort_others(write, prepare, live.attempt);
                     return match no {
-                        No::Problem(problem) => Some(End::Answer(refused(problem))),
-                        No::Failure(failure) => Some(End::Failed(definite(failure))),
-                        No::Spared => None,
+                        PrepareFailure::Problem(problem) => Some(AttemptOutcome::Answer(refused(problem))),
+                        PrepareFailure::Failure(failure) => Some(AttemptOutcome::Failed(definite(failure))),
+                        PrepareFailure::Spared => None,
                     };
                 }
             }
@@ -154,10 +154,10 @@ impl TxnCoordinator {
         write: &Write,
         prepare: &Prepare,
         deadline: Instant,
-    ) -> Vec<Result<Part, No>> {
+    ) -> Vec<Result<Part, PrepareFailure>> {
         let deadline = deadline - reserve(deadline);
         let asks = self.others_of(prepare).map(|group| async move {
-            let asked = self.part_of(write, prepare, group).map_err(No::Failure)?;
+            let asked = self.part_of(write, prepare, group).map_err(PrepareFailure::Failure)?;
             let encoded = step(write, WriteAction::Prepare(asked)).encode_to_vec();
             self.ask_to_prepare(group, encoded.into(), deadline).await
         });
@@ -185,15 +185,15 @@ impl TxnCoordinator {
         write: &Write,
         prepare: &Prepare,
         parts: Vec<Part>,
-        (live, term): (Live, u64),
+        (live, term): (AttemptGuard, u64),
         deadline: Instant,
-    ) -> End {
+    ) -> AttemptOutcome {
         let attempt = live.attempt;
         let own = match self.part_of(write, prepare, self.this_group()) {
             Ok(own) => own,
             Err(failure) => {
                 self.abort_others(write, prepare, live.attempt);
-                return End::Failed(failure);
+                return AttemptOutcome::Failed(failure);
             }
         };
         let keys = own.txn.as_ref().map(txn::read_write_set);
@@ -214,26 +214,26 @@ impl TxnCoordinator {
             Err(failure) if is_unknown(&failure) => {
                 self.hold(live);
                 if planted::is(planted::TOLD_BEFORE_DECIDED) {
-                    return End::Answer(replay::forgotten(attempt));
+                    return AttemptOutcome::Answer(replay::forgotten(attempt));
                 }
-                End::Lost(unknown(failure))
+                AttemptOutcome::Lost(unknown(failure))
             }
             answered => {
                 self.abort_others(write, prepare, live.attempt);
                 match answered {
-                    Ok(ReplyBody::Txn(done)) if done.problem.is_some() => End::Answer(done),
+                    Ok(ReplyBody::Txn(done)) if done.problem.is_some() => AttemptOutcome::Answer(done),
                     // Another attempt of the same request committed first.
                     Ok(ReplyBody::Txn(done)) => {
                         let again = self.read_again(write, prepare, done.revision, deadline);
                         match again.await {
-                            Ok(done) => End::Answer(done),
-                            Err(failure) => End::Lost(unknown(failure)),
+                            Ok(done) => AttemptOutcome::Answer(done),
+                            Err(failure) => AttemptOutcome::Lost(unknown(failure)),
                         }
                     }
-                    Ok(_) => End::Lost(Failure::Internal(
+                    Ok(_) => AttemptOutcome::Lost(Failure::Internal(
                         "unexpected response to a commit decision".to_owned(),
                     )),
-                    Err(failure) => End::Failed(failure),
+                    Err(failure) => AttemptOutcome::Failed(failure),
                 }
             }
         }
@@ -241,7 +241,7 @@ impl TxnCoordinator {
 
     /// Keeps owning an attempt while its entry may still be applied, so that it is not presumed aborted. Recovery then
     /// resolves it.
-    fn hold(&self, live: Live) {
+    fn hold(&self, live: AttemptGuard) {
         let over = self.parts.replica.inflight.on_everything().over();
         tokio::spawn(async move {
             over.await;

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 /// One change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct FeedChange {
     pub(crate) revision: u64,
     pub(crate) key: Bytes,
     pub(crate) vnode: Vnode,
@@ -31,7 +31,7 @@ pub(crate) struct Change {
     pub(crate) previous: Option<Bytes>,
 }
 
-impl Change {
+impl FeedChange {
     /// Returns the approximate memory usage.
     pub(crate) fn size(&self) -> usize {
         let size = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
@@ -53,12 +53,12 @@ pub(crate) struct Feed {
 
 #[derive(Debug, Default)]
 struct Inner {
-    ring: VecDeque<Arc<Change>>,
+    ring: VecDeque<Arc<FeedChange>>,
     ring_bytes: usize,
     /// The ring holds all changes above this revision, up to the position.
     from: u64,
     /// The changes above the position, in log order.
-    held: Vec<Arc<Change>>,
+    held: Vec<Arc<FeedChange>>,
     held_bytes: usize,
     /// Changes up to this revision were dropped. The ring is unusable until the position has passed it.
     lost: Option<u64>,
@@ -70,7 +70,7 @@ struct Inner {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Since {
     /// All changes, up to a position.
-    Changes(Vec<Arc<Change>>, u64),
+    Changes(Vec<Arc<FeedChange>>, u64),
     /// Some changes are no longer in memory and must be read from the index.
     Older,
 }
@@ -111,11 +111,11 @@ impl Feed {
             ..Inner::default()
         };
         drop(inner);
-        self.tell(position);
+        self.notify(position);
     }
 
     /// Adds the changes of an apply round. Must be called after they have reached the engine.
-    pub(crate) fn push(&self, changes: impl Iterator<Item = Change>, resolved: u64) {
+    pub(crate) fn push(&self, changes: impl Iterator<Item = FeedChange>, resolved: u64) {
         let mut inner = self.lock();
         for change in changes {
             inner.held_bytes += change.size();
@@ -126,13 +126,13 @@ impl Feed {
         }
         let position = inner.advance(resolved);
         drop(inner);
-        self.tell(position);
+        self.notify(position);
     }
 
     /// Advances the position to a revision that was resolved by other means than the log.
     pub(crate) fn resolve_up_to(&self, revision: u64) {
         let position = self.lock().advance(revision);
-        self.tell(position);
+        self.notify(position);
     }
 
     /// Wakes the position's subscribers without advancing it, because the group has lost keys that they may be waiting
@@ -141,7 +141,7 @@ impl Feed {
         self.position.send_modify(|_| {});
     }
 
-    fn tell(&self, position: u64) {
+    fn notify(&self, position: u64) {
         self.position.send_if_modified(|told| {
             let rises = *told < position;
             *told = position.max(*told);
@@ -227,8 +227,8 @@ impl Inner {
 mod tests {
     use super::*;
 
-    fn change(revision: u64, size: usize) -> Change {
-        Change {
+    fn change(revision: u64, size: usize) -> FeedChange {
+        FeedChange {
             revision,
             key: Bytes::from_static(b"k"),
             vnode: Vnode(0),

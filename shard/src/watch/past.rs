@@ -7,17 +7,17 @@ use caucus_ring::Vnode;
 
 use super::session::ANSWER_BYTES_MAX;
 use crate::read::engine_failure;
-use crate::replica::Replica;
-use crate::state::changes::{Past, removed_through};
+use crate::replica::LocalReplica;
+use crate::state::changes::{HistoryQuery, removed_through};
 
 /// The maximum number of index changes examined per read.
-const LOOKED_MAX: usize = 20_000;
+const SCANNED_MAX: usize = 20_000;
 
 /// Returns the changes after one revision and up to another, which must be fully applied. Fails only if changes may
 /// actually be missing. Starting below the compacted revision is not an error here; that check applies to clients that
 /// name a revision.
 pub(crate) fn past(
-    replica: &Replica,
+    replica: &LocalReplica,
     wants: &(dyn Fn(&[u8], Vnode) -> Option<bool> + Sync),
     (after, through): (u64, u64),
 ) -> Result<(Vec<Event>, u64), Failure> {
@@ -25,14 +25,14 @@ pub(crate) fn past(
     let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
     let storage = replica.group.view().storage();
     let snapshot = replica.group.view().engine().snapshot();
-    let past = Past {
+    let past = HistoryQuery {
         reader: snapshot.as_ref(),
         storage,
         routing,
         wants,
         between: after..through,
         bytes_max: ANSWER_BYTES_MAX,
-        looked_max: LOOKED_MAX,
+        looked_max: SCANNED_MAX,
     };
     let read = past.read();
     let removed = removed_through(snapshot.as_ref(), storage).map_err(engine_failure)?;

@@ -8,11 +8,11 @@
 use caucus_api::Failure;
 use caucus_planted as planted;
 
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::write::inflight::Settled;
 
 /// Returns once the feed has reached `revision`, which must have been granted before this call.
-pub(crate) async fn resolve_up_to(replica: &Replica, revision: u64) -> Result<(), Failure> {
+pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Result<(), Failure> {
     let wait = replica.inflight.on_everything();
     if !planted::is(planted::MARK_NOT_CONFIRMED) {
         let confirmed = replica.group.confirm().await;

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use super::past::past;
 use super::resolve::resolve_up_to;
-use super::session::{Session, Unserved, Waiting, interests, wants};
+use super::session::{WatcherSession, Unserved, PendingPoll, interests, wants};
 use crate::caller::Caller;
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 
 /// The maximum number of router sessions per group.
 const SESSIONS_MAX: usize = 1024;
@@ -35,18 +35,18 @@ pub(crate) struct FollowJob {
 }
 
 pub(crate) struct WatchServer {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<LocalReplica>,
 }
 
 /// The result of a background task.
-enum Done {
+enum WatchTaskResult {
     Marked(Result<(), Failure>),
-    Read(Reading, Result<(Vec<Event>, u64), Failure>),
+    Read(HistoryReadId, Result<(Vec<Event>, u64), Failure>),
 }
 
 /// Identifies a history read by its session and sequence number.
 #[derive(Clone, Copy)]
-struct Reading {
+struct HistoryReadId {
     watcher: u64,
     number: u64,
 }
@@ -54,8 +54,8 @@ struct Reading {
 /// The state of the watch task.
 #[derive(Default)]
 struct State {
-    sessions: HashMap<u64, Session>,
-    work: JoinSet<Done>,
+    sessions: HashMap<u64, WatcherSession>,
+    work: JoinSet<WatchTaskResult>,
     marking: bool,
     /// The sequence number of the last history read.
     numbers: u64,
@@ -90,7 +90,7 @@ impl WatchServer {
     fn take(&self, state: &mut State, job: FollowJob) {
         let follow = &job.follow;
         let now = Instant::now();
-        let waiting = Waiting {
+        let waiting = PendingPoll {
             caller: job.caller,
             until: now + WAIT_MAX.min(Duration::from_millis(u64::from(follow.wait_ms))),
             reach: follow.reach,
@@ -122,16 +122,16 @@ impl WatchServer {
                 return waiting.caller.fail(failure);
             }
             planted::at(planted::WATCH_RESUMING);
-            let session = Session::new(follow, scope, position, now);
+            let session = WatcherSession::new(follow, scope, position, now);
             state.sessions.insert(follow.watcher, session);
         }
         let Some(session) = state.sessions.get_mut(&follow.watcher) else {
             return;
         };
         // Complete the previous poll without events; this poll delivers them.
-        session.tell(Vec::new());
+        session.respond(Vec::new());
         session.turn = follow.turn;
-        session.heard = now;
+        session.last_poll = now;
         session.adjust(&follow.remove, added);
         if session.interests.len() > INTERESTS_MAX {
             state.sessions.remove(&follow.watcher);
@@ -141,7 +141,7 @@ impl WatchServer {
         session.waiting = Some(waiting);
         if follow.partial {
             // Do not advance until all interests have arrived.
-            return session.tell(Vec::new());
+            return session.respond(Vec::new());
         }
         self.serve(state, follow.watcher, now);
         self.mark_if_wanted(state);
@@ -172,11 +172,11 @@ impl WatchServer {
         state.numbers += 1;
         let number = state.numbers;
         session.reading = Some(number);
-        self.read_past(state, Reading { watcher, number });
+        self.read_history(state, HistoryReadId { watcher, number });
     }
 
     /// Starts reading a session's changes from the index.
-    fn read_past(&self, state: &mut State, reading: Reading) {
+    fn read_history(&self, state: &mut State, reading: HistoryReadId) {
         let Some(session) = state.sessions.get(&reading.watcher) else {
             return;
         };
@@ -199,7 +199,7 @@ impl WatchServer {
                     "the history read was interrupted".to_owned(),
                 ))
             };
-            Done::Read(reading, read.await.unwrap_or_else(stopped))
+            WatchTaskResult::Read(reading, read.await.unwrap_or_else(stopped))
         });
     }
 
@@ -215,23 +215,23 @@ impl WatchServer {
         self.replica.meters.watch_marks.increment(1);
         state.work.spawn(async move {
             let marking = resolve_up_to(&replica, wanted);
-            Done::Marked(match tokio::time::timeout(WAIT_MAX, marking).await {
+            WatchTaskResult::Marked(match tokio::time::timeout(WAIT_MAX, marking).await {
                 Ok(marked) => marked,
                 Err(_) => Ok(()),
             })
         });
     }
 
-    fn finished(&self, state: &mut State, done: Option<Done>) {
+    fn finished(&self, state: &mut State, done: Option<WatchTaskResult>) {
         match done {
-            Some(Done::Marked(marked)) => {
+            Some(WatchTaskResult::Marked(marked)) => {
                 state.marking = false;
                 match marked {
                     Ok(()) => self.mark_if_wanted(state),
                     Err(failure) => state.fail_reaching(&failure),
                 }
             }
-            Some(Done::Read(reading, read)) => {
+            Some(WatchTaskResult::Read(reading, read)) => {
                 let watcher = reading.watcher;
                 let Some(session) = state.sessions.get_mut(&watcher) else {
                     return;
@@ -250,7 +250,7 @@ impl WatchServer {
                         session.at = position;
                         match events.is_empty() {
                             true => self.serve(state, watcher, Instant::now()),
-                            false => session.tell(events),
+                            false => session.respond(events),
                         }
                     }
                     Err(failure) => session.fail(failure),
@@ -275,7 +275,7 @@ impl State {
 
     fn make_room(&mut self, watcher: u64, now: Instant) -> Result<(), Failure> {
         self.sessions
-            .retain(|_, s| s.waiting.is_some() || now < s.heard + FORGET_AFTER);
+            .retain(|_, s| s.waiting.is_some() || now < s.last_poll + FORGET_AFTER);
         match self.sessions.len() >= SESSIONS_MAX && !self.sessions.contains_key(&watcher) {
             true => Err(Failure::Busy("routers watching the group".to_owned())),
             false => Ok(()),

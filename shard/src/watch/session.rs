@@ -17,7 +17,7 @@ use crate::state::{ReplicaView, Scope};
 pub(super) const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A pending poll.
-pub(super) struct Waiting {
+pub(super) struct PendingPoll {
     pub(super) caller: Caller,
     /// The time at which the poll completes, with or without events.
     pub(super) until: Instant,
@@ -25,7 +25,7 @@ pub(super) struct Waiting {
     pub(super) reach: u64,
 }
 
-impl Waiting {
+impl PendingPoll {
     pub(super) fn answer(self, followed: Followed) {
         let position = followed.position;
         self.caller.answer(ReplyBody::Followed(followed), position);
@@ -34,7 +34,7 @@ impl Waiting {
 
 /// A router's interest in a key or a range.
 #[derive(Debug, Clone)]
-pub(crate) struct Watched {
+pub(crate) struct WatchInterest {
     /// Whether events include the previous record.
     previous: bool,
     /// For a range, the vnodes that the router expects in this group. Other groups report the remaining vnodes.
@@ -50,38 +50,38 @@ pub(super) enum Unserved {
 }
 
 /// The watch session of one router.
-pub(super) struct Session {
+pub(super) struct WatcherSession {
     /// The sequence number of the last poll.
     pub(super) turn: u64,
     /// The watched keys and ranges.
-    pub(super) interests: Arc<Interests<Watched>>,
+    pub(super) interests: Arc<Interests<WatchInterest>>,
     /// The group's scope when all watched keys were last known to be local.
     scope: Arc<Scope>,
     /// The revision up to which all events were delivered.
     pub(super) at: u64,
-    pub(super) waiting: Option<Waiting>,
+    pub(super) waiting: Option<PendingPoll>,
     /// The sequence number of the history read in progress, if any.
     pub(super) reading: Option<u64>,
     /// The time of the last poll.
-    pub(super) heard: Instant,
+    pub(super) last_poll: Instant,
 }
 
-impl Session {
-    pub(super) fn new(follow: &Follow, scope: Arc<Scope>, position: u64, now: Instant) -> Session {
+impl WatcherSession {
+    pub(super) fn new(follow: &Follow, scope: Arc<Scope>, position: u64, now: Instant) -> WatcherSession {
         let after = follow.after + u64::from(planted::is(planted::RESUMED_TOO_FAR));
-        Session {
+        WatcherSession {
             turn: follow.turn,
             interests: Arc::default(),
             scope,
             at: if follow.now { position } else { after },
             waiting: None,
             reading: None,
-            heard: now,
+            last_poll: now,
         }
     }
 
     /// Adds and removes interests.
-    pub(super) fn adjust(&mut self, remove: &[Span], add: Interests<Watched>) {
+    pub(super) fn adjust(&mut self, remove: &[Span], add: Interests<WatchInterest>) {
         if remove.is_empty() && add.is_empty() {
             return;
         }
@@ -112,7 +112,7 @@ impl Session {
             self.scope = scope.clone();
             return false;
         }
-        let is_here = |(span, watched): (Span, &Watched)| match &watched.vnodes {
+        let is_here = |(span, watched): (Span, &WatchInterest)| match &watched.vnodes {
             Some(vnodes) => vnodes.is_subset(&scope.owned),
             None => scope.owned.contains(routing.vnode(&span.start)),
         };
@@ -139,7 +139,7 @@ impl Session {
         if events.is_empty() && !reached && now < until {
             return Ok(());
         }
-        self.tell(events);
+        self.respond(events);
         Ok(())
     }
 
@@ -177,7 +177,7 @@ impl Session {
     }
 
     /// Completes the pending poll with these events.
-    pub(super) fn tell(&mut self, events: Vec<Event>) {
+    pub(super) fn respond(&mut self, events: Vec<Event>) {
         if let Some(waiting) = self.waiting.take() {
             if !events.is_empty() && planted::fails(planted::WATCH_TELLING) {
                 return waiting.caller.fail(Failure::NotLeader { leader: None });
@@ -202,7 +202,7 @@ pub(crate) fn interests(
     scope: &Scope,
     asked: &[Interest],
     rules_version: u64,
-) -> Result<Interests<Watched>, Failure> {
+) -> Result<Interests<WatchInterest>, Failure> {
     let mut interests = Interests::default();
     for interest in asked {
         let Some(span) = &interest.span else {
@@ -212,7 +212,7 @@ pub(crate) fn interests(
             true => Some(scope.vnodes(&span.vnodes, rules_version)?),
             false => scope.vnode(&span.start, rules_version).map(|_| None)?,
         };
-        let watched = Watched {
+        let watched = WatchInterest {
             previous: interest.previous,
             vnodes,
         };
@@ -222,7 +222,7 @@ pub(crate) fn interests(
 }
 
 /// Returns `None` if a key is not watched, and otherwise whether its events include the previous record.
-pub(crate) fn wants(interests: &Interests<Watched>, key: &[u8], vnode: Vnode) -> Option<bool> {
+pub(crate) fn wants(interests: &Interests<WatchInterest>, key: &[u8], vnode: Vnode) -> Option<bool> {
     let mut wanted = None;
     interests.each(key, |watched| {
         let vnodes = watched.vnodes.as_ref();

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A monotonic clock that returns the time since an arbitrary origin.
-pub type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
+pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// A summary of a replica's idempotency keys. Times are in the group's milliseconds, and are 0 without keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(crate) struct IdempotencyKeys {
 
 /// The group's clock on its leader.
 pub(crate) struct IdempotencyClock {
-    clock: Clock,
+    clock: MonotonicClock,
     window: Duration,
     term: u64,
     /// The group's time at `origin`.
@@ -37,7 +37,7 @@ pub(crate) struct IdempotencyClock {
 
 impl IdempotencyClock {
     /// Creates a clock that retains keys for `window`.
-    pub(crate) fn new(clock: Clock, window: Duration) -> IdempotencyClock {
+    pub(crate) fn new(clock: MonotonicClock, window: Duration) -> IdempotencyClock {
         IdempotencyClock {
             clock,
             window,

@@ -22,11 +22,11 @@ pub(crate) enum Settled {
 /// The in-flight writes of one group.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    open: Mutex<Vec<Open>>,
+    open: Mutex<Vec<OpenTicket>>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenTicket {
     id: u64,
     touched: ReadWriteSet,
     settled: watch::Receiver<Option<Settled>>,
@@ -35,7 +35,7 @@ struct Open {
 /// Tracks the writes that share an oracle request until they are applied or rejected. A ticket that is dropped
 /// unsettled counts as lost.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct InFlightTicket {
     id: u64,
     book: Arc<InFlight>,
     settled: watch::Sender<Option<Settled>>,
@@ -43,26 +43,26 @@ pub(crate) struct Ticket {
 
 /// The writes that a read must wait for.
 #[derive(Debug, Default)]
-pub(crate) struct Wait {
+pub(crate) struct InFlightWait {
     tickets: Vec<watch::Receiver<Option<Settled>>>,
 }
 
 impl InFlight {
-    fn lock(&self) -> MutexGuard<'_, Vec<Open>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<OpenTicket>> {
         self.open.lock().expect("the mutex is not poisoned")
     }
 
     /// Opens a ticket for writes to these keys. Must be called before their revisions are requested.
-    pub(crate) fn open(self: &Arc<Self>, touched: ReadWriteSet) -> Ticket {
+    pub(crate) fn open(self: &Arc<Self>, touched: ReadWriteSet) -> InFlightTicket {
         let (settled, seen) = watch::channel(None);
         let mut open = self.lock();
         let id = open.last().map_or(0, |last| last.id + 1);
-        open.push(Open {
+        open.push(OpenTicket {
             id,
             touched,
             settled: seen,
         });
-        Ticket {
+        InFlightTicket {
             id,
             book: self.clone(),
             settled,
@@ -70,12 +70,12 @@ impl InFlight {
     }
 
     /// Returns the writes that a read of `key` must wait for.
-    pub(crate) fn on_key(&self, key: &[u8]) -> Wait {
+    pub(crate) fn on_key(&self, key: &[u8]) -> InFlightWait {
         self.matching(|touched| touched.writes_key(key))
     }
 
     /// Like `on_key`, with an optional second key; an empty key means none.
-    pub(crate) fn on_keys(&self, key: &[u8], beside: &[u8]) -> Wait {
+    pub(crate) fn on_keys(&self, key: &[u8], beside: &[u8]) -> InFlightWait {
         match beside.is_empty() {
             true => self.on_key(key),
             false => self.matching(|touched| touched.writes_key(key) || touched.writes_key(beside)),
@@ -84,39 +84,39 @@ impl InFlight {
 
     /// Returns the writes that a read of `start..end` and an optional extra key must wait for. An empty `end` is
     /// unbounded, and an empty extra key means none.
-    pub(crate) fn on_range(&self, (start, end): (&[u8], &[u8]), beside: &[u8]) -> Wait {
+    pub(crate) fn on_range(&self, (start, end): (&[u8], &[u8]), beside: &[u8]) -> InFlightWait {
         self.matching(|touched| {
             touched.writes_in(start, end) || !beside.is_empty() && touched.writes_key(beside)
         })
     }
 
     /// Returns all in-flight writes. Once they are settled, no write with an earlier revision can follow.
-    pub(crate) fn on_everything(&self) -> Wait {
+    pub(crate) fn on_everything(&self) -> InFlightWait {
         self.matching(|_| true)
     }
 
     /// Returns the writes that a read of a transaction's keys must wait for.
-    pub(crate) fn on_all(&self, reads: &ReadWriteSet) -> Wait {
-        self.matching(|touched| touched.clashes_with_reads(reads))
+    pub(crate) fn on_all(&self, reads: &ReadWriteSet) -> InFlightWait {
+        self.matching(|touched| touched.conflicts_with_reads(reads))
     }
 
-    fn matching(&self, matches: impl Fn(&ReadWriteSet) -> bool) -> Wait {
+    fn matching(&self, matches: impl Fn(&ReadWriteSet) -> bool) -> InFlightWait {
         let open = self.lock();
         let tickets = open.iter().filter(|open| matches(&open.touched));
-        Wait {
+        InFlightWait {
             tickets: tickets.map(|open| open.settled.clone()).collect(),
         }
     }
 }
 
-impl Ticket {
+impl InFlightTicket {
     /// Marks the ticket's writes as settled.
     pub(crate) fn settle(self) {
         self.settled.send_replace(Some(Settled::Yes));
     }
 }
 
-impl Drop for Ticket {
+impl Drop for InFlightTicket {
     fn drop(&mut self) {
         self.book.lock().retain(|open| open.id != self.id);
         self.settled.send_if_modified(|settled| {
@@ -127,9 +127,9 @@ impl Drop for Ticket {
     }
 }
 
-impl Wait {
+impl InFlightWait {
     /// Whether there is nothing to wait for.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.tickets.is_empty()
     }
 
@@ -165,9 +165,9 @@ mod tests {
         let book = Arc::new(InFlight::default());
         let first = book.open(keys(&["a", "b"]));
         let second = book.open(keys(&["b", "m"]));
-        assert!(book.on_key(b"c").is_over());
-        assert!(book.on_range((b"c", b"m"), b"").is_over());
-        assert!(!book.on_range((b"c", b""), b"").is_over());
+        assert!(book.on_key(b"c").is_settled());
+        assert!(book.on_range((b"c", b"m"), b"").is_settled());
+        assert!(!book.on_range((b"c", b""), b"").is_settled());
         let mut b = std::pin::pin!(book.on_key(b"b").over());
         second.settle();
         assert!(
@@ -176,7 +176,7 @@ mod tests {
         );
         first.settle();
         assert_eq!(b.await, Settled::Yes);
-        assert!(book.on_key(b"b").is_over());
+        assert!(book.on_key(b"b").is_settled());
     }
 
     #[tokio::test]
@@ -186,6 +186,6 @@ mod tests {
         let wait = book.on_key(b"a");
         drop(ticket);
         assert_eq!(wait.over().await, Settled::Lost);
-        assert!(book.on_key(b"a").is_over());
+        assert!(book.on_key(b"a").is_settled());
     }
 }

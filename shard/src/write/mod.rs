@@ -6,4 +6,4 @@ pub(crate) mod inflight;
 pub(crate) mod job;
 pub(crate) mod revisions;
 pub(crate) mod sequencer;
-pub(crate) mod spared;
+pub(crate) mod no_op;

@@ -23,7 +23,7 @@ pub trait RevisionSource: Send + Sync + 'static {
     fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>>;
 }
 
-struct Ask {
+struct BlockRequest {
     count: u32,
     granted: oneshot::Sender<u64>,
 }
@@ -31,7 +31,7 @@ struct Ask {
 /// Requests revisions for the groups of a node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Revisions {
-    queue: mpsc::Sender<Ask>,
+    queue: mpsc::Sender<BlockRequest>,
 }
 
 impl Revisions {
@@ -49,15 +49,15 @@ impl Revisions {
     pub(crate) async fn ask(&self, count: u32) -> Option<u64> {
         let (granted, first) = oneshot::channel();
         let count = count + planted::unless(planted::JOINS_AFTER_ASK, 0, 16);
-        self.queue.send(Ask { count, granted }).await.ok()?;
+        self.queue.send(BlockRequest { count, granted }).await.ok()?;
         first.await.ok()
     }
 }
 
-async fn run(source: Arc<dyn RevisionSource>, mut queue: mpsc::Receiver<Ask>) {
+async fn run(source: Arc<dyn RevisionSource>, mut queue: mpsc::Receiver<BlockRequest>) {
     let mut asks = Vec::new();
     while queue.recv_many(&mut asks, QUEUE_ASKS_MAX).await > 0 {
-        asks.retain(|ask: &Ask| !ask.granted.is_closed());
+        asks.retain(|ask: &BlockRequest| !ask.granted.is_closed());
         let count: u32 = asks.iter().map(|ask| ask.count).sum();
         if count == 0 {
             continue;

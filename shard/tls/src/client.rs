@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::files::provider;
-use crate::fresh::Fresh;
+use crate::reload::Reloading;
 use crate::{Error, Identity, Stream, verifier};
 
 /// The files that configure a TLS client.
@@ -33,7 +33,7 @@ impl ClientFiles {
     pub fn config(&self) -> Result<ClientConfig, Error> {
         let builder = builder()?;
         let builder = match &self.ca {
-            None => builder.with_root_certificates(of_this_machine()),
+            None => builder.with_root_certificates(system_roots()),
             Some(ca) => {
                 let verifier = verifier::of_servers(ca, self.revoked.as_deref())?;
                 builder
@@ -62,14 +62,14 @@ fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
 
 /// Loads the system trust store. An unreadable CA or an empty store causes an error only when a certificate is
 /// verified.
-fn of_this_machine() -> Arc<RootCertStore> {
+fn system_roots() -> Arc<RootCertStore> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(roots)
 }
 
 /// Returns a configuration that trusts no CA, for clients that use only plaintext endpoints.
-pub fn trusting_nobody() -> Result<ClientConfig, Error> {
+pub fn config_without_roots() -> Result<ClientConfig, Error> {
     let nobody = RootCertStore::empty();
     Ok(builder()?
         .with_root_certificates(nobody)
@@ -78,7 +78,7 @@ pub fn trusting_nobody() -> Result<ClientConfig, Error> {
 
 /// Opens TLS connections.
 pub struct Connector {
-    config: Fresh<ClientConfig>,
+    config: Reloading<ClientConfig>,
 }
 
 impl std::fmt::Debug for Connector {
@@ -99,7 +99,7 @@ impl Connector {
             Ok(config)
         };
         Ok(Connector {
-            config: Fresh::new(all.collect(), Box::new(make))?,
+            config: Reloading::new(all.collect(), Box::new(make))?,
         })
     }
 

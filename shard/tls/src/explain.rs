@@ -15,7 +15,7 @@ pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<rustls::Error>() {
-            return Some(said(error));
+            return Some(describe_tls_error(error));
         }
         // `source` skips the error that an I/O error wraps.
         let within = error
@@ -41,7 +41,7 @@ pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     cause.to_string()
 }
 
-fn said(error: &rustls::Error) -> String {
+fn describe_tls_error(error: &rustls::Error) -> String {
     use AlertDescription as Alert;
     match error {
         rustls::Error::InvalidCertificate(why) => match why {

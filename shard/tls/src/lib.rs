@@ -10,10 +10,10 @@
 
 mod certificate;
 mod client;
-mod door;
+mod client_port;
 mod explain;
 mod files;
-mod fresh;
+mod reload;
 mod log_budget;
 mod revocation;
 mod server;
@@ -21,8 +21,8 @@ mod server;
 mod tests;
 mod verifier;
 
-pub use client::{ClientFiles, Connector, trusting_nobody};
-pub use door::{Door, Stream};
+pub use client::{ClientFiles, Connector, config_without_roots};
+pub use client_port::{ClientAcceptor, Stream};
 pub use explain::{explain, root_cause};
 pub use files::{Error, Identity};
 pub use log_budget::LogBudget;

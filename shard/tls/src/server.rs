@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::files::provider;
-use crate::fresh::Fresh;
+use crate::reload::Reloading;
 use crate::{Error, Identity, LogBudget, certificate, root_cause, verifier};
 
 /// A TLS protocol version.
@@ -44,14 +44,14 @@ pub struct ServerFiles {
 }
 
 /// The server configuration built from the files.
-struct Shown {
+struct LoadedServerConfig {
     config: Arc<ServerConfig>,
     /// The expiry time of the certificate in Unix seconds.
     expires_at: i64,
 }
 
 impl ServerFiles {
-    fn shown(&self) -> Result<Shown, Error> {
+    fn presented(&self) -> Result<LoadedServerConfig, Error> {
         let versions: &[_] = match self.oldest {
             Version::Tls12 => &[&TLS13, &TLS12],
             Version::Tls13 => &[&TLS13],
@@ -79,7 +79,7 @@ impl ServerFiles {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        Ok(Shown {
+        Ok(LoadedServerConfig {
             config: Arc::new(config),
             expires_at,
         })
@@ -88,7 +88,7 @@ impl ServerFiles {
 
 /// Accepts TLS connections.
 pub struct Acceptor {
-    shown: Fresh<Shown>,
+    presented: Reloading<LoadedServerConfig>,
     refusals: LogBudget,
     client_names: Vec<String>,
 }
@@ -112,16 +112,16 @@ impl Acceptor {
         Ok(Acceptor {
             client_names: files.client_names.clone(),
             refusals: LogBudget::default(),
-            shown: Fresh::new(
+            presented: Reloading::new(
                 all.into_iter().flatten().collect(),
-                Box::new(move || files.shown()),
+                Box::new(move || files.presented()),
             )?,
         })
     }
 
     /// Returns the expiry time of the current certificate in Unix seconds.
     pub fn expires_at(&self) -> i64 {
-        self.shown.get().expires_at
+        self.presented.get().expires_at
     }
 
     /// Logs why a handshake failed, at a limited rate. `remote` is "client" or "peer". A connection that merely closes, as a TCP
@@ -159,10 +159,10 @@ impl Acceptor {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let acceptor: TlsAcceptor = self.shown.get().config.clone().into();
+        let acceptor: TlsAcceptor = self.presented.get().config.clone().into();
         let stream = acceptor.accept(stream).await?;
-        let shown = stream.get_ref().1.peer_certificates();
-        certificate::check(&self.client_names, shown.and_then(<[_]>::first))?;
+        let presented = stream.get_ref().1.peer_certificates();
+        certificate::check(&self.client_names, presented.and_then(<[_]>::first))?;
         Ok(stream)
     }
 }

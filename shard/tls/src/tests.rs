@@ -14,13 +14,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use crate::{Acceptor, ClientFiles, Connector, Identity, ServerFiles, Version, explain};
 
 /// A test CA and the certificates that it has signed, stored in files.
-struct Authority {
+struct TestCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
-    fn new() -> Authority {
+impl TestCa {
+    fn new() -> TestCa {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -34,7 +34,7 @@ impl Authority {
             params.self_signed(&key).unwrap().pem(),
         )
         .unwrap();
-        Authority {
+        TestCa {
             issuer: Issuer::new(params, key),
             dir,
         }
@@ -103,7 +103,7 @@ impl Authority {
 }
 
 /// Connects a client to a server. On failure, returns the server's and the client's error messages.
-async fn meet(server: &Acceptor, client: ClientFiles, host: &str) -> Result<(), (String, String)> {
+async fn connect_pair(server: &Acceptor, client: ClientFiles, host: &str) -> Result<(), (String, String)> {
     let client = Connector::open(client, Vec::new()).unwrap();
     let (here, there) = duplex(1 << 16);
     let serve = async {
@@ -128,12 +128,12 @@ async fn meet(server: &Acceptor, client: ClientFiles, host: &str) -> Result<(), 
 
 #[tokio::test]
 async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let node = authority.sign("node", 2100);
     let open = |files| Acceptor::open(files).unwrap();
     let server = open(authority.server(node.clone()));
     assert_eq!(
-        meet(&server, authority.client(None), "localhost:1").await,
+        connect_pair(&server, authority.client(None), "localhost:1").await,
         Ok(())
     );
 
@@ -146,10 +146,10 @@ async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
     let server = open(wants);
     let shows = |name: &str, until| authority.client(Some(authority.sign(name, until)));
     assert_eq!(
-        meet(&server, shows("ann", 2100), "localhost:1").await,
+        connect_pair(&server, shows("ann", 2100), "localhost:1").await,
         Ok(())
     );
-    let stranger = Authority::new();
+    let stranger = TestCa::new();
     let strange = ClientFiles {
         identity: Some(stranger.sign("ann", 2100)),
         ..authority.client(None)
@@ -161,7 +161,7 @@ async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
         (shows("revoked", 2100), "was revoked"),
         (strange, "not signed by a trusted CA"),
     ] {
-        let (server, client) = meet(&server, client, "localhost:1").await.unwrap_err();
+        let (server, client) = connect_pair(&server, client, "localhost:1").await.unwrap_err();
         assert!(server.contains(said), "{said}: {server}, {client}");
         assert_ne!(client, "fine", "{said}");
     }
@@ -169,8 +169,8 @@ async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
 
 #[tokio::test]
 async fn client_rejects_invalid_server_certificates() {
-    let authority = Authority::new();
-    let stranger = Authority::new();
+    let authority = TestCa::new();
+    let stranger = TestCa::new();
     let server = |identity| Acceptor::open(authority.server(identity)).unwrap();
     let good = server(authority.sign("node", 2100));
     let old = server(authority.sign("old", 2001));
@@ -189,14 +189,14 @@ async fn client_rejects_invalid_server_certificates() {
         (&old, authority.client(None), "localhost:1", "has expired"),
         (&good, revoked, "localhost:1", "was revoked"),
     ] {
-        let (_, client) = meet(server, client, host).await.unwrap_err();
+        let (_, client) = connect_pair(server, client, host).await.unwrap_err();
         assert!(client.contains(said), "{said}: {client}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn changed_files_apply_to_new_connections() {
-    let (first, second) = (Authority::new(), Authority::new());
+    let (first, second) = (TestCa::new(), TestCa::new());
     let identity = first.sign("node", 2100);
     let server = Acceptor::open(first.server(identity.clone())).unwrap();
     let replace = |file: &Path, by: &Path| {
@@ -210,20 +210,20 @@ async fn changed_files_apply_to_new_connections() {
     replace(&identity.cert, &other.cert);
     tokio::time::advance(Duration::from_secs(2)).await;
     assert_eq!(
-        meet(&server, first.client(None), "localhost:1").await,
+        connect_pair(&server, first.client(None), "localhost:1").await,
         Ok(())
     );
     replace(&identity.key, &other.key);
     tokio::time::advance(Duration::from_secs(2)).await;
     assert_eq!(
-        meet(&server, second.client(None), "localhost:1").await,
+        connect_pair(&server, second.client(None), "localhost:1").await,
         Ok(())
     );
 }
 
 #[tokio::test]
 async fn certificate_files_may_use_any_common_encoding() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let identity = authority.sign("node", 2100);
     let pem = fs::read_to_string(&identity.cert).unwrap();
     let ca = fs::read_to_string(authority.path("ca")).unwrap();
@@ -244,7 +244,7 @@ async fn certificate_files_may_use_any_common_encoding() {
         fs::write(&identity.cert, saved).unwrap();
         let server = Acceptor::open(authority.server(identity.clone())).unwrap();
         assert_eq!(
-            meet(&server, authority.client(None), "localhost:1").await,
+            connect_pair(&server, authority.client(None), "localhost:1").await,
             Ok(())
         );
     }
@@ -252,7 +252,7 @@ async fn certificate_files_may_use_any_common_encoding() {
 
 #[test]
 fn error_names_the_invalid_file() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (one, other) = (authority.sign("one", 2100), authority.sign("other", 2100));
     let refused = |cert: &Path, key: &Path| {
         let identity = Identity {

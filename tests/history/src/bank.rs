@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::Violation;
-use crate::history::{History, Outcome, Step};
+use crate::history::{History, Outcome, HistoryStep};
 
 const NAME: &str = "bank";
 /// The exclusive upper bound of a balance.
@@ -52,7 +52,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     };
     for operation in history.operations() {
         let reads = operation.steps.iter().filter_map(|step| match step {
-            Step::Read(key, value) => Some((&key[..], value)),
+            HistoryStep::Read(key, value) => Some((&key[..], value)),
             _ => None,
         });
         let reads: Vec<(&str, &Value)> = reads.collect();
@@ -79,11 +79,11 @@ pub fn check(history: &History) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
 
-    fn begin() -> Made {
-        Made::new()
+    fn begin() -> HistoryBuilder {
+        HistoryBuilder::new()
             .say(
                 Type::Info,
                 "harness",
@@ -94,7 +94,7 @@ mod tests {
             .then(ok(6, r#"[["w","a",3050],["w","b",4150]]"#))
     }
 
-    fn violations(made: Made) -> usize {
+    fn violations(made: HistoryBuilder) -> usize {
         check(&made.history()).len()
     }
 

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 
 use crate::Violation;
-use crate::history::{History, Outcome, Step};
+use crate::history::{History, Outcome, HistoryStep};
 
 const NAME: &str = "causal";
 
 /// A number returned by a read.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct CausalRead {
     number: u64,
     begun: u64,
     ended: u64,
@@ -21,9 +21,9 @@ struct Seen {
 }
 
 #[derive(Debug, Default)]
-struct Pair {
-    causes: Vec<Seen>,
-    effects: Vec<Seen>,
+struct CausalPair {
+    causes: Vec<CausalRead>,
+    effects: Vec<CausalRead>,
 }
 
 /// Checks all cause and effect pairs in a history.
@@ -35,18 +35,18 @@ pub fn check(history: &History) -> Vec<Violation> {
     found
 }
 
-fn pairs(history: &History) -> BTreeMap<String, Pair> {
-    let mut pairs: BTreeMap<String, Pair> = BTreeMap::new();
+fn pairs(history: &History) -> BTreeMap<String, CausalPair> {
+    let mut pairs: BTreeMap<String, CausalPair> = BTreeMap::new();
     for operation in history.operations() {
-        let writes = operation.steps.iter().any(Step::writes);
+        let writes = operation.steps.iter().any(HistoryStep::writes);
         if operation.outcome != Outcome::Ok || !operation.held || writes || operation.stale {
             continue;
         }
         for step in &operation.steps {
-            let Step::Read(key, value) = step else {
+            let HistoryStep::Read(key, value) = step else {
                 continue;
             };
-            let seen = Seen {
+            let seen = CausalRead {
                 number: value.as_u64().unwrap_or(0),
                 begun: operation.begun,
                 ended: operation.ended,
@@ -63,12 +63,12 @@ fn pairs(history: &History) -> BTreeMap<String, Pair> {
     pairs
 }
 
-impl Pair {
+impl CausalPair {
     fn check(mut self, effect: &str, found: &mut Vec<Violation>) {
         self.effects.sort_by_key(|seen| seen.ended);
         self.causes.sort_by_key(|seen| seen.begun);
         let mut before = self.effects.iter().peekable();
-        let mut highest: Option<Seen> = None;
+        let mut highest: Option<CausalRead> = None;
         for cause in &self.causes {
             while let Some(seen) = before.next_if(|seen| seen.ended < cause.begun) {
                 if highest.is_none_or(|highest| seen.number > highest.number) {
@@ -92,10 +92,10 @@ impl Pair {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok};
+    use crate::synthetic::{HistoryBuilder, ok};
 
-    fn begin() -> Made {
-        Made::new()
+    fn begin() -> HistoryBuilder {
+        HistoryBuilder::new()
             .then(ok(5, r#"[["w","/p/cause1/r",1]]"#))
             .then(ok(6, r#"[["w","/p/effect1/r",1]]"#))
             .then(ok(7, r#"[["w","/p/cause1/r",2]]"#))

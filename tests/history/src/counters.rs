@@ -14,7 +14,7 @@ const NAME: &str = "counters";
 
 /// An increment or a read of a counter.
 #[derive(Debug, Clone)]
-struct Call {
+struct CounterCall {
     /// The sort key: the revision, and whether the call is a read. Reads sort after the write at the same revision.
     at: (u64, bool),
     begun: u64,
@@ -34,9 +34,9 @@ pub fn check(history: &History) -> Vec<Violation> {
     found
 }
 
-fn calls(history: &History) -> BTreeMap<String, Vec<Call>> {
-    let mut open: HashMap<&Process, Call> = HashMap::new();
-    let mut calls: BTreeMap<String, Vec<Call>> = BTreeMap::new();
+fn calls(history: &History) -> BTreeMap<String, Vec<CounterCall>> {
+    let mut open: HashMap<&Process, CounterCall> = HashMap::new();
+    let mut calls: BTreeMap<String, Vec<CounterCall>> = BTreeMap::new();
     let name = |line: &Line| {
         line.value["counter"]
             .as_str()
@@ -46,7 +46,7 @@ fn calls(history: &History) -> BTreeMap<String, Vec<Call>> {
     for line in history.of("counter") {
         let number = |name: &str| line.value[name].as_u64().unwrap_or(0);
         if line.kind == Type::Invoke {
-            let call = Call {
+            let call = CounterCall {
                 at: (u64::MAX, false),
                 begun: line.time,
                 ended: u64::MAX,
@@ -80,10 +80,10 @@ fn calls(history: &History) -> BTreeMap<String, Vec<Call>> {
     calls
 }
 
-fn one(counter: &str, calls: Vec<Call>, found: &mut Vec<Violation>) {
-    let (mut known, others): (Vec<Call>, Vec<Call>) =
+fn one(counter: &str, calls: Vec<CounterCall>, found: &mut Vec<Violation>) {
+    let (mut known, others): (Vec<CounterCall>, Vec<CounterCall>) =
         calls.into_iter().partition(|call| call.kind == Type::Ok);
-    let unknown: Vec<Call> = others
+    let unknown: Vec<CounterCall> = others
         .into_iter()
         .filter(|call| call.kind == Type::Info)
         .collect();
@@ -131,8 +131,8 @@ fn one(counter: &str, calls: Vec<Call>, found: &mut Vec<Violation>) {
 }
 
 /// Checks that the revision order of the calls respects real time.
-fn real_time(counter: &str, calls: &[Call], found: &mut Vec<Violation>) {
-    let mut latest: Option<&Call> = None;
+fn real_time(counter: &str, calls: &[CounterCall], found: &mut Vec<Violation>) {
+    let mut latest: Option<&CounterCall> = None;
     for call in calls {
         if let Some(other) = latest.filter(|other| call.ended < other.begun) {
             let why = format!(
@@ -150,12 +150,12 @@ fn real_time(counter: &str, calls: &[Call], found: &mut Vec<Violation>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::Made;
+    use crate::synthetic::HistoryBuilder;
 
     /// Counts the violations in a list of calls. `+3@5` is an increment that returned 3 at revision 5, `=3@5` is a
     /// read, `+?` is an indeterminate increment and `+!` is a failed one.
     fn violations(calls: &[&str]) -> usize {
-        let mut made = Made::new();
+        let mut made = HistoryBuilder::new();
         let mut revisions = Vec::new();
         for (at, call) in calls.iter().enumerate() {
             let by = format!("client {at}");

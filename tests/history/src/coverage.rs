@@ -66,16 +66,16 @@ pub fn check(history: &History) -> Vec<Violation> {
 }
 
 /// A fault's name, start time, end time and measured effect.
-type Fault = (String, u64, u64, u64);
+type FaultInterval = (String, u64, u64, u64);
 
-fn faults(history: &History) -> Vec<Fault> {
+fn faults(history: &History) -> Vec<FaultInterval> {
     let nemesis = Process::Other("nemesis".to_owned());
-    let mut faults: Vec<Fault> = Vec::new();
+    let mut faults: Vec<FaultInterval> = Vec::new();
     for line in history.lines.iter().filter(|line| line.process == nemesis) {
         match line.value["step"].as_str() {
             Some("begin") => faults.push((line.f.clone(), line.time, u64::MAX, 0)),
             Some("end") => {
-                let open = |fault: &&mut Fault| fault.0 == line.f && fault.2 == u64::MAX;
+                let open = |fault: &&mut FaultInterval| fault.0 == line.f && fault.2 == u64::MAX;
                 if let Some(fault) = faults.iter_mut().rev().find(open) {
                     fault.2 = line.time;
                     fault.3 = line.value["effect"].as_u64().unwrap_or(0);
@@ -90,11 +90,11 @@ fn faults(history: &History) -> Vec<Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok};
+    use crate::synthetic::{HistoryBuilder, ok};
     use crate::history::Type;
 
     fn run(header: &str, during: usize, after: usize) -> usize {
-        let mut made = Made::new()
+        let mut made = HistoryBuilder::new()
             .say(Type::Info, "harness", "header", header)
             .then(ok(1, r#"[["r","a",null]]"#))
             .say(Type::Info, "nemesis", "kill", r#"{"step":"begin"}"#);
@@ -112,8 +112,8 @@ mod tests {
     fn responses_must_report_log_positions() {
         let answers = |pieces| {
             let header = r#"{"least":{"placed":1}}"#;
-            let made = Made::new().say(Type::Info, "harness", "header", header);
-            check(&made.beside(pieces).history()).len()
+            let made = HistoryBuilder::new().say(Type::Info, "harness", "header", header);
+            check(&made.concurrent(pieces).history()).len()
         };
         let write = || ok(1, r#"[["w","a",1]]"#);
         assert_eq!(answers(vec![write().at([1, 1, 1, 1])]), 0);
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn fault_must_have_an_effect() {
         let felt = |header: &str, end: &str| {
-            let made = Made::new()
+            let made = HistoryBuilder::new()
                 .say(Type::Info, "harness", "header", header)
                 .say(Type::Info, "nemesis", "cut", r#"{"step":"begin"}"#)
                 .say(Type::Info, "nemesis", "cut", end);

@@ -7,7 +7,7 @@ use crate::history::{History, Line};
 
 const NAME: &str = "elle";
 /// The maximum length of a reported explanation, in characters.
-const LETTERS_MAX: usize = 600;
+const EXPLANATION_CHARS_MAX: usize = 600;
 
 /// Checks the transactions that only append to or read lists.
 pub fn check(history: &History) -> Vec<Violation> {
@@ -33,7 +33,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         // An inconclusive result counts as a violation, because the history was not verified.
         _ => {
             let why = format!("{:?}: {:?}", report.anomaly_types, report.anomalies);
-            let why: String = why.chars().take(LETTERS_MAX).collect();
+            let why: String = why.chars().take(EXPLANATION_CHARS_MAX).collect();
             vec![Violation::new(NAME, 0, why)]
         }
     }
@@ -65,11 +65,11 @@ fn plain(line: &Line) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
 
     #[test]
     fn valid_transactions_pass() {
-        let made = Made::new()
+        let made = HistoryBuilder::new()
             .then(ok(5, r#"[["append","a",1],["r","b",null]]"#))
             .then(unknown(r#"[["append","a",2]]"#))
             .then(ok(7, r#"[["r","a",[1,2]],["append","b",1]]"#))
@@ -83,13 +83,13 @@ mod tests {
         let bad = [
             (
                 "a partially applied transaction",
-                Made::new()
+                HistoryBuilder::new()
                     .then(ok(5, r#"[["append","a",1],["append","b",1]]"#))
                     .then(ok(6, r#"[["r","a",[1]],["r","b",null]]"#)),
             ),
             (
                 "a stale read",
-                Made::new()
+                HistoryBuilder::new()
                     .then(ok(5, r#"[["append","a",1]]"#))
                     .then(ok(6, r#"[["append","a",2]]"#))
                     .then(ok(7, r#"[["r","a",[1]]]"#))
@@ -97,21 +97,21 @@ mod tests {
             ),
             (
                 "a duplicate element",
-                Made::new()
+                HistoryBuilder::new()
                     .then(ok(5, r#"[["append","a",1]]"#))
                     .then(ok(6, r#"[["r","a",[1,1]]]"#)),
             ),
             (
                 "a lost element",
-                Made::new()
+                HistoryBuilder::new()
                     .then(ok(5, r#"[["append","a",1]]"#))
                     .then(ok(6, r#"[["append","a",2]]"#))
                     .then(ok(7, r#"[["r","a",[2]]]"#)),
             ),
             (
                 "write skew",
-                Made::new()
-                    .beside(vec![
+                HistoryBuilder::new()
+                    .concurrent(vec![
                         ok(5, r#"[["r","a",[]],["r","b",[]],["append","a",1]]"#),
                         ok(6, r#"[["r","a",[]],["r","b",[]],["append","b",1]]"#),
                     ])

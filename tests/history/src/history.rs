@@ -104,7 +104,7 @@ pub struct Line {
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum HistoryStep {
     /// Reads a key. The value is the result, or null for a missing key.
     Read(String, Value),
     /// Writes a key.
@@ -115,11 +115,11 @@ pub enum Step {
     Append(String, Value),
 }
 
-impl Step {
+impl HistoryStep {
     /// Returns the key that the step accesses.
     pub fn key(&self) -> &str {
         match self {
-            Step::Read(key, _) | Step::Write(key, _) | Step::Delete(key) | Step::Append(key, _) => {
+            HistoryStep::Read(key, _) | HistoryStep::Write(key, _) | HistoryStep::Delete(key) | HistoryStep::Append(key, _) => {
                 key
             }
         }
@@ -127,7 +127,7 @@ impl Step {
 
     /// Whether the step modifies its key.
     pub fn writes(&self) -> bool {
-        !matches!(self, Step::Read(..))
+        !matches!(self, HistoryStep::Read(..))
     }
 }
 
@@ -158,7 +158,7 @@ pub struct Operation {
     /// Whether all compares succeeded; `true` if there are none.
     pub held: bool,
     /// The steps, including the values read if the transaction succeeded.
-    pub steps: Vec<Step>,
+    pub steps: Vec<HistoryStep>,
     /// The revision of the response, or 0 if there is none.
     pub rev: u64,
     /// The value of [`Line::at_least`], or 0 if there is none.
@@ -176,7 +176,7 @@ pub struct Operation {
 impl Operation {
     /// Whether the operation modifies a key if it takes effect.
     pub fn writes(&self) -> bool {
-        self.held && self.steps.iter().any(Step::writes)
+        self.held && self.steps.iter().any(HistoryStep::writes)
     }
 }
 
@@ -302,16 +302,16 @@ impl History {
     }
 }
 
-fn steps(value: &Value) -> Option<Vec<Step>> {
+fn steps(value: &Value) -> Option<Vec<HistoryStep>> {
     let steps = value.as_array()?.iter().map(|step| {
         let step = step.as_array()?;
         let key = step.get(1)?.as_str()?.to_owned();
         let value = step.get(2).cloned().unwrap_or(Value::Null);
         Some(match step.first()?.as_str()? {
-            "r" => Step::Read(key, value),
-            "w" => Step::Write(key, value),
-            "d" => Step::Delete(key),
-            "append" => Step::Append(key, value),
+            "r" => HistoryStep::Read(key, value),
+            "w" => HistoryStep::Write(key, value),
+            "d" => HistoryStep::Delete(key),
+            "append" => HistoryStep::Append(key, value),
             _ => return None,
         })
     });

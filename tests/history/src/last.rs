@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::Violation;
 use crate::history::{History, Line, Outcome};
 use crate::replay::Order;
-use crate::sets::{Listing, listings};
+use crate::sets::{RecordedListing, listings};
 
 const NAME: &str = "last";
 
@@ -138,7 +138,7 @@ fn lists(
                 seen.insert(element);
             } else if !seen.insert(element.clone()) {
                 violation(format!("{element} appears twice in {key}"));
-            } else if !order.perhaps.contains(&(key.to_owned(), element.clone())) {
+            } else if !order.maybe_appended.contains(&(key.to_owned(), element.clone())) {
                 violation(format!(
                     "{element} is out of order in {key}, or was never appended"
                 ));
@@ -152,7 +152,7 @@ fn lists(
 
 /// Checks that a listing is ordered after every operation that completed before it started, and before every operation
 /// that started after it completed.
-fn real_time(history: &History, listings: &[Listing<'_>], found: &mut Vec<Violation>) {
+fn real_time(history: &History, listings: &[RecordedListing<'_>], found: &mut Vec<Violation>) {
     let operations = history.operations();
     // Plain single-key reads report no revision, so they have no position in the order.
     let answered = operations
@@ -194,11 +194,11 @@ fn real_time(history: &History, listings: &[Listing<'_>], found: &mut Vec<Violat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
     use crate::replay;
 
-    fn at_nine(made: Made) -> usize {
+    fn at_nine(made: HistoryBuilder) -> usize {
         let mut history = made.history();
         history.lines.last_mut().expect("a line").rev = Some(9);
         let order = replay::check(&history).order;
@@ -206,7 +206,7 @@ mod tests {
     }
 
     fn in_the_end(state: &str) -> usize {
-        let made = Made::new()
+        let made = HistoryBuilder::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["w","b",1],["w","c",1]]"#))
             .then(ok(7, r#"[["w","a",2]]"#))
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn final_lists_contain_all_elements() {
         let end = |state: &str| {
-            let made = Made::new()
+            let made = HistoryBuilder::new()
                 .then(ok(5, r#"[["append","l",1],["append","m",1]]"#))
                 .then(ok(6, r#"[["append","l",2]]"#))
                 .then(unknown(r#"[["append","l",3]]"#))
@@ -273,7 +273,7 @@ mod tests {
     /// a write at 8 follows it.
     fn listed(at: u64, items: &str) -> usize {
         let value = format!(r#"{{"prefix":"/s/","items":{items}}}"#);
-        let made = Made::new()
+        let made = HistoryBuilder::new()
             .then(ok(5, r#"[["w","/s/a",1],["w","/t/a",1]]"#))
             .then(ok(6, r#"[["w","/s/b",1]]"#))
             .say(Type::Invoke, "x", "list", r#"{"prefix":"/s/"}"#)

@@ -14,7 +14,7 @@ const NAME: &str = "leases";
 const SECOND: f64 = 1e9;
 
 #[derive(Default)]
-struct Lease {
+struct LeaseObservations {
     /// The calls that found the lease: start time, line, and earliest permitted expiry.
     there: Vec<(u64, u64, u64)>,
     /// The calls that found the lease gone: completion time and line.
@@ -26,7 +26,7 @@ struct Lease {
 /// Checks all leases in a history.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut open: HashMap<&Process, u64> = HashMap::new();
-    let mut leases: BTreeMap<String, Lease> = BTreeMap::new();
+    let mut leases: BTreeMap<String, LeaseObservations> = BTreeMap::new();
     for line in history.of("lease") {
         let text = |name: &str| line.value[name].as_str().unwrap_or_default();
         let lease = leases.entry(text("lease").to_owned()).or_default();
@@ -49,7 +49,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     found
 }
 
-impl Lease {
+impl LeaseObservations {
     fn take(&mut self, line: &Line, did: &str, begun: u64) {
         if did == "revoke" || line.value["gone"] == true {
             self.gone.push((line.time, line.index));
@@ -87,11 +87,11 @@ impl Lease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::Made;
+    use crate::synthetic::HistoryBuilder;
 
     /// Returns the violations for a list of calls: start and end time in seconds, operation and response.
     fn found(calls: &[(u64, u64, &str, &str)]) -> Vec<String> {
-        let mut made = Made::new();
+        let mut made = HistoryBuilder::new();
         for (at, (_, _, did, answer)) in calls.iter().enumerate() {
             let by = format!("client {at}");
             let ask = format!(r#"{{"lease":"7","do":"{did}"}}"#);

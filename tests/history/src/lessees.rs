@@ -21,14 +21,14 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// An operation on a lease.
 #[derive(Debug)]
-struct Call<'h> {
+struct LeaseCall<'h> {
     line: &'h Line,
     begun: u64,
     /// The completion time, or `u64::MAX` if the outcome is unknown.
     ended: u64,
 }
 
-impl Call<'_> {
+impl LeaseCall<'_> {
     fn does(&self, what: &str) -> bool {
         self.line.value["do"] == what
     }
@@ -57,14 +57,14 @@ pub fn check(history: &History) -> Vec<Violation> {
             .filter_map(|call| call.line.value["ttl"].as_u64());
         let ttl = ttl.max().unwrap_or(0) * SECOND_NS;
         let ttl = if is_off { ttl / 10 * 9 } else { ttl };
-        Lease { lease, ttl, calls }.check(&mut found);
+        LeaseCalls { lease, ttl, calls }.check(&mut found);
     }
     found
 }
 
-fn calls(history: &History) -> BTreeMap<&str, Vec<Call<'_>>> {
+fn calls(history: &History) -> BTreeMap<&str, Vec<LeaseCall<'_>>> {
     let mut open: HashMap<&Process, &Line> = HashMap::new();
-    let mut calls: BTreeMap<&str, Vec<Call<'_>>> = BTreeMap::new();
+    let mut calls: BTreeMap<&str, Vec<LeaseCall<'_>>> = BTreeMap::new();
     for line in history.of("lessee") {
         if line.kind == Type::Invoke {
             open.insert(&line.process, line);
@@ -82,30 +82,30 @@ fn calls(history: &History) -> BTreeMap<&str, Vec<Call<'_>>> {
         calls
             .entry(lease)
             .or_default()
-            .push(Call { line, begun, ended });
+            .push(LeaseCall { line, begun, ended });
     }
     calls
 }
 
-struct Lease<'h> {
+struct LeaseCalls<'h> {
     lease: &'h str,
     ttl: u64,
-    calls: Vec<Call<'h>>,
+    calls: Vec<LeaseCall<'h>>,
 }
 
-impl Lease<'_> {
+impl LeaseCalls<'_> {
     fn check(&self, found: &mut Vec<Violation>) {
-        self.looks(found);
-        self.refusals(found);
-        self.is_over(found);
+        self.check_reads(found);
+        self.check_failed_keepalives(found);
+        self.check_no_resurrection(found);
     }
 
-    fn of<'l>(&'l self, what: &'l str) -> impl Iterator<Item = &'l Call<'l>> {
+    fn of<'l>(&'l self, what: &'l str) -> impl Iterator<Item = &'l LeaseCall<'l>> {
         self.calls.iter().filter(move |call| call.does(what))
     }
 
     /// Returns the last grant or keepalive, if it guarantees that the lease is alive after `moment`.
-    fn lives_beyond(&self, moment: u64) -> Option<&Call<'_>> {
+    fn lives_beyond(&self, moment: u64) -> Option<&LeaseCall<'_>> {
         let renewed = self.calls.iter().filter(|call| call.renews());
         let last = renewed.max_by_key(|call| call.begun);
         last.filter(|call| moment < call.begun + self.ttl)
@@ -117,7 +117,7 @@ impl Lease<'_> {
     }
 
     /// Checks that each read sees all keys or none, and all of them while the lease is guaranteed to be alive.
-    fn looks(&self, found: &mut Vec<Violation>) {
+    fn check_reads(&self, found: &mut Vec<Violation>) {
         for look in self.of("look").filter(|look| look.is_ok()) {
             let mut violation = |why: String| {
                 let why = format!("lease {}: {why}", self.lease);
@@ -154,7 +154,7 @@ impl Lease<'_> {
 
     /// Checks that no keepalive fails with "not found" while the lease is guaranteed to be alive. A revocation may fail
     /// that way if an earlier attempt succeeded.
-    fn refusals(&self, found: &mut Vec<Violation>) {
+    fn check_failed_keepalives(&self, found: &mut Vec<Violation>) {
         let refused = self.of("keepalive");
         for refused in refused.filter(|call| call.line.kind == Type::Fail) {
             if let Some(renewed) = self.lives_beyond(refused.ended)
@@ -170,8 +170,8 @@ impl Lease<'_> {
     }
 
     /// Checks that the lease is never observed alive after it was observed to have ended.
-    fn is_over(&self, found: &mut Vec<Violation>) {
-        let mut over: Option<&Call<'_>> = None;
+    fn check_no_resurrection(&self, found: &mut Vec<Violation>) {
+        let mut over: Option<&LeaseCall<'_>> = None;
         let attached = self.of("attach").find(|attach| attach.is_ok());
         for call in &self.calls {
             let sees_nothing = call.is_ok()
@@ -190,7 +190,7 @@ impl Lease<'_> {
             .filter(|call| call.line.kind == Type::Fail);
         let refused = refused.min_by_key(|call| call.ended);
         for call in &self.calls {
-            let mut violation = |what: &str, over: &Call<'_>| {
+            let mut violation = |what: &str, over: &LeaseCall<'_>| {
                 let why = format!(
                     "lease {}: {what}, but the lease had ended in line {}",
                     self.lease, over.line.index
@@ -219,7 +219,7 @@ impl Lease<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::Made;
+    use crate::synthetic::HistoryBuilder;
 
     const KEYS: &str = r#""keys":["a","b"]"#;
 
@@ -227,7 +227,7 @@ mod tests {
     /// `l00` and `l10` are reads, with a 1 for each existing key. Upper case marks a failure, `?` marks an unknown
     /// outcome, and `-N` lets N seconds pass.
     fn history(calls: &str) -> History {
-        let mut made = Made::new();
+        let mut made = HistoryBuilder::new();
         let mut times = Vec::new();
         let mut now = 0;
         for (at, call) in calls.split_whitespace().enumerate() {
@@ -307,7 +307,7 @@ mod tests {
             line.time -= SECOND_NS / 5;
         }
         assert_eq!(check(&history).len(), 1, "a fifth of a second too early");
-        let mut header = Made::new()
+        let mut header = HistoryBuilder::new()
             .say(
                 Type::Info,
                 "harness",

@@ -56,7 +56,7 @@ pub mod watched;
 pub mod windows;
 
 #[cfg(test)]
-mod hand_made;
+mod synthetic;
 
 pub use history::{History, Operation, Outcome};
 pub use record::Recorder;
@@ -90,7 +90,7 @@ impl std::fmt::Display for Violation {
 
 /// The combined result of all checkers for a history.
 #[derive(Debug, Default)]
-pub struct Checked {
+pub struct CheckReport {
     /// The anomalies found. Empty if the history is valid.
     pub violations: Vec<Violation>,
     /// The number of responses verified against the revision order.
@@ -100,7 +100,7 @@ pub struct Checked {
 }
 
 /// Runs all checkers on a history.
-pub fn check(history: &History) -> Checked {
+pub fn check(history: &History) -> CheckReport {
     let replayed = replay::check(history);
     let mut found = replayed.violations;
     found.extend(watched::check(history, &replayed.order));
@@ -118,7 +118,7 @@ pub fn check(history: &History) -> Checked {
     found.extend(windows::check(history));
     found.extend(elle::check(history));
     found.extend(coverage::check(history));
-    Checked {
+    CheckReport {
         violations: found,
         answers: replayed.checked,
         placed: replayed.placed,

@@ -14,7 +14,7 @@ use crate::history::{History, Line, Process, Type};
 const NAME: &str = "locks";
 
 /// A successful acquisition or guarded operation.
-struct Call<'h> {
+struct LockCall<'h> {
     line: &'h Line,
     begun: u64,
     lock: &'h str,
@@ -34,13 +34,13 @@ pub fn check(history: &History) -> Vec<Violation> {
     found
 }
 
-fn calls<'h>(history: &'h History, f: &'h str) -> Vec<Call<'h>> {
+fn calls<'h>(history: &'h History, f: &'h str) -> Vec<LockCall<'h>> {
     let mut open: HashMap<&Process, u64> = HashMap::new();
     let mut calls = Vec::new();
     for line in history.of(f) {
         match line.kind {
             Type::Invoke => _ = open.insert(&line.process, line.time),
-            Type::Ok => calls.push(Call {
+            Type::Ok => calls.push(LockCall {
                 line,
                 begun: open.remove(&line.process).unwrap_or(line.time),
                 lock: line.value["lock"].as_str().unwrap_or_default(),
@@ -54,8 +54,8 @@ fn calls<'h>(history: &'h History, f: &'h str) -> Vec<Call<'h>> {
 
 /// Checks that a call that starts after another completed has a token at least as high. If `strictly` is set, the token
 /// must be higher and unique.
-fn rises(what: &str, calls: &[Call<'_>], strictly: bool, found: &mut Vec<Violation>) {
-    let mut locks: HashMap<&str, Vec<&Call<'_>>> = HashMap::new();
+fn rises(what: &str, calls: &[LockCall<'_>], strictly: bool, found: &mut Vec<Violation>) {
+    let mut locks: HashMap<&str, Vec<&LockCall<'_>>> = HashMap::new();
     for call in calls {
         locks.entry(call.lock).or_default().push(call);
     }
@@ -65,7 +65,7 @@ fn rises(what: &str, calls: &[Call<'_>], strictly: bool, found: &mut Vec<Violati
         calls.sort_by_key(|call| call.begun);
         let mut ended = ended.into_iter().peekable();
         // The completed call with the highest token.
-        let mut highest: Option<&Call<'_>> = None;
+        let mut highest: Option<&LockCall<'_>> = None;
         let mut holders: HashMap<u64, u64> = HashMap::new();
         for call in calls {
             while let Some(other) = ended.next_if(|other| other.line.time < call.begun) {
@@ -97,7 +97,7 @@ fn rises(what: &str, calls: &[Call<'_>], strictly: bool, found: &mut Vec<Violati
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::Made;
+    use crate::synthetic::HistoryBuilder;
 
     /// Counts the violations in a list of calls. `l7` acquires the lock with token 7, `g7` is a guarded operation with
     /// that token, and `G7` is a rejected one.
@@ -105,7 +105,7 @@ mod tests {
         let made = calls
             .iter()
             .enumerate()
-            .fold(Made::new(), |made, (at, call)| {
+            .fold(HistoryBuilder::new(), |made, (at, call)| {
                 let (what, token) = call.split_at(1);
                 let f = if what == "l" { "lock" } else { "guarded" };
                 let value = format!(r#"{{"lock":"x","token":{token}}}"#);
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn concurrent_holders_cannot_share_a_token() {
         let value = r#"{"lock":"x","token":3}"#;
-        let made = Made::new()
+        let made = HistoryBuilder::new()
             .say(Type::Invoke, "a", "lock", value)
             .say(Type::Invoke, "b", "lock", value)
             .say(Type::Ok, "a", "lock", value)

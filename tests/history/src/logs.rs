@@ -9,12 +9,12 @@ use crate::history::{History, Operation, Outcome, Position};
 const NAME: &str = "logs";
 
 /// A response with its log position.
-struct Answer<'h> {
+struct PositionedResponse<'h> {
     at: Position,
     operation: &'h Operation,
 }
 
-impl Answer<'_> {
+impl PositionedResponse<'_> {
     /// Returns the revision of the response, or the revision up to which the read is complete.
     fn revision(&self) -> u64 {
         self.operation.rev.max(self.operation.at_least)
@@ -29,14 +29,14 @@ impl Answer<'_> {
 /// Checks the log positions that responses report.
 pub fn check(history: &History) -> Vec<Violation> {
     let operations = history.operations();
-    let mut logs: BTreeMap<u32, Vec<Answer<'_>>> = BTreeMap::new();
+    let mut logs: BTreeMap<u32, Vec<PositionedResponse<'_>>> = BTreeMap::new();
     let mut owners: HashMap<(u64, &str), (u32, u64)> = HashMap::new();
     let mut found = Vec::new();
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Ok) {
         let Some(at) = operation.at else { continue };
         logs.entry(at.group)
             .or_default()
-            .push(Answer { at, operation });
+            .push(PositionedResponse { at, operation });
         for step in &operation.steps {
             let owner = owners.entry((at.epoch, step.key()));
             let (group, line) = *owner.or_insert((at.group, operation.index));
@@ -60,8 +60,8 @@ pub fn check(history: &History) -> Vec<Violation> {
 }
 
 /// Checks the responses of one group, sorted by log position.
-fn one(log: &[Answer<'_>], found: &mut Vec<Violation>) {
-    let mut newest: Option<&Answer<'_>> = None;
+fn one(log: &[PositionedResponse<'_>], found: &mut Vec<Violation>) {
+    let mut newest: Option<&PositionedResponse<'_>> = None;
     for pair in log.windows(2) {
         let (before, after) = (&pair[0], &pair[1]);
         let same = before.at.index == after.at.index;
@@ -98,18 +98,18 @@ fn one(log: &[Answer<'_>], found: &mut Vec<Violation>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, Piece, ok};
+    use crate::synthetic::{HistoryBuilder, SyntheticOperation, ok};
 
-    fn write(rev: u64, key: &str) -> Piece {
+    fn write(rev: u64, key: &str) -> SyntheticOperation {
         ok(rev, &format!(r#"[["w","{key}",{rev}]]"#))
     }
 
-    fn read(at_least: u64) -> Piece {
+    fn read(at_least: u64) -> SyntheticOperation {
         ok(0, r#"[["r","a",null]]"#).at_least(at_least)
     }
 
-    fn violations(pieces: Vec<Piece>) -> usize {
-        check(&Made::new().beside(pieces).history()).len()
+    fn violations(pieces: Vec<SyntheticOperation>) -> usize {
+        check(&HistoryBuilder::new().concurrent(pieces).history()).len()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::Violation;
-use crate::history::{History, Outcome, Step};
+use crate::history::{History, Outcome, HistoryStep};
 
 const NAME: &str = "once";
 
@@ -34,7 +34,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut seen: HashMap<(&str, String), (u64, u64)> = HashMap::new();
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Ok) {
         for (step, at) in operation.steps.iter().zip(&operation.mods) {
-            let Step::Read(key, value) = step else {
+            let HistoryStep::Read(key, value) = step else {
                 continue;
             };
             if *at == 0 || value.is_null() || value.is_array() {
@@ -56,23 +56,23 @@ pub fn check(history: &History) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
 
     #[test]
     fn duplicate_execution_is_detected() {
         let write = r#"[["w","a",1]]"#;
-        let good = Made::new()
+        let good = HistoryBuilder::new()
             .then(unknown(write).idem("x"))
             .then(ok(5, write).idem("x"))
             .then(ok(5, write).idem("x"))
             .then(ok(6, r#"[["r","a",1]]"#).mods(&[5]));
         assert_eq!(check(&good.history()), []);
-        let twice = Made::new()
+        let twice = HistoryBuilder::new()
             .then(ok(5, write).idem("x"))
             .then(ok(6, write).idem("x"));
         assert_eq!(check(&twice.history()).len(), 1);
         // The first attempt got no response, but a read observed its effect.
-        let again = Made::new()
+        let again = HistoryBuilder::new()
             .then(unknown(write).idem("x"))
             .then(ok(4, r#"[["r","a",1]]"#).mods(&[3]))
             .then(ok(5, r#"[["w","a",2]]"#))

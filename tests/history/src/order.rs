@@ -16,5 +16,5 @@ pub struct Order {
     /// The elements of each list, with the revisions at which they were appended.
     pub lists: BTreeMap<String, Vec<(String, u64)>>,
     /// The list elements whose append has an unknown outcome.
-    pub perhaps: HashSet<(String, String)>,
+    pub maybe_appended: HashSet<(String, String)>,
 }

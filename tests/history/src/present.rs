@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use crate::Violation;
-use crate::history::{History, Operation, Outcome, Step};
+use crate::history::{History, Operation, Outcome, HistoryStep};
 use crate::order::Order;
 
 const NAME: &str = "present";
@@ -18,13 +18,13 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     let plain = |operation: &&Operation| {
         operation.outcome == Outcome::Ok && operation.rev == 0 && operation.at_least > 0
     };
-    let told = Told::new(operations);
+    let told = AcknowledgedRevisions::new(operations);
     let changes = changes(order);
     let mut found = Vec::new();
     for operation in operations.iter().filter(plain) {
         let known = told.before(operation.begun).max(operation.at_least);
         for (step, seen_at) in operation.steps.iter().zip(&operation.mods) {
-            let Step::Read(key, value) = step else {
+            let HistoryStep::Read(key, value) = step else {
                 continue;
             };
             if value.is_null() || value.is_array() {
@@ -56,10 +56,10 @@ fn changes(order: &Order) -> HashMap<&str, Vec<u64>> {
 }
 
 /// The highest revision that any client had received, as a function of time.
-struct Told(Vec<(u64, u64)>);
+struct AcknowledgedRevisions(Vec<(u64, u64)>);
 
-impl Told {
-    fn new(operations: &[Operation]) -> Told {
+impl AcknowledgedRevisions {
+    fn new(operations: &[Operation]) -> AcknowledgedRevisions {
         let answered = operations.iter().filter(|o| o.outcome == Outcome::Ok);
         let mut told: Vec<(u64, u64)> = answered
             .map(|operation| (operation.ended, operation.rev.max(operation.at_least)))
@@ -70,7 +70,7 @@ impl Told {
             highest = highest.max(*revision);
             *revision = highest;
         }
-        Told(told)
+        AcknowledgedRevisions(told)
     }
 
     fn before(&self, moment: u64) -> u64 {
@@ -82,21 +82,21 @@ impl Told {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, Piece, ok};
+    use crate::synthetic::{HistoryBuilder, SyntheticOperation, ok};
     use crate::replay;
 
-    fn read(value: &str, seen_at: u64, at_least: u64) -> Piece {
+    fn read(value: &str, seen_at: u64, at_least: u64) -> SyntheticOperation {
         let piece = ok(0, &format!(r#"[["r","a",{value}]]"#));
         piece.mods(&[seen_at]).at_least(at_least)
     }
 
-    fn violations(made: Made) -> usize {
+    fn violations(made: HistoryBuilder) -> usize {
         let history = made.history();
         check(&history, &replay::check(&history).order).len()
     }
 
-    fn begin() -> Made {
-        Made::new().then(ok(5, r#"[["w","a",1]]"#))
+    fn begin() -> HistoryBuilder {
+        HistoryBuilder::new().then(ok(5, r#"[["w","a",1]]"#))
     }
 
     #[test]
@@ -106,11 +106,11 @@ mod tests {
         assert_eq!(violations(begin().then(read("1", 5, 5))), 0);
         // The write is concurrent, so either value is valid.
         for seen in [read("1", 5, 6), read("2", 7, 7)] {
-            assert_eq!(violations(begin().beside(vec![late.clone(), seen])), 0);
+            assert_eq!(violations(begin().concurrent(vec![late.clone(), seen])), 0);
         }
-        let beside = begin().beside(vec![late.clone(), read("1", 5, 7)]);
+        let concurrent = begin().concurrent(vec![late.clone(), read("1", 5, 7)]);
         assert_eq!(
-            violations(beside),
+            violations(concurrent),
             1,
             "the read reports a revision whose write it missed"
         );
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn no_revision_is_known_before_the_first_response() {
-        let told = Told::new(begin().history().operations());
+        let told = AcknowledgedRevisions::new(begin().history().operations());
         assert_eq!((told.before(0), told.before(1_000)), (0, 5));
     }
 

@@ -18,11 +18,11 @@ use crate::history::{History, Line, Position, Process, Type};
 
 /// A clock that returns nanoseconds since an arbitrary origin. Readings may decrease in the simulator, where hosts run
 /// in turns.
-pub type Clock = Box<dyn Fn() -> u64 + Send + Sync>;
+pub type HistoryClock = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// Collects the lines of all clients, with a single clock and a single sequence of indexes.
 pub struct Recorder {
-    clock: Clock,
+    clock: HistoryClock,
     lines: Mutex<Vec<Line>>,
     over: AtomicBool,
     processes: AtomicU64,
@@ -45,7 +45,7 @@ impl Recorder {
     }
 
     /// Like [`new`](Self::new), but with a custom clock.
-    pub fn with_clock(clock: Clock) -> Recorder {
+    pub fn with_clock(clock: HistoryClock) -> Recorder {
         Recorder {
             clock,
             lines: Mutex::default(),
@@ -147,7 +147,7 @@ pub fn line(kind: Type, process: Process, f: &str, value: Value) -> Line {
 }
 
 /// The result of a transaction.
-pub enum Ended<A = Answered> {
+pub enum TxnCompletion<A = RecordedResponse> {
     /// The transaction succeeded with this response.
     Answer(A),
     /// The transaction definitely did not take effect, for this reason.
@@ -156,20 +156,20 @@ pub enum Ended<A = Answered> {
     Unknown(String),
 }
 
-impl<A> Ended<A> {
+impl<A> TxnCompletion<A> {
     /// Converts the response, leaving errors unchanged.
-    pub fn map<B>(self, read: impl FnOnce(A) -> B) -> Ended<B> {
+    pub fn map<B>(self, read: impl FnOnce(A) -> B) -> TxnCompletion<B> {
         match self {
-            Ended::Answer(answer) => Ended::Answer(read(answer)),
-            Ended::NotApplied(why) => Ended::NotApplied(why),
-            Ended::Unknown(why) => Ended::Unknown(why),
+            TxnCompletion::Answer(answer) => TxnCompletion::Answer(read(answer)),
+            TxnCompletion::NotApplied(why) => TxnCompletion::NotApplied(why),
+            TxnCompletion::Unknown(why) => TxnCompletion::Unknown(why),
         }
     }
 }
 
 /// The response to a transaction.
 #[derive(Default)]
-pub struct Answered {
+pub struct RecordedResponse {
     /// The revision of the response.
     pub revision: Option<u64>,
     /// The position of the response in its group's log.
@@ -227,9 +227,9 @@ impl ClientLog {
     }
 
     /// Records a completion, and returns its line if the transaction succeeded.
-    pub fn end(&mut self, recorder: &Recorder, begin: Line, ended: Ended) -> Option<Line> {
+    pub fn end(&mut self, recorder: &Recorder, begin: Line, ended: TxnCompletion) -> Option<Line> {
         let (kind, why) = match ended {
-            Ended::Answer(answer) => {
+            TxnCompletion::Answer(answer) => {
                 self.learn(&begin, &answer);
                 let end = Line {
                     kind: Type::Ok,
@@ -243,8 +243,8 @@ impl ClientLog {
                 recorder.write(end.clone());
                 return Some(end);
             }
-            Ended::NotApplied(why) => (Type::Fail, why),
-            Ended::Unknown(why) => {
+            TxnCompletion::NotApplied(why) => (Type::Fail, why),
+            TxnCompletion::Unknown(why) => {
                 self.process = recorder.process();
                 (Type::Info, why)
             }
@@ -257,7 +257,7 @@ impl ClientLog {
         None
     }
 
-    fn learn(&mut self, begin: &Line, answer: &Answered) {
+    fn learn(&mut self, begin: &Line, answer: &RecordedResponse) {
         if answer.held == Some(false) {
             // Another client changed the key, so the next operation must read it again.
             if let Some((key, _)) = begin.compares.first() {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use serde_json::Value;
 
 use crate::Violation;
-use crate::history::{History, Operation, Outcome, Step};
+use crate::history::{History, Operation, Outcome, HistoryStep};
 pub use crate::order::Order;
 use crate::unseen::{self, Unseen};
 
@@ -54,7 +54,7 @@ fn writers(operations: &[Operation]) -> Writers<'_> {
     let mut writers = HashMap::new();
     for (at, operation) in operations.iter().enumerate() {
         for step in &operation.steps {
-            if let Step::Write(key, value) | Step::Append(key, value) = step {
+            if let HistoryStep::Write(key, value) | HistoryStep::Append(key, value) = step {
                 writers.insert((&key[..], value.to_string()), at);
             }
         }
@@ -85,7 +85,7 @@ impl Replay<'_> {
         }
         for operation in self.operations.iter().filter(|o| o.outcome == Outcome::Ok) {
             for (step, seen_at) in operation.steps.iter().zip(&operation.mods) {
-                if let Step::Read(key, value) = step
+                if let HistoryStep::Read(key, value) = step
                     && !value.is_array()
                     && !value.is_null()
                 {
@@ -201,19 +201,19 @@ impl Replay<'_> {
             self.answer(&mut state, operation, revision, reads);
         }
         self.found.order.lists = state.lists.into_iter().collect();
-        self.perhaps();
+        self.maybe_appended();
     }
 
     /// Records the elements whose append has an unknown outcome.
-    fn perhaps(&mut self) {
+    fn maybe_appended(&mut self) {
         for (at, operation) in self.operations.iter().enumerate() {
             if operation.outcome != Outcome::Unknown || self.at.contains_key(&at) {
                 continue;
             }
             for step in &operation.steps {
-                if let Step::Append(key, element) = step {
-                    let perhaps = (key.clone(), element.to_string());
-                    self.found.order.perhaps.insert(perhaps);
+                if let HistoryStep::Append(key, element) = step {
+                    let maybe_appended = (key.clone(), element.to_string());
+                    self.found.order.maybe_appended.insert(maybe_appended);
                 }
             }
         }
@@ -270,7 +270,7 @@ impl Replay<'_> {
         let mut written = BTreeMap::new();
         for step in &operation.steps {
             match step {
-                Step::Read(key, value) if known => {
+                HistoryStep::Read(key, value) if known => {
                     if !written.contains_key(key) {
                         self.settle(state, operation, key, value, as_of);
                     }
@@ -278,13 +278,13 @@ impl Replay<'_> {
                         self.violation(operation.index, why);
                     }
                 }
-                Step::Read(..) => {}
-                Step::Write(key, value) => {
+                HistoryStep::Read(..) => {}
+                HistoryStep::Write(key, value) => {
                     state.values.insert(key.clone(), value.clone());
                     state.known.insert(key.clone(), revision);
                     written.insert(key.clone(), Some(value.clone()));
                 }
-                Step::Delete(key) => {
+                HistoryStep::Delete(key) => {
                     let was_there = state.values.remove(key).is_some();
                     if self.unseen.was_removed(operation, key, revision, was_there) {
                         written.insert(key.clone(), None);
@@ -293,7 +293,7 @@ impl Replay<'_> {
                         self.found.order.gone.push(gone);
                     }
                 }
-                Step::Append(key, element) => {
+                HistoryStep::Append(key, element) => {
                     let list = state.lists.entry(key.clone()).or_default();
                     list.push((element.to_string(), revision));
                 }
@@ -412,16 +412,16 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
 
-    fn violations(made: Made) -> Vec<String> {
+    fn violations(made: HistoryBuilder) -> Vec<String> {
         let found = check(&made.history());
         found.violations.into_iter().map(|v| v.why).collect()
     }
 
     #[test]
     fn valid_histories_pass() {
-        let made = Made::new()
+        let made = HistoryBuilder::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["r","a",1],["w","b",1]]"#).mods(&[5, 0]))
             .then(ok(6, r#"[["r","a",1],["r","b",1]]"#).mods(&[5, 6]))
@@ -445,10 +445,10 @@ mod tests {
         );
     }
 
-    type Bad = Vec<(&'static str, Made)>;
+    type Bad = Vec<(&'static str, HistoryBuilder)>;
 
-    fn begin() -> Made {
-        Made::new()
+    fn begin() -> HistoryBuilder {
+        HistoryBuilder::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["w","a",2]]"#))
     }
@@ -471,7 +471,7 @@ mod tests {
             (
                 "a value from a failed write",
                 begin()
-                    .then(crate::hand_made::failed(r#"[["w","a",3]]"#))
+                    .then(crate::synthetic::failed(r#"[["w","a",3]]"#))
                     .then(ok(8, r#"[["r","a",3]]"#).mods(&[8])),
             ),
             (
@@ -570,7 +570,7 @@ mod tests {
 
     #[test]
     fn real_time_violations_are_detected() {
-        let late = Made::new()
+        let late = HistoryBuilder::new()
             .then(ok(6, r#"[["w","a",1]]"#))
             .then(ok(5, r#"[["w","b",1]]"#));
         assert_eq!(
@@ -578,19 +578,19 @@ mod tests {
             1,
             "the second write started after the first completed"
         );
-        let old = Made::new()
+        let old = HistoryBuilder::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["w","a",2]]"#))
             .then(ok(5, r#"[["r","a",1]]"#).mods(&[5]));
         assert_eq!(violations(old.clone()).len(), 1, "a stale read");
-        let causal = Made::new()
+        let causal = HistoryBuilder::new()
             .then(ok(8, r#"[["w","a",1]]"#))
             .then(ok(7, r#"[["r","b",null]]"#));
         assert_eq!(violations(causal).len(), 1);
         // Concurrent operations may have any order, and a read marked as stale may return old data.
-        let beside = Made::new().beside(vec![ok(6, r#"[["w","a",1]]"#), ok(5, r#"[["w","b",1]]"#)]);
-        assert_eq!(violations(beside), Vec::<String>::new());
-        let stale = Made::new()
+        let concurrent = HistoryBuilder::new().concurrent(vec![ok(6, r#"[["w","a",1]]"#), ok(5, r#"[["w","b",1]]"#)]);
+        assert_eq!(violations(concurrent), Vec::<String>::new());
+        let stale = HistoryBuilder::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["w","a",2]]"#))
             .then(ok(5, r#"[["r","a",1]]"#).mods(&[5]).stale());

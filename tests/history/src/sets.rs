@@ -9,19 +9,19 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::Violation;
-use crate::history::{History, Line, Outcome, Process, Step, Type};
+use crate::history::{History, Line, Outcome, Process, HistoryStep, Type};
 
 const NAME: &str = "sets";
 
 /// A successful listing.
 #[derive(Debug)]
-pub(crate) struct Listing<'h> {
+pub(crate) struct RecordedListing<'h> {
     pub(crate) line: &'h Line,
     pub(crate) begun: u64,
     pub(crate) prefix: &'h str,
 }
 
-impl Listing<'_> {
+impl RecordedListing<'_> {
     fn keys(&self) -> BTreeSet<&str> {
         let items = self.line.value["items"].as_array().into_iter().flatten();
         items.filter_map(|item| item[0].as_str()).collect()
@@ -29,13 +29,13 @@ impl Listing<'_> {
 }
 
 /// Returns the successful listings of a history in completion order.
-pub(crate) fn listings(history: &History) -> Vec<Listing<'_>> {
+pub(crate) fn listings(history: &History) -> Vec<RecordedListing<'_>> {
     let mut open: HashMap<&Process, u64> = HashMap::new();
     let mut listings = Vec::new();
     for line in history.of("list") {
         match line.kind {
             Type::Invoke => _ = open.insert(&line.process, line.time),
-            Type::Ok => listings.push(Listing {
+            Type::Ok => listings.push(RecordedListing {
                 line,
                 begun: match open.remove(&line.process) {
                     Some(_) if line.value["near"] == true => 0,
@@ -109,8 +109,8 @@ fn added(history: &History) -> BTreeMap<String, Added> {
         }
         for step in &operation.steps {
             match step {
-                Step::Delete(key) => _ = removed.insert(key.clone()),
-                Step::Write(key, _) | Step::Append(key, _) => {
+                HistoryStep::Delete(key) => _ = removed.insert(key.clone()),
+                HistoryStep::Write(key, _) | HistoryStep::Append(key, _) => {
                     let added = added.entry(key.clone()).or_insert(Added {
                         begun: operation.begun,
                         there: u64::MAX,
@@ -121,7 +121,7 @@ fn added(history: &History) -> BTreeMap<String, Added> {
                         (added.there, added.line) = (operation.ended, operation.index);
                     }
                 }
-                Step::Read(..) => {}
+                HistoryStep::Read(..) => {}
             }
         }
     }
@@ -132,15 +132,15 @@ fn added(history: &History) -> BTreeMap<String, Added> {
 fn was_removed(history: &History, key: &str) -> bool {
     let operations = history.operations();
     let mut steps = operations.iter().flat_map(|operation| &operation.steps);
-    steps.any(|step| matches!(step, Step::Delete(removed) if removed == key))
+    steps.any(|step| matches!(step, HistoryStep::Delete(removed) if removed == key))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, failed, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, failed, ok, unknown};
 
-    fn listed(made: Made, by: &str, keys: &str) -> Made {
+    fn listed(made: HistoryBuilder, by: &str, keys: &str) -> HistoryBuilder {
         let keys: Vec<String> = keys
             .split_whitespace()
             .map(|key| format!(r#"["/s/{key}",1,5]"#))
@@ -150,8 +150,8 @@ mod tests {
             .say(Type::Ok, by, "list", &value)
     }
 
-    fn begin() -> Made {
-        Made::new()
+    fn begin() -> HistoryBuilder {
+        HistoryBuilder::new()
             .then(ok(5, r#"[["w","/s/a",1]]"#))
             .then(ok(6, r#"[["w","/t/b",1]]"#))
             .then(unknown(r#"[["w","/s/u",1]]"#))
@@ -161,7 +161,7 @@ mod tests {
             .then(ok(9, r#"[["d","/s/d"]]"#))
     }
 
-    fn violations(made: Made) -> usize {
+    fn violations(made: HistoryBuilder) -> usize {
         check(&made.history()).len()
     }
 
@@ -182,14 +182,14 @@ mod tests {
         let early = listed(begin(), "x", "a z").then(ok(9, r#"[["w","/s/z",1]]"#));
         assert_eq!(violations(early), 1);
         // The write is concurrent, so either result is valid.
-        let beside = |items: &str| {
+        let concurrent = |items: &str| {
             let value = format!(r#"{{"prefix":"/s/","items":[{items}]}}"#);
-            Made::new()
+            HistoryBuilder::new()
                 .say(Type::Invoke, "x", "list", r#"{"prefix":"/s/"}"#)
                 .then(ok(5, r#"[["w","/s/a",1]]"#))
                 .say(Type::Ok, "x", "list", &value)
         };
-        assert_eq!(violations(beside("")), 0);
-        assert_eq!(violations(beside(r#"["/s/a",1,5]"#)), 0);
+        assert_eq!(violations(concurrent("")), 0);
+        assert_eq!(violations(concurrent(r#"["/s/a",1,5]"#)), 0);
     }
 }

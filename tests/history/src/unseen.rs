@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use crate::history::{History, Operation, Outcome, Step};
+use crate::history::{History, Operation, Outcome, HistoryStep};
 
 /// The unobserved operations that may have taken effect, by key.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub(crate) fn told(history: &History) -> impl Iterator<Item = (u64, u64, &str)> 
 
 /// Whether an operation is an indeterminate deletion of the key.
 pub(crate) fn may_remove(operation: &Operation, key: &str) -> bool {
-    let removes = |step: &Step| matches!(step, Step::Delete(removed) if removed == key);
+    let removes = |step: &HistoryStep| matches!(step, HistoryStep::Delete(removed) if removed == key);
     operation.outcome == Outcome::Unknown && operation.steps.iter().any(removes)
 }
 
@@ -61,17 +61,17 @@ impl<'h> Unseen<'h> {
         for (_, operation) in open {
             for step in &operation.steps {
                 match step {
-                    Step::Delete(key) => {
+                    HistoryStep::Delete(key) => {
                         unseen
                             .removals
                             .entry(key)
                             .or_default()
                             .push(operation.begun);
                     }
-                    Step::Write(key, _) => {
+                    HistoryStep::Write(key, _) => {
                         unseen.writes.entry(key).or_insert(operation.begun);
                     }
-                    Step::Read(..) | Step::Append(..) => {}
+                    HistoryStep::Read(..) | HistoryStep::Append(..) => {}
                 }
             }
         }
@@ -125,17 +125,17 @@ impl<'h> Unseen<'h> {
 
 #[cfg(test)]
 mod tests {
-    use crate::hand_made::{Made, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
     use crate::{check, last, replay};
 
-    fn begin() -> Made {
-        Made::new()
+    fn begin() -> HistoryBuilder {
+        HistoryBuilder::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["w","b",1]]"#))
     }
 
-    fn violations(made: &Made) -> Vec<String> {
+    fn violations(made: &HistoryBuilder) -> Vec<String> {
         let found = check(&made.history()).violations.into_iter();
         found.map(|violation| violation.to_string()).collect()
     }
@@ -167,7 +167,7 @@ mod tests {
             [""; 0],
             "a deletion takes effect only once"
         );
-        let same = removed().beside(vec![ok(8, r#"[["r","a",1]]"#).mods(&[5]), gone]);
+        let same = removed().concurrent(vec![ok(8, r#"[["r","a",1]]"#).mods(&[5]), gone]);
         assert_ne!(violations(&same), [""; 0], "two states at one revision");
     }
 
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn final_state_may_reflect_an_indeterminate_deletion() {
-        let end = |made: Made, state: &str| {
+        let end = |made: HistoryBuilder, state: &str| {
             let made = made.say(Type::Ok, "harness", "final", state);
             let mut history = made.history();
             history.lines.last_mut().expect("a line").rev = Some(9);

@@ -15,7 +15,7 @@ use crate::replay::Order;
 
 const NAME: &str = "watched";
 
-struct Told {
+struct WatchLog {
     prefix: String,
     from: u64,
     /// The progress revision. No event at or below it may follow.
@@ -27,11 +27,11 @@ struct Told {
 /// Checks the watches of a history.
 pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     let mut found = Vec::new();
-    let mut watches: HashMap<String, Told> = HashMap::new();
+    let mut watches: HashMap<String, WatchLog> = HashMap::new();
     for line in history.of("watch") {
         let text = |name: &str| line.value[name].as_str().unwrap_or_default().to_owned();
         let from = line.value["from"].as_u64().unwrap_or(1);
-        let told = watches.entry(text("watch")).or_insert_with(|| Told {
+        let told = watches.entry(text("watch")).or_insert_with(|| WatchLog {
             prefix: text("prefix"),
             from,
             through: from.saturating_sub(1),
@@ -46,7 +46,7 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     found
 }
 
-impl Told {
+impl WatchLog {
     fn take(&mut self, line: &Line, found: &mut Vec<Violation>) {
         let mut violation = |why: String| found.push(Violation::new(NAME, line.index, why));
         self.last = line.index;
@@ -127,19 +127,19 @@ impl Told {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
     use crate::replay;
 
-    fn begin() -> Made {
-        Made::new()
+    fn begin() -> HistoryBuilder {
+        HistoryBuilder::new()
             .then(ok(5, r#"[["w","/a/1",1]]"#))
             .then(ok(6, r#"[["w","/a/1",2],["w","/a/2",1],["w","/b/1",1]]"#))
             .then(ok(7, r#"[["w","/b/1",2]]"#))
             .then(ok(8, r#"[["d","/a/1"]]"#))
     }
 
-    fn told(made: Made, messages: &[&str]) -> Vec<String> {
+    fn told(made: HistoryBuilder, messages: &[&str]) -> Vec<String> {
         let made = messages.iter().fold(made, |made, message| {
             let message = format!(r#"{{"watch":"w","prefix":"/a/","from":5,{message}}}"#);
             made.say(Type::Ok, "watcher", "watch", &message)

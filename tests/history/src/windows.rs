@@ -10,71 +10,71 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use serde_json::Value;
 
 use crate::Violation;
-use crate::history::{History, Operation, Outcome, Step};
+use crate::history::{History, Operation, Outcome, HistoryStep};
 
 const NAME: &str = "windows";
 /// The maximum number of operations in a window. Checking of a key stops at a longer window.
-const STRETCH_MAX: usize = 300;
+const WINDOW_CALLS_MAX: usize = 300;
 /// The maximum number of states explored per window.
 const STATES_MAX: usize = 1_000_000;
 
-/// The id of a value in [`Numbers`].
-type Number = u32;
+/// The id of a value in [`ValueInterner`].
+type ValueId = u32;
 /// The id that represents a missing key.
-const NULL: Number = 0;
+const NULL: ValueId = 0;
 
 /// Interns values as integers, because the search compares and stores many of them.
 #[derive(Debug, Default)]
-struct Numbers(HashMap<String, Number>);
+struct ValueInterner(HashMap<String, ValueId>);
 
-impl Numbers {
-    fn of(&mut self, value: &Value) -> Number {
+impl ValueInterner {
+    fn of(&mut self, value: &Value) -> ValueId {
         if value.is_null() {
             return NULL;
         }
-        let next = self.0.len() as Number + 1;
+        let next = self.0.len() as ValueId + 1;
         *self.0.entry(value.to_string()).or_insert(next)
     }
 }
 
 /// The effect of an operation on one register.
 #[derive(Debug, Clone)]
-struct Call {
+struct RegisterCall {
     index: u64,
     begun: u64,
     ended: u64,
-    does: Does,
+    does: RegisterEffect,
 }
 
 #[derive(Debug, Clone)]
-enum Does {
-    Read(Number),
+enum RegisterEffect {
+    Read(ValueId),
     /// Writes `value` if the register equals `if_is`, or unconditionally if that is `None`.
     Write {
-        if_is: Option<Number>,
-        value: Number,
+        if_is: Option<ValueId>,
+        value: ValueId,
     },
     /// A failed compare: the register differs from this value.
-    Differs(Number),
+    Differs(ValueId),
 }
 
-impl Call {
+impl RegisterCall {
     /// Returns the register's value after the call, or `None` if the call is impossible in this state.
-    fn applied(&self, register: Number) -> Option<Number> {
+    fn applied(&self, register: ValueId) -> Option<ValueId> {
         match self.does {
-            Does::Read(value) => (value == register).then_some(register),
-            Does::Write { if_is, value } => match if_is {
+            RegisterEffect::Read(value) => (value == register).then_some(register),
+            RegisterEffect::Write { if_is, value } => match if_is {
                 Some(wanted) if wanted != register => None,
                 _ => Some(value),
             },
-            Does::Differs(value) => (value != register).then_some(register),
+            RegisterEffect::Differs(value) => (value != register).then_some(register),
         }
     }
 
-    fn only_looks(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         match self.does {
-            Does::Read(_) | Does::Differs(_) => true,
-            Does::Write { .. } => false,
+            RegisterEffect::Read(_) | RegisterEffect::Differs(_) => true,
+            RegisterEffect::Write { .. } => false,
         }
     }
 
@@ -85,7 +85,7 @@ impl Call {
 
 /// The result of a search.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Linearizability {
     Fine,
     Wrong,
     /// The search exceeded its budget after checking this many calls.
@@ -94,8 +94,8 @@ enum Verdict {
 
 /// Checks each key independently.
 pub fn check(history: &History) -> Vec<Violation> {
-    let mut keys: BTreeMap<String, Vec<Call>> = BTreeMap::new();
-    let mut numbers = Numbers::default();
+    let mut keys: BTreeMap<String, Vec<RegisterCall>> = BTreeMap::new();
+    let mut numbers = ValueInterner::default();
     for operation in history.operations() {
         for (key, call) in calls(operation, &mut numbers) {
             keys.entry(key).or_default().push(call);
@@ -106,8 +106,8 @@ pub fn check(history: &History) -> Vec<Violation> {
     for (key, calls) in &keys {
         let last = calls.last().map_or(0, |call| call.index);
         match linearizable(calls) {
-            Verdict::Fine => {}
-            Verdict::Wrong => {
+            Linearizability::Fine => {}
+            Linearizability::Wrong => {
                 found.push(Violation::new(
                     NAME,
                     last,
@@ -115,7 +115,7 @@ pub fn check(history: &History) -> Vec<Violation> {
                 ));
             }
             // The calls before the oversized window were checked.
-            Verdict::TooLarge(checked) => unchecked += usize::from(checked == 0),
+            Linearizability::TooLarge(checked) => unchecked += usize::from(checked == 0),
         }
     }
     if unchecked > 0 && unchecked == keys.len() {
@@ -129,13 +129,13 @@ pub fn check(history: &History) -> Vec<Violation> {
 }
 
 /// Splits an operation into one independent call per register that it accesses.
-fn calls(operation: &Operation, numbers: &mut Numbers) -> Vec<(String, Call)> {
+fn calls(operation: &Operation, numbers: &mut ValueInterner) -> Vec<(String, RegisterCall)> {
     let known = operation.outcome == Outcome::Ok;
     if operation.outcome == Outcome::Fail || operation.stale {
         return Vec::new();
     }
     let call = |key: &str, does| {
-        let call = Call {
+        let call = RegisterCall {
             index: operation.index,
             begun: operation.begun,
             ended: operation.ended,
@@ -145,90 +145,90 @@ fn calls(operation: &Operation, numbers: &mut Numbers) -> Vec<(String, Call)> {
     };
     if known && !operation.held {
         return match &operation.compares[..] {
-            [(key, value)] => vec![call(key, Does::Differs(numbers.of(value)))],
+            [(key, value)] => vec![call(key, RegisterEffect::Differs(numbers.of(value)))],
             // With several compares, the one that failed is unknown.
             _ => Vec::new(),
         };
     }
-    let mut keys: BTreeMap<&str, (Option<Number>, Option<Number>)> = BTreeMap::new();
+    let mut keys: BTreeMap<&str, (Option<ValueId>, Option<ValueId>)> = BTreeMap::new();
     for (key, value) in &operation.compares {
         keys.insert(key, (Some(numbers.of(value)), None));
     }
     for step in &operation.steps {
         let (if_is, written) = keys.entry(step.key()).or_default();
         match step {
-            Step::Read(_, value) if known && written.is_none() && !value.is_array() => {
+            HistoryStep::Read(_, value) if known && written.is_none() && !value.is_array() => {
                 *if_is = Some(numbers.of(value));
             }
-            Step::Read(..) => {}
-            Step::Write(_, value) => *written = Some(numbers.of(value)),
-            Step::Delete(_) => *written = Some(NULL),
+            HistoryStep::Read(..) => {}
+            HistoryStep::Write(_, value) => *written = Some(numbers.of(value)),
+            HistoryStep::Delete(_) => *written = Some(NULL),
             // Lists are not registers.
-            Step::Append(..) => {}
+            HistoryStep::Append(..) => {}
         }
     }
     let calls = keys.into_iter().filter_map(|(key, does)| match does {
-        (if_is, Some(value)) => Some(call(key, Does::Write { if_is, value })),
-        (Some(value), None) if known => Some(call(key, Does::Read(value))),
+        (if_is, Some(value)) => Some(call(key, RegisterEffect::Write { if_is, value })),
+        (Some(value), None) if known => Some(call(key, RegisterEffect::Read(value))),
         (_, None) => None,
     });
     calls.collect()
 }
 
 /// The possible values of a register, each with the indeterminate calls that are still pending.
-type Ends = FxHashSet<(Number, Vec<usize>)>;
+type WindowEndStates = FxHashSet<(ValueId, Vec<usize>)>;
 
-fn linearizable(calls: &[Call]) -> Verdict {
-    let mut calls: Vec<&Call> = that_matter(calls).collect();
+fn linearizable(calls: &[RegisterCall]) -> Linearizability {
+    let mut calls: Vec<&RegisterCall> = relevant_calls(calls).collect();
     calls.sort_by_key(|call| call.begun);
     // The possible states after the windows checked so far.
-    let mut possible = Ends::from_iter([(NULL, Vec::new())]);
+    let mut possible = WindowEndStates::from_iter([(NULL, Vec::new())]);
     let mut at = 0;
     while at < calls.len() {
-        let stretch = stretch(&calls[at..]);
-        if stretch > STRETCH_MAX {
-            return Verdict::TooLarge(at);
+        let window_len = window_len(&calls[at..]);
+        if window_len > WINDOW_CALLS_MAX {
+            return Linearizability::TooLarge(at);
         }
-        let mut after = Ends::default();
+        let mut after = WindowEndStates::default();
         let mut budget = STATES_MAX;
         for (register, open) in &possible {
-            let all = open.iter().copied().chain(at..at + stretch);
-            let all: Vec<(usize, &Call)> = all.map(|at| (at, calls[at])).collect();
+            let all = open.iter().copied().chain(at..at + window_len);
+            let all: Vec<(usize, &RegisterCall)> = all.map(|at| (at, calls[at])).collect();
             match search(&all, *register, &mut budget) {
                 Some(ends) => after.extend(ends),
-                None => return Verdict::TooLarge(at),
+                None => return Linearizability::TooLarge(at),
             }
         }
         if after.is_empty() {
-            return Verdict::Wrong;
+            return Linearizability::Wrong;
         }
         possible = after;
-        at += stretch;
+        at += window_len;
     }
-    Verdict::Fine
+    Linearizability::Fine
 }
 
 /// Filters out the indeterminate writes that cannot explain any result, because their value was never read and no
 /// compare failed.
-fn that_matter(calls: &[Call]) -> impl Iterator<Item = &Call> {
+fn relevant_calls(calls: &[RegisterCall]) -> impl Iterator<Item = &RegisterCall> {
     let mut wanted = FxHashSet::default();
     let mut explains_all = false;
     for call in calls {
         match call.does {
-            Does::Read(value) => _ = wanted.insert(value),
-            Does::Write { if_is, .. } => wanted.extend(if_is),
-            Does::Differs(_) => explains_all = true,
+            RegisterEffect::Read(value) => _ = wanted.insert(value),
+            RegisterEffect::Write { if_is, .. } => wanted.extend(if_is),
+            RegisterEffect::Differs(_) => explains_all = true,
         }
     }
     calls.iter().filter(move |call| match call.does {
-        Does::Write { value, .. } => !call.never_ends() || explains_all || wanted.contains(&value),
-        Does::Read(_) | Does::Differs(_) => true,
+        RegisterEffect::Write { value, .. } => !call.never_ends() || explains_all || wanted.contains(&value),
+        RegisterEffect::Read(_) | RegisterEffect::Differs(_) => true,
     })
 }
 
 /// Returns the length of the first window: the calls up to the first quiescent point. Calls that never complete do not
 /// extend a window.
-fn stretch(calls: &[&Call]) -> usize {
+fn window_len(calls: &[&RegisterCall]) -> usize {
     let mut until = 0;
     for (at, call) in calls.iter().enumerate() {
         if at > 0 && call.begun > until {
@@ -245,11 +245,11 @@ fn stretch(calls: &[&Call]) -> usize {
 
 /// A bit set of call indexes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-struct Set([u64; Set::MOST / 64]);
+struct Set([u64; Set::CAPACITY / 64]);
 
 impl Set {
     /// The capacity: one window, plus room for pending calls from earlier windows.
-    const MOST: usize = 512;
+    const CAPACITY: usize = 512;
 
     fn has(&self, at: usize) -> bool {
         self.0[at / 64] >> (at % 64) & 1 == 1
@@ -270,24 +270,24 @@ impl Set {
 
 /// The calls linearized so far, and the resulting register value.
 #[derive(Clone, Copy)]
-struct Position {
+struct SearchPosition {
     /// The linearized calls that have a completion.
     ending: Set,
     /// The linearized indeterminate calls.
     open: Set,
-    register: Number,
+    register: ValueId,
 }
 
 /// The calls of a window in invocation order, and the pending calls from earlier windows.
-struct Search<'c> {
-    open: Vec<(usize, &'c Call)>,
-    ending: Vec<&'c Call>,
+struct WindowSearch<'c> {
+    open: Vec<(usize, &'c RegisterCall)>,
+    ending: Vec<&'c RegisterCall>,
 }
 
-impl Search<'_> {
+impl WindowSearch<'_> {
     /// Returns the earliest completion time of the remaining calls, or `None` if none remains. Only a call that starts
     /// by then can be linearized next.
-    fn first_end(&self, position: &Position) -> Option<u64> {
+    fn first_end(&self, position: &SearchPosition) -> Option<u64> {
         let mut first = None;
         for (at, call) in self.ending.iter().enumerate() {
             if first.is_some_and(|end| call.begun > end) {
@@ -301,12 +301,12 @@ impl Search<'_> {
     }
 
     /// Returns the states reached by linearizing one more indeterminate call.
-    fn open_ones(&self, from: Position, first_end: u64) -> impl Iterator<Item = Position> {
+    fn open_ones(&self, from: SearchPosition, first_end: u64) -> impl Iterator<Item = SearchPosition> {
         let open = self.open.iter().enumerate();
         let may_be_next =
             open.filter(move |(at, (_, call))| !from.open.has(*at) && call.begun <= first_end);
         may_be_next.filter_map(move |(at, (_, call))| {
-            Some(Position {
+            Some(SearchPosition {
                 register: call.applied(from.register)?,
                 open: from.open.with(at),
                 ..from
@@ -315,10 +315,10 @@ impl Search<'_> {
     }
 
     /// Returns the states reached by linearizing one more completed call.
-    fn ending_ones(&self, from: Position, first_end: u64) -> impl Iterator<Item = Position> {
+    fn ending_ones(&self, from: SearchPosition, first_end: u64) -> impl Iterator<Item = SearchPosition> {
         let may_be_next = self.may_be_next(from, first_end);
         may_be_next.filter_map(move |(at, call)| {
-            Some(Position {
+            Some(SearchPosition {
                 register: call.applied(from.register)?,
                 ending: from.ending.with(at),
                 ..from
@@ -326,7 +326,7 @@ impl Search<'_> {
         })
     }
 
-    fn may_be_next(&self, from: Position, first_end: u64) -> impl Iterator<Item = (usize, &Call)> {
+    fn may_be_next(&self, from: SearchPosition, first_end: u64) -> impl Iterator<Item = (usize, &RegisterCall)> {
         let begun = self.ending.iter().copied();
         let begun = begun.take_while(move |call| call.begun <= first_end);
         begun
@@ -336,14 +336,14 @@ impl Search<'_> {
 
     /// Linearizes all read-only calls that are currently possible, since delaying them gains nothing. Also returns the
     /// earliest completion time of the remaining calls.
-    fn settled(&self, mut position: Position) -> (Position, Option<u64>) {
+    fn settled(&self, mut position: SearchPosition) -> (SearchPosition, Option<u64>) {
         loop {
             let Some(first_end) = self.first_end(&position) else {
                 return (position, None);
             };
             let mut next = self.may_be_next(position, first_end);
             let looks = next
-                .find(|(_, call)| call.only_looks() && call.applied(position.register).is_some());
+                .find(|(_, call)| call.is_read_only() && call.applied(position.register).is_some());
             let Some((at, _)) = looks else {
                 return (position, Some(first_end));
             };
@@ -354,18 +354,18 @@ impl Search<'_> {
 
 /// Returns the possible register values after all completed calls are linearized, each with the indeterminate calls
 /// that remain. Returns `None` if the budget is exhausted.
-fn search(calls: &[(usize, &Call)], register: Number, budget: &mut usize) -> Option<Ends> {
+fn search(calls: &[(usize, &RegisterCall)], register: ValueId, budget: &mut usize) -> Option<WindowEndStates> {
     let (open, ending): (Vec<_>, Vec<_>) = calls.iter().partition(|(_, call)| call.never_ends());
-    let ending: Vec<&Call> = ending.into_iter().map(|(_, call)| call).collect();
-    if open.len().max(ending.len()) > Set::MOST {
+    let ending: Vec<&RegisterCall> = ending.into_iter().map(|(_, call)| call).collect();
+    if open.len().max(ending.len()) > Set::CAPACITY {
         return None;
     }
-    let search = Search { open, ending };
-    let mut ends = Ends::default();
+    let search = WindowSearch { open, ending };
+    let mut ends = WindowEndStates::default();
     // The sets of indeterminate calls used to reach each state. A path that used a subset dominates one that used more.
-    let mut seen: FxHashMap<(Set, Number), Vec<Set>> = FxHashMap::default();
+    let mut seen: FxHashMap<(Set, ValueId), Vec<Set>> = FxHashMap::default();
     // States are grouped by the number of indeterminate calls used, and those with fewer are explored first.
-    let mut levels = vec![vec![Position {
+    let mut levels = vec![vec![SearchPosition {
         ending: Set::default(),
         open: Set::default(),
         register,
@@ -402,32 +402,32 @@ fn search(calls: &[(usize, &Call)], register: Number, budget: &mut usize) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hand_made::{Made, failed, ok, unknown};
+    use crate::synthetic::{HistoryBuilder, failed, ok, unknown};
 
-    fn is_fine(made: Made) -> bool {
+    fn is_fine(made: HistoryBuilder) -> bool {
         check(&made.history()).is_empty()
     }
 
     #[test]
     fn checking_stops_at_an_oversized_window() {
-        let read = |begun, ended| Call {
+        let read = |begun, ended| RegisterCall {
             index: begun,
             begun,
             ended,
-            does: Does::Read(NULL),
+            does: RegisterEffect::Read(NULL),
         };
-        let many = (0..=STRETCH_MAX as u64).map(|n| read(100 + n, 10_000));
-        let many: Vec<Call> = many.collect();
-        assert_eq!(linearizable(&many), Verdict::TooLarge(0));
-        let more: Vec<Call> = [read(1, 2)].into_iter().chain(many).collect();
-        assert_eq!(linearizable(&more), Verdict::TooLarge(1));
+        let many = (0..=WINDOW_CALLS_MAX as u64).map(|n| read(100 + n, 10_000));
+        let many: Vec<RegisterCall> = many.collect();
+        assert_eq!(linearizable(&many), Linearizability::TooLarge(0));
+        let more: Vec<RegisterCall> = [read(1, 2)].into_iter().chain(many).collect();
+        assert_eq!(linearizable(&more), Linearizability::TooLarge(1));
     }
 
     #[test]
     fn register_anomalies_are_detected() {
         let w = |value: u32| format!(r#"[["w","a",{value}]]"#);
         let r = |value: &str| format!(r#"[["r","a",{value}]]"#);
-        let begin = || Made::new().then(ok(1, &r("null"))).then(ok(2, &w(1)));
+        let begin = || HistoryBuilder::new().then(ok(1, &r("null"))).then(ok(2, &w(1)));
         assert!(is_fine(begin().then(ok(2, &r("1")))));
         assert!(!is_fine(begin().then(ok(2, &r("null")))), "a lost write");
         assert!(
@@ -439,7 +439,7 @@ mod tests {
             "a stale read"
         );
         // Concurrent writes may have either order, but all reads must agree on it.
-        let both = || begin().beside(vec![ok(3, &w(2)), ok(3, &w(3))]);
+        let both = || begin().concurrent(vec![ok(3, &w(2)), ok(3, &w(3))]);
         assert!(is_fine(both().then(ok(3, &r("2")))));
         assert!(is_fine(both().then(ok(3, &r("3")))));
         assert!(!is_fine(both().then(ok(3, &r("2"))).then(ok(3, &r("3")))));
@@ -466,18 +466,18 @@ mod tests {
             let steps = format!(r#"[["w","a",{to}]]"#);
             ok(3, &steps).when(&format!(r#"[["a",{from}]]"#), held)
         };
-        let begin = || Made::new().then(ok(2, r#"[["w","a",1]]"#));
+        let begin = || HistoryBuilder::new().then(ok(2, r#"[["w","a",1]]"#));
         assert!(is_fine(
             begin().then(cas(1, 2, true)).then(cas(1, 3, false))
         ));
         assert!(!is_fine(begin().then(cas(2, 3, true))));
         assert!(!is_fine(begin().then(cas(1, 3, false))));
         assert!(
-            !is_fine(begin().beside(vec![cas(1, 2, true), cas(1, 3, true)])),
+            !is_fine(begin().concurrent(vec![cas(1, 2, true), cas(1, 3, true)])),
             "only one swap can succeed"
         );
         assert!(is_fine(
-            begin().beside(vec![cas(1, 2, true), cas(2, 3, true)])
+            begin().concurrent(vec![cas(1, 2, true), cas(2, 3, true)])
         ));
         let deleted = begin().then(ok(4, r#"[["d","a"]]"#));
         assert!(is_fine(deleted.clone().then(ok(4, r#"[["r","a",null]]"#))));
@@ -487,7 +487,7 @@ mod tests {
     #[test]
     fn multi_key_transactions_are_checked_per_key() {
         let begin = || {
-            Made::new()
+            HistoryBuilder::new()
                 .then(ok(2, r#"[["w","a",1],["w","b",1]]"#))
                 .then(ok(3, r#"[["r","a",1],["w","b",2]]"#))
         };
@@ -505,14 +505,14 @@ mod tests {
     /// A new indeterminate write in every window must not double the work each time.
     #[test]
     fn many_indeterminate_writes_are_tractable() {
-        let round = |made: Made, n: u64| {
+        let round = |made: HistoryBuilder, n: u64| {
             let known = format!(r#"[["w","a",{}]]"#, 2 * n);
             let read = format!(r#"[["r","a",{}]]"#, 2 * n);
             made.then(unknown(&format!(r#"[["w","a",{}]]"#, 2 * n + 1)))
                 .then(ok(n, &known))
                 .then(ok(n, &read))
         };
-        let good = (1..60).fold(Made::new(), round);
+        let good = (1..60).fold(HistoryBuilder::new(), round);
         assert!(is_fine(good.clone()));
         assert!(is_fine(good.clone().then(ok(60, r#"[["r","a",31]]"#))));
         let twice = good
@@ -534,21 +534,21 @@ mod tests {
         };
         let (mut fine, mut wrong) = (0, 0);
         for _ in 0..3000 {
-            let mut calls: Vec<Call> = (0..5)
+            let mut calls: Vec<RegisterCall> = (0..5)
                 .map(|index| {
                     let begun = roll(20);
-                    let value = roll(3) as Number + 1;
+                    let value = roll(3) as ValueId + 1;
                     let does = match roll(4) {
-                        0 | 1 => Does::Read(value),
-                        2 => Does::Write { if_is: None, value },
-                        _ => Does::Write {
-                            if_is: Some(roll(3) as Number + 1),
+                        0 | 1 => RegisterEffect::Read(value),
+                        2 => RegisterEffect::Write { if_is: None, value },
+                        _ => RegisterEffect::Write {
+                            if_is: Some(roll(3) as ValueId + 1),
                             value,
                         },
                     };
-                    let ends = !matches!(does, Does::Write { .. }) || roll(4) > 0;
+                    let ends = !matches!(does, RegisterEffect::Write { .. }) || roll(4) > 0;
                     let ended = if ends { begun + 1 + roll(10) } else { u64::MAX };
-                    Call {
+                    RegisterCall {
                         index,
                         begun,
                         ended,
@@ -559,13 +559,13 @@ mod tests {
             calls.sort_by_key(|call| call.begun);
             let expected = brute_force(&calls, &mut vec![], NULL);
             let found = linearizable(&calls);
-            assert_eq!(found == Verdict::Fine, expected, "{calls:?}");
+            assert_eq!(found == Linearizability::Fine, expected, "{calls:?}");
             if expected { fine += 1 } else { wrong += 1 }
         }
         assert!(fine > 100 && wrong > 100, "{fine} {wrong}");
     }
 
-    fn brute_force(calls: &[Call], done: &mut Vec<usize>, register: Number) -> bool {
+    fn brute_force(calls: &[RegisterCall], done: &mut Vec<usize>, register: ValueId) -> bool {
         let left: Vec<usize> = (0..calls.len()).filter(|at| !done.contains(at)).collect();
         if left.iter().all(|at| calls[*at].ended == u64::MAX) {
             return true;

@@ -7,19 +7,19 @@
 //! message remains deliverable forever.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 const ATTEMPTS: usize = 2;
 const QUEUE: usize = 3;
 /// A bit set of attempt ids, which are small integers.
-type Names = u16;
+type AttemptIdSet = u16;
 
 /// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempts {
     changes: u8,
-    name: Name,
+    name: AttemptIdSource,
     /// A granted Prepare may be proposed again by a later leader.
     again: bool,
     /// Whether `apply` rejects a Prepare whose revision is not above the highest applied revision.
@@ -33,7 +33,7 @@ pub(crate) struct Attempts {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Name {
+enum AttemptIdSource {
     /// The revision of the coordinator's Prepare.
     Revision,
     /// The log index of the coordinator's Prepare.
@@ -42,9 +42,9 @@ enum Name {
     Request,
 }
 
-const RIGHT: Attempts = Attempts {
+const CORRECT: Attempts = Attempts {
     changes: 2,
-    name: Name::Revision,
+    name: AttemptIdSource::Revision,
     again: true,
     guard: true,
     decide_names: true,
@@ -53,7 +53,7 @@ const RIGHT: Attempts = Attempts {
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Item {
+pub(crate) enum CoordinatorEntry {
     #[default]
     None,
     /// A Prepare with its revision.
@@ -70,10 +70,10 @@ pub(crate) struct State {
     granted: u8,
     /// The revision of each attempt's Prepare.
     prepares: [u8; ATTEMPTS],
-    queue: [Item; QUEUE],
+    queue: [CoordinatorEntry; QUEUE],
     changes: u8,
     /// The committed entry, at most one, that the new leader has not applied yet.
-    unread: Item,
+    unread: CoordinatorEntry,
     // The coordinator's state.
     highest: u8,
     index: u8,
@@ -87,16 +87,16 @@ pub(crate) struct State {
     locked: u8,
     done: bool,
     // Messages.
-    sent: Names,
-    yes: Names,
+    sent: AttemptIdSet,
+    yes: AttemptIdSet,
 }
 
 #[derive(Debug)]
 #[expect(dead_code, reason = "printed in counterexamples")]
 pub(crate) enum Action {
     Grant { attempt: usize, revision: u8 },
-    Propose(Item),
-    Apply(Item),
+    Propose(CoordinatorEntry),
+    Apply(CoordinatorEntry),
     LeaderChange { behind: bool },
     LeaderCatchesUp,
     SendPrepare { name: u8 },
@@ -117,24 +117,24 @@ const BAD: [&str; 4] = [
 impl Attempts {
     fn name(&self, s: &State, revision: u8) -> u8 {
         match self.name {
-            Name::Revision => revision,
-            Name::Index => s.index,
-            Name::Request => 1,
+            AttemptIdSource::Revision => revision,
+            AttemptIdSource::Index => s.index,
+            AttemptIdSource::Request => 1,
         }
     }
 
-    fn apply(&self, s: &mut State, item: Item) {
+    fn apply(&self, s: &mut State, item: CoordinatorEntry) {
         s.index += 1;
         match item {
-            Item::None => {}
-            Item::Prepare(revision) => {
+            CoordinatorEntry::None => {}
+            CoordinatorEntry::Prepare(revision) => {
                 let below = self.guard && revision <= s.highest;
                 if s.prepared == 0 && s.committed == 0 && !below {
                     s.prepared = self.name(s, revision);
                     s.highest = s.highest.max(revision);
                 }
             }
-            Item::Decide(name, revision) => {
+            CoordinatorEntry::Decide(name, revision) => {
                 let stands = if self.decide_names {
                     s.prepared == name
                 } else {
@@ -149,7 +149,7 @@ impl Attempts {
                 }
                 (s.driver, s.commit) = (0, 0);
             }
-            Item::Abort(name) => {
+            CoordinatorEntry::Abort(name) => {
                 if s.prepared == name {
                     s.prepared = 0;
                 }
@@ -158,8 +158,8 @@ impl Attempts {
         }
     }
 
-    fn propose(s: &State, item: Item) -> Option<State> {
-        let place = s.queue.iter().position(|item| *item == Item::None)?;
+    fn propose(s: &State, item: CoordinatorEntry) -> Option<State> {
+        let place = s.queue.iter().position(|item| *item == CoordinatorEntry::None)?;
         let mut n = *s;
         n.queue[place] = item;
         (!s.queue.contains(&item)).then_some(n)
@@ -173,7 +173,7 @@ impl Attempts {
                     let mut n = *s;
                     n.granted += 1;
                     n.prepares[attempt] = n.granted;
-                    let item = Item::Prepare(n.granted);
+                    let item = CoordinatorEntry::Prepare(n.granted);
                     let action = Action::Grant {
                         attempt,
                         revision: n.granted,
@@ -181,7 +181,7 @@ impl Attempts {
                     out.extend(Self::propose(&n, item).map(|n| (action, n)));
                 }
             } else if self.again {
-                let item = Item::Prepare(revision);
+                let item = CoordinatorEntry::Prepare(revision);
                 out.extend(Self::propose(s, item).map(|n| (Action::Propose(item), n)));
             }
         }
@@ -189,19 +189,19 @@ impl Attempts {
 
     fn log(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let item = s.queue[0];
-        if item != Item::None && s.unread == Item::None {
+        if item != CoordinatorEntry::None && s.unread == CoordinatorEntry::None {
             let mut n = *s;
             n.queue.rotate_left(1);
-            n.queue[QUEUE - 1] = Item::None;
+            n.queue[QUEUE - 1] = CoordinatorEntry::None;
             self.apply(&mut n, item);
             out.push((Action::Apply(item), n));
         }
-        if s.changes < self.changes && s.unread == Item::None {
+        if s.changes < self.changes && s.unread == CoordinatorEntry::None {
             // The first proposal may be committed but not yet applied by the next leader.
             for behind in [false, true] {
                 let mut n = *s;
                 n.changes += 1;
-                n.queue = [Item::None; QUEUE];
+                n.queue = [CoordinatorEntry::None; QUEUE];
                 (n.driver, n.commit) = (0, 0);
                 if behind {
                     n.unread = item;
@@ -209,9 +209,9 @@ impl Attempts {
                 out.push((Action::LeaderChange { behind }, n));
             }
         }
-        if s.unread != Item::None {
+        if s.unread != CoordinatorEntry::None {
             let mut n = *s;
-            n.unread = Item::None;
+            n.unread = CoordinatorEntry::None;
             self.apply(&mut n, s.unread);
             out.push((Action::LeaderCatchesUp, n));
         }
@@ -236,10 +236,10 @@ impl Attempts {
             out.push((Action::GrantCommit { name, revision }, n));
         }
         if s.driver == name {
-            let item = Item::Decide(name, s.commit);
+            let item = CoordinatorEntry::Decide(name, s.commit);
             out.extend(Self::propose(s, item).map(|n| (Action::Propose(item), n)));
         }
-        let item = Item::Abort(name);
+        let item = CoordinatorEntry::Abort(name);
         out.extend(Self::propose(s, item).map(|n| (Action::Propose(item), n)));
     }
 
@@ -265,10 +265,10 @@ impl Attempts {
             }
             n.done = true;
             out.push((Action::ParticipantCommits { name }, n));
-        } else if s.prepared != name && (s.unread == Item::None || !self.confirmed) {
+        } else if s.prepared != name && (s.unread == CoordinatorEntry::None || !self.confirmed) {
             let mut n = *s;
             n.locked = 0;
-            let decided = matches!(s.unread, Item::Decide(decided, _) if decided == name);
+            let decided = matches!(s.unread, CoordinatorEntry::Decide(decided, _) if decided == name);
             if s.committed == name || decided {
                 n.bad = 2;
             }
@@ -277,7 +277,7 @@ impl Attempts {
     }
 }
 
-impl Model for Attempts {
+impl TransitionSystem for Attempts {
     type State = State;
     type Action = Action;
 
@@ -291,7 +291,7 @@ impl Model for Attempts {
         }
         self.starting(s, out);
         self.log(s, out);
-        if s.unread == Item::None {
+        if s.unread == CoordinatorEntry::None {
             self.driving(s, out);
         }
         self.participant(s, out);
@@ -301,7 +301,7 @@ impl Model for Attempts {
             out.push((Action::Forget { name: s.recorded }, n));
         }
         for (_, n) in out {
-            if self.name != Name::Index {
+            if self.name != AttemptIdSource::Index {
                 n.index = 0;
             }
         }
@@ -319,16 +319,16 @@ impl Model for Attempts {
 }
 
 /// Returns the cases of model G.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
-        "G identified by the revision of the coordinator's Prepare": Holds, RIGHT;
-        "G identified by the coordinator's log index": Holds, RIGHT, name = Name::Index, changes = 1;
-        "G identified by the log index, no guard": HoldsSlow, RIGHT, name = Name::Index, guard = false, changes = 1;
-        "G identified by the revision, no guard, proposed once": Holds, RIGHT, guard = false, again = false;
-        "G wrong: identified by the revision, no guard, proposed again": Fails("without a prepared participant"), RIGHT, guard = false;
-        "G wrong: identified by the request id": Fails("partially applied"), RIGHT, name = Name::Request;
-        "G wrong: Decide does not identify its Prepare": Fails("partially applied"), RIGHT, decide_names = false;
-        "G wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), RIGHT, confirmed = false;
-        "G wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), RIGHT, kept = false;
+        "G identified by the revision of the coordinator's Prepare": Holds, CORRECT;
+        "G identified by the coordinator's log index": Holds, CORRECT, name = AttemptIdSource::Index, changes = 1;
+        "G identified by the log index, no guard": HoldsSlow, CORRECT, name = AttemptIdSource::Index, guard = false, changes = 1;
+        "G identified by the revision, no guard, proposed once": Holds, CORRECT, guard = false, again = false;
+        "G wrong: identified by the revision, no guard, proposed again": Fails("without a prepared participant"), CORRECT, guard = false;
+        "G wrong: identified by the request id": Fails("partially applied"), CORRECT, name = AttemptIdSource::Request;
+        "G wrong: Decide does not identify its Prepare": Fails("partially applied"), CORRECT, decide_names = false;
+        "G wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), CORRECT, confirmed = false;
+        "G wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), CORRECT, kept = false;
     }
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::checker::{Bounds, Model, Outcome, check};
+use crate::checker::{Bounds, TransitionSystem, SearchOutcome, check};
 
 /// A type-erased model in one configuration.
-trait Checked {
-    fn check(&self, bounds: Bounds) -> Outcome;
+trait CheckableModel {
+    fn check(&self, bounds: Bounds) -> SearchOutcome;
 }
 
-impl<M: Model> Checked for M {
-    fn check(&self, bounds: Bounds) -> Outcome {
+impl<M: TransitionSystem> CheckableModel for M {
+    fn check(&self, bounds: Bounds) -> SearchOutcome {
         check(self, bounds)
     }
 }
@@ -27,16 +27,16 @@ pub(crate) enum Expected {
 }
 
 /// A named model configuration and its expected result.
-pub(crate) struct Case {
+pub(crate) struct ModelCase {
     pub(crate) name: &'static str,
     expected: Expected,
-    model: Box<dyn Checked>,
+    model: Box<dyn CheckableModel>,
 }
 
-impl Case {
-    pub(crate) fn new(name: &'static str, expected: Expected, model: impl Model + 'static) -> Case {
+impl ModelCase {
+    pub(crate) fn new(name: &'static str, expected: Expected, model: impl TransitionSystem + 'static) -> ModelCase {
         let model = Box::new(model);
-        Case {
+        ModelCase {
             name,
             expected,
             model,
@@ -109,7 +109,7 @@ macro_rules! cases {
             #[allow(unused_mut, reason = "not every case changes a field")]
             let mut model = $model;
             $(model.$field = $value;)*
-            $crate::case::Case::new($name, $expected, model)
+            $crate::case::ModelCase::new($name, $expected, model)
         }),*]
     };
 }

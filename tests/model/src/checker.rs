@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A finite transition system.
-pub(crate) trait Model: Sync {
+pub(crate) trait TransitionSystem: Sync {
     type State: Copy + Hash + Send + Sync;
     type Action: Debug;
     fn init(&self) -> Self::State;
@@ -35,7 +35,7 @@ pub(crate) struct Bounds {
 
 /// The result of a search.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct SearchOutcome {
     pub(crate) states: u64,
     pub(crate) transitions: u64,
     pub(crate) depth: usize,
@@ -49,9 +49,9 @@ pub(crate) struct Outcome {
 
 /// An identity hasher, because fingerprints are already hashes.
 #[derive(Default)]
-struct Identity(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Identity {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -135,11 +135,11 @@ fn fingerprint<S: Hash>(state: &S) -> u64 {
 const SHARDS: usize = 64;
 
 /// The parent of each visited state, by fingerprint. The map is sharded to reduce lock contention.
-struct Seen(Vec<Mutex<HashMap<u64, u64, BuildHasherDefault<Identity>>>>);
+struct VisitedStates(Vec<Mutex<HashMap<u64, u64, BuildHasherDefault<IdentityHasher>>>>);
 
-impl Seen {
-    fn new() -> Seen {
-        Seen((0..SHARDS).map(|_| Mutex::default()).collect())
+impl VisitedStates {
+    fn new() -> VisitedStates {
+        VisitedStates((0..SHARDS).map(|_| Mutex::default()).collect())
     }
 
     /// Records a state, and returns whether it is new.
@@ -163,11 +163,11 @@ impl Seen {
     }
 }
 
-struct Search<'a, M: Model> {
+struct BreadthFirstSearch<'a, M: TransitionSystem> {
     model: &'a M,
     bounds: Bounds,
     began: Instant,
-    seen: Seen,
+    seen: VisitedStates,
     states: AtomicU64,
     transitions: AtomicU64,
     terminals: AtomicU64,
@@ -179,12 +179,12 @@ struct Search<'a, M: Model> {
     clippy::disallowed_methods,
     reason = "measures how long a search takes"
 )]
-pub(crate) fn check<M: Model>(model: &M, bounds: Bounds) -> Outcome {
-    let search = Search {
+pub(crate) fn check<M: TransitionSystem>(model: &M, bounds: Bounds) -> SearchOutcome {
+    let search = BreadthFirstSearch {
         model,
         bounds,
         began: Instant::now(),
-        seen: Seen::new(),
+        seen: VisitedStates::new(),
         states: AtomicU64::new(1),
         transitions: AtomicU64::new(0),
         terminals: AtomicU64::new(0),
@@ -193,8 +193,8 @@ pub(crate) fn check<M: Model>(model: &M, bounds: Bounds) -> Outcome {
     search.run()
 }
 
-impl<M: Model> Search<'_, M> {
-    fn run(self) -> Outcome {
+impl<M: TransitionSystem> BreadthFirstSearch<'_, M> {
+    fn run(self) -> SearchOutcome {
         let init = self.model.init();
         self.seen.insert(fingerprint(&init), 0);
         let mut layer = vec![init];
@@ -210,7 +210,7 @@ impl<M: Model> Search<'_, M> {
             {
                 break;
             }
-            if self.is_over() {
+            if self.exceeds_bounds() {
                 complete = false;
                 break;
             }
@@ -223,7 +223,7 @@ impl<M: Model> Search<'_, M> {
             .lock()
             .expect("the mutex is not poisoned")
             .clone();
-        Outcome {
+        SearchOutcome {
             states: self.states.load(Ordering::Relaxed),
             transitions: self.transitions.load(Ordering::Relaxed),
             depth,
@@ -237,7 +237,7 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn exceeds_bounds(&self) -> bool {
         self.states.load(Ordering::Relaxed) > self.bounds.states
             || self.began.elapsed() > self.bounds.time
     }
@@ -248,7 +248,7 @@ impl<M: Model> Search<'_, M> {
         let work = Mutex::new(layer.chunks(chunk));
         let worker = || {
             let (mut next, mut out) = (Vec::new(), Vec::new());
-            while !self.is_over() {
+            while !self.exceeds_bounds() {
                 let Some(part) = work.lock().expect("the mutex is not poisoned").next() else {
                     break;
                 };
@@ -334,7 +334,7 @@ mod tests {
 
     const LAST: usize = 300;
 
-    impl Model for Counter {
+    impl TransitionSystem for Counter {
         type State = usize;
         type Action = ();
 

@@ -6,8 +6,8 @@
 //! groups and one snapshot read make the order observable.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 const OPS: usize = 3;
 const QUEUE: usize = 2;
@@ -20,7 +20,7 @@ pub(crate) struct Entries {
     changes: u8,
     /// The maximum number of retries of in-flight requests.
     again: u8,
-    refused: Refused,
+    refused: OnLockConflict,
     /// Whether `apply` rejects a revision that is not above the highest applied one.
     guard: bool,
     /// Whether the guard checks only the first revision of each entry.
@@ -29,9 +29,9 @@ pub(crate) struct Entries {
 
 /// The handling of an operation that encounters a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Refused {
+enum OnLockConflict {
     /// The operation waits on the leader and requests a new revision.
-    AsksAnew,
+    RequestsNewRevision,
     /// The operation waits on the leader and keeps its revision.
     KeepsRevision,
     /// The operation waits in the state machine and keeps its revision.
@@ -40,11 +40,11 @@ enum Refused {
     Remembered,
 }
 
-const RIGHT: Entries = Entries {
+const CORRECT: Entries = Entries {
     keys: [0, 1, 1],
     changes: 1,
     again: 1,
-    refused: Refused::AsksAnew,
+    refused: OnLockConflict::RequestsNewRevision,
     guard: true,
     guard_once: false,
 };
@@ -102,7 +102,7 @@ pub(crate) struct State {
 pub(crate) enum Action {
     Arrives(usize),
     SentAgain(usize),
-    Ask { batch: u8 },
+    RequestRevisions { batch: u8 },
     Grant { first: u8 },
     Propose(Item),
     ProposeKept { op: usize, revision: u8 },
@@ -111,7 +111,7 @@ pub(crate) enum Action {
     Decide { commit: u8 },
     OtherGroupWrites(u8),
     SnapshotTakes(u8),
-    SnapshotAnswers,
+    SnapshotReturns,
 }
 
 const BAD: [&str; 6] = [
@@ -175,10 +175,10 @@ impl Entries {
                 s.waiting |= 1 << op;
             } else if s.locked && self.keys[op] == 1 {
                 match self.refused {
-                    Refused::AsksAnew => s.waiting |= 1 << op,
-                    Refused::KeepsRevision => s.kept[op] = revision,
-                    Refused::Parked => s.parked[op] = revision,
-                    Refused::Remembered => {
+                    OnLockConflict::RequestsNewRevision => s.waiting |= 1 << op,
+                    OnLockConflict::KeepsRevision => s.kept[op] = revision,
+                    OnLockConflict::Parked => s.parked[op] = revision,
+                    OnLockConflict::Remembered => {
                         s.waiting |= 1 << op;
                         s.seen |= 1 << op;
                     }
@@ -271,7 +271,7 @@ impl Entries {
             let mut n = *s;
             n.reading = 2;
             n.complete = n.complete.max(s.read_at);
-            out.push((Action::SnapshotAnswers, n));
+            out.push((Action::SnapshotReturns, n));
         }
     }
 
@@ -283,7 +283,7 @@ impl Entries {
         if s.batch == 0 && ready != 0 {
             n.batch = ready;
             n.waiting &= !ready;
-            out.push((Action::Ask { batch: ready }, n));
+            out.push((Action::RequestRevisions { batch: ready }, n));
         } else if s.batch != 0 && s.block == 0 {
             n.block = s.granted + 1;
             n.granted += s.batch.count_ones() as u8;
@@ -352,7 +352,7 @@ impl Entries {
     }
 }
 
-impl Model for Entries {
+impl TransitionSystem for Entries {
     type State = State;
     type Action = Action;
 
@@ -381,16 +381,16 @@ impl Model for Entries {
 }
 
 /// Returns the cases of model F.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
-        "F correct: several operations per entry": HoldsSlow, RIGHT;
-        "F correct: no leader change": Holds, RIGHT, changes = 0;
-        "F correct: no retries": Holds, RIGHT, again = 0;
-        "F guard checks only an entry's first revision": Holds, RIGHT, guard_once = true, again = 0;
-        "F no guard": Fails("below an earlier one"), RIGHT, guard = false;
-        "F wrong: rejected at a lock, keeps its revision": Fails("below a snapshot"), RIGHT, refused = Refused::KeepsRevision;
-        "F wrong: rejected at a lock, keeps its revision, no guard": Fails("below an earlier one"), RIGHT, refused = Refused::KeepsRevision, guard = false;
-        "F wrong: waits in the state machine with its revision": Fails("below"), RIGHT, refused = Refused::Parked;
-        "F wrong: rejected, but recorded for deduplication": Fails("acknowledged, but not applied"), RIGHT, refused = Refused::Remembered;
+        "F correct: several operations per entry": HoldsSlow, CORRECT;
+        "F correct: no leader change": Holds, CORRECT, changes = 0;
+        "F correct: no retries": Holds, CORRECT, again = 0;
+        "F guard checks only an entry's first revision": Holds, CORRECT, guard_once = true, again = 0;
+        "F no guard": Fails("below an earlier one"), CORRECT, guard = false;
+        "F wrong: rejected at a lock, keeps its revision": Fails("below a snapshot"), CORRECT, refused = OnLockConflict::KeepsRevision;
+        "F wrong: rejected at a lock, keeps its revision, no guard": Fails("below an earlier one"), CORRECT, refused = OnLockConflict::KeepsRevision, guard = false;
+        "F wrong: waits in the state machine with its revision": Fails("below"), CORRECT, refused = OnLockConflict::Parked;
+        "F wrong: rejected, but recorded for deduplication": Fails("acknowledged, but not applied"), CORRECT, refused = OnLockConflict::Remembered;
     }
 }

@@ -5,14 +5,14 @@
 //! and a move of both keys to a group with a different compacted revision.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 const REVISIONS: usize = 4;
 
 /// The protocol variants.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct History {
+pub(crate) struct CompactionModel {
     compactions: u8,
     moves: bool,
     checks: Checks,
@@ -44,7 +44,7 @@ enum Publishes {
     Last,
 }
 
-const RIGHT: History = History {
+const CORRECT: CompactionModel = CompactionModel {
     compactions: 2,
     moves: true,
     checks: Checks::After,
@@ -55,13 +55,13 @@ const RIGHT: History = History {
 
 /// A version of a key: a put or a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Version {
+struct KeyVersion {
     key: u8,
     put: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Group {
+struct CompactingGroup {
     /// The stored versions, as a bit set of revisions.
     stored: u8,
     /// The compacted revision that readers see.
@@ -75,9 +75,9 @@ struct Group {
 pub(crate) struct State {
     bad: u8,
     /// Every version ever written, indexed by revision - 1.
-    written: [Option<Version>; REVISIONS],
+    written: [Option<KeyVersion>; REVISIONS],
     granted: u8,
-    group: [Group; 2],
+    group: [CompactingGroup; 2],
     owner: u8,
     /// The catalog's compaction revision.
     catalog: u8,
@@ -104,11 +104,11 @@ pub(crate) enum Action {
     ReaderTakes(u8),
     ReaderLoads { compacted: u8 },
     ReaderReads { key: u8, saw: u8 },
-    ReaderAnswers { key: u8 },
+    ReaderReturns { key: u8 },
     ReaderRefuses,
 }
 
-impl History {
+impl CompactionModel {
     /// Returns the revision of the key's newest stored version at or below `at`, or 0 if there is none or it is a
     /// tombstone.
     fn version(s: &State, stored: u8, key: u8, at: u8) -> u8 {
@@ -131,7 +131,7 @@ impl History {
             let mut n = *s;
             n.granted += 1;
             let revision = n.granted;
-            n.written[usize::from(revision) - 1] = Some(Version { key, put });
+            n.written[usize::from(revision) - 1] = Some(KeyVersion { key, put });
             n.group[usize::from(s.owner)].stored |= 1 << revision;
             out.push((Action::Write { key, put, revision }, n));
         }
@@ -244,13 +244,13 @@ impl History {
                     n.bad = 1;
                 }
                 n.phase = if page == 1 { 9 } else { s.phase + 1 };
-                out.push((Action::ReaderAnswers { key }, n));
+                out.push((Action::ReaderReturns { key }, n));
             }
         }
     }
 }
 
-impl Model for History {
+impl TransitionSystem for CompactionModel {
     type State = State;
     type Action = Action;
 
@@ -280,14 +280,14 @@ impl Model for History {
 }
 
 /// Returns the cases of model J.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
-        "J correct: read at R during compaction": Holds, RIGHT;
-        "J wrong: the reader never checks the compacted revision": Fails("differs from the state at R"), RIGHT, checks = Checks::Never;
-        "J wrong: compacted revision loaded before the data": Fails("differs from the state at R"), RIGHT, checks = Checks::Before;
-        "J wrong: compacted revision checked only for the first page": Fails("differs from the state at R"), RIGHT, checks = Checks::FirstPage;
-        "J wrong: compacted revision published after the deletion": Fails("differs from the state at R"), RIGHT, publishes = Publishes::Last;
-        "J wrong: a move does not transfer the compaction floor": Fails("differs from the state at R"), RIGHT, floor_moves = false;
-        "J wrong: the newest version at C is deleted": Fails("differs from the state at R"), RIGHT, keeps_newest = false;
+        "J correct: read at R during compaction": Holds, CORRECT;
+        "J wrong: the reader never checks the compacted revision": Fails("differs from the state at R"), CORRECT, checks = Checks::Never;
+        "J wrong: compacted revision loaded before the data": Fails("differs from the state at R"), CORRECT, checks = Checks::Before;
+        "J wrong: compacted revision checked only for the first page": Fails("differs from the state at R"), CORRECT, checks = Checks::FirstPage;
+        "J wrong: compacted revision published after the deletion": Fails("differs from the state at R"), CORRECT, publishes = Publishes::Last;
+        "J wrong: a move does not transfer the compaction floor": Fails("differs from the state at R"), CORRECT, floor_moves = false;
+        "J wrong: the newest version at C is deleted": Fails("differs from the state at R"), CORRECT, keeps_newest = false;
     }
 }

@@ -20,12 +20,12 @@ mod routing_rules;
 mod settle;
 mod store;
 
-use case::Case;
+use case::ModelCase;
 
 /// Declares the model families, and generates one test for each.
 macro_rules! families {
     ($($family:ident)*) => {
-        fn cases() -> Vec<Case> {
+        fn cases() -> Vec<ModelCase> {
             [$($family::cases()),*].into_iter().flatten().collect()
         }
 
@@ -55,7 +55,7 @@ fn main() {
 }
 
 #[cfg(test)]
-fn run(cases: &[Case]) {
+fn run(cases: &[ModelCase]) {
     let wrong: Vec<&str> = cases
         .iter()
         .filter(|case| !case.is_slow() && !case.run(case::bounds(), false))

@@ -7,8 +7,8 @@
 //! groups at one revision, which is granted after both leaders have applied their Prepare.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 const LOG: usize = 4;
 
@@ -19,10 +19,10 @@ pub(crate) struct Marks {
     txn: bool,
     changes: [u8; 2],
     /// The number of progress requests per group.
-    questions: u8,
+    progress_requests: u8,
     /// Whether a mark waits for revisions that were already requested when the progress request arrived. `granted` and
     /// `flight` do the same for granted revisions and in-flight entries.
-    asked: bool,
+    requested: bool,
     granted: bool,
     flight: bool,
     /// Whether a deposed leader treats its in-flight entries as resolved.
@@ -39,12 +39,12 @@ pub(crate) struct Marks {
     least: bool,
 }
 
-const RIGHT: Marks = Marks {
+const CORRECT: Marks = Marks {
     writes: [1, 0],
     txn: true,
     changes: [1, 0],
-    questions: 1,
-    asked: true,
+    progress_requests: 1,
+    requested: true,
     granted: true,
     flight: true,
     fallen_settle: false,
@@ -56,7 +56,7 @@ const RIGHT: Marks = Marks {
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum Item {
+enum MarksLogEntry {
     #[default]
     None,
     Write(u8),
@@ -69,14 +69,14 @@ enum Item {
 enum Grant {
     #[default]
     None,
-    Asked,
+    Requested,
     /// The oracle granted the revision, but the leader has not received it yet.
     Sent(u8),
     Held(u8),
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Question {
+struct ProgressRequest {
     /// The requested progress revision, or 0 if there is no request.
     mark: u8,
     confirmed: bool,
@@ -88,28 +88,28 @@ struct Question {
 
 /// A replica that serves requests: the current leader or the deposed one.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Leader {
+struct MarksLeader {
     exists: bool,
     applied: u8,
     /// The number of entries inherited from earlier terms. `first` says whether the first entry of this term is
     /// applied.
     inherited: u8,
     first: bool,
-    question: Question,
+    progress_request: ProgressRequest,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Group {
-    log: [Item; LOG],
+struct MarksGroup {
+    log: [MarksLogEntry; LOG],
     length: u8,
     committed: u8,
     grant: Grant,
     /// The current leader and the deposed leader.
-    leaders: [Leader; 2],
+    leaders: [MarksLeader; 2],
     voted: bool,
     writes: u8,
     changes: u8,
-    questions: u8,
+    progress_requests: u8,
     /// The position of the router's follower in this group.
     position: u8,
 }
@@ -119,13 +119,13 @@ pub(crate) struct State {
     bad: u8,
     granted: u8,
     commit: u8,
-    groups: [Group; 2],
+    groups: [MarksGroup; 2],
 }
 
 #[derive(Debug)]
 #[expect(dead_code, reason = "printed in counterexamples")]
 pub(crate) enum Action {
-    Ask(usize),
+    RequestRevision(usize),
     Grant { group: usize, revision: u8 },
     GrantArrives { group: usize, revision: u8 },
     Propose { group: usize, entry: String },
@@ -134,7 +134,7 @@ pub(crate) enum Action {
     FirstEntry(usize),
     CommitRevision(u8),
     LeaderChange { group: usize, kept: u8, applied: u8 },
-    Question { group: usize, deposed: bool, at: u8 },
+    ProgressRequest { group: usize, deposed: bool, at: u8 },
     Confirmed(usize),
     Position { group: usize, deposed: bool, at: u8 },
     Mark { group: usize, deposed: bool, at: u8 },
@@ -150,14 +150,14 @@ const BAD: [&str; 3] = [
 
 impl Marks {
     /// Returns the highest revision and the floor of the undecided transaction among the first `first` entries.
-    fn prefix(group: &Group, first: u8) -> (u8, Option<u8>) {
+    fn prefix(group: &MarksGroup, first: u8) -> (u8, Option<u8>) {
         let (mut highest, mut floor) = (0, None);
         for item in &group.log[..usize::from(first)] {
             match item {
-                Item::None => {}
-                Item::Write(revision) => highest = highest.max(*revision),
-                Item::Prepare => floor = Some(highest),
-                Item::Commit(revision) => {
+                MarksLogEntry::None => {}
+                MarksLogEntry::Write(revision) => highest = highest.max(*revision),
+                MarksLogEntry::Prepare => floor = Some(highest),
+                MarksLogEntry::Commit(revision) => {
                     highest = highest.max(*revision);
                     floor = None;
                 }
@@ -168,11 +168,11 @@ impl Marks {
 
     /// Returns the revision of an entry's event. A write that is not above all earlier revisions has none, because
     /// `apply` rejects it.
-    fn event(group: &Group, index: u8) -> Option<u8> {
+    fn event(group: &MarksGroup, index: u8) -> Option<u8> {
         match group.log[usize::from(index)] {
-            Item::Write(revision) => (revision > Self::prefix(group, index).0).then_some(revision),
-            Item::Commit(revision) => Some(revision),
-            Item::None | Item::Prepare => None,
+            MarksLogEntry::Write(revision) => (revision > Self::prefix(group, index).0).then_some(revision),
+            MarksLogEntry::Commit(revision) => Some(revision),
+            MarksLogEntry::None | MarksLogEntry::Prepare => None,
         }
     }
 
@@ -182,7 +182,7 @@ impl Marks {
         if self.least { a.min(b) } else { a.max(b) }.max(s.groups[g].position)
     }
 
-    fn propose(s: &State, g: usize, entry: Item) -> Option<State> {
+    fn propose(s: &State, g: usize, entry: MarksLogEntry) -> Option<State> {
         let group = &s.groups[g];
         if usize::from(group.length) == LOG || group.log.contains(&entry) {
             return None;
@@ -199,11 +199,11 @@ impl Marks {
             Grant::None if group.writes > 0 => {
                 let mut n = *s;
                 n.groups[g].writes -= 1;
-                n.groups[g].grant = Grant::Asked;
-                out.push((Action::Ask(g), n));
+                n.groups[g].grant = Grant::Requested;
+                out.push((Action::RequestRevision(g), n));
             }
             Grant::None => {}
-            Grant::Asked => {
+            Grant::Requested => {
                 let mut n = *s;
                 n.granted += 1;
                 n.groups[g].grant = Grant::Sent(n.granted);
@@ -216,26 +216,26 @@ impl Marks {
                 out.push((Action::GrantArrives { group: g, revision }, n));
             }
             Grant::Held(revision) => {
-                if let Some(mut n) = Self::propose(s, g, Item::Write(revision)) {
+                if let Some(mut n) = Self::propose(s, g, MarksLogEntry::Write(revision)) {
                     let after = &mut n.groups[g];
                     after.grant = Grant::None;
-                    let question = &mut after.leaders[0].question;
-                    if question.pending {
-                        (question.pending, question.until) = (false, after.length);
+                    let progress_request = &mut after.leaders[0].progress_request;
+                    if progress_request.pending {
+                        (progress_request.pending, progress_request.until) = (false, after.length);
                     }
                     let entry = format!("write at {revision}");
                     out.push((Action::Propose { group: g, entry }, n));
                 }
             }
         }
-        if self.txn && !group.log.contains(&Item::Prepare) {
+        if self.txn && !group.log.contains(&MarksLogEntry::Prepare) {
             let entry = "prepare".to_owned();
-            let n = Self::propose(s, g, Item::Prepare);
+            let n = Self::propose(s, g, MarksLogEntry::Prepare);
             out.extend(n.map(|n| (Action::Propose { group: g, entry }, n)));
         }
         if s.commit > 0 {
             let entry = format!("commit at {}", s.commit);
-            let n = Self::propose(s, g, Item::Commit(s.commit));
+            let n = Self::propose(s, g, MarksLogEntry::Commit(s.commit));
             out.extend(n.map(|n| (Action::Propose { group: g, entry }, n)));
         }
     }
@@ -257,7 +257,7 @@ impl Marks {
             let mut n = *s;
             let applied = leader.applied + 1;
             n.groups[g].leaders[0].applied = applied;
-            n.groups[g].voted |= group.log[usize::from(leader.applied)] == Item::Prepare;
+            n.groups[g].voted |= group.log[usize::from(leader.applied)] == MarksLogEntry::Prepare;
             out.push((
                 Action::Apply {
                     group: g,
@@ -279,20 +279,20 @@ impl Marks {
                 let mut n = *s;
                 let after = &mut n.groups[g];
                 after.changes -= 1;
-                after.log[usize::from(kept)..].fill(Item::None);
+                after.log[usize::from(kept)..].fill(MarksLogEntry::None);
                 after.length = kept;
                 after.grant = Grant::None;
                 after.leaders[1] = leader;
                 if self.fallen_settle {
-                    let question = &mut after.leaders[1].question;
-                    (question.pending, question.until) = (false, 0);
+                    let progress_request = &mut after.leaders[1].progress_request;
+                    (progress_request.pending, progress_request.until) = (false, 0);
                 }
-                after.leaders[0] = Leader {
+                after.leaders[0] = MarksLeader {
                     exists: true,
                     applied,
                     inherited: kept,
                     first: false,
-                    question: Question::default(),
+                    progress_request: ProgressRequest::default(),
                 };
                 out.push((
                     Action::LeaderChange {
@@ -307,15 +307,15 @@ impl Marks {
     }
 
     /// Generates the progress requests to the current or the deposed leader, and their leadership confirmation.
-    fn asking(&self, s: &State, g: usize, i: usize, out: &mut Vec<(Action, State)>) {
+    fn requesting(&self, s: &State, g: usize, i: usize, out: &mut Vec<(Action, State)>) {
         let group = &s.groups[g];
         let (leader, deposed) = (&group.leaders[i], i == 1);
-        let question = leader.question;
-        if question.mark == 0 && group.questions > 0 && s.granted > group.position {
+        let progress_request = leader.progress_request;
+        if progress_request.mark == 0 && group.progress_requests > 0 && s.granted > group.position {
             let mut n = *s;
             let pending = match group.grant {
                 Grant::None => false,
-                Grant::Asked | Grant::Sent(_) => self.asked,
+                Grant::Requested | Grant::Sent(_) => self.requested,
                 Grant::Held(_) => self.granted,
             };
             // Only the leader's own proposals count here. The first entry of its term covers the inherited ones.
@@ -326,15 +326,15 @@ impl Marks {
                 0
             };
             let mark = s.granted;
-            n.groups[g].questions -= 1;
-            n.groups[g].leaders[i].question = Question {
+            n.groups[g].progress_requests -= 1;
+            n.groups[g].leaders[i].progress_request = ProgressRequest {
                 mark,
                 confirmed: false,
                 pending: pending && !deposed,
                 until,
             };
             out.push((
-                Action::Question {
+                Action::ProgressRequest {
                     group: g,
                     deposed,
                     at: mark,
@@ -342,15 +342,15 @@ impl Marks {
                 n,
             ));
         }
-        if question.mark > 0 && !question.confirmed && !deposed {
+        if progress_request.mark > 0 && !progress_request.confirmed && !deposed {
             let mut n = *s;
-            n.groups[g].leaders[i].question.confirmed = true;
+            n.groups[g].leaders[i].progress_request.confirmed = true;
             out.push((Action::Confirmed(g), n));
         }
     }
 
     /// Generates the positions and marks that the current or the deposed leader reports.
-    fn answering(&self, s: &State, g: usize, i: usize, out: &mut Vec<(Action, State)>) {
+    fn responding(&self, s: &State, g: usize, i: usize, out: &mut Vec<(Action, State)>) {
         let group = &s.groups[g];
         let (leader, deposed) = (&group.leaders[i], i == 1);
         let (highest, floor) = Self::prefix(group, leader.applied);
@@ -367,11 +367,11 @@ impl Marks {
                 n,
             ));
         }
-        let mark = leader.question.mark;
+        let mark = leader.progress_request.mark;
         if mark > 0 && self.may_mark(leader, floor) {
             let position = resolved.max(mark).max(group.position);
             let mut n = self.answer(s, g, leader.applied, position);
-            n.groups[g].leaders[i].question = Question::default();
+            n.groups[g].leaders[i].progress_request = ProgressRequest::default();
             out.push((
                 Action::Mark {
                     group: g,
@@ -383,13 +383,13 @@ impl Marks {
         }
     }
 
-    fn may_mark(&self, leader: &Leader, floor: Option<u8>) -> bool {
-        let question = leader.question;
-        let settled = !question.pending && leader.applied >= question.until;
-        let confirmed = question.confirmed || !self.confirms;
+    fn may_mark(&self, leader: &MarksLeader, floor: Option<u8>) -> bool {
+        let progress_request = leader.progress_request;
+        let settled = !progress_request.pending && leader.applied >= progress_request.until;
+        let confirmed = progress_request.confirmed || !self.confirms;
         let first = leader.first || !self.first_entry;
         let undecided = floor
-            .is_some_and(|floor| self.undecided && floor < question.mark || self.all_undecided);
+            .is_some_and(|floor| self.undecided && floor < progress_request.mark || self.all_undecided);
         settled && confirmed && first && !undecided
     }
 
@@ -419,22 +419,22 @@ impl Marks {
     }
 }
 
-impl Model for Marks {
+impl TransitionSystem for Marks {
     type State = State;
     type Action = Action;
 
     fn init(&self) -> State {
-        let leader = Leader {
+        let leader = MarksLeader {
             exists: true,
             first: true,
-            ..Leader::default()
+            ..MarksLeader::default()
         };
-        let group = |g: usize| Group {
-            leaders: [leader, Leader::default()],
+        let group = |g: usize| MarksGroup {
+            leaders: [leader, MarksLeader::default()],
             writes: self.writes[g],
             changes: self.changes[g],
-            questions: self.questions,
-            ..Group::default()
+            progress_requests: self.progress_requests,
+            ..MarksGroup::default()
         };
         State {
             groups: [group(0), group(1)],
@@ -450,8 +450,8 @@ impl Model for Marks {
             self.writing(s, g, out);
             self.committing(s, g, out);
             for i in (0..2).filter(|i| s.groups[g].leaders[*i].exists) {
-                self.asking(s, g, i, out);
-                self.answering(s, g, i, out);
+                self.requesting(s, g, i, out);
+                self.responding(s, g, i, out);
             }
         }
         if s.commit == 0 && s.groups.iter().all(|group| group.voted) {
@@ -467,14 +467,14 @@ impl Model for Marks {
     }
 
     fn terminal(&self, s: &State) -> Option<&'static str> {
-        let behind = |group: &Group| {
+        let behind = |group: &MarksGroup| {
             let (highest, floor) = Self::prefix(group, group.leaders[0].applied);
             floor.unwrap_or(highest) > group.position
         };
         if s.groups.iter().any(behind) {
             return Some("an event is never delivered");
         }
-        let unanswered = |group: &Group| group.leaders[0].question.mark > 0;
+        let unanswered = |group: &MarksGroup| group.leaders[0].progress_request.mark > 0;
         s.groups
             .iter()
             .any(unanswered)
@@ -483,28 +483,28 @@ impl Model for Marks {
 }
 
 /// Returns the cases of model L.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let late = "an event is committed at or below";
     let lacks = "the delivered stream misses an event";
     let alone = Marks {
         txn: false,
         writes: [2, 1],
-        questions: 2,
-        ..RIGHT
+        progress_requests: 2,
+        ..CORRECT
     };
     cases! {
         "L correct: writes": Holds, alone;
-        "L correct: transaction, a write": Holds, RIGHT;
-        "L correct: transaction, a write in each group": HoldsSlow, RIGHT, writes = [1, 1];
-        "L correct: transaction, leader changes in both groups": HoldsSlow, RIGHT, changes = [1, 1];
-        "L a mark waits for every undecided transaction": Holds, RIGHT, changes = [0, 0], all_undecided = true;
-        "L wrong: requested revisions are ignored": Fails(late), alone, asked = false;
+        "L correct: transaction, a write": Holds, CORRECT;
+        "L correct: transaction, a write in each group": HoldsSlow, CORRECT, writes = [1, 1];
+        "L correct: transaction, leader changes in both groups": HoldsSlow, CORRECT, changes = [1, 1];
+        "L a mark waits for every undecided transaction": Holds, CORRECT, changes = [0, 0], all_undecided = true;
+        "L wrong: requested revisions are ignored": Fails(late), alone, requested = false;
         "L wrong: granted revisions are ignored": Fails(late), alone, granted = false;
         "L wrong: in-flight entries are ignored": Fails(late), alone, flight = false;
         "L wrong: a deposed leader treats in-flight entries as resolved": Fails(late), alone, fallen_settle = true;
         "L wrong: no quorum round after the progress request": Fails(lacks), alone, confirms = false;
         "L wrong: a new leader reports progress before its first entry is applied": Fails(late), alone, first_entry = false;
-        "L wrong: undecided transactions are ignored": Fails(late), RIGHT, undecided = false;
-        "L wrong: delivered up to the maximum position": Fails(late), RIGHT, least = false;
+        "L wrong: undecided transactions are ignored": Fails(late), CORRECT, undecided = false;
+        "L wrong: delivered up to the maximum position": Fails(late), CORRECT, least = false;
     }
 }

@@ -5,8 +5,8 @@
 //! Model M covers attaching keys and deposed leaders, and model N covers the move protocol.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 /// The protocol variants.
 #[derive(Clone, Copy, Debug)]
@@ -26,10 +26,10 @@ pub(crate) struct MovedLeases {
     /// Whether a lease rejects registrations once its revocation has started.
     begin_refuses: bool,
     /// Whether all groups are queried again if one of them lost a vnode.
-    asks_again: bool,
+    queries_again: bool,
 }
 
-const RIGHT: MovedLeases = MovedLeases {
+const CORRECT: MovedLeases = MovedLeases {
     moves: 2,
     attaches: 2,
     again: true,
@@ -37,7 +37,7 @@ const RIGHT: MovedLeases = MovedLeases {
     names_grant: true,
     registers_last: true,
     begin_refuses: true,
-    asks_again: true,
+    queries_again: true,
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -49,24 +49,24 @@ enum Life {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum Phase {
+enum KeyMovePhase {
     #[default]
-    Rests,
+    Idle,
     /// The vnode is being copied and is still served.
     Copies,
     /// The vnode is frozen.
-    Still,
+    Frozen,
     /// The target group owns the vnode, and the source has not deleted its copy yet.
     Taken,
 }
 
 /// The state of the revocation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Ender {
+struct Revocation {
     /// The groups that were registered when the revocation started.
     groups: u8,
     /// The groups that have responded. `found` says whether one of them has the key.
-    asked: u8,
+    queried: u8,
     found: bool,
     /// The last move in which each group lost a vnode, as reported in this round. `before` holds the previous round's
     /// values.
@@ -81,12 +81,12 @@ pub(crate) struct State {
     life: Life,
     /// The registered groups, as a bit set.
     registered: u8,
-    ender: Ender,
+    revocation: Revocation,
     /// The grant that the key is attached to, or 0 for none.
     key: u8,
     /// The group that owns the key.
     owner: u8,
-    phase: Phase,
+    phase: KeyMovePhase,
     /// The move number. `known` holds the grants that this move has registered.
     number: u8,
     known: u8,
@@ -103,20 +103,20 @@ pub(crate) enum Action {
     Overwrite,
     BeginMove { to: u8 },
     Register { group: u8, grant: u8 },
-    StandStill,
-    GoOn,
+    Freeze,
+    Unfreeze,
     Take { group: u8 },
     Forget { group: u8 },
     Begin,
-    Ask { group: u8, found: bool },
-    AskAgain,
+    Query { group: u8, found: bool },
+    QueryAgain,
     End { removes: bool },
     GrantAgain,
 }
 
 impl MovedLeases {
     fn client(&self, s: &State, out: &mut Vec<(Action, State)>) {
-        if matches!(s.phase, Phase::Still) {
+        if matches!(s.phase, KeyMovePhase::Frozen) {
             return;
         }
         if s.life == Life::Live && s.attaches < self.attaches {
@@ -137,43 +137,43 @@ impl MovedLeases {
         let to = 1 - s.owner;
         let mut n = *s;
         match s.phase {
-            Phase::Rests if s.number < self.moves => {
+            KeyMovePhase::Idle if s.number < self.moves => {
                 n.number += 1;
-                n.phase = Phase::Copies;
+                n.phase = KeyMovePhase::Copies;
                 n.known = 0;
                 out.push((Action::BeginMove { to }, n));
             }
-            Phase::Rests => {}
-            Phase::Copies => {
-                n.phase = Phase::Still;
-                out.push((Action::StandStill, n));
+            KeyMovePhase::Idle => {}
+            KeyMovePhase::Copies => {
+                n.phase = KeyMovePhase::Frozen;
+                out.push((Action::Freeze, n));
             }
-            Phase::Still => {
-                n.phase = Phase::Rests;
-                out.push((Action::GoOn, n));
+            KeyMovePhase::Frozen => {
+                n.phase = KeyMovePhase::Idle;
+                out.push((Action::Unfreeze, n));
                 let is_known = match self.names_grant {
                     true => s.known >> s.key & 1 == 1,
                     false => s.known != 0,
                 };
                 if s.key == 0 || is_known || !self.registers || !self.registers_last {
-                    n.phase = Phase::Taken;
+                    n.phase = KeyMovePhase::Taken;
                     n.copy = s.key;
                     n.owner = to;
                     out.push((Action::Take { group: to }, n));
                 }
             }
-            Phase::Taken => {
+            KeyMovePhase::Taken => {
                 let group = 1 - s.owner;
-                n.phase = Phase::Rests;
+                n.phase = KeyMovePhase::Idle;
                 n.copy = 0;
                 n.left[usize::from(group)] = s.number;
                 out.push((Action::Forget { group }, n));
             }
         }
         let moves = match s.phase {
-            Phase::Copies => true,
-            Phase::Still => self.registers_last,
-            Phase::Rests | Phase::Taken => false,
+            KeyMovePhase::Copies => true,
+            KeyMovePhase::Frozen => self.registers_last,
+            KeyMovePhase::Idle | KeyMovePhase::Taken => false,
         };
         let is_named = s.key == s.grant || !self.names_grant;
         let takes = s.life == Life::Live || s.life == Life::Begun && !self.begin_refuses;
@@ -192,7 +192,7 @@ impl MovedLeases {
         match s.life {
             Life::Live => {
                 n.life = Life::Begun;
-                n.ender.groups = s.registered;
+                n.revocation.groups = s.registered;
                 out.push((Action::Begin, n));
             }
             Life::Ended if self.again && s.grant == 1 => {
@@ -205,39 +205,39 @@ impl MovedLeases {
                 out.push((Action::GrantAgain, n));
             }
             Life::Ended => {}
-            Life::Begun => self.asking(s, out),
+            Life::Begun => self.querying(s, out),
         }
     }
 
-    fn asking(&self, s: &State, out: &mut Vec<(Action, State)>) {
-        let ender = s.ender;
-        for group in (0..2).filter(|group| (ender.groups & !ender.asked) >> group & 1 == 1) {
+    fn querying(&self, s: &State, out: &mut Vec<(Action, State)>) {
+        let revocation = s.revocation;
+        for group in (0..2).filter(|group| (revocation.groups & !revocation.queried) >> group & 1 == 1) {
             let key = match s.owner == group {
                 true => s.key,
                 false => s.copy,
             };
             let mut n = *s;
             let found = key == s.grant;
-            n.ender.asked |= 1 << group;
-            n.ender.found |= found;
-            n.ender.left[usize::from(group)] = s.left[usize::from(group)];
-            out.push((Action::Ask { group, found }, n));
+            n.revocation.queried |= 1 << group;
+            n.revocation.found |= found;
+            n.revocation.left[usize::from(group)] = s.left[usize::from(group)];
+            out.push((Action::Query { group, found }, n));
         }
-        if ender.groups & !ender.asked != 0 {
+        if revocation.groups & !revocation.queried != 0 {
             return;
         }
-        let is_same = ender.left == [0, 0] || ender.before == Some(ender.left);
+        let is_same = revocation.left == [0, 0] || revocation.before == Some(revocation.left);
         let mut n = *s;
-        n.ender = Ender::default();
-        if !is_same && self.asks_again {
-            n.ender.groups = ender.groups;
-            n.ender.before = Some(ender.left);
-            out.push((Action::AskAgain, n));
+        n.revocation = Revocation::default();
+        if !is_same && self.queries_again {
+            n.revocation.groups = revocation.groups;
+            n.revocation.before = Some(revocation.left);
+            out.push((Action::QueryAgain, n));
             return;
         }
         // The deletion is a single transaction, which waits for a frozen vnode.
-        let removes = ender.found;
-        if removes && s.phase == Phase::Still {
+        let removes = revocation.found;
+        if removes && s.phase == KeyMovePhase::Frozen {
             return;
         }
         if removes && s.key == s.grant {
@@ -248,7 +248,7 @@ impl MovedLeases {
     }
 }
 
-impl Model for MovedLeases {
+impl TransitionSystem for MovedLeases {
     type State = State;
     type Action = Action;
 
@@ -276,15 +276,15 @@ impl Model for MovedLeases {
 }
 
 /// Returns the cases of model O.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let outlives = "a key outlives its lease";
     cases! {
-        "O correct: a key moves there and back while its lease ends": Holds, RIGHT;
-        "O correct: three moves": Holds, RIGHT, moves = 3;
-        "O wrong: the target group is not registered": Fails(outlives), RIGHT, registers = false;
-        "O wrong: registered by lease id alone": Fails(outlives), RIGHT, names_grant = false;
-        "O wrong: no registration after the freeze": Fails(outlives), RIGHT, registers_last = false;
-        "O wrong: registered after the revocation has started": Fails(outlives), RIGHT, begin_refuses = false;
-        "O wrong: each group is queried only once": Fails(outlives), RIGHT, asks_again = false;
+        "O correct: a key moves there and back while its lease ends": Holds, CORRECT;
+        "O correct: three moves": Holds, CORRECT, moves = 3;
+        "O wrong: the target group is not registered": Fails(outlives), CORRECT, registers = false;
+        "O wrong: registered by lease id alone": Fails(outlives), CORRECT, names_grant = false;
+        "O wrong: no registration after the freeze": Fails(outlives), CORRECT, registers_last = false;
+        "O wrong: registered after the revocation has started": Fails(outlives), CORRECT, begin_refuses = false;
+        "O wrong: each group is queried only once": Fails(outlives), CORRECT, queries_again = false;
     }
 }

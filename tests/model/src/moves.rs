@@ -7,8 +7,8 @@
 //! covers revisions, transactions and watches.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 /// The bound on drivers that start sending. Like the bound on move numbers below, it exceeds what any case needs.
 const SENDERS: usize = 7;
@@ -26,9 +26,9 @@ pub(crate) struct Moves {
     /// Whether a move gets a new number after a rollback.
     renumbers: bool,
     /// Whether a vnode is served again only after the catalog has reported the outcome of its move.
-    asks: bool,
+    waits_for_catalog: bool,
     /// Whether the vnode is frozen before the last chunk is read.
-    still_first: bool,
+    freezes_first: bool,
     /// Whether the target accepts content only from the driver that adopted last.
     fenced: bool,
     /// Whether the end of a move is confirmed with the catalog, rather than read from a possibly stale map.
@@ -37,14 +37,14 @@ pub(crate) struct Moves {
     remembers: bool,
 }
 
-const RIGHT: Moves = Moves {
+const CORRECT: Moves = Moves {
     moves: 1,
     writes: 2,
     changes: 1,
     failures: 1,
     renumbers: true,
-    asks: true,
-    still_first: true,
+    waits_for_catalog: true,
+    freezes_first: true,
     fenced: true,
     confirmed: true,
     remembers: true,
@@ -60,23 +60,23 @@ enum Hold {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Phase {
+pub(crate) enum MoveDriverPhase {
     #[default]
     Idle,
     Adopts,
     Copies,
-    Still,
+    Freezes,
     Ends,
     Flips,
-    TakesBack,
+    RollsBack,
     Gives,
     Forgets,
 }
 
 /// A leader of the source group, which drives the move.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Driver {
-    phase: Phase,
+struct MoveDriverState {
+    phase: MoveDriverPhase,
     number: u8,
     name: u8,
     /// The content of the vnode as last seen by a deposed leader.
@@ -84,7 +84,7 @@ struct Driver {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Group {
+struct MovesGroup {
     hold: Hold,
     /// The number of the move that holds the vnode.
     number: u8,
@@ -94,7 +94,7 @@ struct Group {
     parts: u8,
     taken: u8,
     /// The current leader and the deposed leader.
-    drivers: [Driver; 2],
+    drivers: [MoveDriverState; 2],
 }
 
 /// The messages that a driver has sent under one sender id. A field is 0 until its message is sent.
@@ -128,7 +128,7 @@ pub(crate) struct State {
     failures: u8,
     senders: u8,
     sent: [Sent; SENDERS],
-    groups: [Group; 2],
+    groups: [MovesGroup; 2],
 }
 
 #[derive(Debug)]
@@ -172,7 +172,7 @@ pub(crate) enum Action {
     Drive {
         group: usize,
         deposed: bool,
-        to: Phase,
+        to: MoveDriverPhase,
     },
 }
 
@@ -243,7 +243,7 @@ impl Moves {
             };
             if !is_here && !is_late && last < asked {
                 let mut n = *s;
-                n.groups[to] = Group {
+                n.groups[to] = MovesGroup {
                     hold: Hold::Arriving,
                     number,
                     sender: sender as u8,
@@ -294,7 +294,7 @@ impl Moves {
         let group = s.groups[g];
         let is_over = group.number != s.number || !self.confirmed;
         let hold = match group.hold {
-            Hold::Frozen if group.drivers[0].phase == Phase::Idle => Hold::Owned,
+            Hold::Frozen if group.drivers[0].phase == MoveDriverPhase::Idle => Hold::Owned,
             Hold::Arriving => Hold::Left,
             _ => return,
         };
@@ -309,15 +309,15 @@ impl Moves {
     fn step(
         s: &State,
         (g, i): (usize, usize),
-        to: Phase,
-        change: impl Fn(&mut State, &mut Driver),
+        to: MoveDriverPhase,
+        change: impl Fn(&mut State, &mut MoveDriverState),
     ) -> (Action, State) {
         let mut n = *s;
         let mut after = s.groups[g].drivers[i];
         after.phase = to;
         change(&mut n, &mut after);
         n.groups[g].drivers[i] = match to {
-            Phase::Idle => Driver::default(),
+            MoveDriverPhase::Idle => MoveDriverState::default(),
             _ => after,
         };
         let (group, deposed) = (g, i > 0);
@@ -327,22 +327,22 @@ impl Moves {
     /// Starts a driver when a leader finds a move in its map.
     fn beginning(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let (group, number) = (s.groups[g], s.number);
-        let is_idle = group.drivers[0].phase == Phase::Idle;
+        let is_idle = group.drivers[0].phase == MoveDriverPhase::Idle;
         if !is_idle || number == 0 || Self::to(s, number) == g {
             return;
         }
         let at = (g, 0);
         if s.flipped {
-            out.push(Self::step(s, at, Phase::Gives, |_, driver| {
+            out.push(Self::step(s, at, MoveDriverPhase::Gives, |_, driver| {
                 driver.number = number;
             }));
         } else if (group.hold, group.number) == (Hold::Frozen, number) {
-            out.push(Self::step(s, at, Phase::TakesBack, |n, driver| {
+            out.push(Self::step(s, at, MoveDriverPhase::RollsBack, |n, driver| {
                 driver.number = number;
                 n.backs |= 1 << number;
             }));
         } else if group.hold == Hold::Owned && usize::from(s.senders) + 1 < SENDERS {
-            out.push(Self::step(s, at, Phase::Adopts, |n, driver| {
+            out.push(Self::step(s, at, MoveDriverPhase::Adopts, |n, driver| {
                 n.senders += 1;
                 (driver.number, driver.name) = (number, n.senders);
                 n.sent[usize::from(n.senders)].number = number;
@@ -351,37 +351,37 @@ impl Moves {
     }
 
     /// Sends the content of the vnode, up to the flip request.
-    fn telling(&self, s: &State, at: (usize, usize), out: &mut Vec<(Action, State)>) {
+    fn sending(&self, s: &State, at: (usize, usize), out: &mut Vec<(Action, State)>) {
         let (g, leads) = (at.0, at.1 == 0);
         let (group, other) = (s.groups[g], s.groups[1 - g]);
         let driver = group.drivers[at.1];
         let content = if leads { group.content } else { driver.seen };
         let (number, name) = (driver.number, usize::from(driver.name));
-        let heard = (other.hold, other.number, other.sender);
-        let heard = heard == (Hold::Arriving, number, driver.name);
-        let parts = if heard { other.parts } else { 0 };
-        let freeze = |n: &mut State, _: &mut Driver| {
+        let is_adopted = (other.hold, other.number, other.sender);
+        let is_adopted = is_adopted == (Hold::Arriving, number, driver.name);
+        let parts = if is_adopted { other.parts } else { 0 };
+        let freeze = |n: &mut State, _: &mut MoveDriverState| {
             n.groups[g].hold = Hold::Frozen;
             n.groups[g].number = number;
         };
-        let rest = |n: &mut State, _: &mut Driver| {
+        let rest = |n: &mut State, _: &mut MoveDriverState| {
             let has_changed = s.sent[name].first != 1 + content;
             n.sent[name].last = if has_changed { 2 + content } else { 1 };
         };
         let may_freeze = leads && group.hold == Hold::Owned;
         out.push(match driver.phase {
-            Phase::Adopts if heard => Self::step(s, at, Phase::Copies, |n, _| {
+            MoveDriverPhase::Adopts if is_adopted => Self::step(s, at, MoveDriverPhase::Copies, |n, _| {
                 n.sent[name].first = 1 + content;
             }),
-            Phase::Copies if parts == 1 => match self.still_first {
-                false => Self::step(s, at, Phase::Still, rest),
-                true if may_freeze => Self::step(s, at, Phase::Still, freeze),
-                true if leads => Self::step(s, at, Phase::Idle, |_, _| {}),
+            MoveDriverPhase::Copies if parts == 1 => match self.freezes_first {
+                false => Self::step(s, at, MoveDriverPhase::Freezes, rest),
+                true if may_freeze => Self::step(s, at, MoveDriverPhase::Freezes, freeze),
+                true if leads => Self::step(s, at, MoveDriverPhase::Idle, |_, _| {}),
                 true => return,
             },
-            Phase::Still if self.still_first => Self::step(s, at, Phase::Ends, rest),
-            Phase::Still if may_freeze => Self::step(s, at, Phase::Ends, freeze),
-            Phase::Ends if parts == 2 => Self::step(s, at, Phase::Flips, |n, _| {
+            MoveDriverPhase::Freezes if self.freezes_first => Self::step(s, at, MoveDriverPhase::Ends, rest),
+            MoveDriverPhase::Freezes if may_freeze => Self::step(s, at, MoveDriverPhase::Ends, freeze),
+            MoveDriverPhase::Ends if parts == 2 => Self::step(s, at, MoveDriverPhase::Flips, |n, _| {
                 n.flips |= 1 << number;
             }),
             _ => return,
@@ -396,19 +396,19 @@ impl Moves {
         let is_flipped = s.number == number && s.flipped;
         let is_taken = s.groups[1 - g].taken >= number;
         out.push(match driver.phase {
-            Phase::Flips | Phase::TakesBack if is_flipped => {
-                Self::step(s, at, Phase::Gives, |_, _| {})
+            MoveDriverPhase::Flips | MoveDriverPhase::RollsBack if is_flipped => {
+                Self::step(s, at, MoveDriverPhase::Gives, |_, _| {})
             }
-            Phase::TakesBack if leads && (s.number != number || !self.renumbers) => {
-                Self::step(s, at, Phase::Idle, |n, _| Self::thaw(n, g, number))
+            MoveDriverPhase::RollsBack if leads && (s.number != number || !self.renumbers) => {
+                Self::step(s, at, MoveDriverPhase::Idle, |n, _| Self::thaw(n, g, number))
             }
-            Phase::Gives if is_taken && leads => Self::step(s, at, Phase::Forgets, |n, _| {
+            MoveDriverPhase::Gives if is_taken && leads => Self::step(s, at, MoveDriverPhase::Forgets, |n, _| {
                 let group = &mut n.groups[g];
                 if (group.hold, group.number) == (Hold::Frozen, number) {
                     group.hold = Hold::Left;
                 }
             }),
-            Phase::Forgets => Self::step(s, at, Phase::Idle, |n, _| n.ends |= 1 << number),
+            MoveDriverPhase::Forgets => Self::step(s, at, MoveDriverPhase::Idle, |n, _| n.ends |= 1 << number),
             _ => return,
         });
     }
@@ -416,17 +416,17 @@ impl Moves {
     /// Abandons the move, which a driver may do at any time while the vnode is frozen.
     fn giving_up(&self, s: &State, at: (usize, usize), out: &mut Vec<(Action, State)>) {
         let driver = s.groups[at.0].drivers[at.1];
-        let is_late = matches!(driver.phase, Phase::Still | Phase::Ends | Phase::Flips);
+        let is_late = matches!(driver.phase, MoveDriverPhase::Freezes | MoveDriverPhase::Ends | MoveDriverPhase::Flips);
         if !is_late || s.failures == self.failures {
             return;
         }
-        if self.asks {
-            out.push(Self::step(s, at, Phase::TakesBack, |n, _| {
+        if self.waits_for_catalog {
+            out.push(Self::step(s, at, MoveDriverPhase::RollsBack, |n, _| {
                 n.failures += 1;
                 n.backs |= 1 << driver.number;
             }));
         } else if at.1 == 0 {
-            out.push(Self::step(s, at, Phase::Idle, |n, _| {
+            out.push(Self::step(s, at, MoveDriverPhase::Idle, |n, _| {
                 n.failures += 1;
                 Self::thaw(n, at.0, driver.number);
             }));
@@ -441,7 +441,7 @@ impl Moves {
     }
 }
 
-impl Model for Moves {
+impl TransitionSystem for Moves {
     type State = State;
     type Action = Action;
 
@@ -462,21 +462,21 @@ impl Model for Moves {
                 n.groups[g].content = n.written;
                 out.push((Action::Write { group: g }, n));
             }
-            if group.drivers[0].phase != Phase::Idle && s.changes < self.changes {
+            if group.drivers[0].phase != MoveDriverPhase::Idle && s.changes < self.changes {
                 let mut n = *s;
                 n.changes += 1;
                 let seen = group.content;
-                let deposed = Driver {
+                let deposed = MoveDriverState {
                     seen,
                     ..group.drivers[0]
                 };
-                n.groups[g].drivers = [Driver::default(), deposed];
+                n.groups[g].drivers = [MoveDriverState::default(), deposed];
                 out.push((Action::LeaderChange { group: g }, n));
             }
             self.cleaning(s, g, out);
             self.beginning(s, g, out);
             for at in [(g, 0), (g, 1)] {
-                self.telling(s, at, out);
+                self.sending(s, at, out);
                 self.giving(s, at, out);
                 self.giving_up(s, at, out);
             }
@@ -488,7 +488,7 @@ impl Model for Moves {
         if owners.clone().count() > 1 {
             return Some("two groups own the vnode");
         }
-        let lacks = |group: &Group| group.content != s.written;
+        let lacks = |group: &MovesGroup| group.content != s.written;
         owners.clone().any(lacks).then_some("writes are lost")
     }
 
@@ -500,18 +500,18 @@ impl Model for Moves {
 }
 
 /// Returns the cases of model N.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let two = "two groups own the vnode";
     let lost = "writes are lost";
     cases! {
-        "N correct: a move": Holds, RIGHT;
-        "N correct: a move with two leader changes": Holds, RIGHT, changes = 2, writes = 1;
-        "N correct: a move there and back": Holds, RIGHT, moves = 2;
-        "N wrong: a move keeps its number after a rollback": Fails(two), RIGHT, renumbers = false;
-        "N wrong: served again before the catalog has responded": Fails(two), RIGHT, asks = false;
-        "N wrong: the last chunk is read before the freeze": Fails(lost), RIGHT, still_first = false;
-        "N wrong: content is accepted from any driver": Fails(lost), RIGHT, fenced = false;
-        "N wrong: a stale map without the move is trusted": Fails(two), RIGHT, confirmed = false;
-        "N wrong: late messages of a completed move are accepted": Fails(two), RIGHT, moves = 2, remembers = false;
+        "N correct: a move": Holds, CORRECT;
+        "N correct: a move with two leader changes": Holds, CORRECT, changes = 2, writes = 1;
+        "N correct: a move there and back": Holds, CORRECT, moves = 2;
+        "N wrong: a move keeps its number after a rollback": Fails(two), CORRECT, renumbers = false;
+        "N wrong: served again before the catalog has responded": Fails(two), CORRECT, waits_for_catalog = false;
+        "N wrong: the last chunk is read before the freeze": Fails(lost), CORRECT, freezes_first = false;
+        "N wrong: content is accepted from any driver": Fails(lost), CORRECT, fenced = false;
+        "N wrong: a stale map without the move is trusted": Fails(two), CORRECT, confirmed = false;
+        "N wrong: late messages of a completed move are accepted": Fails(two), CORRECT, moves = 2, remembers = false;
     }
 }

@@ -7,28 +7,28 @@
 //! read.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 const TXNS: usize = 2;
 const KEYS: usize = 4;
 const WRITES: usize = 2;
 /// A bit set of keys. Keys 0 and 1 are in group 0, and keys 2 and 3 are in group 1.
-type Keys = u8;
-const GROUP: [Keys; 2] = [0b0011, 0b1100];
+type KeyBits = u8;
+const GROUP: [KeyBits; 2] = [0b0011, 0b1100];
 
 /// One branch of a transaction: the ranges read, the ranges deleted and the keys put.
 #[derive(Clone, Copy, Debug, Default)]
 struct Branch {
-    read: Keys,
-    delete: Keys,
-    put: Keys,
+    read: KeyBits,
+    delete: KeyBits,
+    put: KeyBits,
 }
 
 /// A transaction that runs `then` if no key in the compared range exists, and `otherwise` if one does.
 #[derive(Clone, Copy, Debug, Default)]
 struct Txn {
-    compare: Keys,
+    compare: KeyBits,
     then: Branch,
     otherwise: Branch,
 }
@@ -37,9 +37,9 @@ struct Txn {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranges {
     txns: [Txn; TXNS],
-    exist: Keys,
+    exist: KeyBits,
     /// The keys to put and the keys to delete, once each.
-    plain: [Keys; WRITES],
+    plain: [KeyBits; WRITES],
     snapshot: bool,
     /// Whether locks also cover the missing keys of a range.
     range_locks: bool,
@@ -62,7 +62,7 @@ enum Branches {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Progress {
+struct RangeTxnState {
     /// The phase: 0 not started, 1 prepared in group 0, 2 prepared in both, 3 revision assigned, 4 decided (group 0 has
     /// committed), 5 finished. An abort returns to 0.
     phase: u8,
@@ -72,26 +72,26 @@ struct Progress {
     holds: bool,
     took: bool,
     /// The shared and the exclusive locks.
-    locks: [Keys; 2],
+    locks: [KeyBits; 2],
     /// The contents of the ranges when they were read.
-    saw: [Seen; 2],
+    saw: [ObservedRevisions; 2],
     aborted: bool,
 }
 
 /// The modification revision of each key, as observed by a transaction.
-type Seen = [u8; KEYS];
+type ObservedRevisions = [u8; KEYS];
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
     bad: u8,
     granted: u8,
-    exist: Keys,
+    exist: KeyBits,
     /// The revision of the last put or delete of each key.
     last: [u8; KEYS],
     highest: [u8; 2],
-    txns: [Progress; TXNS],
+    txns: [RangeTxnState; TXNS],
     /// The plain writes that have started. `held` has their granted revisions, by key.
-    came: [Keys; WRITES],
+    came: [KeyBits; WRITES],
     held: [[u8; KEYS]; WRITES],
     /// The snapshot read's phase: 0 not started, 1 revision assigned. `answered` is the bit set of groups that have
     /// responded.
@@ -143,7 +143,7 @@ const BAD: [&str; 5] = [
     "a write is applied below a snapshot that was already returned",
 ];
 
-fn keys(of: Keys) -> impl Iterator<Item = usize> {
+fn keys(of: KeyBits) -> impl Iterator<Item = usize> {
     (0..KEYS).filter(move |key| of >> key & 1 == 1)
 }
 
@@ -202,7 +202,7 @@ impl Ranges {
     }
 
     /// Returns the shared and the exclusive locks of all transactions except `but`.
-    fn locks(&self, s: &State, but: usize) -> [Keys; 2] {
+    fn locks(&self, s: &State, but: usize) -> [KeyBits; 2] {
         let others = (0..TXNS).filter(|t| *t != but).map(|t| s.txns[t].locks);
         others.fold([0; 2], |all, one| [all[0] | one[0], all[1] | one[1]])
     }
@@ -255,7 +255,7 @@ impl Ranges {
         s.held.iter_mut().flatten().for_each(&mut each);
         for txn in &mut s.txns {
             if txn.phase == 5 {
-                *txn = Progress {
+                *txn = RangeTxnState {
                     phase: 5,
                     aborted: true,
                     ..IDLE
@@ -295,7 +295,7 @@ impl Ranges {
         }
         if (1..4).contains(&phase) && !s.txns[t].aborted {
             let mut n = *s;
-            n.txns[t] = Progress {
+            n.txns[t] = RangeTxnState {
                 aborted: true,
                 ..IDLE
             };
@@ -366,7 +366,7 @@ impl Ranges {
     }
 }
 
-const IDLE: Progress = Progress {
+const IDLE: RangeTxnState = RangeTxnState {
     phase: 0,
     at: 0,
     holds: true,
@@ -376,7 +376,7 @@ const IDLE: Progress = Progress {
     aborted: false,
 };
 
-impl Model for Ranges {
+impl TransitionSystem for Ranges {
     type State = State;
     type Action = Action;
 
@@ -463,7 +463,7 @@ const APART: Txn = Txn {
     },
 };
 
-const RIGHT: Ranges = Ranges {
+const CORRECT: Ranges = Ranges {
     txns: [FIRST, SECOND],
     exist: 0b1000,
     plain: [0b0010, 0b1000],
@@ -476,18 +476,18 @@ const RIGHT: Ranges = Ranges {
 };
 
 /// Returns the cases of model I.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
-        "I correct: ranges and branches": Holds, RIGHT;
-        "I correct: four plain writes": Holds, RIGHT, exist = 0b1001, plain = [0b0110, 0b1001];
-        "I correct: disjoint branches": Holds, RIGHT, txns = [APART, FIRST], plain = [0b0010, 0b1001];
-        "I correct: initially empty": Holds, RIGHT, exist = 0, plain = [0b1010, 0b0010];
-        "I wrong: only existing keys are locked": Fails("read set changed"), RIGHT, range_locks = false;
-        "I wrong: only `then` is locked": Fails("read set changed"), RIGHT, branches = Branches::Then, txns = [APART, FIRST], snapshot = false;
-        "I wrong: only `then` is locked, snapshot": Fails("below a snapshot"), RIGHT, branches = Branches::Then, exist = 0b0001, plain = [0, 0];
-        "I wrong: only the expected branch is locked": Fails("read set changed"), RIGHT, branches = Branches::Expected, txns = [APART, FIRST], snapshot = false;
-        "I wrong: compares and reads take no locks": Fails("read set changed"), RIGHT, shared = false;
-        "I wrong: exclusive locks do not block reads": Fails("below a snapshot"), RIGHT, stops_reads = false;
-        "I wrong: compares after the first write": Fails("different branches"), RIGHT, path_first = false;
+        "I correct: ranges and branches": Holds, CORRECT;
+        "I correct: four plain writes": Holds, CORRECT, exist = 0b1001, plain = [0b0110, 0b1001];
+        "I correct: disjoint branches": Holds, CORRECT, txns = [APART, FIRST], plain = [0b0010, 0b1001];
+        "I correct: initially empty": Holds, CORRECT, exist = 0, plain = [0b1010, 0b0010];
+        "I wrong: only existing keys are locked": Fails("read set changed"), CORRECT, range_locks = false;
+        "I wrong: only `then` is locked": Fails("read set changed"), CORRECT, branches = Branches::Then, txns = [APART, FIRST], snapshot = false;
+        "I wrong: only `then` is locked, snapshot": Fails("below a snapshot"), CORRECT, branches = Branches::Then, exist = 0b0001, plain = [0, 0];
+        "I wrong: only the expected branch is locked": Fails("read set changed"), CORRECT, branches = Branches::Expected, txns = [APART, FIRST], snapshot = false;
+        "I wrong: compares and reads take no locks": Fails("read set changed"), CORRECT, shared = false;
+        "I wrong: exclusive locks do not block reads": Fails("below a snapshot"), CORRECT, stops_reads = false;
+        "I wrong: compares after the first write": Fails("different branches"), CORRECT, path_first = false;
     }
 }

@@ -5,8 +5,8 @@
 //! Safety does not depend on why the catalog requests the change, so any leader may start it at any time.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 /// The old members, as a bit set of A, B, C and D.
 const OLD: u8 = 0b0111;
@@ -32,7 +32,7 @@ pub(crate) struct Replicas {
     born_once: bool,
 }
 
-const RIGHT: Replicas = Replicas {
+const CORRECT: Replicas = Replicas {
     terms: 3,
     joint: true,
     wipes_confirmed: true,
@@ -40,22 +40,22 @@ const RIGHT: Replicas = Replicas {
 };
 
 /// A log. Each entry has its term in the upper bits, and 0 marks an empty slot.
-type Log = [u8; LEN];
+type ModelRaftLog = [u8; LEN];
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Replica {
+struct ModelRaftReplica {
     term: u8,
-    log: Log,
+    log: ModelRaftLog,
     is_wiped: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
-    replicas: [Replica; REPLICAS],
+    replicas: [ModelRaftReplica; REPLICAS],
     /// The leader of each term, numbered from 1, or 0 for none.
     leads: [u8; 4],
     /// The entries that any leader has reported as committed.
-    committed: Log,
+    committed: ModelRaftLog,
     is_lost: bool,
 }
 
@@ -70,23 +70,23 @@ pub(crate) enum Action {
     StartAgain,
 }
 
-fn len(log: &Log) -> usize {
+fn len(log: &ModelRaftLog) -> usize {
     log.iter().take_while(|entry| **entry != 0).count()
 }
 
-fn starts_with(log: &Log, other: &Log) -> bool {
+fn starts_with(log: &ModelRaftLog, other: &ModelRaftLog) -> bool {
     let count = len(other);
     log[..count] == other[..count]
 }
 
 /// Returns the kind of the latest membership entry in a log.
-fn members(log: &Log) -> u8 {
+fn members(log: &ModelRaftLog) -> u8 {
     let mut kinds = log.iter().map(|entry| entry & 3);
     kinds.rfind(|kind| *kind >= JOINT).unwrap_or(WRITE)
 }
 
 /// Whether the given replicas form a quorum under a log's membership.
-fn is_quorum(log: &Log, some: u8) -> bool {
+fn is_quorum(log: &ModelRaftLog, some: u8) -> bool {
     let most = |all: u8| 2 * (all & some).count_ones() > all.count_ones();
     match members(log) {
         JOINT => most(OLD) && most(NEW),
@@ -96,7 +96,7 @@ fn is_quorum(log: &Log, some: u8) -> bool {
 }
 
 /// Returns the key by which logs are compared: the term of the last entry, then the length.
-fn age(log: &Log) -> (u8, usize) {
+fn age(log: &ModelRaftLog) -> (u8, usize) {
     let count = len(log);
     (log[..count].last().map_or(0, |entry| entry >> 2), count)
 }
@@ -108,7 +108,7 @@ impl Replicas {
             return;
         }
         for (leader, one) in s.replicas.iter().enumerate() {
-            let votes_for = |voter: &Replica| {
+            let votes_for = |voter: &ModelRaftReplica| {
                 !voter.is_wiped && voter.term < term && age(&voter.log) <= age(&one.log)
             };
             for votes in (0..1_u8 << REPLICAS).filter(|votes| votes >> leader & 1 == 1) {
@@ -168,9 +168,9 @@ impl Replicas {
         // Committing an entry of the leader's own term also commits all earlier entries.
         let own = (1..=count).filter(|entries| one.log[entries - 1] >> 2 == one.term);
         for entries in own.filter(|entries| *entries > len(&s.committed)) {
-            let mut log = Log::default();
+            let mut log = ModelRaftLog::default();
             log[..entries].copy_from_slice(&one.log[..entries]);
-            let has_it = |other: &Replica| {
+            let has_it = |other: &ModelRaftReplica| {
                 other.term == one.term && !other.is_wiped && starts_with(&other.log, &log)
             };
             if is_quorum(&one.log, bits(s, has_it)) {
@@ -187,7 +187,7 @@ impl Replicas {
         let mut n = *s;
         if s.replicas[C].is_wiped {
             if !self.born_once {
-                n.replicas[C] = Replica::default();
+                n.replicas[C] = ModelRaftReplica::default();
                 out.push((Action::StartAgain, n));
             }
             return;
@@ -195,30 +195,30 @@ impl Replicas {
         let leaders = s.leads.iter().take_while(|leader| **leader != 0);
         let says_no = leaders.enumerate().any(|(term, leader)| {
             let one = &s.replicas[usize::from(*leader) - 1];
-            let confirms = |other: &Replica| other.term == one.term && !other.is_wiped;
+            let confirms = |other: &ModelRaftReplica| other.term == one.term && !other.is_wiped;
             usize::from(one.term) == term + 1
                 && members(&one.log) == FINAL
                 && members(&s.committed) == FINAL
                 && is_quorum(&one.log, bits(s, confirms))
         });
         if says_no || !self.wipes_confirmed {
-            n.replicas[C] = Replica {
+            n.replicas[C] = ModelRaftReplica {
                 is_wiped: true,
-                ..Replica::default()
+                ..ModelRaftReplica::default()
             };
             out.push((Action::Wipe, n));
         }
     }
 }
 
-fn bits(s: &State, is_one: impl Fn(&Replica) -> bool) -> u8 {
+fn bits(s: &State, is_one: impl Fn(&ModelRaftReplica) -> bool) -> u8 {
     let replicas = s.replicas.iter().enumerate();
     replicas.fold(0, |all, (at, replica)| {
         all | u8::from(is_one(replica)) << at
     })
 }
 
-impl Model for Replicas {
+impl TransitionSystem for Replicas {
     type State = State;
     type Action = Action;
 
@@ -251,13 +251,13 @@ impl Model for Replicas {
 }
 
 /// Returns the cases of model P.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let lost = "a committed entry is lost";
     cases! {
-        "P correct: D replaces C": Holds, RIGHT;
-        "P correct: C is wiped too early, but never restarts": Holds, RIGHT, wipes_confirmed = false, terms = 2;
-        "P wrong: membership changes without joint consensus": Fails(lost), RIGHT, joint = false;
-        "P wrong: C restarts with an empty state": Fails(lost), RIGHT, born_once = false;
-        "P wrong: C restarts with an empty state while still a member": Fails(lost), RIGHT, born_once = false, wipes_confirmed = false;
+        "P correct: D replaces C": Holds, CORRECT;
+        "P correct: C is wiped too early, but never restarts": Holds, CORRECT, wipes_confirmed = false, terms = 2;
+        "P wrong: membership changes without joint consensus": Fails(lost), CORRECT, joint = false;
+        "P wrong: C restarts with an empty state": Fails(lost), CORRECT, born_once = false;
+        "P wrong: C restarts with an empty state while still a member": Fails(lost), CORRECT, born_once = false, wipes_confirmed = false;
     }
 }

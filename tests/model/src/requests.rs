@@ -6,8 +6,8 @@
 //! group has applied state and in-flight proposals.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 const REQUESTS: usize = 2;
 const QUEUE: usize = 2;
@@ -63,7 +63,7 @@ enum Stamp {
     Copy,
 }
 
-const RIGHT: Requests = Requests {
+const CORRECT: Requests = Requests {
     moves: 1,
     rises: 2,
     floor: Floor::Refuses,
@@ -79,7 +79,7 @@ const RIGHT: Requests = Requests {
 type Copies = [u8; 2];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Item {
+pub(crate) enum DedupLogEntry {
     #[default]
     None,
     /// A request, its stamp, and whether it is a retry.
@@ -90,8 +90,8 @@ pub(crate) enum Item {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Group {
-    queue: [Item; QUEUE],
+struct DedupGroup {
+    queue: [DedupLogEntry; QUEUE],
     floor: u8,
     /// The requests that have a deduplication entry, as a bit set. `stamps` holds their stamps.
     known: u8,
@@ -105,7 +105,7 @@ pub(crate) struct State {
     bad: u8,
     /// The last revision granted.
     granted: u8,
-    group: [Group; 2],
+    group: [DedupGroup; 2],
     copies: [Copies; REQUESTS],
     sent: [u8; REQUESTS],
     first: [u8; REQUESTS],
@@ -121,7 +121,7 @@ pub(crate) struct State {
 pub(crate) enum Action {
     Send { request: usize, stamp: u8 },
     Arrives { request: usize, group: usize },
-    Apply { group: usize, item: Item },
+    Apply { group: usize, item: DedupLogEntry },
     FloorRises { group: usize, floor: u8 },
     LeaderChange { group: usize },
     Freeze { group: usize },
@@ -168,7 +168,7 @@ impl Requests {
         group.stamps[request as usize] = stamp;
     }
 
-    fn raise(&self, group: &mut Group, floor: u8) {
+    fn raise(&self, group: &mut DedupGroup, floor: u8) {
         group.floor = group.floor.max(floor);
         let last = group.floor + u8::from(self.floor == Floor::OffByOne);
         for request in 0..REQUESTS {
@@ -194,8 +194,8 @@ impl Requests {
         s.group[source].stamps = [0; REQUESTS];
     }
 
-    fn propose(s: &State, g: usize, item: Item) -> Option<State> {
-        let place = s.group[g].queue.iter().position(|i| *i == Item::None)?;
+    fn propose(s: &State, g: usize, item: DedupLogEntry) -> Option<State> {
+        let place = s.group[g].queue.iter().position(|i| *i == DedupLogEntry::None)?;
         let mut n = *s;
         n.group[g].queue[place] = item;
         Some(n)
@@ -219,7 +219,7 @@ impl Requests {
             }
             for copy in (0..2).filter(|copy| s.copies[request][*copy] > 0) {
                 let stamp = s.copies[request][copy] - 1;
-                let item = Item::Run(request as u8, stamp, copy == 1);
+                let item = DedupLogEntry::Run(request as u8, stamp, copy == 1);
                 self.arrive(s, (request, copy), item, out);
             }
         }
@@ -229,7 +229,7 @@ impl Requests {
         &self,
         s: &State,
         (request, copy): (usize, usize),
-        item: Item,
+        item: DedupLogEntry,
         out: &mut Vec<(Action, State)>,
     ) {
         let takes = |g: &usize| s.group[*g].owns == 1 || !self.home_by_bytes && *g == 1;
@@ -246,33 +246,33 @@ impl Requests {
 
     fn group(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let item = s.group[g].queue[0];
-        if item != Item::None {
+        if item != DedupLogEntry::None {
             let mut n = *s;
             n.group[g].queue.rotate_left(1);
-            n.group[g].queue[QUEUE - 1] = Item::None;
+            n.group[g].queue[QUEUE - 1] = DedupLogEntry::None;
             match item {
-                Item::None => {}
-                Item::Run(request, stamp, before) => self.run(&mut n, g, (request, stamp, before)),
-                Item::Floor(floor) => self.raise(&mut n.group[g], floor),
-                Item::Freeze => n.group[g].owns = 2,
+                DedupLogEntry::None => {}
+                DedupLogEntry::Run(request, stamp, before) => self.run(&mut n, g, (request, stamp, before)),
+                DedupLogEntry::Floor(floor) => self.raise(&mut n.group[g], floor),
+                DedupLogEntry::Freeze => n.group[g].owns = 2,
             }
             out.push((Action::Apply { group: g, item }, n));
             // In-flight proposals may be lost in a leader change.
             let mut n = *s;
-            n.group[g].queue = [Item::None; QUEUE];
+            n.group[g].queue = [DedupLogEntry::None; QUEUE];
             out.push((Action::LeaderChange { group: g }, n));
         }
         if s.rises < self.rises {
             for floor in s.group[g].floor + 1..=s.granted {
-                if let Some(mut n) = Self::propose(s, g, Item::Floor(floor)) {
+                if let Some(mut n) = Self::propose(s, g, DedupLogEntry::Floor(floor)) {
                     n.rises += 1;
                     out.push((Action::FloorRises { group: g, floor }, n));
                 }
             }
         }
-        if s.group[g].owns == 1 && s.moves < self.moves && !s.group[g].queue.contains(&Item::Freeze)
+        if s.group[g].owns == 1 && s.moves < self.moves && !s.group[g].queue.contains(&DedupLogEntry::Freeze)
         {
-            let frozen = Self::propose(s, g, Item::Freeze);
+            let frozen = Self::propose(s, g, DedupLogEntry::Freeze);
             out.extend(frozen.map(|n| (Action::Freeze { group: g }, n)));
         }
         if s.group[g].owns == 2 {
@@ -284,7 +284,7 @@ impl Requests {
     }
 }
 
-impl Model for Requests {
+impl TransitionSystem for Requests {
     type State = State;
     type Action = Action;
 
@@ -315,18 +315,18 @@ impl Model for Requests {
 }
 
 /// Returns the cases of model H.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
-        "H correct: a floor and a move": Holds, RIGHT;
-        "H correct: a move there and back": Holds, RIGHT, moves = 2;
-        "H wrong: evicts entries, rejects nothing": Fails("applied twice"), RIGHT, floor = Floor::Forgets, moves = 0;
-        "H wrong: evicts at the floor, rejects below it": Fails("applied twice"), RIGHT, floor = Floor::OffByOne, moves = 0;
-        "H wrong: a retry has its own stamp": Fails("applied twice"), RIGHT, stamp = Stamp::Copy, moves = 0;
-        "H wrong: floor checked on arrival": Fails("applied twice"), RIGHT, in_apply = false, moves = 0;
-        "H wrong: entries do not move with the vnode": Fails("applied twice"), RIGHT, entries_move = false, rises = 0;
-        "H wrong: the map determines the home": Fails("applied twice"), RIGHT, home_by_bytes = false, rises = 0;
-        "H wrong: the floor does not move with the vnode": Fails("applied twice"), RIGHT, floor_moves = false;
-        "H wrong: unknown only if this copy is a retry": Fails("reported as not applied"), RIGHT, unknown = Unknown::SentBefore, moves = 0;
-        "H wrong: expired is treated as not applied": Fails("reported as not applied"), RIGHT, unknown = Unknown::Never, moves = 0;
+        "H correct: a floor and a move": Holds, CORRECT;
+        "H correct: a move there and back": Holds, CORRECT, moves = 2;
+        "H wrong: evicts entries, rejects nothing": Fails("applied twice"), CORRECT, floor = Floor::Forgets, moves = 0;
+        "H wrong: evicts at the floor, rejects below it": Fails("applied twice"), CORRECT, floor = Floor::OffByOne, moves = 0;
+        "H wrong: a retry has its own stamp": Fails("applied twice"), CORRECT, stamp = Stamp::Copy, moves = 0;
+        "H wrong: floor checked on arrival": Fails("applied twice"), CORRECT, in_apply = false, moves = 0;
+        "H wrong: entries do not move with the vnode": Fails("applied twice"), CORRECT, entries_move = false, rises = 0;
+        "H wrong: the map determines the home": Fails("applied twice"), CORRECT, home_by_bytes = false, rises = 0;
+        "H wrong: the floor does not move with the vnode": Fails("applied twice"), CORRECT, floor_moves = false;
+        "H wrong: unknown only if this copy is a retry": Fails("reported as not applied"), CORRECT, unknown = Unknown::SentBefore, moves = 0;
+        "H wrong: expired is treated as not applied": Fails("reported as not applied"), CORRECT, unknown = Unknown::Never, moves = 0;
     }
 }

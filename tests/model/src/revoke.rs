@@ -8,8 +8,8 @@
 //! may overwrite. After the lease ends, its id is granted again as a new incarnation.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 /// The maximum number of open records that a group writes.
 const RECORDS: u8 = 3;
@@ -65,7 +65,7 @@ pub(crate) struct Revoke {
     open_rises: bool,
 }
 
-const RIGHT: Revoke = Revoke {
+const CORRECT: Revoke = Revoke {
     attaches: 2,
     overwrites: 1,
     changes: 1,
@@ -88,7 +88,7 @@ const FREE: u8 = 3;
 const OTHER: u8 = 4;
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Group {
+struct RevokeGroup {
     key: u8,
     /// The current open record, or 0 for none. `records` counts the records ever written.
     open: u8,
@@ -125,7 +125,7 @@ pub(crate) struct State {
     /// The groups that the driver knows to be closed. `empty` holds those that it knows to be empty.
     closed: u8,
     empty: u8,
-    groups: [Group; 2],
+    groups: [RevokeGroup; 2],
 }
 
 #[derive(Debug)]
@@ -189,7 +189,7 @@ const BAD: [&str; 4] = [
 ];
 
 impl Revoke {
-    fn incarnation(group: &Group, record: u8) -> u8 {
+    fn incarnation(group: &RevokeGroup, record: u8) -> u8 {
         1 + (group.second >> record & 1)
     }
 
@@ -305,7 +305,7 @@ impl Revoke {
     }
 
     /// Whether an attach that was sent after its registration was accepted can be applied in this state.
-    fn may_attach(&self, group: &Group, incarnation: u8) -> bool {
+    fn may_attach(&self, group: &RevokeGroup, incarnation: u8) -> bool {
         let mut records = (1..=group.records).filter(|record| {
             group.accepted >> record & 1 == 1 && Self::incarnation(group, *record) == incarnation
         });
@@ -420,15 +420,15 @@ impl Revoke {
     }
 }
 
-impl Model for Revoke {
+impl TransitionSystem for Revoke {
     type State = State;
     type Action = Action;
 
     fn init(&self) -> State {
-        let group = Group {
+        let group = RevokeGroup {
             attaches: self.attaches,
             overwrites: self.overwrites,
-            ..Group::default()
+            ..RevokeGroup::default()
         };
         State {
             incarnation: 1,
@@ -464,16 +464,16 @@ const APPEARS: &str = "a key is attached to an ended lease";
 const DELETED: &str = "a key that is not attached to the lease is deleted";
 
 /// Returns the cases of model M.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let once = Revoke {
         again: false,
-        ..RIGHT
+        ..CORRECT
     };
     cases! {
         "M correct: attached, overwritten, revoked": Holds, once;
-        "M correct: the id is granted again": Holds, RIGHT;
-        "M correct: two driver changes": HoldsSlow, RIGHT, changes = 2;
-        "M an earlier open record replaces a later one": Holds, RIGHT, open_rises = false;
+        "M correct: the id is granted again": Holds, CORRECT;
+        "M correct: two driver changes": HoldsSlow, CORRECT, changes = 2;
+        "M an earlier open record replaces a later one": Holds, CORRECT, open_rises = false;
         "M wrong: an attach accepts any open record of its incarnation": Fails(APPEARS), once, needs = Needs::Incarnation;
         "M wrong: an attach needs no open record": Fails(APPEARS), once, needs = Needs::Registration;
         "M closed during a prepared attach, the read waits": Holds, once, close_waits = false;
@@ -484,7 +484,7 @@ pub(crate) fn cases() -> Vec<Case> {
         "M wrong: the driver reads a stale replica": Fails(SEEN), once, reads_now = false;
         "M wrong: end does not wait for the deletes": Fails(SEEN), once, end_waits = false;
         "M wrong: deletes without a guard": Fails(DELETED), once, guard = Guard::None;
-        "M wrong: the guard checks only the id": Fails(DELETED), RIGHT, guard = Guard::Id;
-        "M wrong: registrations omit the incarnation": Fails(APPEARS), RIGHT, registers_incarnation = false;
+        "M wrong: the guard checks only the id": Fails(DELETED), CORRECT, guard = Guard::Id;
+        "M wrong: registrations omit the incarnation": Fails(APPEARS), CORRECT, registers_incarnation = false;
     }
 }

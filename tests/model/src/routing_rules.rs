@@ -3,8 +3,8 @@
 //! leaders and routers may have stale maps.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 /// The number of rule changes.
 const CHANGES: u8 = 2;
@@ -17,15 +17,15 @@ pub(crate) struct RoutingRules {
     /// Whether the vnodes are frozen before the final scan.
     closes: bool,
     /// Whether there is a final scan.
-    looks_again: bool,
+    scans_again: bool,
     /// Whether a group refuses to freeze vnodes for a rule change that is already decided.
     late_is_refused: bool,
 }
 
-const RIGHT: RoutingRules = RoutingRules {
+const CORRECT: RoutingRules = RoutingRules {
     versions_count: true,
     closes: true,
-    looks_again: true,
+    scans_again: true,
     late_is_refused: true,
 };
 
@@ -40,7 +40,7 @@ struct Map {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Group {
+struct RulesGroup {
     version: u8,
     /// The rules version that the frozen vnodes are waiting for, or 0 if they are not frozen.
     closed: u8,
@@ -62,7 +62,7 @@ struct Request {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
     catalog: Map,
-    groups: [Group; 2],
+    groups: [RulesGroup; 2],
     routers: [Map; 2],
     /// The messages to the catalog, by version. They may arrive at any later time, and more than once.
     looked: [bool; 4],
@@ -83,12 +83,12 @@ pub(crate) enum Action {
     Begin,
     GiveUp,
     Take { what: &'static str, version: u8 },
-    Hear { group: usize },
+    ReceiveMap { group: usize },
     Elect { group: usize },
     Follow { group: usize },
-    Look { group: usize, finds: bool },
+    Scan { group: usize, finds: bool },
     Close { group: usize },
-    LookAgain { group: usize, finds: bool },
+    ScanAgain { group: usize, finds: bool },
     Learn { router: usize },
     Write { router: usize },
     Written { done: bool },
@@ -148,7 +148,7 @@ impl RoutingRules {
             if map.phase == 2 {
                 n.groups[group].other = map;
             }
-            out.push((Action::Hear { group }, n));
+            out.push((Action::ReceiveMap { group }, n));
         }
         if !s.was_stale && map != one.other {
             n = *s;
@@ -171,9 +171,9 @@ impl RoutingRules {
         let finds = one.has_key;
         if map.phase == 1 && !(s.looked[place] || s.found[place]) {
             n = *s;
-            let told = if finds { &mut n.found } else { &mut n.looked };
-            told[place] = true;
-            out.push((Action::Look { group, finds }, n));
+            let reports = if finds { &mut n.found } else { &mut n.looked };
+            reports[place] = true;
+            out.push((Action::Scan { group, finds }, n));
         }
         let is_late = self.late_is_refused && one.version >= next;
         if map.phase == 2 && self.closes && one.closed == 0 && !is_late {
@@ -181,13 +181,13 @@ impl RoutingRules {
             n.groups[group].closed = next;
             out.push((Action::Close { group }, n));
         }
-        let is_still = one.closed == next || !self.closes;
-        if map.phase == 2 && is_still && !(s.closed[place] || s.found[place]) {
+        let is_frozen = one.closed == next || !self.closes;
+        if map.phase == 2 && is_frozen && !(s.closed[place] || s.found[place]) {
             n = *s;
-            let finds = finds && self.looks_again;
-            let told = if finds { &mut n.found } else { &mut n.closed };
-            told[place] = true;
-            out.push((Action::LookAgain { group, finds }, n));
+            let finds = finds && self.scans_again;
+            let reports = if finds { &mut n.found } else { &mut n.closed };
+            reports[place] = true;
+            out.push((Action::ScanAgain { group, finds }, n));
         }
     }
 
@@ -233,7 +233,7 @@ impl RoutingRules {
     }
 }
 
-impl Model for RoutingRules {
+impl TransitionSystem for RoutingRules {
     type State = State;
     type Action = Action;
 
@@ -253,8 +253,8 @@ impl Model for RoutingRules {
 
     fn violation(&self, s: &State) -> Option<&'static str> {
         let is_over = s.catalog.version == CHANGES;
-        let stands = |group: &Group| group.closed != 0 && group.map == s.catalog;
-        let stuck = |group: &Group| stands(group) && group.version == s.catalog.version;
+        let stands = |group: &RulesGroup| group.closed != 0 && group.map == s.catalog;
+        let stuck = |group: &RulesGroup| stands(group) && group.version == s.catalog.version;
         if is_over && s.groups.iter().any(stuck) {
             return Some("vnodes stay frozen forever");
         }
@@ -267,13 +267,13 @@ impl Model for RoutingRules {
 }
 
 /// Returns the cases of model Q.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let lost = "a written key is not found";
     cases! {
-        "Q correct: rules change while a key is written": Holds, RIGHT;
-        "Q wrong: requests with another rules version are served": Fails(lost), RIGHT, versions_count = false;
-        "Q wrong: no freeze": Fails(lost), RIGHT, closes = false;
-        "Q wrong: no final scan": Fails(lost), RIGHT, looks_again = false;
-        "Q wrong: vnodes are frozen for an already decided change": Fails("frozen forever"), RIGHT, late_is_refused = false;
+        "Q correct: rules change while a key is written": Holds, CORRECT;
+        "Q wrong: requests with another rules version are served": Fails(lost), CORRECT, versions_count = false;
+        "Q wrong: no freeze": Fails(lost), CORRECT, closes = false;
+        "Q wrong: no final scan": Fails(lost), CORRECT, scans_again = false;
+        "Q wrong: vnodes are frozen for an already decided change": Fails("frozen forever"), CORRECT, late_is_refused = false;
     }
 }

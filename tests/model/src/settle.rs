@@ -6,8 +6,8 @@
 //! message remains deliverable forever, including responses to a participant's status queries.
 
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
-use crate::checker::Model;
+use crate::case::{ModelCase, cases};
+use crate::checker::TransitionSystem;
 
 const ATTEMPTS: usize = 2;
 
@@ -18,7 +18,7 @@ pub(crate) struct Settle {
     /// Whether each attempt has its own id.
     names: bool,
     /// Whether "no record" means aborted only if no driver is active.
-    asks_driver: bool,
+    checks_driver: bool,
     /// Whether a driver stays active until its entry is applied, rejected or lost in a leader change.
     drives_on: bool,
     /// Whether an entry is proposed only in the term in which its driver started.
@@ -29,10 +29,10 @@ pub(crate) struct Settle {
     kept: bool,
 }
 
-const RIGHT: Settle = Settle {
+const CORRECT: Settle = Settle {
     changes: 2,
     names: true,
-    asks_driver: true,
+    checks_driver: true,
     drives_on: true,
     of_term: true,
     confirmed: true,
@@ -41,22 +41,22 @@ const RIGHT: Settle = Settle {
 
 /// The state of the leader's driver for an attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum Driver {
+enum SettleDriverState {
     #[default]
     None,
     /// The driver has sent Prepare to the participant.
-    Asks,
+    Preparing,
     /// The decision entry is in flight.
     Proposed,
     /// The driver has finished, given up or lost its leadership.
-    Over,
+    Finished,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
     bad: u8,
     changes: u8,
-    drivers: [Driver; ATTEMPTS],
+    drivers: [SettleDriverState; ATTEMPTS],
     /// The number of leader changes before each driver started.
     terms: [u8; ATTEMPTS],
     /// Whether each attempt's entry is proposed. The log commits them in any order.
@@ -85,7 +85,7 @@ pub(crate) enum Action {
     LeaderChange { committed: u8 },
     LeaderCatchesUp,
     ParticipantPrepares { name: u8 },
-    SaysAborted { name: u8 },
+    ReportsAborted { name: u8 },
     ParticipantAborts { name: u8 },
     ParticipantCommits { name: u8 },
     Forget,
@@ -114,36 +114,36 @@ impl Settle {
                 s.bad = 1;
             }
         }
-        s.drivers[attempt] = Driver::Over;
+        s.drivers[attempt] = SettleDriverState::Finished;
     }
 
     fn driving(&self, s: &State, out: &mut Vec<(Action, State)>) {
         for attempt in 0..ATTEMPTS {
             let name = self.name(attempt);
             // A client retries after a timeout or a "not applied" response.
-            let is_next = attempt == 0 || s.drivers[attempt - 1] != Driver::None;
-            if s.drivers[attempt] == Driver::None && is_next {
+            let is_next = attempt == 0 || s.drivers[attempt - 1] != SettleDriverState::None;
+            if s.drivers[attempt] == SettleDriverState::None && is_next {
                 let mut n = *s;
-                n.drivers[attempt] = Driver::Asks;
+                n.drivers[attempt] = SettleDriverState::Preparing;
                 n.terms[attempt] = s.changes;
                 n.sent |= 1 << name;
                 out.push((Action::Begin { attempt }, n));
             }
             let may = !self.of_term || s.terms[attempt] == s.changes;
-            if s.drivers[attempt] == Driver::Asks && may && s.yes >> name & 1 == 1 {
+            if s.drivers[attempt] == SettleDriverState::Preparing && may && s.yes >> name & 1 == 1 {
                 let mut n = *s;
-                n.drivers[attempt] = Driver::Proposed;
+                n.drivers[attempt] = SettleDriverState::Proposed;
                 n.queue[attempt] = true;
                 out.push((Action::Propose { attempt }, n));
             }
             let may_end = match s.drivers[attempt] {
-                Driver::Asks => true,
-                Driver::Proposed => !self.drives_on,
-                Driver::None | Driver::Over => false,
+                SettleDriverState::Preparing => true,
+                SettleDriverState::Proposed => !self.drives_on,
+                SettleDriverState::None | SettleDriverState::Finished => false,
             };
             if may_end {
                 let mut n = *s;
-                n.drivers[attempt] = Driver::Over;
+                n.drivers[attempt] = SettleDriverState::Finished;
                 out.push((Action::GiveUp { attempt }, n));
             }
         }
@@ -169,8 +169,8 @@ impl Settle {
             n.unread = committed;
             for driver in &mut n.drivers {
                 // A driver that has not proposed yet does not notice the change, and continues.
-                if *driver == Driver::Proposed {
-                    *driver = Driver::Over;
+                if *driver == SettleDriverState::Proposed {
+                    *driver = SettleDriverState::Finished;
                 }
             }
             out.push((Action::LeaderChange { committed }, n));
@@ -180,8 +180,8 @@ impl Settle {
     /// Whether the current leader has an active driver for an attempt.
     fn is_driven(&self, s: &State, name: u8) -> bool {
         (0..ATTEMPTS).any(|attempt| {
-            let is_at_work = matches!(s.drivers[attempt], Driver::Asks | Driver::Proposed);
-            self.name(attempt) == name && is_at_work && s.terms[attempt] == s.changes
+            let is_active = matches!(s.drivers[attempt], SettleDriverState::Preparing | SettleDriverState::Proposed);
+            self.name(attempt) == name && is_active && s.terms[attempt] == s.changes
         })
     }
 
@@ -199,11 +199,11 @@ impl Settle {
             return;
         }
         let knows = s.unread == 0 || !self.confirmed;
-        let is_driven = self.asks_driver && self.is_driven(s, name);
+        let is_driven = self.checks_driver && self.is_driven(s, name);
         if knows && s.recorded != name && !is_driven && s.aborted >> name & 1 == 0 {
             let mut n = *s;
             n.aborted |= 1 << name;
-            out.push((Action::SaysAborted { name }, n));
+            out.push((Action::ReportsAborted { name }, n));
         }
         if s.aborted >> name & 1 == 1 {
             let mut n = *s;
@@ -223,7 +223,7 @@ impl Settle {
     }
 }
 
-impl Model for Settle {
+impl TransitionSystem for Settle {
     type State = State;
     type Action = Action;
 
@@ -263,14 +263,14 @@ impl Model for Settle {
 }
 
 /// Returns the cases of model R.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
-        "R the coordinator decides without a Prepare of its own": Holds, RIGHT;
-        "R wrong: all attempts share one id": Fails("partially applied"), RIGHT, names = false;
-        "R wrong: no record is reported while a driver is active": Fails("without a prepared participant"), RIGHT, asks_driver = false;
-        "R wrong: a driver gives up while its entry is in flight": Fails("without a prepared participant"), RIGHT, drives_on = false;
-        "R wrong: a driver proposes in a later term": Fails("without a prepared participant"), RIGHT, of_term = false;
-        "R wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), RIGHT, confirmed = false;
-        "R wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), RIGHT, kept = false;
+        "R the coordinator decides without a Prepare of its own": Holds, CORRECT;
+        "R wrong: all attempts share one id": Fails("partially applied"), CORRECT, names = false;
+        "R wrong: no record is reported while a driver is active": Fails("without a prepared participant"), CORRECT, checks_driver = false;
+        "R wrong: a driver gives up while its entry is in flight": Fails("without a prepared participant"), CORRECT, drives_on = false;
+        "R wrong: a driver proposes in a later term": Fails("without a prepared participant"), CORRECT, of_term = false;
+        "R wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), CORRECT, confirmed = false;
+        "R wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), CORRECT, kept = false;
     }
 }

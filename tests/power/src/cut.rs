@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::notes::{Change, Notes};
+use crate::notes::{DirectoryChange, SyncLog};
 use crate::random::Random;
 
 /// The size of a disk sector.
@@ -61,7 +61,7 @@ pub struct Lost {
     pub names: u64,
 }
 
-pub(crate) fn cut(notes: &Notes, dir: &Path, loss: Loss, random: &mut Random) -> io::Result<Lost> {
+pub(crate) fn cut(notes: &SyncLog, dir: &Path, loss: Loss, random: &mut Random) -> io::Result<Lost> {
     let mut lost = Lost::default();
     if loss.takes_names() {
         for change in undone(notes, dir, loss, random) {
@@ -82,7 +82,7 @@ pub(crate) fn cut(notes: &Notes, dir: &Path, loss: Loss, random: &mut Random) ->
 }
 
 /// Returns the directory changes to undo, newest first. Each directory loses some number of its most recent changes.
-fn undone<'a>(notes: &'a Notes, dir: &Path, loss: Loss, random: &mut Random) -> Vec<&'a Change> {
+fn undone<'a>(notes: &'a SyncLog, dir: &Path, loss: Loss, random: &mut Random) -> Vec<&'a DirectoryChange> {
     let mut unsynced: HashMap<&Path, u64> = HashMap::new();
     let mut last_first = Vec::new();
     for (at, change) in &notes.changes {
@@ -115,17 +115,17 @@ fn undone<'a>(notes: &'a Notes, dir: &Path, loss: Loss, random: &mut Random) -> 
 }
 
 /// Undoes a change. Returns whether there was anything to undo, because a logged change may not have happened.
-fn undo(change: &Change) -> io::Result<bool> {
+fn undo(change: &DirectoryChange) -> io::Result<bool> {
     let is = |path: &Path, file: u64| fs::metadata(path).is_ok_and(|found| found.ino() == file);
     match change {
-        Change::Created { file, path } if is(path, *file) => {
+        DirectoryChange::Created { file, path } if is(path, *file) => {
             match path.is_dir() {
                 true => fs::remove_dir_all(path)?,
                 false => fs::remove_file(path)?,
             }
             Ok(true)
         }
-        Change::Renamed {
+        DirectoryChange::Renamed {
             file,
             from,
             to,
@@ -137,14 +137,14 @@ fn undo(change: &Change) -> io::Result<bool> {
             }
             Ok(true)
         }
-        Change::Removed {
+        DirectoryChange::Removed {
             path,
             saved: Some(saved),
         } if !path.exists() && path.parent().is_some_and(Path::exists) => {
             fs::hard_link(saved, path)?;
             Ok(true)
         }
-        Change::Created { .. } | Change::Renamed { .. } | Change::Removed { .. } => Ok(false),
+        DirectoryChange::Created { .. } | DirectoryChange::Renamed { .. } | DirectoryChange::Removed { .. } => Ok(false),
     }
 }
 

@@ -42,7 +42,7 @@ pub mod variable {
 
 /// The file operation at which a process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Call {
+pub enum FileCall {
     /// The creation of the file.
     Create,
     /// A sync of the file.
@@ -82,11 +82,11 @@ impl Power {
 
     /// Kills each writing process at its `number`th kill point, counting the points before and after each such call on
     /// a file whose name contains `part`. The setting lasts until the next cut of the whole directory.
-    pub fn die_at(&self, call: Call, part: &str, number: u64) -> io::Result<()> {
+    pub fn die_at(&self, call: FileCall, part: &str, number: u64) -> io::Result<()> {
         let name = match call {
-            Call::Create => "new",
-            Call::Sync => "sync",
-            Call::Remove => "gone",
+            FileCall::Create => "new",
+            FileCall::Sync => "sync",
+            FileCall::Remove => "gone",
         };
         let mut file = self.log.clone().into_os_string();
         file.push(".next");
@@ -116,7 +116,7 @@ impl Power {
     /// Applies a power loss to a directory. The processes that write to it must be dead.
     pub fn cut(&self, dir: &Path, loss: Loss, random: &mut random::Random) -> io::Result<Lost> {
         let dir = dir.canonicalize()?;
-        let notes = notes::Notes::parse(&fs::read_to_string(&self.log)?);
+        let notes = notes::SyncLog::parse(&fs::read_to_string(&self.log)?);
         let lost = cut::cut(&notes, &dir, loss, random)?;
         if dir == self.dir {
             self.forget()?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A change to a directory entry.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum DirectoryChange {
     /// A file or directory was created.
     Created { file: u64, path: PathBuf },
     /// A file was renamed. `saved` preserves the file that it replaced.
@@ -22,12 +22,12 @@ pub(crate) enum Change {
     },
 }
 
-impl Change {
+impl DirectoryChange {
     /// Returns the directory that must be synced to make the change durable.
     pub(crate) fn directory(&self) -> &Path {
         let path = match self {
-            Change::Created { path, .. } | Change::Removed { path, .. } => path,
-            Change::Renamed { to, .. } => to,
+            DirectoryChange::Created { path, .. } | DirectoryChange::Removed { path, .. } => path,
+            DirectoryChange::Renamed { to, .. } => to,
         };
         path.parent().expect("the path has a parent")
     }
@@ -35,13 +35,13 @@ impl Change {
 
 /// The parsed log. Files are identified by inode number.
 #[derive(Debug, Default)]
-pub(crate) struct Notes {
+pub(crate) struct SyncLog {
     /// The synced length of each file.
     pub(crate) synced: HashMap<u64, u64>,
     /// The log line of each directory's last sync.
     pub(crate) settled: HashMap<u64, usize>,
     /// The directory changes, with their log lines.
-    pub(crate) changes: Vec<(usize, Change)>,
+    pub(crate) changes: Vec<(usize, DirectoryChange)>,
 }
 
 /// Returns the log lines that mark a file as durable at exactly this length.
@@ -49,10 +49,10 @@ pub(crate) fn synced(file: u64, length: u64) -> String {
     format!("T\t{file}\t{length}\nS\t{file}\t{length}\n")
 }
 
-impl Notes {
+impl SyncLog {
     /// Parses the log. Its last line may be incomplete if the process died while writing it.
-    pub(crate) fn parse(text: &str) -> Notes {
-        let mut notes = Notes::default();
+    pub(crate) fn parse(text: &str) -> SyncLog {
+        let mut notes = SyncLog::default();
         let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
         for (at, line) in whole.lines().enumerate() {
             notes.line(at, line);
@@ -79,10 +79,10 @@ impl Notes {
                 let file = number(file);
                 self.synced.insert(file, 0);
                 let path = path.into();
-                self.changes.push((at, Change::Created { file, path }));
+                self.changes.push((at, DirectoryChange::Created { file, path }));
             }
             ["R", file, from, to, before] => {
-                let change = Change::Renamed {
+                let change = DirectoryChange::Renamed {
                     file: number(file),
                     from: from.into(),
                     to: to.into(),
@@ -92,7 +92,7 @@ impl Notes {
             }
             ["U", path, before] => {
                 let (path, saved) = (path.into(), saved(before));
-                self.changes.push((at, Change::Removed { path, saved }));
+                self.changes.push((at, DirectoryChange::Removed { path, saved }));
             }
             _ => panic!("malformed log line: {line}"),
         }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     fn on_disk(lines: &str) -> Option<u64> {
-        Notes::parse(lines).synced.get(&7).copied()
+        SyncLog::parse(lines).synced.get(&7).copied()
     }
 
     #[test]

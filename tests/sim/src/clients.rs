@@ -8,13 +8,13 @@ use caucus_api::shard::compare::Target;
 use caucus_api::shard::{Item, Record, Txn};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{TxnOp, TxnOpAnswer};
-use caucus_history::record::{Answered, ClientLog, Ended, elements};
+use caucus_history::record::{RecordedResponse, ClientLog, TxnCompletion, elements};
 use caucus_router::{IdempotencyKey, Outcome, Router, Transacted};
 use prost::Message as _;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::plan::Plan;
+use crate::plan::SimPlan;
 use crate::scene::{Scene, deadline, place, put};
 
 /// The number of operations in one visit to a directory.
@@ -70,11 +70,11 @@ pub(crate) fn shown(item: &Item) -> Value {
 }
 
 /// Returns a random register key.
-pub(crate) fn register(plan: &Plan, random: &mut fastrand::Rng) -> String {
+pub(crate) fn register(plan: &SimPlan, random: &mut fastrand::Rng) -> String {
     key(plan, random, 'r')
 }
 
-fn key(plan: &Plan, random: &mut fastrand::Rng, kind: char) -> String {
+fn key(plan: &SimPlan, random: &mut fastrand::Rng, kind: char) -> String {
     let directory = random.u64(0..plan.directories);
     key_in(directory, random, kind)
 }
@@ -201,12 +201,12 @@ impl Client {
         let begin = self
             .log
             .begin(recorder, compares, steps.clone(), name.clone());
-        let ended = self.ask(&txn, name.as_deref()).await;
+        let ended = self.send_txn(&txn, name.as_deref()).await;
         let ended = ended.map(|answer| answered(steps, &answer));
         self.log.end(&self.scene.recorder, begin, ended)?.rev
     }
 
-    async fn ask(&self, txn: &Txn, name: Option<&str>) -> Ended<Transacted> {
+    async fn send_txn(&self, txn: &Txn, name: Option<&str>) -> TxnCompletion<Transacted> {
         let mut unknown = None;
         for _ in 0..ATTEMPTS_MAX {
             let named = name.map(|name| idempotency_key(txn, name));
@@ -214,19 +214,19 @@ impl Client {
             match sent {
                 // The transaction was applied, but its read results are no longer available.
                 Ok(answer) if answer.done.forgotten => {
-                    return Ended::Unknown("the read results are no longer available".to_owned());
+                    return TxnCompletion::Unknown("the read results are no longer available".to_owned());
                 }
                 Ok(answer) => match &answer.done.problem {
-                    None => return Ended::Answer(answer),
-                    Some(problem) => return Ended::NotApplied(format!("{problem:?}")),
+                    None => return TxnCompletion::Answer(answer),
+                    Some(problem) => return TxnCompletion::NotApplied(format!("{problem:?}")),
                 },
                 Err(error) if error.outcome == Outcome::NotApplied => {
                     if unknown.is_none() {
-                        return Ended::NotApplied(error.to_string());
+                        return TxnCompletion::NotApplied(error.to_string());
                     }
                 }
                 Err(error) if error.outcome == Outcome::Read => {
-                    return Ended::NotApplied(error.to_string());
+                    return TxnCompletion::NotApplied(error.to_string());
                 }
                 Err(error) => unknown = Some(error.to_string()),
             }
@@ -236,12 +236,12 @@ impl Client {
                 break;
             }
         }
-        Ended::Unknown(unknown.unwrap_or_default())
+        TxnCompletion::Unknown(unknown.unwrap_or_default())
     }
 }
 
 /// Converts a transaction's response to the history format.
-fn answered(mut steps: Vec<Value>, answer: &Transacted) -> Answered {
+fn answered(mut steps: Vec<Value>, answer: &Transacted) -> RecordedResponse {
     let held = answer.done.path.first() == Some(&true);
     let mut mods = Vec::new();
     if held {
@@ -255,7 +255,7 @@ fn answered(mut steps: Vec<Value>, answer: &Transacted) -> Answered {
             mods.push(changed);
         }
     }
-    Answered {
+    RecordedResponse {
         revision: Some(answer.done.revision),
         at: place(answer.position),
         held: Some(held),

@@ -15,13 +15,13 @@ use bytes::Bytes;
 use caucus_engine::keys::{self, log_kind};
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Reader as _, Space};
-use caucus_node::{Error, Node, Parts, Settings, Surroundings};
+use caucus_node::{Error, Node, NodeParts, NodeSettings, NodeHooks};
 use caucus_router::Router;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::entropy;
-use crate::wire::{HostId, Wire};
+use crate::wire::{HostId, SimNetwork};
 
 /// The start time of every simulation, in ms of Unix time.
 const EPOCH_MS: u64 = 1_790_000_000_000;
@@ -30,7 +30,7 @@ const EPOCH_MS: u64 = 1_790_000_000_000;
 const FLUSH_BYTES: [usize; 3] = [8 << 10, 128 << 10, 8 << 20];
 
 /// The maximum distance of a corrupted record from the end of its log, in entries.
-const ENDS: usize = 30;
+const CORRUPT_TAIL_ENTRIES_MAX: usize = 30;
 
 /// The wall clock of the currently running host.
 static WALL_MS: AtomicU64 = AtomicU64::new(EPOCH_MS);
@@ -42,25 +42,25 @@ pub(crate) fn unix_ms() -> u64 {
 
 /// The handles that a process exposes while it is serving.
 #[derive(Clone)]
-pub(crate) struct Alive {
+pub(crate) struct ProcessHandles {
     pub(crate) router: Router,
     pub(crate) replicas: Arc<caucus_raft::Host>,
 }
 
 /// The node identity that a machine persists outside the engine.
 #[derive(Default)]
-struct Identity {
+struct PersistedNodeIdentity {
     node: Option<NonZeroU32>,
     cluster_id: Option<Bytes>,
 }
 
 /// Permanent disk damage, after which the node may exit or stop some of its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Damage {
+pub(crate) enum SimDiskDamage {
     /// The disk is empty.
     Wiped,
     /// Some data on the disk is corrupt.
-    Rotten,
+    Corrupt,
 }
 
 /// A workload that starts as soon as the process is serving.
@@ -68,16 +68,16 @@ pub(crate) type Program = Arc<dyn Fn(&Router) + Send + Sync>;
 
 pub(crate) struct Host {
     id: HostId,
-    wire: Wire,
-    settings: Settings,
+    wire: SimNetwork,
+    settings: NodeSettings,
     program: Program,
     runtime: Option<Runtime>,
     pub(crate) engine: MemoryEngine,
-    identity: Arc<Mutex<Identity>>,
+    identity: Arc<Mutex<PersistedNodeIdentity>>,
     storage_id: Bytes,
     /// The damage to the host's disk, if any.
-    damage: Option<Damage>,
-    alive: Arc<Mutex<Option<Alive>>>,
+    damage: Option<SimDiskDamage>,
+    alive: Arc<Mutex<Option<ProcessHandles>>>,
     /// The error with which the process exited, if any.
     ended: Arc<Mutex<Option<Error>>>,
     /// The maximum sync latency, in ms.
@@ -86,7 +86,7 @@ pub(crate) struct Host {
     random: fastrand::Rng,
     pub(crate) is_paused: bool,
     /// The time spent paused, by which the clock jumps on resume, in ms.
-    owed: u64,
+    paused_ms: u64,
     /// The clock rate, in thousandths of the world's rate.
     rate: u64,
     rest: u64,
@@ -97,8 +97,8 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(
         id: HostId,
-        wire: Wire,
-        settings: Settings,
+        wire: SimNetwork,
+        settings: NodeSettings,
         program: Program,
         (sync_max, rate, seed): (u64, u64, u64),
     ) -> Host {
@@ -111,7 +111,7 @@ impl Host {
             program,
             runtime: None,
             engine,
-            identity: Arc::new(Mutex::new(Identity {
+            identity: Arc::new(Mutex::new(PersistedNodeIdentity {
                 node: settings.node,
                 cluster_id: None,
             })),
@@ -124,7 +124,7 @@ impl Host {
             sync_due: None,
             random: fastrand::Rng::with_seed(seed),
             is_paused: false,
-            owed: 0,
+            paused_ms: 0,
             rate,
             rest: 0,
             wall_ahead: 0,
@@ -136,7 +136,7 @@ impl Host {
     }
 
     /// Returns the handles of the process while it is serving.
-    pub(crate) fn alive(&self) -> Option<Alive> {
+    pub(crate) fn alive(&self) -> Option<ProcessHandles> {
         self.alive
             .lock()
             .expect("the mutex is not poisoned")
@@ -147,15 +147,15 @@ impl Host {
     pub(crate) fn ended(&self) -> Option<String> {
         let ended = self.ended.lock().expect("the mutex is not poisoned");
         let had_to = |error: &&Error| match self.damage {
-            Some(Damage::Wiped) => matches!(error, Error::Refused(_)),
-            Some(Damage::Rotten) => matches!(error, Error::Host(_)),
+            Some(SimDiskDamage::Wiped) => matches!(error, Error::Refused(_)),
+            Some(SimDiskDamage::Corrupt) => matches!(error, Error::Host(_)),
             None => false,
         };
         let ended = ended.as_ref().filter(|error| !had_to(error));
         ended.map(ToString::to_string)
     }
 
-    pub(crate) fn damage(&self) -> Option<Damage> {
+    pub(crate) fn damage(&self) -> Option<SimDiskDamage> {
         self.damage
     }
 
@@ -164,12 +164,12 @@ impl Host {
         self.crash(true, 0);
         self.engine = self.engine.wipe();
         self.engine.hold_syncs();
-        *self.identity.lock().expect("the mutex is not poisoned") = Identity {
+        *self.identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
             node: self.settings.node,
             cluster_id: None,
         };
         self.storage_id = Bytes::from(format!("another of {:>5}", self.id));
-        self.damage = Some(Damage::Wiped);
+        self.damage = Some(SimDiskDamage::Wiped);
     }
 
     /// Corrupts one of the last records in a random subset of the logs.
@@ -189,10 +189,10 @@ impl Host {
             if random.bool() {
                 continue;
             }
-            let back = random.usize(0..ENDS).min(entries.len() - 1);
+            let back = random.usize(0..CORRUPT_TAIL_ENTRIES_MAX).min(entries.len() - 1);
             let key = &entries[entries.len() - 1 - back];
             assert!(self.engine.rot(Space::Log, key, random.u64(..)));
-            self.damage = Some(Damage::Rotten);
+            self.damage = Some(SimDiskDamage::Corrupt);
         }
     }
 
@@ -207,7 +207,7 @@ impl Host {
             false => self.engine.spoil(space, &key),
         };
         assert!(has_rotted, "the key that was just picked must exist");
-        self.damage = Some(Damage::Rotten);
+        self.damage = Some(SimDiskDamage::Corrupt);
     }
 
     /// Starts the process.
@@ -220,11 +220,11 @@ impl Host {
             .build();
         let runtime = runtime.expect("failed to build the runtime");
         *self.ended.lock().expect("the mutex is not poisoned") = None;
-        (self.owed, self.rest, self.is_paused) = (0, 0, false);
+        (self.paused_ms, self.rest, self.is_paused) = (0, 0, false);
         let net = self.wire.net(self.id);
         let identity = self.identity.lock().expect("the mutex is not poisoned");
-        let parts = Parts {
-            settings: Settings {
+        let parts = NodeParts {
+            settings: NodeSettings {
                 node: identity.node,
                 ..self.settings.clone()
             },
@@ -234,7 +234,7 @@ impl Host {
             storage_id: self.storage_id.clone(),
             listener: net.listen(),
             net: Arc::new(net),
-            surroundings: surroundings(),
+            hooks: hooks(),
             shutdown: CancellationToken::new(),
         };
         drop(identity);
@@ -274,7 +274,7 @@ impl Host {
     /// Runs the host for one step of the world.
     pub(crate) fn step(&mut self, now: u64, ms: u64) {
         if self.is_paused {
-            self.owed += ms;
+            self.paused_ms += ms;
             return;
         }
         let Some(runtime) = &self.runtime else { return };
@@ -286,12 +286,12 @@ impl Host {
             Ordering::Relaxed,
         );
         let is_synced = self.sync_due.is_some_and(|due| due <= now);
-        let owed = Duration::from_millis(std::mem::take(&mut self.owed));
+        let paused_ms = Duration::from_millis(std::mem::take(&mut self.paused_ms));
         let span = tracing::info_span!("host", id = self.id, now);
         let _entered = span.enter();
         runtime.block_on(async {
-            if !owed.is_zero() {
-                tokio::time::advance(owed).await;
+            if !paused_ms.is_zero() {
+                tokio::time::advance(paused_ms).await;
             }
             self.wire.enter();
             if is_synced {
@@ -316,20 +316,20 @@ fn is_entry(key: &[u8]) -> bool {
 
 /// The main function of a simulated process.
 async fn live(
-    parts: Parts,
-    identity: &Mutex<Identity>,
-    alive: &Mutex<Option<Alive>>,
+    parts: NodeParts,
+    identity: &Mutex<PersistedNodeIdentity>,
+    alive: &Mutex<Option<ProcessHandles>>,
     program: &Program,
 ) -> Result<(), Error> {
     let node = Node::start(parts).await?;
     let (number, cluster_id) = node.register().await?;
-    *identity.lock().expect("the mutex is not poisoned") = Identity {
+    *identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
         node: NonZeroU32::new(number.0),
         cluster_id: Some(cluster_id),
     };
     let serving = node.serve(number)?;
     program(&serving.router);
-    *alive.lock().expect("the mutex is not poisoned") = Some(Alive {
+    *alive.lock().expect("the mutex is not poisoned") = Some(ProcessHandles {
         router: serving.router.clone(),
         replicas: node.host().clone(),
     });
@@ -339,8 +339,8 @@ async fn live(
     Ok(())
 }
 
-fn surroundings() -> Surroundings {
-    Surroundings {
+fn hooks() -> NodeHooks {
+    NodeHooks {
         random: Arc::new(|bytes| {
             entropy::fill(bytes);
             Ok(())

@@ -2,29 +2,29 @@
 
 use caucus_planted::{self as planted, Bug};
 
-use crate::plan::Kind;
+use crate::plan::SimFaultKind;
 
 /// The bugs that require a fault that not every run has.
-const NEEDS: &[(Bug, Kind)] = &[
-    (planted::RECORD_NOT_CHECKED, Kind::Rot),
-    (planted::TRANSFER_TO_ONE_BEHIND, Kind::HandOver),
-    (planted::VOTER_BEFORE_CAUGHT_UP, Kind::MoveReplica),
-    (planted::WIPED_BY_OLD_MAP, Kind::MoveReplica),
-    (planted::REPLICA_BORN_TWICE, Kind::MoveReplica),
-    (planted::PLACEMENT_ID_IS_NODE_ID, Kind::MoveReplica),
-    (planted::LEFT_NOT_TOLD, Kind::MoveVnodes),
-    (planted::RING_KEPT_AT_TAKE, Kind::MoveVnodes),
-    (planted::HOME_LEAVES_KEYS, Kind::MoveVnodes),
-    (planted::TAKE_WITHOUT_NEW_REVISION, Kind::MoveVnodes),
-    (planted::RULE_BEFORE_CLOSED, Kind::SetRule),
-    (planted::PARTS_BY_OTHER_RULES, Kind::SetRule),
-    (planted::PARTS_BY_OTHER_RULES, Kind::SlowDisk),
-    (planted::BACKED_BY_TOO_FEW, Kind::Split),
-    (planted::BACKED_IN_ANY_TERM, Kind::LateNews),
-    (planted::DECISION_FORGOTTEN_EARLY, Kind::NoMajority),
-    (planted::TOLD_BEFORE_DECIDED, Kind::NoMajority),
-    (planted::KEEPALIVE_NOT_CONFIRMED, Kind::Deposed),
-    (planted::GRANTED_ABOVE_CEILING, Kind::YoungLeader),
+const NEEDS: &[(Bug, SimFaultKind)] = &[
+    (planted::RECORD_NOT_CHECKED, SimFaultKind::Rot),
+    (planted::TRANSFER_TO_ONE_BEHIND, SimFaultKind::TransferLeadership),
+    (planted::VOTER_BEFORE_CAUGHT_UP, SimFaultKind::MoveReplica),
+    (planted::WIPED_BY_OLD_MAP, SimFaultKind::MoveReplica),
+    (planted::REPLICA_BORN_TWICE, SimFaultKind::MoveReplica),
+    (planted::PLACEMENT_ID_IS_NODE_ID, SimFaultKind::MoveReplica),
+    (planted::LEFT_NOT_TOLD, SimFaultKind::MoveVnodes),
+    (planted::RING_KEPT_AT_TAKE, SimFaultKind::MoveVnodes),
+    (planted::HOME_LEAVES_KEYS, SimFaultKind::MoveVnodes),
+    (planted::TAKE_WITHOUT_NEW_REVISION, SimFaultKind::MoveVnodes),
+    (planted::RULE_BEFORE_CLOSED, SimFaultKind::SetRule),
+    (planted::PARTS_BY_OTHER_RULES, SimFaultKind::SetRule),
+    (planted::PARTS_BY_OTHER_RULES, SimFaultKind::SlowDisk),
+    (planted::BACKED_BY_TOO_FEW, SimFaultKind::Split),
+    (planted::BACKED_IN_ANY_TERM, SimFaultKind::LateNews),
+    (planted::DECISION_FORGOTTEN_EARLY, SimFaultKind::NoMajority),
+    (planted::TOLD_BEFORE_DECIDED, SimFaultKind::NoMajority),
+    (planted::KEEPALIVE_NOT_CONFIRMED, SimFaultKind::Deposed),
+    (planted::GRANTED_ABOVE_CEILING, SimFaultKind::YoungLeader),
 ];
 
 /// The bugs that no simulation has exposed, each with the test that covers it instead.
@@ -35,13 +35,13 @@ const ELSEWHERE: &[(Bug, &str)] = &[
 ];
 
 /// Returns the faults to include in every run that searches for this bug.
-pub(crate) fn faults_for(name: &str) -> impl Iterator<Item = Kind> {
+pub(crate) fn faults_for(name: &str) -> impl Iterator<Item = SimFaultKind> {
     let own = NEEDS.iter().filter(move |(bug, _)| bug.name == name);
     own.map(|(_, kind)| *kind)
 }
 
 /// Returns the test that covers this bug, if the simulator does not.
-pub(crate) fn left_to(name: &str) -> Option<&'static str> {
+pub(crate) fn covered_by(name: &str) -> Option<&'static str> {
     let own = ELSEWHERE.iter().find(|(bug, _)| bug.name == name);
     own.map(|(_, guard)| *guard)
 }

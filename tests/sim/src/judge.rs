@@ -19,9 +19,9 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::clients::{Client, shown};
-use crate::host::Alive;
+use crate::host::ProcessHandles;
 use crate::scene::{Scene, deadline};
-use crate::world::World;
+use crate::world::SimWorld;
 
 /// The records of a replica's state, without the storage id prefix.
 type Content = BTreeMap<Bytes, Bytes>;
@@ -31,15 +31,15 @@ const AFTER: u64 = 15_000;
 /// The timeout for each convergence check, in ms.
 const LIMIT: u64 = 120_000;
 /// The interval between convergence checks, in ms.
-const LOOK_EVERY: u64 = 1_000;
+const CHECK_INTERVAL: u64 = 1_000;
 
 /// Runs the final checks once all faults are healed.
-pub(crate) fn end(world: &mut World) {
+pub(crate) fn end(world: &mut SimWorld) {
     let end = world.now + AFTER;
     world.wait(AFTER + 1, |world| world.now >= end);
     world.scene.recorder.end();
     let front = world.fronts().start;
-    let alive = |world: &World| world.hosts[front].alive();
+    let alive = |world: &SimWorld| world.hosts[front].alive();
     if !world.wait(LIMIT, |world| alive(world).is_some()) {
         return world.fail("a router did not reconnect to its cluster");
     }
@@ -48,7 +48,7 @@ pub(crate) fn end(world: &mut World) {
         .router;
     let scene = world.scene.clone();
     world.hosts[front].spawn(close(scene, router));
-    let is_closed = |world: &World| world.scene.until.load(Ordering::Relaxed) > 0;
+    let is_closed = |world: &SimWorld| world.scene.until.load(Ordering::Relaxed) > 0;
     if !world.wait(LIMIT, is_closed) {
         let standing = standing(world);
         return world.fail(format!(
@@ -56,7 +56,7 @@ pub(crate) fn end(world: &mut World) {
         ));
     }
     let watches = world.watches;
-    let arrived = |world: &World| world.scene.arrived.load(Ordering::Relaxed) >= watches;
+    let arrived = |world: &SimWorld| world.scene.arrived.load(Ordering::Relaxed) >= watches;
     if !world.wait(LIMIT, arrived) {
         world.fail("a watch did not reach the last revision");
     }
@@ -65,12 +65,12 @@ pub(crate) fn end(world: &mut World) {
         if world.now >= end {
             return world.fail(format!("the replicas did not converge: {why}"));
         }
-        world.wait(LOOK_EVERY, |_| false);
+        world.wait(CHECK_INTERVAL, |_| false);
     }
 }
 
 /// Returns a description of every replica's status.
-fn standing(world: &mut World) -> String {
+fn standing(world: &mut SimWorld) -> String {
     let said = Arc::new(Mutex::new(Vec::new()));
     for host in world.nodes() {
         let Some(alive) = world.hosts[host].alive() else {
@@ -93,7 +93,7 @@ fn standing(world: &mut World) -> String {
             });
         }
     }
-    world.wait(10 * LOOK_EVERY, |_| false);
+    world.wait(10 * CHECK_INTERVAL, |_| false);
     let said = said.lock().expect("the mutex is not poisoned");
     said.join("; ")
 }
@@ -131,7 +131,7 @@ async fn close(scene: Arc<Scene>, router: Router) {
 }
 
 /// Describes the first difference between the replicas of a group, or returns `None` if all are identical.
-fn differences(world: &World) -> Option<String> {
+fn differences(world: &SimWorld) -> Option<String> {
     let mut states: BTreeMap<u32, (usize, u64, Content)> = BTreeMap::new();
     for host in world.nodes() {
         // A damaged host may have lost its node or some replicas, but the remaining replicas must match the others.
@@ -143,7 +143,7 @@ fn differences(world: &World) -> Option<String> {
             }
         };
         for (group, replica) in alive.replicas.stored() {
-            match standing_of(&alive, (group, replica)) {
+            match replica_state(&alive, (group, replica)) {
                 Ok(Some((applied, content))) => {
                     let Some((other, at, first)) = states.get(&group) else {
                         states.insert(group, (host, applied, content));
@@ -172,8 +172,8 @@ fn differences(world: &World) -> Option<String> {
 
 /// Returns a replica's applied index and state, or `None` if the state is unreadable. Fails with the reason if the
 /// replica is not running.
-fn standing_of(
-    alive: &Alive,
+fn replica_state(
+    alive: &ProcessHandles,
     (group, replica): (u32, u64),
 ) -> Result<Option<(u64, Content)>, String> {
     let running = alive.replicas.group(group, replica);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::wire::HostId;
-use crate::world::World;
+use crate::world::SimWorld;
 
 /// The sampling interval, in ms. A leader stays in office for longer than this.
-const LOOK_EVERY: u64 = 20;
+const CHECK_INTERVAL: u64 = 20;
 
 /// The leaders observed so far.
 #[derive(Debug, Default)]
@@ -25,11 +25,11 @@ impl Leaders {
     }
 
     /// Samples all replicas and returns the violations.
-    pub(crate) fn look(&mut self, world: &World) -> Vec<String> {
+    pub(crate) fn look(&mut self, world: &SimWorld) -> Vec<String> {
         if world.now < self.next {
             return Vec::new();
         }
-        self.next = world.now + LOOK_EVERY;
+        self.next = world.now + CHECK_INTERVAL;
         let mut wrong = Vec::new();
         for host in world.nodes() {
             let Some(alive) = world.hosts[host].alive() else {

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Frontend, Roster};
+use caucus_access::{Frontend, AuthCache};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::history::Type;
-use caucus_recipes::locks::{self, Ask, Kind};
+use caucus_recipes::locks::{self, AcquireOptions, LockKind};
 use caucus_router::Router;
 
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ const LOCK: &str = "proof";
 const TTL: u64 = 3;
 
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
-    let frontend = Frontend::new(router.clone(), Roster::without_users(), None);
+    let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
     let seed = scene.plan.seed.rotate_left(17) ^ number;
     let mut random = fastrand::Rng::with_seed(seed);
     while !scene.recorder.is_over() {
@@ -42,8 +42,8 @@ async fn turn(
     scene
         .recorder
         .say(Type::Invoke, &by, "lock", lock(&Value::Null));
-    let ask = Ask {
-        kind: Kind::Mutex,
+    let ask = AcquireOptions {
+        kind: LockKind::Mutex,
         ttl_s: TTL,
         delay_s: 0,
         wait: Duration::from_secs(2),

@@ -10,7 +10,7 @@
 //! sockets, disks, clocks and randomness are simulated. The same seed produces the same trace, byte for byte, so the
 //! seed reproduces any failure.
 
-mod aimed;
+mod targeted;
 mod clients;
 mod entropy;
 mod host;
@@ -25,7 +25,7 @@ mod plain;
 mod plan;
 mod rules;
 mod run;
-mod savers;
+mod backups;
 mod scene;
 mod socket;
 mod takers;
@@ -77,8 +77,8 @@ struct Args {
     #[arg(long, value_name = "NAME")]
     planted: Option<String>,
     /// Fault kinds to include in every run, in addition to those that the seed selects; useful for rare faults
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = plan::Kind::named)]
-    with: Vec<plan::Kind>,
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = plan::SimFaultKind::named)]
+    with: Vec<plan::SimFaultKind>,
     /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
@@ -114,7 +114,7 @@ fn main() -> ExitCode {
     if args.planted.is_some() {
         return unknown_bug();
     }
-    let report = run::run(run::Order {
+    let report = run::run(run::RunOptions {
         seed,
         #[cfg(feature = "planted")]
         planted,

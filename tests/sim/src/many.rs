@@ -20,10 +20,10 @@ use crate::{Args, hunts};
 const LIMIT: Duration = Duration::from_secs(300);
 /// The unit in which Linux reports a process's CPU time.
 const TICK: Duration = Duration::from_millis(10);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
-struct Sum {
+struct SeedSummary {
     seeds: u64,
     last: u64,
     seconds: u64,
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &Args) -> ExitCode {
         None => plain(args, first),
         Some("all") => {
             let names = caucus_planted::ALL.map(|bug| bug.name);
-            let found = names.map(|name| match hunts::left_to(name) {
+            let found = names.map(|name| match hunts::covered_by(name) {
                 Some(guard) => {
                     println!("| {name} | not searched | {guard} |");
                     true
@@ -89,7 +89,7 @@ fn hunt(args: &Args, name: &str, first: u64) -> bool {
     match sum.failed.first_key_value() {
         Some((seed, wrong)) => {
             let wrong: String = wrong.chars().take(160).collect();
-            let mut without = Sum::default();
+            let mut without = SeedSummary::default();
             without.add(*seed, &one(args, Some(name), false, *seed));
             match without.failed.get(seed) {
                 Some(wrong) => {
@@ -107,7 +107,7 @@ fn hunt(args: &Args, name: &str, first: u64) -> bool {
 }
 
 /// Runs all seeds, or stops at the first failure if a bug is planted.
-fn all(args: &Args, planted: Option<&str>, first: u64) -> Sum {
+fn all(args: &Args, planted: Option<&str>, first: u64) -> SeedSummary {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = args.jobs.unwrap_or(cores).max(1);
     let next = AtomicU64::new(first);
@@ -117,7 +117,7 @@ fn all(args: &Args, planted: Option<&str>, first: u64) -> Sum {
         args.seconds
             .is_some_and(|most| begun.elapsed().as_secs() >= most)
     };
-    let sum = Mutex::new(Sum::default());
+    let sum = Mutex::new(SeedSummary::default());
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
@@ -168,7 +168,7 @@ fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value,
         if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
             break status;
         }
-        let now = work_of(child.id()).unwrap_or(worked);
+        let now = cpu_time(child.id()).unwrap_or(worked);
         if now > worked {
             (worked, since) = (now, Instant::now());
         }
@@ -181,7 +181,7 @@ fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value,
                 worked.as_secs()
             ));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_INTERVAL);
     };
     let mut text = String::new();
     let mut output = child.stdout.take().expect("stdout is piped");
@@ -192,7 +192,7 @@ fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value,
 }
 
 /// Returns the CPU time of a process, or `None` if the process does not exist.
-fn work_of(process: u32) -> Option<Duration> {
+fn cpu_time(process: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The parenthesized name may contain spaces. The user and system times follow 11 fields after it.
     let (_, fields) = stat.rsplit_once(')')?;
@@ -200,7 +200,7 @@ fn work_of(process: u32) -> Option<Duration> {
     Some(TICK * (ticks.next()?.ok()? + ticks.next()?.ok()?))
 }
 
-impl Sum {
+impl SeedSummary {
     fn add(&mut self, seed: u64, report: &Result<Value, String>) {
         self.seeds += 1;
         self.last = self.last.max(seed);

@@ -15,13 +15,13 @@ use caucus_raft::{Host, TransferError};
 use caucus_ring::{ClusterMap, Group, GroupId, NodeId, Revision};
 use serde_json::json;
 
-use crate::aimed::{Aim, around};
-use crate::plan::Kind;
+use crate::targeted::{FaultTarget, around};
+use crate::plan::SimFaultKind;
 use crate::rules::set_rule;
-use crate::savers;
+use crate::backups;
 use crate::scene::deadline;
-use crate::wire::{HostId, Weather};
-use crate::world::World;
+use crate::wire::{HostId, LinkConditions};
+use crate::world::SimWorld;
 
 /// The maximum wall clock jump, in ms. It exceeds the one-hour retention of idempotency keys, which must not be
 /// affected.
@@ -34,7 +34,7 @@ const GROUPS_MAX: usize = 8;
 const VOTES_WITHIN: Duration = Duration::from_secs(2);
 
 /// The maximum number of concurrent faults.
-const AT_ONCE: usize = 2;
+const CONCURRENT_FAULTS_MAX: usize = 2;
 
 /// The maximum sync latency of a slow disk, in ms.
 pub(crate) const SLOW_MAX: u64 = 1500;
@@ -46,26 +46,26 @@ pub(crate) type Cut = (HostId, HostId);
 
 /// A fault that is in progress.
 pub(crate) struct Active {
-    pub(crate) kind: Kind,
+    pub(crate) kind: SimFaultKind,
     pub(crate) until: u64,
     /// The hosts that the fault has stopped, paused or slowed.
     pub(crate) hosts: Vec<HostId>,
     cuts: Vec<Cut>,
-    pub(crate) aim: Option<Aim>,
-    next: Option<(u64, Next)>,
+    pub(crate) aim: Option<FaultTarget>,
+    next: Option<(u64, FaultStage)>,
 }
 
 /// The second stage of a fault, which starts after a delay.
-pub(crate) enum Next {
+pub(crate) enum FaultStage {
     /// The fault's partitions take effect.
     Cut,
     /// The leader of this group on this host transfers its leadership.
-    HandOver(HostId, u32),
+    TransferLeadership(HostId, u32),
 }
 
 /// A fault that has just started.
 #[derive(Default)]
-pub(crate) struct Begun {
+pub(crate) struct StartedFault {
     /// The hosts that the fault has stopped, paused or slowed.
     pub(crate) hosts: Vec<HostId>,
     pub(crate) cuts: Vec<Cut>,
@@ -73,9 +73,9 @@ pub(crate) struct Begun {
     pub(crate) lasts: Option<u64>,
     /// The partitions that outlast the fault for a while.
     pub(crate) apart: Vec<Cut>,
-    pub(crate) aim: Option<Aim>,
+    pub(crate) aim: Option<FaultTarget>,
     /// The second stage and its delay in ms.
-    pub(crate) next: Option<(u64, Next)>,
+    pub(crate) next: Option<(u64, FaultStage)>,
 }
 
 pub(crate) struct Nemesis {
@@ -94,9 +94,9 @@ impl Nemesis {
     }
 
     /// Starts, advances and ends faults. Must be called once per step.
-    pub(crate) fn act(&mut self, world: &mut World) {
-        self.take_aim(world);
-        self.go_on(world);
+    pub(crate) fn act(&mut self, world: &mut SimWorld) {
+        self.acquire_targets(world);
+        self.start_due_stages(world);
         while let Some(at) = self
             .active
             .iter()
@@ -105,7 +105,7 @@ impl Nemesis {
             let fault = self.active.remove(at);
             end(world, &fault, &mut self.random);
         }
-        if world.now < self.next || self.active.len() >= AT_ONCE {
+        if world.now < self.next || self.active.len() >= CONCURRENT_FAULTS_MAX {
             return;
         }
         self.next = world.now + self.random.u64(200..=world.plan.gap_max);
@@ -120,7 +120,7 @@ impl Nemesis {
         say(world, kind, "begin", &begun.hosts);
         if !begun.apart.is_empty() {
             self.active.push(Active {
-                kind: Kind::CutPair,
+                kind: SimFaultKind::CutPair,
                 until: world.now + lasts + VOTED_MAX,
                 hosts: Vec::new(),
                 cuts: begun.apart,
@@ -136,19 +136,19 @@ impl Nemesis {
             aim: begun.aim,
             next: begun.next.map(|(after, next)| (world.now + after, next)),
         };
-        match fault.is_over_at_once() {
+        match fault.is_instantaneous() {
             true => end(world, &fault, &mut self.random),
             false => self.active.push(fault),
         }
     }
 
     /// Starts the second stage of each fault for which it is due.
-    fn go_on(&mut self, world: &World) {
+    fn start_due_stages(&mut self, world: &SimWorld) {
         for fault in &mut self.active {
-            let is_due = |next: &mut (u64, Next)| next.0 <= world.now;
+            let is_due = |next: &mut (u64, FaultStage)| next.0 <= world.now;
             match fault.next.take_if(is_due) {
-                Some((_, Next::Cut)) => world.wire.cut_all(&fault.cuts),
-                Some((_, Next::HandOver(host, group))) => {
+                Some((_, FaultStage::Cut)) => world.wire.cut_all(&fault.cuts),
+                Some((_, FaultStage::TransferLeadership(host, group))) => {
                     let to = self.random.usize(0..3);
                     hand_over(world, host, (to, false), Some(group));
                 }
@@ -158,14 +158,14 @@ impl Nemesis {
     }
 
     /// Ends all faults.
-    pub(crate) fn heal(&mut self, world: &mut World) {
+    pub(crate) fn heal(&mut self, world: &mut SimWorld) {
         for fault in std::mem::take(&mut self.active) {
             end(world, &fault, &mut self.random);
         }
     }
 
     /// Picks a running host that has no active fault.
-    pub(crate) fn host(&mut self, world: &World, among: std::ops::Range<HostId>) -> Option<HostId> {
+    pub(crate) fn host(&mut self, world: &SimWorld, among: std::ops::Range<HostId>) -> Option<HostId> {
         let busy: BTreeSet<HostId> = self.active.iter().flat_map(|f| f.hosts.clone()).collect();
         let free: Vec<HostId> = among
             .filter(|host| !busy.contains(host) && world.hosts[*host].is_up())
@@ -174,101 +174,101 @@ impl Nemesis {
     }
 
     /// Starts a fault. Returns `None` if it is not possible in the current state.
-    fn begin(&mut self, kind: Kind, world: &mut World) -> Option<Begun> {
-        let will_rot = self.active.iter().any(|fault| fault.kind == Kind::Rot);
+    fn begin(&mut self, kind: SimFaultKind, world: &mut SimWorld) -> Option<StartedFault> {
+        let will_rot = self.active.iter().any(|fault| fault.kind == SimFaultKind::Rot);
         match kind {
-            Kind::LostVotes => self.split_votes(world),
-            Kind::YoungLeader => self.unseat(world),
-            Kind::Deposed => self.depose(world),
-            Kind::NoMajority => self.sever(world),
-            Kind::LateNews => self.keep_in_the_dark(world),
-            Kind::Split => self.split(world),
-            Kind::Wipe | Kind::Rot if will_rot || !may_damage(world) => None,
-            Kind::Rot => self.leave_behind(world),
+            SimFaultKind::LostVotes => self.split_votes(world),
+            SimFaultKind::YoungLeader => self.unseat(world),
+            SimFaultKind::Deposed => self.depose(world),
+            SimFaultKind::NoMajority => self.sever(world),
+            SimFaultKind::LateNews => self.delay_leader_and_transfer(world),
+            SimFaultKind::Split => self.split(world),
+            SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
+            SimFaultKind::Rot => self.leave_behind(world),
             _ => self.strike(kind, world),
         }
     }
 
     /// Starts a fault that can hit any host.
-    fn strike(&mut self, kind: Kind, world: &mut World) -> Option<Begun> {
+    fn strike(&mut self, kind: SimFaultKind, world: &mut SimWorld) -> Option<StartedFault> {
         let (nodes, fronts) = (world.nodes(), world.fronts());
         let all = 0..world.hosts.len();
         let mut cuts = Vec::new();
         let host = match kind {
-            kind if kind == Kind::RouterKill || kind.is_asked_for() => self.host(world, fronts)?,
+            kind if kind == SimFaultKind::RouterKill || kind.is_operator_request() => self.host(world, fronts)?,
             _ => self.host(world, nodes.clone())?,
         };
         let mut hosts = vec![host];
         let random = &mut self.random;
         match kind {
-            Kind::Kill | Kind::RouterKill => world.hosts[host].crash(false, u64::MAX),
-            Kind::PowerLoss => lose_power(world, host, random),
-            Kind::Blackout => {
+            SimFaultKind::Kill | SimFaultKind::RouterKill => world.hosts[host].crash(false, u64::MAX),
+            SimFaultKind::PowerLoss => lose_power(world, host, random),
+            SimFaultKind::Blackout => {
                 hosts = nodes.filter(|host| world.hosts[*host].is_up()).collect();
                 for host in &hosts {
                     lose_power(world, *host, random);
                 }
             }
-            Kind::Pause => world.hosts[host].is_paused = true,
-            Kind::CutOneWay | Kind::CutPair => {
+            SimFaultKind::Pause => world.hosts[host].is_paused = true,
+            SimFaultKind::CutOneWay | SimFaultKind::CutPair => {
                 let other = random.usize(all);
                 cuts.push((host, other));
-                if kind == Kind::CutPair {
+                if kind == SimFaultKind::CutPair {
                     cuts.push((other, host));
                 }
                 cuts.retain(|(from, to)| from != to);
             }
-            Kind::Isolate => {
+            SimFaultKind::Isolate => {
                 let others = if random.bool() { all } else { nodes };
                 cuts.extend(around(host, others));
             }
-            Kind::Storm => {
+            SimFaultKind::Storm => {
                 hosts.clear();
                 storm(world, random);
             }
-            Kind::Reset => world.wire.reset(host, random.usize(all)),
-            Kind::SlowDisk => world.hosts[host].sync_max = random.u64(50..SLOW_MAX),
-            Kind::FullDisk => {
+            SimFaultKind::Reset => world.wire.reset(host, random.usize(all)),
+            SimFaultKind::SlowDisk => world.hosts[host].sync_max = random.u64(50..SLOW_MAX),
+            SimFaultKind::FullDisk => {
                 let space = [SpaceState::Low, SpaceState::Full];
                 world.hosts[host]
                     .engine
                     .set_space(space[random.usize(0..2)]);
             }
-            Kind::FailedSync => fail_sync(world, host),
-            Kind::WallJump => {
+            SimFaultKind::FailedSync => fail_sync(world, host),
+            SimFaultKind::WallJump => {
                 world.hosts[host].wall_ahead = random.i64(-WALL_JUMP_MAX..WALL_JUMP_MAX)
             }
-            Kind::HandOver => hand_over(world, host, (random.usize(0..3), random.bool()), None),
-            Kind::Compact => compact(world, host, random.u64(0..300)),
-            Kind::MoveReplica => operate(world, host, random.fork()),
-            Kind::MoveVnodes => move_vnodes(world, host, random.fork()),
-            Kind::SetRule => set_rule(world, host, random.fork()),
-            Kind::BackUp => back_up(world, host, random.fork()),
-            Kind::Wipe => world.hosts[host].wipe(),
-            Kind::Rot
-            | Kind::LostVotes
-            | Kind::YoungLeader
-            | Kind::Deposed
-            | Kind::NoMajority
-            | Kind::Split
-            | Kind::LateNews => unreachable!("targeted faults are started by `begin`"),
+            SimFaultKind::TransferLeadership => hand_over(world, host, (random.usize(0..3), random.bool()), None),
+            SimFaultKind::Compact => compact(world, host, random.u64(0..300)),
+            SimFaultKind::MoveReplica => operate(world, host, random.fork()),
+            SimFaultKind::MoveVnodes => move_vnodes(world, host, random.fork()),
+            SimFaultKind::SetRule => set_rule(world, host, random.fork()),
+            SimFaultKind::BackUp => back_up(world, host, random.fork()),
+            SimFaultKind::Wipe => world.hosts[host].wipe(),
+            SimFaultKind::Rot
+            | SimFaultKind::LostVotes
+            | SimFaultKind::YoungLeader
+            | SimFaultKind::Deposed
+            | SimFaultKind::NoMajority
+            | SimFaultKind::Split
+            | SimFaultKind::LateNews => unreachable!("targeted faults are started by `begin`"),
         }
         world.wire.cut_all(&cuts);
-        Some(Begun {
+        Some(StartedFault {
             hosts,
             cuts,
-            ..Begun::default()
+            ..StartedFault::default()
         })
     }
 }
 
 impl Active {
-    fn is_over_at_once(&self) -> bool {
-        matches!(self.kind, Kind::Reset | Kind::HandOver) || self.kind.is_asked_for()
+    fn is_instantaneous(&self) -> bool {
+        matches!(self.kind, SimFaultKind::Reset | SimFaultKind::TransferLeadership) || self.kind.is_operator_request()
     }
 }
 
-fn say(world: &World, kind: Kind, step: &str, hosts: &[HostId]) {
+fn say(world: &SimWorld, kind: SimFaultKind, step: &str, hosts: &[HostId]) {
     let what = json!({"step": step, "hosts": hosts});
     world
         .trace
@@ -279,99 +279,99 @@ fn say(world: &World, kind: Kind, step: &str, hosts: &[HostId]) {
         .say(Type::Info, "nemesis", kind.name(), what);
 }
 
-fn end(world: &mut World, fault: &Active, random: &mut fastrand::Rng) {
+fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
     let heal = |(from, to): &Cut| world.wire.heal(*from, *to);
     fault.cuts.iter().for_each(heal);
-    if fault.kind == Kind::Rot {
+    if fault.kind == SimFaultKind::Rot {
         // The second host is the lagging one.
         rot(world, fault.hosts[0], random);
     }
     for host in fault.hosts.iter().copied() {
         let is_up = world.hosts[host].is_up();
         match fault.kind {
-            Kind::Kill
-            | Kind::RouterKill
-            | Kind::PowerLoss
-            | Kind::Blackout
-            | Kind::Wipe
-            | Kind::Rot => {
+            SimFaultKind::Kill
+            | SimFaultKind::RouterKill
+            | SimFaultKind::PowerLoss
+            | SimFaultKind::Blackout
+            | SimFaultKind::Wipe
+            | SimFaultKind::Rot => {
                 // Another fault may have restarted the host already.
                 if !is_up {
                     world.hosts[host].boot();
                 }
             }
-            Kind::Pause | Kind::Deposed => world.hosts[host].is_paused = false,
-            Kind::SlowDisk => world.hosts[host].sync_max = world.plan.sync_max,
-            Kind::NoMajority => {
+            SimFaultKind::Pause | SimFaultKind::Deposed => world.hosts[host].is_paused = false,
+            SimFaultKind::SlowDisk => world.hosts[host].sync_max = world.plan.sync_max,
+            SimFaultKind::NoMajority => {
                 world.hosts[host].sync_max = world.plan.sync_max;
                 // Without a restart, the delayed messages would arrive now and complete the half-finished transactions.
                 if is_up && random.bool() {
                     world.hosts[host].restart(false, u64::MAX);
                 }
             }
-            Kind::FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
-            Kind::FailedSync => {
+            SimFaultKind::FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
+            SimFaultKind::FailedSync => {
                 // After a failed sync, any part of the unsynced data may be on disk.
                 let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
                 if is_up {
                     world.hosts[host].restart(false, keep);
                 }
             }
-            Kind::WallJump => world.hosts[host].wall_ahead = 0,
-            Kind::YoungLeader => {
+            SimFaultKind::WallJump => world.hosts[host].wall_ahead = 0,
+            SimFaultKind::YoungLeader => {
                 world.hosts[host].sync_max = world.plan.sync_max;
                 if is_up && fault.aim.as_ref().is_some_and(|aim| aim.is_at(host)) {
                     world.hosts[host].restart(true, 0);
                 }
             }
-            Kind::LostVotes => {
+            SimFaultKind::LostVotes => {
                 world.hosts[host].sync_max = world.plan.sync_max;
-                begin_anew(world, host);
+                power_cycle(world, host);
             }
-            Kind::CutOneWay
-            | Kind::CutPair
-            | Kind::Isolate
-            | Kind::LateNews
-            | Kind::Split
-            | Kind::Storm
-            | Kind::Reset
-            | Kind::HandOver
-            | Kind::Compact
-            | Kind::MoveReplica
-            | Kind::MoveVnodes
-            | Kind::SetRule
-            | Kind::BackUp => {}
+            SimFaultKind::CutOneWay
+            | SimFaultKind::CutPair
+            | SimFaultKind::Isolate
+            | SimFaultKind::LateNews
+            | SimFaultKind::Split
+            | SimFaultKind::Storm
+            | SimFaultKind::Reset
+            | SimFaultKind::TransferLeadership
+            | SimFaultKind::Compact
+            | SimFaultKind::MoveReplica
+            | SimFaultKind::MoveVnodes
+            | SimFaultKind::SetRule
+            | SimFaultKind::BackUp => {}
         }
     }
-    if fault.kind == Kind::Storm {
-        world.wire.set_weather(world.plan.weather);
+    if fault.kind == SimFaultKind::Storm {
+        world.wire.set_link_conditions(world.plan.link_conditions);
     }
     say(world, fault.kind, "end", &fault.hosts);
 }
 
-fn begin_anew(world: &mut World, host: HostId) {
+fn power_cycle(world: &mut SimWorld, host: HostId) {
     if world.hosts[host].is_up() {
         world.hosts[host].crash(true, 0);
     }
     world.hosts[host].boot();
 }
 
-fn storm(world: &World, random: &mut fastrand::Rng) {
-    let calm = world.plan.weather;
-    world.wire.set_weather(Weather {
+fn storm(world: &SimWorld, random: &mut fastrand::Rng) {
+    let calm = world.plan.link_conditions;
+    world.wire.set_link_conditions(LinkConditions {
         delay_min: calm.delay_min,
         delay_max: calm.delay_max * random.u64(5..20),
         loss: random.u64(5..120),
     });
 }
 
-fn fail_sync(world: &World, host: HostId) {
+fn fail_sync(world: &SimWorld, host: HostId) {
     let context = "simulated".to_owned();
     let engine = &world.hosts[host].engine;
     engine.fail_next_sync(Error::Io { context });
 }
 
-fn lose_power(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
+fn lose_power(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
     let unsynced = world.hosts[host].engine.unsynced_batches();
     // Some unsynced data may survive anyway.
     let keep = match random.bool() {
@@ -383,13 +383,13 @@ fn lose_power(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
 
 /// Whether a disk may be damaged. A run damages at most one disk, and only in its second half, because the node may be
 /// lost permanently and the cluster still needs to be exercised.
-fn may_damage(world: &World) -> bool {
+fn may_damage(world: &SimWorld) -> bool {
     let is_damaged = world.hosts.iter().any(|host| host.damage().is_some());
     !is_damaged && 2 * world.now > world.plan.length
 }
 
 /// Cuts a machine's power and corrupts some data on its disk.
-fn rot(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
+fn rot(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
     if world.hosts[host].is_up() {
         lose_power(world, host, random);
     }
@@ -404,7 +404,7 @@ fn rot(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
 
 /// Transfers the leadership of all groups that a node leads, or of `only` that group. The transfer is either graceful,
 /// as for an operator, or forced.
-fn hand_over(world: &World, host: HostId, (to, is_careful): (usize, bool), only: Option<u32>) {
+fn hand_over(world: &SimWorld, host: HostId, (to, is_careful): (usize, bool), only: Option<u32>) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
@@ -454,7 +454,7 @@ async fn transfer(group: &caucus_raft::Group, to: u64, nodes: &[Arc<Host>]) {
 }
 
 /// Simulates an operator who moves a replica, drains a node or cancels a drain.
-fn operate(world: &World, host: HostId, mut random: fastrand::Rng) {
+fn operate(world: &SimWorld, host: HostId, mut random: fastrand::Rng) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
@@ -492,7 +492,7 @@ fn operate(world: &World, host: HostId, mut random: fastrand::Rng) {
 }
 
 /// Simulates an operator who moves vnodes, adds or empties a group, or applies a plan.
-fn move_vnodes(world: &World, host: HostId, mut random: fastrand::Rng) {
+fn move_vnodes(world: &SimWorld, host: HostId, mut random: fastrand::Rng) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
@@ -556,7 +556,7 @@ fn change_node(node: u32, change: Change) -> Operation {
 }
 
 /// Compacts history up to `kept` revisions before the latest one.
-fn compact(world: &World, host: HostId, kept: u64) {
+fn compact(world: &SimWorld, host: HostId, kept: u64) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
@@ -569,9 +569,9 @@ fn compact(world: &World, host: HostId, kept: u64) {
     });
 }
 
-fn back_up(world: &World, host: HostId, random: fastrand::Rng) {
+fn back_up(world: &SimWorld, host: HostId, random: fastrand::Rng) {
     if let Some(alive) = world.hosts[host].alive() {
         let scene = world.scene.clone();
-        world.hosts[host].spawn(savers::save(scene, alive.router, random));
+        world.hosts[host].spawn(backups::save(scene, alive.router, random));
     }
 }

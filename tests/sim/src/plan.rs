@@ -1,24 +1,24 @@
 //! The plan that a seed determines: the cluster's size, its timing and its faults.
 
-use crate::wire::Weather;
+use crate::wire::LinkConditions;
 
-/// The salt of the separate random stream for [`Plan::with_more`].
+/// The salt of the separate random stream for [`SimPlan::with_more`].
 const MORE: u64 = 3_122_047;
-/// The salt for [`Plan::with_moves`].
+/// The salt for [`SimPlan::with_moves`].
 const MOVES: u64 = 7_340_033;
-/// The salt for [`Kind::SetRule`], which only seeds from `RULES_FROM` onward can draw.
+/// The salt for [`SimFaultKind::SetRule`], which only seeds from `RULES_FROM` onward can draw.
 const RULES: u64 = 10_485_767;
 const RULES_FROM: u64 = 1_797_811_200_000;
-/// The salt for [`Kind::BackUp`].
+/// The salt for [`SimFaultKind::BackUp`].
 const SAVES: u64 = 13_631_477;
 const SAVES_FROM: u64 = 1_797_984_000_000;
-/// The salt for [`Kind::Split`].
+/// The salt for [`SimFaultKind::Split`].
 const SPLITS: u64 = 16_777_259;
 const SPLITS_FROM: u64 = 1_798_200_000_000;
 
 /// The kinds of faults. Each run uses a subset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum SimFaultKind {
     /// A process is killed, and its written data survives.
     Kill,
     /// A machine loses power, and a suffix of its unsynced batches is lost.
@@ -46,7 +46,7 @@ pub(crate) enum Kind {
     /// A wall clock jumps.
     WallJump,
     /// Groups transfer their leadership.
-    HandOver,
+    TransferLeadership,
     /// A router is killed together with its clients.
     RouterKill,
     /// History is compacted.
@@ -78,107 +78,107 @@ pub(crate) enum Kind {
     BackUp,
 }
 
-impl Kind {
+impl SimFaultKind {
     /// The faults that any run may have.
-    pub(crate) const COMMON: [Kind; 16] = [
-        Kind::Kill,
-        Kind::PowerLoss,
-        Kind::Blackout,
-        Kind::Pause,
-        Kind::CutOneWay,
-        Kind::CutPair,
-        Kind::Isolate,
-        Kind::Storm,
-        Kind::Reset,
-        Kind::SlowDisk,
-        Kind::FullDisk,
-        Kind::FailedSync,
-        Kind::WallJump,
-        Kind::HandOver,
-        Kind::RouterKill,
-        Kind::Compact,
+    pub(crate) const COMMON: [SimFaultKind; 16] = [
+        SimFaultKind::Kill,
+        SimFaultKind::PowerLoss,
+        SimFaultKind::Blackout,
+        SimFaultKind::Pause,
+        SimFaultKind::CutOneWay,
+        SimFaultKind::CutPair,
+        SimFaultKind::Isolate,
+        SimFaultKind::Storm,
+        SimFaultKind::Reset,
+        SimFaultKind::SlowDisk,
+        SimFaultKind::FullDisk,
+        SimFaultKind::FailedSync,
+        SimFaultKind::WallJump,
+        SimFaultKind::TransferLeadership,
+        SimFaultKind::RouterKill,
+        SimFaultKind::Compact,
     ];
 
     /// The faults that most runs do not have.
-    pub(crate) const RARE: [Kind; 7] = [
-        Kind::Wipe,
-        Kind::Rot,
-        Kind::LostVotes,
-        Kind::YoungLeader,
-        Kind::Deposed,
-        Kind::NoMajority,
-        Kind::LateNews,
+    pub(crate) const RARE: [SimFaultKind; 7] = [
+        SimFaultKind::Wipe,
+        SimFaultKind::Rot,
+        SimFaultKind::LostVotes,
+        SimFaultKind::YoungLeader,
+        SimFaultKind::Deposed,
+        SimFaultKind::NoMajority,
+        SimFaultKind::LateNews,
     ];
 
-    fn all() -> impl Iterator<Item = Kind> {
-        let all = Kind::COMMON.into_iter().chain(Kind::RARE);
+    fn all() -> impl Iterator<Item = SimFaultKind> {
+        let all = SimFaultKind::COMMON.into_iter().chain(SimFaultKind::RARE);
         all.chain([
-            Kind::Split,
-            Kind::MoveReplica,
-            Kind::MoveVnodes,
-            Kind::SetRule,
-            Kind::BackUp,
+            SimFaultKind::Split,
+            SimFaultKind::MoveReplica,
+            SimFaultKind::MoveVnodes,
+            SimFaultKind::SetRule,
+            SimFaultKind::BackUp,
         ])
     }
 
     /// Whether the fault is an operator request, which has no duration.
-    pub(crate) fn is_asked_for(self) -> bool {
-        let asked = [
-            Kind::Compact,
-            Kind::MoveReplica,
-            Kind::MoveVnodes,
-            Kind::SetRule,
-            Kind::BackUp,
+    pub(crate) fn is_operator_request(self) -> bool {
+        let requests = [
+            SimFaultKind::Compact,
+            SimFaultKind::MoveReplica,
+            SimFaultKind::MoveVnodes,
+            SimFaultKind::SetRule,
+            SimFaultKind::BackUp,
         ];
-        asked.contains(&self)
+        requests.contains(&self)
     }
 
     /// Parses a fault name. The error lists the valid names.
-    pub(crate) fn named(name: &str) -> Result<Kind, String> {
-        let mut all = Kind::all();
+    pub(crate) fn named(name: &str) -> Result<SimFaultKind, String> {
+        let mut all = SimFaultKind::all();
         all.find(|kind| kind.name() == name).ok_or_else(|| {
-            let names: Vec<&str> = Kind::all().map(Kind::name).collect();
+            let names: Vec<&str> = SimFaultKind::all().map(SimFaultKind::name).collect();
             format!("expected one of: {}", names.join(", "))
         })
     }
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Kind::Kill => "kill",
-            Kind::PowerLoss => "power-loss",
-            Kind::Blackout => "blackout",
-            Kind::Pause => "pause",
-            Kind::CutOneWay => "cut-one-way",
-            Kind::CutPair => "cut-pair",
-            Kind::Isolate => "isolate",
-            Kind::Storm => "storm",
-            Kind::Reset => "reset",
-            Kind::SlowDisk => "slow-disk",
-            Kind::FullDisk => "full-disk",
-            Kind::FailedSync => "failed-sync",
-            Kind::WallJump => "wall-jump",
-            Kind::HandOver => "hand-over",
-            Kind::RouterKill => "router-kill",
-            Kind::Compact => "compact",
-            Kind::Wipe => "wipe",
-            Kind::Rot => "rot",
-            Kind::LostVotes => "lost-votes",
-            Kind::YoungLeader => "young-leader",
-            Kind::Deposed => "deposed",
-            Kind::NoMajority => "no-majority",
-            Kind::LateNews => "late-news",
-            Kind::Split => "split",
-            Kind::MoveReplica => "move-replica",
-            Kind::MoveVnodes => "move-vnodes",
-            Kind::SetRule => "set-rule",
-            Kind::BackUp => "back-up",
+            SimFaultKind::Kill => "kill",
+            SimFaultKind::PowerLoss => "power-loss",
+            SimFaultKind::Blackout => "blackout",
+            SimFaultKind::Pause => "pause",
+            SimFaultKind::CutOneWay => "cut-one-way",
+            SimFaultKind::CutPair => "cut-pair",
+            SimFaultKind::Isolate => "isolate",
+            SimFaultKind::Storm => "storm",
+            SimFaultKind::Reset => "reset",
+            SimFaultKind::SlowDisk => "slow-disk",
+            SimFaultKind::FullDisk => "full-disk",
+            SimFaultKind::FailedSync => "failed-sync",
+            SimFaultKind::WallJump => "wall-jump",
+            SimFaultKind::TransferLeadership => "hand-over",
+            SimFaultKind::RouterKill => "router-kill",
+            SimFaultKind::Compact => "compact",
+            SimFaultKind::Wipe => "wipe",
+            SimFaultKind::Rot => "rot",
+            SimFaultKind::LostVotes => "lost-votes",
+            SimFaultKind::YoungLeader => "young-leader",
+            SimFaultKind::Deposed => "deposed",
+            SimFaultKind::NoMajority => "no-majority",
+            SimFaultKind::LateNews => "late-news",
+            SimFaultKind::Split => "split",
+            SimFaultKind::MoveReplica => "move-replica",
+            SimFaultKind::MoveVnodes => "move-vnodes",
+            SimFaultKind::SetRule => "set-rule",
+            SimFaultKind::BackUp => "back-up",
         }
     }
 }
 
 /// All parameters that a seed determines before the run. Times are in ms.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct SimPlan {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     /// The number of placement group voters, which run on the first nodes.
@@ -190,7 +190,7 @@ pub(crate) struct Plan {
     pub(crate) clients: u64,
     /// The length of a step, which is also the minimum network delay.
     pub(crate) step: u64,
-    pub(crate) weather: Weather,
+    pub(crate) link_conditions: LinkConditions,
     pub(crate) sync_max: u64,
     /// The clock rate of each node, in thousandths.
     pub(crate) rates: Vec<u64>,
@@ -210,7 +210,7 @@ pub(crate) struct Plan {
     /// new leader.
     pub(crate) has_quiet: bool,
     /// The fault kinds of this run.
-    pub(crate) kinds: Vec<Kind>,
+    pub(crate) kinds: Vec<SimFaultKind>,
     /// The maximum duration of a fault.
     pub(crate) fault_max: u64,
     /// The maximum interval between the starts of two faults.
@@ -219,21 +219,21 @@ pub(crate) struct Plan {
     pub(crate) length: u64,
 }
 
-impl Plan {
+impl SimPlan {
     /// Derives the plan from a seed. `length` is in ms.
-    pub(crate) fn new(seed: u64, length: u64) -> Plan {
+    pub(crate) fn new(seed: u64, length: u64) -> SimPlan {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut more = fastrand::Rng::with_seed(seed ^ MORE);
         let nodes = random.usize(3..=5);
         let step = *random.choice(&[1, 2, 2, 4, 4, 8]).expect("some");
         let delay_max = step + random.u64(0..=2 * step);
-        let mut kinds: Vec<Kind> = Kind::COMMON.to_vec();
+        let mut kinds: Vec<SimFaultKind> = SimFaultKind::COMMON.to_vec();
         random.shuffle(&mut kinds);
         let count = random.usize(2..=7);
         kinds.truncate(count);
         kinds.sort_unstable();
         let is_small = random.bool();
-        let plan = Plan {
+        let plan = SimPlan {
             seed,
             nodes,
             voters: if nodes == 5 && random.bool() { 5 } else { 3 },
@@ -241,7 +241,7 @@ impl Plan {
             fronts: 2,
             clients: random.u64(2..=4),
             step,
-            weather: Weather {
+            link_conditions: LinkConditions {
                 delay_min: step,
                 delay_max,
                 loss: random.u64(0..4),
@@ -266,9 +266,9 @@ impl Plan {
 
     /// Adds rare faults and more workloads. They come from a separate random stream, so that regression seeds keep
     /// their plans.
-    fn with_more(mut self, random: &mut fastrand::Rng) -> Plan {
+    fn with_more(mut self, random: &mut fastrand::Rng) -> SimPlan {
         if random.u8(0..3) == 0 {
-            let kind = random.choice(&Kind::RARE);
+            let kind = random.choice(&SimFaultKind::RARE);
             self.kinds.push(*kind.expect("some"));
         }
         if self.nodes == 5 && random.u8(0..3) == 0 {
@@ -283,48 +283,48 @@ impl Plan {
         }
         let is_new = self.seed >= SPLITS_FROM;
         if is_new && fastrand::Rng::with_seed(self.seed ^ SPLITS).u8(0..8) == 0 {
-            self.kinds.push(Kind::Split);
+            self.kinds.push(SimFaultKind::Split);
         }
         self.large_enough().with_moves()
     }
 
     /// Adds vnode moves to most runs, and replica moves to most runs that have a spare node.
-    fn with_moves(mut self) -> Plan {
+    fn with_moves(mut self) -> SimPlan {
         let draws = fastrand::Rng::with_seed(self.seed ^ MOVES).u8(0..4);
         if self.nodes > 3 && draws > 0 {
-            self.kinds.push(Kind::MoveReplica);
+            self.kinds.push(SimFaultKind::MoveReplica);
         }
         if draws < 3 {
-            self.kinds.push(Kind::MoveVnodes);
+            self.kinds.push(SimFaultKind::MoveVnodes);
         }
         // Earlier seeds keep their plans.
         let is_new = self.seed >= RULES_FROM;
         if is_new && fastrand::Rng::with_seed(self.seed ^ RULES).u8(0..3) == 0 {
-            self.kinds.push(Kind::SetRule);
+            self.kinds.push(SimFaultKind::SetRule);
         }
         let is_new = self.seed >= SAVES_FROM;
         if is_new && fastrand::Rng::with_seed(self.seed ^ SAVES).u8(0..3) == 0 {
-            self.kinds.push(Kind::BackUp);
+            self.kinds.push(SimFaultKind::BackUp);
         }
         self
     }
 
     /// Adds a fault kind if the plan does not have it yet.
-    pub(crate) fn with(mut self, kind: Kind) -> Plan {
+    pub(crate) fn with(mut self, kind: SimFaultKind) -> SimPlan {
         if !self.kinds.contains(&kind) {
             self.kinds.push(kind);
         }
         self.large_enough()
     }
 
-    fn large_enough(mut self) -> Plan {
-        if self.kinds.contains(&Kind::Split) {
+    fn large_enough(mut self) -> SimPlan {
+        if self.kinds.contains(&SimFaultKind::Split) {
             // With fewer voters, two nodes would not be a minority.
             self.voters = 5;
             self.nodes = self.nodes.max(self.voters);
             self.rates.resize(self.nodes, 1000);
         }
-        let needs_four = [Kind::NoMajority, Kind::MoveReplica];
+        let needs_four = [SimFaultKind::NoMajority, SimFaultKind::MoveReplica];
         if self.kinds.iter().any(|kind| needs_four.contains(kind)) && self.nodes == 3 {
             // Losing two of three nodes would also cost the placement group its quorum.
             self.nodes = 4;
@@ -335,17 +335,17 @@ impl Plan {
 
     /// Adds further faults and variations to runs that have extra workloads.
     fn even_more(&mut self, random: &mut fastrand::Rng) {
-        let is_plain = !self.kinds.iter().any(|kind| Kind::RARE.contains(kind));
+        let is_plain = !self.kinds.iter().any(|kind| SimFaultKind::RARE.contains(kind));
         if is_plain && random.bool() {
-            self.kinds.extend(random.choice(&Kind::RARE));
+            self.kinds.extend(random.choice(&SimFaultKind::RARE));
         }
         self.has_quiet = random.bool();
         self.fronts += usize::from(self.has_quiet);
         // Coarser steps suffice for most runs, and halve their cost.
         if self.step < 8 {
             self.step *= 2;
-            self.weather.delay_min *= 2;
-            self.weather.delay_max *= 2;
+            self.link_conditions.delay_min *= 2;
+            self.link_conditions.delay_max *= 2;
         }
         if random.u8(0..4) == 0 {
             // A lightly loaded cluster exercises other long-lived states, such as an idle group or a lease that is
@@ -382,8 +382,8 @@ mod tests {
     fn regression_seeds_keep_their_plans() {
         let failed = [2, 10, 22, 37, 1795835108542, 1795835108631, 1795835108636];
         for seed in failed {
-            let plan = Plan::new(seed, 1000);
-            let is_rare = |kind: &Kind| Kind::RARE.contains(kind);
+            let plan = SimPlan::new(seed, 1000);
+            let is_rare = |kind: &SimFaultKind| SimFaultKind::RARE.contains(kind);
             let is_new = plan.has_plain || plan.has_odd;
             assert!(
                 plan.nodes <= 5 && !plan.kinds.iter().any(is_rare) && !is_new,
@@ -398,14 +398,14 @@ mod tests {
         // The sample is large enough that a rare fault, which one run in twelve has, does not fall below one in twenty
         // by chance.
         let seeds = SPLITS_FROM..SPLITS_FROM + 4000;
-        let plans: Vec<Plan> = seeds.map(|seed| Plan::new(seed, 1000)).collect();
+        let plans: Vec<SimPlan> = seeds.map(|seed| SimPlan::new(seed, 1000)).collect();
         for nodes in 3..=7 {
             assert!(plans.iter().any(|p| p.nodes == nodes), "{nodes} nodes");
         }
         for groups in 2..=6 {
             assert!(plans.iter().any(|p| p.groups == groups), "{groups} groups");
         }
-        for kind in Kind::all() {
+        for kind in SimFaultKind::all() {
             let with = plans.iter().filter(|p| p.kinds.contains(&kind)).count();
             assert!(with >= 200, "{} in {with} of 4000", kind.name());
         }

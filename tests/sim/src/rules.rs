@@ -7,11 +7,11 @@ use caucus_ring::{Rule, RuleEntry, wire};
 use crate::clients::Client;
 use crate::scene::deadline;
 use crate::wire::HostId;
-use crate::world::World;
+use crate::world::SimWorld;
 
 /// Simulates an operator who changes the routing rule of a directory, often an empty one. Clients on all fronts start
 /// using the directory at the same time, some with the new rules and some with the old.
-pub(crate) fn set_rule(world: &World, host: HostId, mut random: fastrand::Rng) {
+pub(crate) fn set_rule(world: &SimWorld, host: HostId, mut random: fastrand::Rng) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
@@ -30,16 +30,16 @@ pub(crate) fn set_rule(world: &World, host: HostId, mut random: fastrand::Rng) {
         prefix: format!("/p/{directory}/").into_bytes(),
         rule,
     };
-    let told = wire::RuleEntry::from(&entry);
+    let encoded = wire::RuleEntry::from(&entry);
     world.hosts[host].spawn(async move {
-        let asked = Operation::SetRoute(SetRoute {
-            prefix: told.prefix.into(),
-            kind: told.kind,
-            segments: told.segments,
+        let operation = Operation::SetRoute(SetRoute {
+            prefix: encoded.prefix.into(),
+            kind: encoded.kind,
+            segments: encoded.segments,
             version: None,
         });
         // Many rule changes never take effect, and the response does not say so, so it is ignored.
-        drop(alive.router.operate(asked, deadline()).await);
+        drop(alive.router.operate(operation, deadline()).await);
     });
     for front in world.fronts() {
         if let Some(alive) = world.hosts[front].alive() {

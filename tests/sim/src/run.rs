@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use crate::entropy;
 use crate::judge;
 use crate::nemesis::Nemesis;
-use crate::plan::{Kind, Plan};
+use crate::plan::{SimFaultKind, SimPlan};
 use crate::trace::Trace;
-use crate::world::World;
+use crate::world::SimWorld;
 
 /// The time within which a new cluster must serve requests, in ms.
 const START_LIMIT: u64 = 60_000;
@@ -21,12 +21,12 @@ const START_LIMIT: u64 = 60_000;
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// The parameters of one run.
-pub(crate) struct Order {
+pub(crate) struct RunOptions {
     pub(crate) seed: u64,
     /// The duration of the fault injection phase, in ms.
     pub(crate) length: u64,
     /// The faults to include regardless of the seed.
-    pub(crate) with: Vec<Kind>,
+    pub(crate) with: Vec<SimFaultKind>,
     /// The bug to plant.
     #[cfg(feature = "planted")]
     pub(crate) planted: Option<caucus_planted::Bug>,
@@ -38,13 +38,13 @@ pub(crate) struct Order {
 
 /// The report of a run.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct SeedReport {
     pub(crate) value: Value,
     pub(crate) is_ok: bool,
 }
 
 /// Runs a seed in a new thread, so that all thread-local state starts fresh.
-pub(crate) fn run(order: Order) -> Report {
+pub(crate) fn run(order: RunOptions) -> SeedReport {
     entropy::seed(order.seed);
     #[cfg(feature = "planted")]
     caucus_planted::plant(order.planted);
@@ -61,7 +61,7 @@ pub(crate) fn run(order: Order) -> Report {
             let panics = PANICS
                 .lock()
                 .unwrap_or_else(|poisoned| poisoned.into_inner());
-            Report {
+            SeedReport {
                 value: json!({"wrong": *panics}),
                 is_ok: false,
             }
@@ -69,13 +69,13 @@ pub(crate) fn run(order: Order) -> Report {
     }
 }
 
-fn simulate(order: &Order) -> Report {
-    let plan = Plan::new(order.seed, order.length);
+fn simulate(order: &RunOptions) -> SeedReport {
+    let plan = SimPlan::new(order.seed, order.length);
     let with = order.with.iter().copied();
-    let plan = with.fold(plan, Plan::with);
+    let plan = with.fold(plan, SimPlan::with);
     let trace = Trace::new(order.traces);
     trace.say(0, format!("{plan:?}"));
-    let mut world = World::new(plan, trace);
+    let mut world = SimWorld::new(plan, trace);
     let names: Vec<&str> = world.plan.kinds.iter().map(|kind| kind.name()).collect();
     let rates = world.plan.rates.iter().any(|rate| *rate != 1000);
     // The time-based checkers must know about clock drift.
@@ -90,7 +90,7 @@ fn simulate(order: &Order) -> Report {
     for host in &mut world.hosts {
         host.boot();
     }
-    let answers = |world: &World| world.scene.recorder.count("txn", Type::Ok);
+    let answers = |world: &SimWorld| world.scene.recorder.count("txn", Type::Ok);
     if !world.wait(START_LIMIT, |world| answers(world) > 0) {
         world.fail("the cluster did not start serving");
     }
@@ -120,7 +120,7 @@ fn simulate(order: &Order) -> Report {
 }
 
 /// Fails the run if a process has exited unexpectedly or panicked.
-fn look(world: &mut World) {
+fn look(world: &mut SimWorld) {
     let ended: Vec<String> = world
         .hosts
         .iter()
@@ -136,7 +136,7 @@ fn look(world: &mut World) {
     }
 }
 
-fn verdict(mut world: World, order: &Order) -> Report {
+fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
     let history = world.scene.recorder.history();
     let checked = caucus_history::check(&history);
     for violation in checked.violations.iter().take(20) {
@@ -168,5 +168,5 @@ fn verdict(mut world: World, order: &Order) -> Report {
         "wrong": world.wrong,
         "history": kept,
     });
-    Report { value, is_ok }
+    SeedReport { value, is_ok }
 }

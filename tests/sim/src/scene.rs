@@ -11,15 +11,15 @@ use caucus_history::history::{Position, Type};
 use caucus_router::{Outcome, Router};
 use tokio::time::Instant;
 
-use crate::plan::Plan;
-use crate::savers::Saved;
-use crate::wire::Wire;
+use crate::plan::SimPlan;
+use crate::backups::Saved;
+use crate::wire::SimNetwork;
 
 /// The timeout of a client request.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Scene {
-    pub(crate) plan: Plan,
+    pub(crate) plan: SimPlan,
     pub(crate) recorder: Recorder,
     /// The final revision that watchers must reach, or 0 until it is known.
     pub(crate) until: AtomicU64,
@@ -30,7 +30,7 @@ pub(crate) struct Scene {
 }
 
 impl Scene {
-    pub(crate) fn new(plan: Plan, wire: Wire) -> Arc<Scene> {
+    pub(crate) fn new(plan: SimPlan, wire: SimNetwork) -> Arc<Scene> {
         let clock = move || wire.now() * 1_000_000;
         Arc::new(Scene {
             plan,
@@ -43,7 +43,7 @@ impl Scene {
 }
 
 pub(crate) fn deadline() -> Instant {
-    Instant::now() + PATIENCE
+    Instant::now() + REQUEST_TIMEOUT
 }
 
 pub(crate) fn put(value: impl ToString) -> Put {

@@ -7,10 +7,10 @@ use std::task::{Context, Poll};
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::wire::{Cargo, UNDER_WAY_MAX, Wire};
+use crate::wire::{Segment, IN_FLIGHT_BYTES_MAX, SimNetwork};
 
 pub(crate) struct SimSocket {
-    wire: Wire,
+    wire: SimNetwork,
     /// The id of the pipe to read from. `writes` is the pipe to write to.
     reads: u64,
     writes: u64,
@@ -18,7 +18,7 @@ pub(crate) struct SimSocket {
 }
 
 impl SimSocket {
-    pub(crate) fn new(wire: Wire, reads: u64, writes: u64) -> SimSocket {
+    pub(crate) fn new(wire: SimNetwork, reads: u64, writes: u64) -> SimSocket {
         SimSocket {
             wire,
             reads,
@@ -72,11 +72,11 @@ impl AsyncWrite for SimSocket {
         let Some(pipe) = inner.pipes.get_mut(&self.writes).filter(|_| !is_reset) else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
-        if pipe.under_way >= UNDER_WAY_MAX {
+        if pipe.in_flight >= IN_FLIGHT_BYTES_MAX {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        inner.send(self.writes, Cargo::Data(Bytes::copy_from_slice(data)));
+        inner.send(self.writes, Segment::Data(Bytes::copy_from_slice(data)));
         Poll::Ready(Ok(data.len()))
     }
 
@@ -87,7 +87,7 @@ impl AsyncWrite for SimSocket {
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_shut {
             self.is_shut = true;
-            self.wire.lock().send(self.writes, Cargo::End);
+            self.wire.lock().send(self.writes, Segment::End);
         }
         Poll::Ready(Ok(()))
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use caucus_ring::GroupId;
 
-use crate::world::World;
+use crate::world::SimWorld;
 
 /// The sampling interval, in ms.
-const LOOK_EVERY: u64 = 500;
+const CHECK_INTERVAL: u64 = 500;
 
 /// The checker for newly promoted voters.
 #[derive(Debug, Default)]
@@ -19,18 +19,18 @@ pub(crate) struct Voters {
 }
 
 /// A leader's term and the voters of its group. The voters are `None` during a membership change.
-type Led = (u64, Option<Vec<u64>>);
+type LeaderView = (u64, Option<Vec<u64>>);
 
 impl Voters {
     /// Samples all groups and returns a violation, if any. The check is skipped while a node is down, because its logs
     /// cannot be inspected.
-    pub(crate) fn look(&mut self, world: &World) -> Option<String> {
+    pub(crate) fn look(&mut self, world: &SimWorld) -> Option<String> {
         if world.now < self.next {
             return None;
         }
-        self.next = world.now + LOOK_EVERY;
+        self.next = world.now + CHECK_INTERVAL;
         let mut last = BTreeMap::new();
-        let mut leaders: BTreeMap<u32, Led> = BTreeMap::new();
+        let mut leaders: BTreeMap<u32, LeaderView> = BTreeMap::new();
         let mut maps = Vec::new();
         for host in world.nodes() {
             let is_damaged = world.hosts[host].damage().is_some();

@@ -23,7 +23,7 @@ const AWAY_MAX: u64 = 40_000;
 
 /// The state of a watch, which survives restarts of its router.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct SimWatchState {
     pub(crate) number: u64,
     pub(crate) prefix: &'static str,
     /// The number of times that the watch restarted because of compaction.
@@ -34,9 +34,9 @@ pub(crate) struct Watch {
     through: u64,
 }
 
-impl Watch {
-    pub(crate) fn new(number: u64, prefix: &'static str) -> Watch {
-        Watch {
+impl SimWatchState {
+    pub(crate) fn new(number: u64, prefix: &'static str) -> SimWatchState {
+        SimWatchState {
             number,
             prefix,
             begun: 0,
@@ -51,7 +51,7 @@ impl Watch {
 }
 
 /// Records the watch's events until it reaches the run's final revision.
-pub(crate) async fn play(scene: Arc<Scene>, router: Router, watch: Arc<std::sync::Mutex<Watch>>) {
+pub(crate) async fn play(scene: Arc<Scene>, router: Router, watch: Arc<std::sync::Mutex<SimWatchState>>) {
     let mut leaving = Leaving::new(&scene, &watch);
     loop {
         let (prefix, through) = {
@@ -104,7 +104,7 @@ struct Leaving {
 }
 
 impl Leaving {
-    fn new(scene: &Scene, watch: &std::sync::Mutex<Watch>) -> Leaving {
+    fn new(scene: &Scene, watch: &std::sync::Mutex<SimWatchState>) -> Leaving {
         let number = watch.lock().expect("the mutex is not poisoned").number;
         let seed = scene.plan.seed.rotate_left(11) ^ number;
         let random = scene.plan.has_odd.then(|| fastrand::Rng::with_seed(seed));
@@ -129,15 +129,15 @@ impl Leaving {
 }
 
 /// Records a watch update. Returns `false` if the watch has ended.
-fn take(scene: &Scene, watch: &mut Watch, told: WatchUpdate) -> bool {
-    match told {
+fn take(scene: &Scene, watch: &mut SimWatchState, received: WatchUpdate) -> bool {
+    match received {
         WatchUpdate::Events { events, through } => {
             let events = events.iter().filter_map(|event| shown(event));
-            let told = json!({
+            let received = json!({
                 "watch": watch.name(), "prefix": watch.prefix, "from": watch.from,
                 "events": events.collect::<Vec<Value>>(), "through": through,
             });
-            scene.recorder.say(Type::Ok, &watch.name(), "watch", told);
+            scene.recorder.say(Type::Ok, &watch.name(), "watch", received);
             watch.through = through;
             true
         }

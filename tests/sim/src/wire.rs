@@ -27,7 +27,7 @@ use crate::trace::Trace;
 pub(crate) type HostId = usize;
 
 /// The maximum number of bytes in flight in one direction of a stream.
-pub(crate) const UNDER_WAY_MAX: usize = 1 << 20;
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 /// The retransmission timeout of a lost packet, in ms.
 const RESEND_MS: u64 = 200;
 /// The time after which a stream with unacknowledged data breaks, in ms.
@@ -37,7 +37,7 @@ const SYN_AGAIN_MS: u64 = 1000;
 
 /// The latency and packet loss between hosts.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Weather {
+pub(crate) struct LinkConditions {
     /// The minimum delay, in ms. It is at least one step.
     pub(crate) delay_min: u64,
     /// The maximum delay, in ms.
@@ -47,16 +47,16 @@ pub(crate) struct Weather {
 }
 
 /// A unit of transmission on a stream: data or the end of the stream.
-pub(crate) enum Cargo {
+pub(crate) enum Segment {
     Data(Bytes),
     End,
 }
 
 type Connected = oneshot::Sender<io::Result<SimSocket>>;
 
-enum Event {
+enum NetworkEvent {
     /// Delivers the next segment of a pipe.
-    Cargo(u64),
+    Segment(u64),
     Reset(u64),
     /// Times out a pipe if it is still stalled since the given time.
     GiveUp(u64, u64),
@@ -77,22 +77,22 @@ pub(crate) struct Pipe {
     pub(crate) is_reset: bool,
     pub(crate) reader: Option<Waker>,
     pub(crate) writer: Option<Waker>,
-    pub(crate) under_way: usize,
+    pub(crate) in_flight: usize,
     /// The in-flight segments, in order of sending and arrival.
-    cargo: VecDeque<Cargo>,
+    cargo: VecDeque<Segment>,
     /// The number of segments that wait for a partition to heal or a machine to power on.
     stalled: usize,
     stalled_since: u64,
     /// The arrival time of the last segment sent.
     last_due: u64,
     /// Whether the reading end is closed.
-    is_deaf: bool,
+    is_reader_closed: bool,
     /// Whether the writer's process has died, in which case dropping its socket sends nothing.
-    is_mute: bool,
+    is_writer_dead: bool,
 }
 
 #[derive(Default)]
-struct Machine {
+struct NetworkEndpoint {
     /// Whether the process is running.
     is_up: bool,
     /// Whether the machine has power.
@@ -105,13 +105,13 @@ pub(crate) struct Inner {
     /// The running host's local clock at the start of its step.
     running: Option<Instant>,
     random: fastrand::Rng,
-    agenda: BTreeMap<(u64, u64), Event>,
+    agenda: BTreeMap<(u64, u64), NetworkEvent>,
     events: u64,
-    machines: Vec<Machine>,
+    machines: Vec<NetworkEndpoint>,
     cuts: BTreeSet<(HostId, HostId)>,
     /// The extra delay of individual links, in ms.
-    detours: BTreeMap<(HostId, HostId), u64>,
-    weather: Weather,
+    extra_delays: BTreeMap<(HostId, HostId), u64>,
+    link_conditions: LinkConditions,
     pub(crate) pipes: BTreeMap<u64, Pipe>,
     names: u64,
     trace: Trace,
@@ -119,20 +119,20 @@ pub(crate) struct Inner {
 
 /// The network of a simulation. Cloning is cheap.
 #[derive(Clone)]
-pub(crate) struct Wire(Arc<Mutex<Inner>>);
+pub(crate) struct SimNetwork(Arc<Mutex<Inner>>);
 
-impl Wire {
-    pub(crate) fn new(hosts: usize, weather: Weather, seed: u64, trace: Trace) -> Wire {
-        Wire(Arc::new(Mutex::new(Inner {
+impl SimNetwork {
+    pub(crate) fn new(hosts: usize, link_conditions: LinkConditions, seed: u64, trace: Trace) -> SimNetwork {
+        SimNetwork(Arc::new(Mutex::new(Inner {
             now: 0,
             running: None,
             random: fastrand::Rng::with_seed(seed),
             agenda: BTreeMap::new(),
             events: 0,
-            machines: (0..hosts).map(|_| Machine::default()).collect(),
+            machines: (0..hosts).map(|_| NetworkEndpoint::default()).collect(),
             cuts: BTreeSet::new(),
-            detours: BTreeMap::new(),
-            weather,
+            extra_delays: BTreeMap::new(),
+            link_conditions,
             pipes: BTreeMap::new(),
             names: 0,
             trace,
@@ -162,7 +162,7 @@ impl Wire {
             };
             let after = inner.happen(event, self);
             drop(inner);
-            after.into_iter().for_each(After::run);
+            after.into_iter().for_each(DeferredAction::run);
         }
     }
 
@@ -182,22 +182,22 @@ impl Wire {
     }
 
     /// Delays all traffic from the first host of each pair to the second by an extra `ms`.
-    pub(crate) fn detour_all(&self, pairs: &[(HostId, HostId)], ms: u64) {
+    pub(crate) fn delay_all(&self, pairs: &[(HostId, HostId)], ms: u64) {
         let longer = pairs.iter().map(|pair| (*pair, ms));
-        self.lock().detours.extend(longer);
+        self.lock().extra_delays.extend(longer);
     }
 
     /// Restores a link and retransmits its stalled segments.
     pub(crate) fn heal(&self, from: HostId, to: HostId) {
         let mut inner = self.lock();
-        inner.detours.remove(&(from, to));
+        inner.extra_delays.remove(&(from, to));
         if inner.cuts.remove(&(from, to)) {
             inner.resend(|pipe| pipe.from == from && pipe.to == to);
         }
     }
 
-    pub(crate) fn set_weather(&self, weather: Weather) {
-        self.lock().weather = weather;
+    pub(crate) fn set_link_conditions(&self, link_conditions: LinkConditions) {
+        self.lock().link_conditions = link_conditions;
     }
 
     /// Marks a host's process as running.
@@ -212,25 +212,25 @@ impl Wire {
     /// Marks a host's process as dead. If the machine loses power too, its peers get no reset.
     pub(crate) fn crash(&self, host: HostId, with_machine: bool) {
         let mut inner = self.lock();
-        inner.machines[host] = Machine {
+        inner.machines[host] = NetworkEndpoint {
             is_on: !with_machine,
-            ..Machine::default()
+            ..NetworkEndpoint::default()
         };
         let mut broken = Vec::new();
         for (name, pipe) in &mut inner.pipes {
             if pipe.to == host {
-                pipe.is_deaf = true;
+                pipe.is_reader_closed = true;
                 pipe.inbox.clear();
             }
-            if pipe.from == host && !pipe.is_mute {
-                pipe.is_mute = true;
+            if pipe.from == host && !pipe.is_writer_dead {
+                pipe.is_writer_dead = true;
                 broken.push(*name);
             }
         }
         if !with_machine {
             for name in broken {
                 let due = inner.due(name);
-                inner.plan(due, Event::Reset(name));
+                inner.plan(due, NetworkEvent::Reset(name));
             }
         }
     }
@@ -249,7 +249,7 @@ impl Wire {
             .collect();
         for name in names {
             let due = inner.due(name);
-            inner.plan(due, Event::Reset(name));
+            inner.plan(due, NetworkEvent::Reset(name));
         }
     }
 
@@ -268,17 +268,17 @@ impl Inner {
         self.now + begun.map_or(0, |begun| begun.elapsed().as_millis() as u64)
     }
 
-    fn plan(&mut self, at: u64, event: Event) {
+    fn plan(&mut self, at: u64, event: NetworkEvent) {
         self.events += 1;
         self.agenda.insert((at, self.events), event);
     }
 
     fn delay(&mut self) -> u64 {
-        let Weather {
+        let LinkConditions {
             delay_min,
             delay_max,
             loss,
-        } = self.weather;
+        } = self.link_conditions;
         let mut delay = self.random.u64(delay_min..=delay_max);
         if self.random.u64(0..1000) < loss {
             delay += RESEND_MS + self.random.u64(0..RESEND_MS);
@@ -290,17 +290,17 @@ impl Inner {
     fn due(&mut self, name: u64) -> u64 {
         let at = self.local_now() + self.delay();
         let pipe = self.pipes.get_mut(&name).expect("the pipe exists");
-        let detour = self.detours.get(&(pipe.from, pipe.to)).copied();
+        let detour = self.extra_delays.get(&(pipe.from, pipe.to)).copied();
         pipe.last_due = pipe.last_due.max(at + detour.unwrap_or(0));
         pipe.last_due
     }
 
-    pub(crate) fn send(&mut self, name: u64, cargo: Cargo) {
+    pub(crate) fn send(&mut self, name: u64, cargo: Segment) {
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return;
         };
-        if let Cargo::Data(data) = &cargo {
-            pipe.under_way += data.len();
+        if let Segment::Data(data) = &cargo {
+            pipe.in_flight += data.len();
         }
         pipe.cargo.push_back(cargo);
         if pipe.stalled > 0 {
@@ -308,7 +308,7 @@ impl Inner {
             return;
         }
         let due = self.due(name);
-        self.plan(due, Event::Cargo(name));
+        self.plan(due, NetworkEvent::Segment(name));
     }
 
     /// Retransmits the stalled segments of the matching pipes.
@@ -328,23 +328,23 @@ impl Inner {
         }
         for name in again {
             let due = self.due(name);
-            self.plan(due, Event::Cargo(name));
+            self.plan(due, NetworkEvent::Segment(name));
         }
     }
 
     /// Processes an event, and returns the actions to run after the lock is released.
-    fn happen(&mut self, event: Event, wire: &Wire) -> Vec<After> {
+    fn happen(&mut self, event: NetworkEvent, wire: &SimNetwork) -> Vec<DeferredAction> {
         match event {
-            Event::Cargo(name) => self.arrive(name),
-            Event::Reset(name) => self.break_off(name),
-            Event::GiveUp(name, since) => self.give_up(name, since),
-            Event::Silent(name) => self.end(name),
-            Event::Syn(from, to, connected) => self.connect(from, to, connected, wire),
-            Event::Accepted(connected, socket) => vec![After::Answer(connected, socket)],
+            NetworkEvent::Segment(name) => self.arrive(name),
+            NetworkEvent::Reset(name) => self.break_off(name),
+            NetworkEvent::GiveUp(name, since) => self.give_up(name, since),
+            NetworkEvent::Silent(name) => self.end(name),
+            NetworkEvent::Syn(from, to, connected) => self.connect(from, to, connected, wire),
+            NetworkEvent::Accepted(connected, socket) => vec![DeferredAction::Answer(connected, socket)],
         }
     }
 
-    fn arrive(&mut self, name: u64) -> Vec<After> {
+    fn arrive(&mut self, name: u64) -> Vec<DeferredAction> {
         let now = self.now;
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return Vec::new();
@@ -354,51 +354,51 @@ impl Inner {
             pipe.stalled += 1;
             if pipe.stalled == 1 {
                 pipe.stalled_since = now;
-                self.plan(now + SILENT_MAX_MS, Event::GiveUp(name, now));
+                self.plan(now + SILENT_MAX_MS, NetworkEvent::GiveUp(name, now));
             }
             return Vec::new();
         }
         let Some(cargo) = pipe.cargo.pop_front() else {
             return Vec::new();
         };
-        if pipe.is_deaf {
+        if pipe.is_reader_closed {
             let twin = pipe.twin;
-            if matches!(cargo, Cargo::End) || !self.pipes.contains_key(&twin) {
+            if matches!(cargo, Segment::End) || !self.pipes.contains_key(&twin) {
                 self.pipes.remove(&name);
                 return Vec::new();
             }
             let due = self.due(twin);
-            self.plan(due, Event::Reset(twin));
+            self.plan(due, NetworkEvent::Reset(twin));
             return Vec::new();
         }
         match cargo {
-            Cargo::Data(data) => {
+            Segment::Data(data) => {
                 self.trace.packet(now, pipe.from, pipe.to, &data);
-                pipe.under_way -= data.len();
+                pipe.in_flight -= data.len();
                 pipe.inbox.push_back(data);
             }
-            Cargo::End => pipe.is_ended = true,
+            Segment::End => pipe.is_ended = true,
         }
         let woken = [pipe.reader.take(), pipe.writer.take()];
-        woken.into_iter().flatten().map(After::Wake).collect()
+        woken.into_iter().flatten().map(DeferredAction::Wake).collect()
     }
 
     /// Breaks the stream for a pipe's writer if nothing has arrived since `since`. The other end times out later.
-    fn give_up(&mut self, name: u64, since: u64) -> Vec<After> {
+    fn give_up(&mut self, name: u64, since: u64) -> Vec<DeferredAction> {
         let pipe = self.pipes.get_mut(&name);
         let Some(pipe) = pipe.filter(|pipe| pipe.stalled > 0 && pipe.stalled_since == since) else {
             return Vec::new();
         };
         pipe.stalled = 0;
         pipe.cargo.clear();
-        pipe.is_mute = true;
+        pipe.is_writer_dead = true;
         let twin = pipe.twin;
-        self.plan(self.now + SILENT_MAX_MS, Event::Silent(name));
+        self.plan(self.now + SILENT_MAX_MS, NetworkEvent::Silent(name));
         self.end(twin)
     }
 
     /// Delivers a reset to the reader of this pipe, which is also the writer of its twin.
-    fn break_off(&mut self, name: u64) -> Vec<After> {
+    fn break_off(&mut self, name: u64) -> Vec<DeferredAction> {
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return Vec::new();
         };
@@ -410,7 +410,7 @@ impl Inner {
     }
 
     /// Reports a broken stream to the reader of this pipe.
-    fn end(&mut self, name: u64) -> Vec<After> {
+    fn end(&mut self, name: u64) -> Vec<DeferredAction> {
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return Vec::new();
         };
@@ -422,7 +422,7 @@ impl Inner {
                 .get_mut(&twin)
                 .and_then(|twin| twin.writer.take()),
         );
-        woken.into_iter().map(After::Wake).collect()
+        woken.into_iter().map(DeferredAction::Wake).collect()
     }
 
     fn connect(
@@ -430,22 +430,22 @@ impl Inner {
         from: HostId,
         to: HostId,
         connected: Connected,
-        wire: &Wire,
-    ) -> Vec<After> {
+        wire: &SimNetwork,
+    ) -> Vec<DeferredAction> {
         if connected.is_closed() {
             return Vec::new();
         }
         let is_cut = self.cuts.contains(&(from, to)) || self.cuts.contains(&(to, from));
         if is_cut || !self.machines[to].is_on {
             let again = self.now + SYN_AGAIN_MS;
-            self.plan(again, Event::Syn(from, to, connected));
+            self.plan(again, NetworkEvent::Syn(from, to, connected));
             return Vec::new();
         }
         let at = self.now + self.delay();
         let listener = self.machines[to].listener.clone();
         let Some(listener) = listener.filter(|_| self.machines[to].is_up) else {
             let refused = Err(io::ErrorKind::ConnectionRefused.into());
-            self.plan(at, Event::Accepted(connected, refused));
+            self.plan(at, NetworkEvent::Accepted(connected, refused));
             return Vec::new();
         };
         let (there, back) = (self.names, self.names + 1);
@@ -453,40 +453,40 @@ impl Inner {
         self.pipes.insert(there, Pipe::new(from, to, back));
         self.pipes.insert(back, Pipe::new(to, from, there));
         let ours = SimSocket::new(wire.clone(), back, there);
-        self.plan(at, Event::Accepted(connected, Ok(ours)));
+        self.plan(at, NetworkEvent::Accepted(connected, Ok(ours)));
         let theirs = SimSocket::new(wire.clone(), there, back);
-        vec![After::Take(listener, theirs)]
+        vec![DeferredAction::Take(listener, theirs)]
     }
 
     /// Closes one end of a stream.
     pub(crate) fn hang_up(&mut self, reads: u64, writes: u64, is_shut: bool) {
         if let Some(pipe) = self.pipes.get_mut(&reads) {
-            pipe.is_deaf = true;
+            pipe.is_reader_closed = true;
             if pipe.is_ended || pipe.is_reset {
                 self.pipes.remove(&reads);
             }
         }
-        let is_mute = self.pipes.get(&writes).is_none_or(|pipe| pipe.is_mute);
-        if !is_mute && !is_shut {
-            self.send(writes, Cargo::End);
+        let is_writer_dead = self.pipes.get(&writes).is_none_or(|pipe| pipe.is_writer_dead);
+        if !is_writer_dead && !is_shut {
+            self.send(writes, Segment::End);
         }
     }
 }
 
 /// An action deferred until the lock is released, because dropping a socket takes the lock.
-enum After {
+enum DeferredAction {
     Wake(Waker),
     Answer(Connected, io::Result<SimSocket>),
     Take(mpsc::UnboundedSender<SimSocket>, SimSocket),
 }
 
-impl After {
+impl DeferredAction {
     fn run(self) {
         match self {
-            After::Wake(waker) => waker.wake(),
+            DeferredAction::Wake(waker) => waker.wake(),
             // If the connecting side has given up or the listener is gone, the socket is closed.
-            After::Answer(connected, socket) => drop(connected.send(socket)),
-            After::Take(listener, socket) => drop(listener.send(socket)),
+            DeferredAction::Answer(connected, socket) => drop(connected.send(socket)),
+            DeferredAction::Take(listener, socket) => drop(listener.send(socket)),
         }
     }
 }
@@ -502,13 +502,13 @@ impl Pipe {
             is_reset: false,
             reader: None,
             writer: None,
-            under_way: 0,
+            in_flight: 0,
             cargo: VecDeque::new(),
             stalled: 0,
             stalled_since: 0,
             last_due: 0,
-            is_deaf: false,
-            is_mute: false,
+            is_reader_closed: false,
+            is_writer_dead: false,
         }
     }
 }
@@ -516,7 +516,7 @@ impl Pipe {
 /// A host's network interface.
 #[derive(Clone)]
 pub(crate) struct HostNet {
-    wire: Wire,
+    wire: SimNetwork,
     host: HostId,
 }
 
@@ -540,7 +540,7 @@ impl Net for HostNet {
         let to = host(&addr).filter(|host| *host < inner.machines.len());
         if let Some(to) = to {
             let due = inner.local_now() + inner.delay();
-            inner.plan(due, Event::Syn(self.host, to, connected));
+            inner.plan(due, NetworkEvent::Syn(self.host, to, connected));
         }
         Box::pin(async move {
             let answer = answer.await.map_err(|_| io::ErrorKind::NotFound)?;

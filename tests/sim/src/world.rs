@@ -5,19 +5,19 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use caucus_node::{Roles, Settings};
+use caucus_node::{Roles, NodeSettings};
 use caucus_placement::{Bootstrap, Voter};
 use caucus_router::{Retention, Router, RouterOptions};
 
 use crate::clients::Client;
 use crate::host::{Host, Program, unix_ms};
 use crate::leaders::Leaders;
-use crate::plan::Plan;
+use crate::plan::SimPlan;
 use crate::scene::Scene;
 use crate::trace::{self, Trace};
 use crate::voters::Voters;
-use crate::watchers::{self, Watch};
-use crate::wire::{HostId, Wire, address};
+use crate::watchers::{self, SimWatchState};
+use crate::wire::{HostId, SimNetwork, address};
 use crate::{lessees, lockers, plain, takers};
 
 /// The number of clients per front that run the plain workload.
@@ -25,9 +25,9 @@ const PLAIN: u64 = 3;
 /// The number of clients on a quiet front that only renew leases.
 const TRUSTING: u64 = 6;
 
-pub(crate) struct World {
-    pub(crate) plan: Plan,
-    pub(crate) wire: Wire,
+pub(crate) struct SimWorld {
+    pub(crate) plan: SimPlan,
+    pub(crate) wire: SimNetwork,
     /// The node hosts, followed by the fronts.
     pub(crate) hosts: Vec<Host>,
     pub(crate) scene: Arc<Scene>,
@@ -43,10 +43,10 @@ pub(crate) struct World {
     pub(crate) faults: BTreeMap<&'static str, u64>,
 }
 
-impl World {
-    pub(crate) fn new(plan: Plan, trace: Trace) -> World {
+impl SimWorld {
+    pub(crate) fn new(plan: SimPlan, trace: Trace) -> SimWorld {
         let count = plan.nodes + plan.fronts;
-        let wire = Wire::new(count, plan.weather, plan.seed ^ 0x7769_7265, trace.clone());
+        let wire = SimNetwork::new(count, plan.link_conditions, plan.seed ^ 0x7769_7265, trace.clone());
         let scene = Scene::new(plan.clone(), wire.clone());
         let mut watches = 0;
         let mut hosts: Vec<Host> = Vec::new();
@@ -56,7 +56,7 @@ impl World {
                 true => Arc::new(|_| ()),
                 false if plan.has_quiet && is_last => quiet_front(&scene, id),
                 false => {
-                    let own = [Watch::new(watches, "/p/"), Watch::new(watches + 1, "/p/0/")];
+                    let own = [SimWatchState::new(watches, "/p/"), SimWatchState::new(watches + 1, "/p/0/")];
                     watches += 2;
                     front(&scene, id, own)
                 }
@@ -66,7 +66,7 @@ impl World {
             let settings = settings(&plan, id);
             hosts.push(Host::new(id, wire.clone(), settings, program, numbers));
         }
-        World {
+        SimWorld {
             plan,
             wire,
             hosts,
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Runs until the condition holds or `limit` ms have passed. Returns whether it holds.
-    pub(crate) fn wait(&mut self, limit: u64, holds: impl Fn(&World) -> bool) -> bool {
+    pub(crate) fn wait(&mut self, limit: u64, holds: impl Fn(&SimWorld) -> bool) -> bool {
         let end = self.now + limit;
         while !holds(self) {
             if self.now >= end {
@@ -132,7 +132,7 @@ impl World {
 }
 
 /// Returns the workloads of a front.
-fn front(scene: &Arc<Scene>, id: HostId, watches: [Watch; 2]) -> Program {
+fn front(scene: &Arc<Scene>, id: HostId, watches: [SimWatchState; 2]) -> Program {
     let scene = scene.clone();
     let watches = watches.map(|watch| Arc::new(Mutex::new(watch)));
     Arc::new(move |router: &Router| {
@@ -179,7 +179,7 @@ fn quiet_front(scene: &Arc<Scene>, id: HostId) -> Program {
     })
 }
 
-fn settings(plan: &Plan, id: HostId) -> Settings {
+fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
     let is_node = id < plan.nodes;
     let voter = |host: HostId| Voter {
         replica: host as u64 + 1,
@@ -187,7 +187,7 @@ fn settings(plan: &Plan, id: HostId) -> Settings {
         peer_addr: address(host),
     };
     let number = NonZeroU32::new(id as u32 + 1).filter(|_| id < plan.voters);
-    Settings {
+    NodeSettings {
         cluster_name: "sim".to_owned(),
         node: number,
         rejoin_after_data_loss: false,
@@ -223,6 +223,6 @@ fn settings(plan: &Plan, id: HostId) -> Settings {
         },
         keeps: Retention::default(),
         liveness: caucus_placement::liveness::Options::default(),
-        limits: caucus_placement::planner::Limits::default(),
+        limits: caucus_placement::planner::PlannerLimits::default(),
     }
 }

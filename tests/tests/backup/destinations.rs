@@ -6,10 +6,10 @@ use std::process::Command;
 use std::thread;
 
 use caucus_tests::metrics::Scrape;
-use caucus_tests::process::{Finished, command, command_behind, finish, run, run_at};
+use caucus_tests::process::{Finished, command, wrapped_command, finish, run, run_at};
 use caucus_tests::strace::Strace;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, say_skipped};
 
 fn list_bucket(endpoint: &str, more: &[(&str, &str)]) -> Finished {
     let mut list = command("backup list s3://bucket/März");
@@ -59,7 +59,7 @@ fn s3_errors_name_their_cause() {
 }
 
 /// Waits until a backup fails on the only node, and returns the logged cause.
-fn failure(cluster: &Cluster) -> String {
+fn failure(cluster: &DevCluster) -> String {
     let line = wait_for("a backup to fail", LIMIT, || {
         let log = cluster.said(1);
         let line = log.lines().find(|line| line.contains("backup failed"));
@@ -78,7 +78,7 @@ fn backup_errors_do_not_stop_or_block_a_node() {
     let at = |name: &str| dir.path().join(name).display().to_string();
     let to = |name: &str| Options::nodes(1).set(&format!("backup.to={}", at(name)));
     std::fs::write(at("file"), "").expect("failed to write the file");
-    assert!(failure(&Cluster::start(to("file/below"))).contains("Not a directory"));
+    assert!(failure(&DevCluster::start(to("file/below"))).contains("Not a directory"));
 
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("a port").to_string();
@@ -87,10 +87,10 @@ fn backup_errors_do_not_stop_or_block_a_node() {
         .env("AWS_ACCESS_KEY_ID", "id")
         .env("AWS_SECRET_ACCESS_KEY", "secret")
         .env("AWS_ENDPOINT", &address);
-    assert!(failure(&Cluster::start(bucket)).contains("AWS_ENDPOINT"));
+    assert!(failure(&DevCluster::start(bucket)).contains("AWS_ENDPOINT"));
 
     let with_key = |name: &str| to("backups").set(&format!("backup.key_file={}", at(name)));
-    let cluster = Cluster::start(with_key("missing"));
+    let cluster = DevCluster::start(with_key("missing"));
     assert!(failure(&cluster).contains("backup.key_file"));
     let listed = cluster.client(1).get("/v1/backups").done();
     assert_eq!(listed["backups"].as_array().map(Vec::len), Some(0));
@@ -100,7 +100,7 @@ fn backup_errors_do_not_stop_or_block_a_node() {
 
     // Opening a FIFO blocks forever, as a hung file server does.
     finish(Command::new("mkfifo").arg(at("hung"))).succeeds();
-    let mut cluster = Cluster::start(with_key("hung"));
+    let mut cluster = DevCluster::start(with_key("hung"));
     wait_until("the node to start a backup", LIMIT, || {
         Scrape::of(&mut cluster.client(1)).sum("caucus_backup_success_time_seconds", &[]) > 0.0
     });
@@ -110,16 +110,16 @@ fn backup_errors_do_not_stop_or_block_a_node() {
 
 #[test]
 fn folder_destination_works_without_hard_links() {
-    if !Strace::is_here() {
+    if !Strace::is_available() {
         return say_skipped("strace is not installed");
     }
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let folder = cluster.dir().join("backups").display().to_string();
     let strace = "strace -f -o /dev/null -e trace=linkat -e inject=linkat:error=EPERM";
     let strace: Vec<String> = strace.split(' ').map(str::to_owned).collect();
     let endpoints = cluster.endpoints();
     let create = ["backup", "create", &folder, "--endpoints", &endpoints];
-    finish(&mut command_behind(&strace, &create)).succeeds();
+    finish(&mut wrapped_command(&strace, &create)).succeeds();
     run(&format!("backup verify {folder}")).succeeds();
 }
 

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use caucus_etcd::bolt::Plan;
+use caucus_etcd::bolt::BoltLayout;
 use caucus_tests::process::{command, feed, run_at};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 
-type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+type BoltBucketPairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Writes an etcd snapshot with one user and a key `/key` whose successive values have these sizes.
 fn snapshot(file: &Path, sizes: &[usize]) -> String {
@@ -18,9 +18,9 @@ fn snapshot(file: &Path, sizes: &[usize]) -> String {
         pair.resize(pair.len() + size, b'x');
         ([&revision.to_be_bytes()[..], b"_", &[0; 8]].concat(), pair)
     };
-    let keys: Pairs = sizes.iter().zip(2..).map(version).collect();
-    let users: Pairs = vec![(b"root".to_vec(), Vec::new())];
-    let plan = Plan::new(vec![("authUsers", &users), ("key", &keys)]);
+    let keys: BoltBucketPairs = sizes.iter().zip(2..).map(version).collect();
+    let users: BoltBucketPairs = vec![(b"root".to_vec(), Vec::new())];
+    let plan = BoltLayout::new(vec![("authUsers", &users), ("key", &keys)]);
     let mut out = std::fs::File::create(file).expect("failed to create the snapshot file");
     plan.write(&mut out).expect("failed to write the snapshot");
     file.display().to_string()
@@ -28,7 +28,7 @@ fn snapshot(file: &Path, sizes: &[usize]) -> String {
 
 #[test]
 fn a_dry_run_fails_where_the_import_would() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let (dir, endpoints) = (cluster.dir(), cluster.endpoints());
     let import = |words: &str| run_at(&endpoints, &format!("import etcd {words}"));
     let large = snapshot(&dir.join("large.db"), &[2_000_000]);

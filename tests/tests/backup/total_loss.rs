@@ -5,7 +5,7 @@ use std::path::Path;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::process::{run, run_at};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::Value;
 
 fn text<'a>(value: &'a Value, field: &str) -> &'a str {
@@ -16,7 +16,7 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 fn a_new_cluster_restores_the_backups_of_the_lost_one() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().join("backups").display().to_string();
-    let lost = Cluster::start(Options::nodes(1));
+    let lost = DevCluster::start(Options::nodes(1));
     let ask = |words: &str| run_at(&lost.endpoints(), words);
     let create = format!("backup create {folder} -o json");
     ask(&create).succeeds();
@@ -32,7 +32,7 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
     reads_keys_in_utf16(&lost, dir.path());
     drop(lost);
 
-    let new = Cluster::start(Options::nodes(1).set(&format!("backup.to={folder}")));
+    let new = DevCluster::start(Options::nodes(1).set(&format!("backup.to={folder}")));
     let ask = |words: &str| run_at(&new.endpoints(), words);
     wait_until("the empty cluster to skip its backup", LIMIT, || {
         new.said(1).contains("backup skipped")
@@ -61,7 +61,7 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
     shares_the_destination(&new, &folder, &first);
 }
 
-fn shares_the_destination(new: &Cluster, folder: &str, first: &Value) {
+fn shares_the_destination(new: &DevCluster, folder: &str, first: &Value) {
     let ask = |words: &str| run_at(&new.endpoints(), words);
     let (name, lost) = (text(first, "backup"), text(first, "cluster"));
     ask(&format!("backup create {folder}")).says(0, &["another cluster"]);
@@ -85,7 +85,7 @@ fn shares_the_destination(new: &Cluster, folder: &str, first: &Value) {
     ask(&format!("restore {folder} --to-prefix /own")).succeeds();
 }
 
-fn reads_keys_in_utf16(cluster: &Cluster, dir: &Path) {
+fn reads_keys_in_utf16(cluster: &DevCluster, dir: &Path) {
     let at = |name: &str| dir.join(name).display().to_string();
     let digits = "0123456789abcdef".repeat(4);
     let wide = format!("\u{feff}{digits}\r\n");

@@ -6,12 +6,12 @@ mod streams;
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count, fields};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 #[test]
 fn configuration_is_versioned() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
         versions(&mut client),
@@ -19,12 +19,12 @@ fn configuration_is_versioned() {
         all_at_once(&mut client),
         layers(&mut client),
         bad_input(&mut client),
-        requests::names_are_known_for_longer_than_their_versions(&mut client),
+        requests::idempotency_keys_outlive_their_versions(&mut client),
         requests::conditions(&mut client),
-        requests::back_to_nothing(&mut client),
+        requests::rollback_to_a_deletion(&mut client),
         requests::large_values(&mut client),
         requests::many_publish_the_same(&cluster),
-        requests::all_or_nothing_is_seen(&cluster),
+        requests::publications_are_atomic(&cluster),
     );
 }
 

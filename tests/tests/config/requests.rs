@@ -2,18 +2,18 @@
 
 use std::thread::spawn;
 
-use caucus_tests::Cluster;
-use caucus_tests::http::{Answer, Client};
+use caucus_tests::DevCluster;
+use caucus_tests::http::{HttpResponse, Client};
 use serde_json::{Value, json};
 
-fn with(client: &mut Client, method: &str, target: &str, header: (&str, &str)) -> Answer {
+fn with(client: &mut Client, method: &str, target: &str, header: (&str, &str)) -> HttpResponse {
     let headers = [header, ("content-type", "application/json")];
     client
         .request(method, target, &headers, b"1")
         .expect("the node responds")
 }
 
-pub(super) fn names_are_known_for_longer_than_their_versions(client: &mut Client) {
+pub(super) fn idempotency_keys_outlive_their_versions(client: &mut Client) {
     for namespace in ["kept1", "kept2"] {
         let policy = format!("/v1/config/{namespace}?policy");
         client.put(&policy, &json!({"versions_max": 1})).done();
@@ -72,7 +72,7 @@ pub(super) fn conditions(client: &mut Client) {
 }
 
 /// A rollback to a version that deleted the value deletes the value.
-pub(super) fn back_to_nothing(client: &mut Client) {
+pub(super) fn rollback_to_a_deletion(client: &mut Client) {
     let target = "/v1/config/nothing/a";
     let versions = |client: &mut Client| {
         client.put(target, &json!(1)).done();
@@ -151,7 +151,7 @@ pub(super) fn large_values(client: &mut Client) {
 }
 
 /// No publisher fails because of contention.
-pub(super) fn many_publish_the_same(cluster: &Cluster) {
+pub(super) fn many_publish_the_same(cluster: &DevCluster) {
     let writers: Vec<_> = (0..40)
         .map(|n| {
             let mut client = cluster.client(n % 3 + 1);
@@ -173,7 +173,7 @@ pub(super) fn many_publish_the_same(cluster: &Cluster) {
 }
 
 /// A cross-group publication is never partially visible.
-pub(super) fn all_or_nothing_is_seen(cluster: &Cluster) {
+pub(super) fn publications_are_atomic(cluster: &DevCluster) {
     let set = |value: u32| {
         let path = |n: u32| json!({"path": format!("atomic{n}/{n}"), "value": value});
         json!({ "set": (0..6).map(path).collect::<Vec<Value>>() })

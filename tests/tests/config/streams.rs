@@ -3,20 +3,20 @@
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count, fields};
 use caucus_tests::kv;
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 #[test]
 fn watch_follows_a_value_or_a_subtree() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let mut put =
         |target: &str, value: u32| client.put(target, &json!(value)).done()["revision"].clone();
     put("/v1/config/app/a?author=ada", 1);
     put("/v1/config/app/a/b", 2);
-    let mut one = Messages::open(&cluster.address(2), "/v1/config/app/a?watch");
+    let mut one = NdjsonMessages::open(&cluster.address(2), "/v1/config/app/a?watch");
     let state = one.expect_next();
     let entry = &state["entries"][0];
     assert_fields(
@@ -46,8 +46,8 @@ fn watch_follows_a_value_or_a_subtree() {
 }
 
 /// The initial state excludes deleted values. Values that are published together arrive in one message.
-fn below_a_path(cluster: &Cluster, client: &mut Client) -> Value {
-    let mut below = Messages::open(&cluster.address(3), "/v1/config/app/?watch");
+fn below_a_path(cluster: &DevCluster, client: &mut Client) -> Value {
+    let mut below = NdjsonMessages::open(&cluster.address(3), "/v1/config/app/?watch");
     let state = below.expect_next();
     let paths = fields(&state["entries"], "path");
     assert_eq!(paths, [&json!("app/a/b"), &json!("app/ab")]);
@@ -60,7 +60,7 @@ fn below_a_path(cluster: &Cluster, client: &mut Client) -> Value {
 
 /// A reader that resumes with an event id receives every change exactly once. If that revision is compacted, the reader
 /// receives the full state again.
-fn resumes(cluster: &Cluster, last: &Value) {
+fn resumes(cluster: &DevCluster, last: &Value) {
     let mut client = cluster.client(1);
     let target = "/v1/config/app/?watch";
     let last = last["revision"].as_u64();
@@ -69,7 +69,7 @@ fn resumes(cluster: &Cluster, last: &Value) {
         let put = client.put("/v1/config/app/x", &json!(value));
         revisions.push(put.done()["revision"].clone());
     }
-    let mut resumed = Messages::open_after(&cluster.address(2), target, last);
+    let mut resumed = NdjsonMessages::open_after(&cluster.address(2), target, last);
     for (value, revision) in revisions.iter().enumerate() {
         let published = resumed.expect_next();
         assert_eq!(
@@ -81,7 +81,7 @@ fn resumes(cluster: &Cluster, last: &Value) {
     client.post("/v1/compact", &body).done();
     // Compacted history is removed after a delay, so that reads in progress can finish.
     wait_until("the compacted history to be removed", LIMIT, || {
-        let told = Messages::open_after(&cluster.address(2), target, last).expect_next();
+        let told = NdjsonMessages::open_after(&cluster.address(2), target, last).expect_next();
         assert!(
             told["event"] == "state" || told["revision"] == revisions[0],
             "{told}"
@@ -89,7 +89,7 @@ fn resumes(cluster: &Cluster, last: &Value) {
         told["event"] == "state"
     });
     // An event id from a different cluster.
-    let state = Messages::open_after(&cluster.address(2), target, Some(4_000_000_000_000_000))
+    let state = NdjsonMessages::open_after(&cluster.address(2), target, Some(4_000_000_000_000_000))
         .expect_next();
     assert_eq!(state["event"], "state", "{state}");
     let headers = [("last-event-id", "x")];
@@ -102,14 +102,14 @@ fn resumes(cluster: &Cluster, last: &Value) {
 /// The initial state is split into messages of several values each.
 #[test]
 fn large_initial_state_is_split_into_messages() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     for batch in 0..40 {
         let path = |n: u32| json!({"path": format!("many/{batch:02}-{n:02}"), "value": n});
         let set: Vec<Value> = (0..60).map(path).collect();
         client.post("/v1/config", &json!({ "set": set })).done();
     }
-    let mut stream = Messages::open(&cluster.address(1), "/v1/config/many/?watch");
+    let mut stream = NdjsonMessages::open(&cluster.address(1), "/v1/config/many/?watch");
     let (mut paths, mut parts) = (Vec::new(), 0);
     loop {
         let message = stream.expect_next();
@@ -131,11 +131,11 @@ fn large_initial_state_is_split_into_messages() {
 /// publication in order, even while nodes are killed.
 #[test]
 fn publications_stay_ordered_while_nodes_are_killed() {
-    let mut cluster = Cluster::start(Options::nodes(3));
-    let mut stream = Messages::open(&cluster.address(3), "/v1/config/busy/?watch");
+    let mut cluster = DevCluster::start(Options::nodes(3));
+    let mut stream = NdjsonMessages::open(&cluster.address(3), "/v1/config/busy/?watch");
     assert_eq!(stream.expect_next()["entries"], json!([]));
     // This stream's node will be killed.
-    let mut cut = Messages::open(&cluster.address(1), "/v1/config/busy/?watch");
+    let mut cut = NdjsonMessages::open(&cluster.address(1), "/v1/config/busy/?watch");
     let last = cut.expect_next()["revision"].as_u64();
     let publishers: Vec<_> = (0..3)
         .map(|n| {
@@ -176,8 +176,8 @@ fn publications_stay_ordered_while_nodes_are_killed() {
         (1..=60).collect::<Vec<u64>>(),
         "versions are consecutive"
     );
-    let (mut seen, last) = until_it_is_cut(&mut cut, last);
-    let mut resumed = Messages::open_after(&cluster.address(2), "/v1/config/busy/?watch", last);
+    let (mut seen, last) = read_until_disconnected(&mut cut, last);
+    let mut resumed = NdjsonMessages::open_after(&cluster.address(2), "/v1/config/busy/?watch", last);
     while seen.len() < published.len() {
         seen.push(resumed.expect_next()["changes"][0]["value"].clone());
     }
@@ -190,7 +190,7 @@ fn publications_stay_ordered_while_nodes_are_killed() {
 }
 
 /// Returns the values that a stream delivers until its node is killed, and the id of its last message.
-fn until_it_is_cut(cut: &mut Messages, mut last: Option<u64>) -> (Vec<Value>, Option<u64>) {
+fn read_until_disconnected(cut: &mut NdjsonMessages, mut last: Option<u64>) -> (Vec<Value>, Option<u64>) {
     let mut seen = Vec::new();
     while let Ok(Some(message)) = cut.message() {
         if message["event"] == "published" {

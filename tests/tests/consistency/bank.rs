@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use crate::LIMIT;
 use crate::client::Client;
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 const ACCOUNTS: u64 = 8;
-const AT_FIRST: u64 = 100;
+const INITIAL_BALANCE: u64 = 100;
 
 fn account(number: u64) -> String {
     format!("/p/bank{number}/account")
@@ -22,22 +22,22 @@ fn accounts() -> impl Iterator<Item = String> {
 }
 
 /// Writes the initial balance of each account.
-pub(super) fn open(scene: &Scene) {
+pub(super) fn open(scene: &RunContext) {
     let names: Vec<String> = accounts().collect();
-    let total = ACCOUNTS * AT_FIRST;
+    let total = ACCOUNTS * INITIAL_BALANCE;
     let bank = json!({"accounts": names, "total": total});
     scene.recorder.say(Type::Info, "harness", "bank", bank);
     let mut client = Client::new(scene, 0);
     let unique = scene.recorder.value();
     wait_until("the accounts to be initialized", LIMIT, || {
-        let write = |name| json!(["w", name, value(unique, AT_FIRST)]);
+        let write = |name| json!(["w", name, value(unique, INITIAL_BALANCE)]);
         client
             .run(Vec::new(), accounts().map(write).collect())
             .is_some()
     });
 }
 
-pub(super) fn play(scene: &Scene, number: u64) {
+pub(super) fn play(scene: &RunContext, number: u64) {
     let mut client = Client::new(scene, number as usize);
     let mut random = Random::nth(scene.seed, 200 + number);
     while !scene.recorder.is_over() {
@@ -54,7 +54,7 @@ fn read(name: String) -> Value {
 }
 
 /// Reads two accounts and writes them if they have not changed since.
-fn transfer(scene: &Scene, client: &mut Client<'_>, random: &mut Random) {
+fn transfer(scene: &RunContext, client: &mut Client<'_>, random: &mut Random) {
     let from = random.below(ACCOUNTS);
     let to = (from + 1 + random.below(ACCOUNTS - 1)) % ACCOUNTS;
     let (from, to) = (account(from), account(to));

@@ -7,7 +7,7 @@ use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 fn cause(pair: u64) -> String {
     format!("/p/cause{pair}/r")
@@ -19,7 +19,7 @@ fn effect(pair: u64) -> String {
 
 /// Writes causes and effects. `pair` is the number of the current pair. A write with an unknown outcome may be applied
 /// late and overwrite a newer one, so the writer then moves to a new pair.
-pub(super) fn write(scene: &Scene, pair: &AtomicU64) {
+pub(super) fn write(scene: &RunContext, pair: &AtomicU64) {
     let mut client = Client::new(scene, 1);
     while !scene.recorder.is_over() {
         let (number, value) = (pair.load(Ordering::Acquire), scene.recorder.value());
@@ -34,7 +34,7 @@ pub(super) fn write(scene: &Scene, pair: &AtomicU64) {
     }
 }
 
-pub(super) fn read(scene: &Scene, pair: &AtomicU64) {
+pub(super) fn read(scene: &RunContext, pair: &AtomicU64) {
     let mut client = Client::new(scene, 2);
     let mut random = Random::nth(scene.seed, 400);
     while !scene.recorder.is_over() {

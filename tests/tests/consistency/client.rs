@@ -1,25 +1,25 @@
 //! A client that records its operations and their outcomes.
 
 use caucus_history::history::Position;
-use caucus_history::record::{Answered, ClientLog, Ended, elements};
+use caucus_history::record::{RecordedResponse, ClientLog, TxnCompletion, elements};
 use caucus_tests::http;
 use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 /// The maximum number of attempts for a request that has an idempotency key and an unknown outcome.
 const ATTEMPTS_MAX: usize = 4;
 
 pub(super) struct Client<'s> {
-    scene: &'s Scene,
+    scene: &'s RunContext,
     nodes: Vec<http::Client>,
     at: usize,
     log: ClientLog,
 }
 
 /// The result of a completed transaction.
-pub(super) struct Done {
+pub(super) struct CompletedTxn {
     pub(super) revision: Option<u64>,
     /// The value that each read step returned.
     pub(super) read: Vec<Value>,
@@ -34,7 +34,7 @@ pub(super) fn read_value(item: &Value) -> Value {
 }
 
 impl<'s> Client<'s> {
-    pub(super) fn new(scene: &'s Scene, at: usize) -> Client<'s> {
+    pub(super) fn new(scene: &'s RunContext, at: usize) -> Client<'s> {
         Client {
             scene,
             nodes: scene.nodes(),
@@ -60,7 +60,7 @@ impl<'s> Client<'s> {
         &mut self,
         compares: Vec<(String, Value)>,
         steps: Vec<Value>,
-    ) -> Option<Done> {
+    ) -> Option<CompletedTxn> {
         let recorder = &self.scene.recorder;
         let body = json!({
             "if": compares.iter().map(compare).collect::<Vec<Value>>(),
@@ -77,7 +77,7 @@ impl<'s> Client<'s> {
             return None;
         };
         let steps = end.value.as_array().into_iter().flatten();
-        Some(Done {
+        Some(CompletedTxn {
             revision: end.rev,
             read: steps.map(|step| step[2].clone()).collect(),
         })
@@ -88,7 +88,7 @@ impl<'s> Client<'s> {
         &mut self,
         body: &Value,
         name: Option<&str>,
-    ) -> Ended<(Value, Option<Position>)> {
+    ) -> TxnCompletion<(Value, Option<Position>)> {
         let mut unknown = None;
         for _ in 0..ATTEMPTS_MAX {
             let at = self.scene.member(self.at);
@@ -98,16 +98,16 @@ impl<'s> Client<'s> {
                     let at = answer.header("caucus-position").map(position);
                     let answer = answer.json();
                     return match answer["results_forgotten"] == json!(true) {
-                        false => Ended::Answer((answer, at)),
+                        false => TxnCompletion::Answer((answer, at)),
                         // The transaction was applied, but its read results have been evicted.
                         true => {
-                            Ended::Unknown("the read results are no longer available".to_owned())
+                            TxnCompletion::Unknown("the read results are no longer available".to_owned())
                         }
                     };
                 }
                 Ok(answer) if answer.json()["outcome"] == "not_applied" => {
                     if unknown.is_none() {
-                        return Ended::NotApplied(answer.text());
+                        return TxnCompletion::NotApplied(answer.text());
                     }
                 }
                 Ok(answer) => unknown = Some(answer.text()),
@@ -120,12 +120,12 @@ impl<'s> Client<'s> {
                 break;
             }
         }
-        Ended::Unknown(unknown.unwrap_or_default())
+        TxnCompletion::Unknown(unknown.unwrap_or_default())
     }
 }
 
 /// Extracts the results of a transaction's steps.
-fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> Answered {
+fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> RecordedResponse {
     let held = answer["succeeded"].as_bool();
     let mut mods = Vec::new();
     if held == Some(true) {
@@ -140,7 +140,7 @@ fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> Answ
             mods.push(changed);
         }
     }
-    Answered {
+    RecordedResponse {
         revision: answer["revision"].as_u64(),
         at,
         held,

@@ -1,17 +1,17 @@
 //! The counter workload: each increment is counted once, however often it is retried.
 
 use caucus_history::history::Type;
-use caucus_history::record::Ended;
+use caucus_history::record::TxnCompletion;
 use caucus_tests::random::Random;
 use caucus_tests::wait::pause;
 use serde_json::json;
 
 use crate::client::Client;
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 const COUNTERS: u64 = 4;
 
-pub(super) fn play(scene: &Scene, number: u64) {
+pub(super) fn play(scene: &RunContext, number: u64) {
     let mut client = Client::new(scene, number as usize);
     let mut random = Random::nth(scene.seed, 500 + number);
     while !scene.recorder.is_over() {
@@ -35,7 +35,7 @@ pub(super) fn play(scene: &Scene, number: u64) {
         let adds = begin["add"] == 1;
         let name = (adds && !turn.is_multiple_of(4)).then_some(&by[..]);
         match client.ask(&json!({"then": [step]}), name) {
-            Ended::Answer((answer, _)) => {
+            TxnCompletion::Answer((answer, _)) => {
                 let result = &answer["results"][0];
                 let is = match adds {
                     true => result["changed"]["value"].clone(),
@@ -48,8 +48,8 @@ pub(super) fn play(scene: &Scene, number: u64) {
                     .recorder
                     .say_at(Type::Ok, &by, "counter", end, revision);
             }
-            Ended::NotApplied(_) => scene.recorder.say(Type::Fail, &by, "counter", begin),
-            Ended::Unknown(_) => scene.recorder.say(Type::Info, &by, "counter", begin),
+            TxnCompletion::NotApplied(_) => scene.recorder.say(Type::Fail, &by, "counter", begin),
+            TxnCompletion::Unknown(_) => scene.recorder.say(Type::Info, &by, "counter", begin),
         }
         pause();
     }

@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::leases;
 use crate::lockers::LOCK;
 use crate::nodes;
-use crate::scene::Scene;
+use crate::scene::RunContext;
 use crate::sets::items;
 
 /// The time within which the cluster must recover.
@@ -28,7 +28,7 @@ fn first(servers: &Servers) -> http::Client {
 }
 
 /// Records the final state. Returns the revision of a final write, which the watchers wait for.
-pub(super) fn last(servers: &Servers, scene: &Scene) -> u64 {
+pub(super) fn last(servers: &Servers, scene: &RunContext) -> u64 {
     let mut client = first(servers);
     let mut closing = Client::new(scene, 0);
     let closed = wait_for("the final write", LIMIT, || closing.write_last());
@@ -53,7 +53,7 @@ pub(super) fn last(servers: &Servers, scene: &Scene) -> u64 {
 }
 
 /// Waits until all nodes are ready and the stopped clients' leases and locks are gone.
-pub(super) fn comes_to_rest(servers: &Servers) {
+pub(super) fn await_recovery(servers: &Servers) {
     for node in servers.nodes() {
         let mut client = servers.client(node);
         wait_until("the node to become ready", CONVERGE, || {
@@ -111,8 +111,8 @@ pub(super) fn nodes_agree(servers: &Servers) {
         let body = json!({"revision": revision.to_string()});
         let mut client = servers.client(node);
         wait_for("a hash of all keys", CONVERGE, || {
-            let asked = client.try_send("POST", "/v3/maintenance/hash", &body);
-            let answer = asked.ok().filter(|answer| answer.status == 200);
+            let response = client.try_send("POST", "/v3/maintenance/hash", &body);
+            let answer = response.ok().filter(|answer| answer.status == 200);
             answer.map(|answer| answer.json())
         })
     };

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use caucus_tests::servers::Clock;
+use caucus_tests::servers::NodeClock;
 use caucus_tests::strace::{Strace, Sync};
 use caucus_tests::wait::{Stopwatch, pause, wait_for, wait_until};
 use rustix::process::Signal;
 
 use crate::LIMIT;
-use crate::nemesis::{BESIDE, Nemesis, WITHOUT};
+use crate::nemesis::{RESPONSES_PARTIAL, Nemesis, RESPONSES_DEGRADED};
 
 /// The duration of a partition, which exceeds the duration of an election.
 const CUT: Duration = Duration::from_secs(3);
@@ -21,13 +21,13 @@ const OTHER_CLOCK: Duration = Duration::from_secs(5);
 /// The minimum offset at which a clock counts as skewed.
 const OFF_MS_MIN: u64 = 200;
 
-type Ways = Vec<(u32, u32)>;
+type WireDirections = Vec<(u32, u32)>;
 
 impl Nemesis<'_> {
     pub(super) fn kill(&mut self, node: u32) -> u64 {
         self.servers.kill(node);
-        self.go_on("progress with a node down", WITHOUT);
-        self.servers.revive(node, Clock::Right);
+        self.await_responses("progress with a node down", RESPONSES_DEGRADED);
+        self.servers.revive(node, NodeClock::Right);
         1
     }
 
@@ -36,9 +36,9 @@ impl Nemesis<'_> {
         let nodes = self.servers.nodes();
         nodes
             .clone()
-            .for_each(|node| self.servers.spawn(node, Clock::Right));
+            .for_each(|node| self.servers.spawn(node, NodeClock::Right));
         nodes.for_each(|node| self.servers.await_ready(node));
-        self.go_on("progress after the restart", 1);
+        self.await_responses("progress after the restart", 1);
         1
     }
 
@@ -50,7 +50,7 @@ impl Nemesis<'_> {
             stat.rsplit_once(") ")
                 .is_some_and(|(_, rest)| rest.starts_with('T'))
         });
-        self.go_on_for("progress with a node paused", WITHOUT, time);
+        self.await_responses_for("progress with a node paused", RESPONSES_DEGRADED, time);
         self.servers.signal(node, Signal::CONT);
         1
     }
@@ -62,14 +62,14 @@ impl Nemesis<'_> {
             .collect()
     }
 
-    pub(super) fn from(&self, node: u32) -> Ways {
+    pub(super) fn from(&self, node: u32) -> WireDirections {
         self.others(node)
             .into_iter()
             .map(|other| (node, other))
             .collect()
     }
 
-    pub(super) fn to(&self, node: u32) -> Ways {
+    pub(super) fn to(&self, node: u32) -> WireDirections {
         self.others(node)
             .into_iter()
             .map(|other| (other, node))
@@ -90,7 +90,7 @@ impl Nemesis<'_> {
     pub(super) fn cut(&mut self, ways: &[(u32, u32)]) -> u64 {
         let (held, passed) = self.count(ways);
         self.servers.wires().cut(ways);
-        self.go_on_for("progress during a partition", BESIDE, CUT);
+        self.await_responses_for("progress during a partition", RESPONSES_PARTIAL, CUT);
         let (held_after, passed_after) = self.count(ways);
         // Allow for the data that was in flight at the time of the cut.
         let slack = 2 * ways.len() as u64;
@@ -98,7 +98,7 @@ impl Nemesis<'_> {
         if self.random.below(2) == 0 {
             self.servers.wires().reset(ways);
         }
-        self.servers.wires().mend();
+        self.servers.wires().heal();
         held_after - held
     }
 
@@ -107,7 +107,7 @@ impl Nemesis<'_> {
         (wires.held(ways), wires.passed(ways))
     }
 
-    fn all(&self) -> Ways {
+    fn all(&self) -> WireDirections {
         self.servers
             .nodes()
             .flat_map(|node| self.from(node))
@@ -118,9 +118,9 @@ impl Nemesis<'_> {
         let all = self.all();
         let before = self.servers.wires().passed(&all);
         self.servers.wires().delay(&all, DELAY);
-        self.go_on_for("progress on a slow network", WITHOUT, DELAYS);
+        self.await_responses_for("progress on a slow network", RESPONSES_DEGRADED, DELAYS);
         let passed = self.servers.wires().passed(&all) - before;
-        self.servers.wires().mend();
+        self.servers.wires().heal();
         passed
     }
 
@@ -130,17 +130,17 @@ impl Nemesis<'_> {
         let mut broken = 0;
         while begun.elapsed() < CUT {
             broken += self.servers.wires().reset(&all);
-            self.go_on("progress between connection resets", 1);
+            self.await_responses("progress between connection resets", 1);
             (0..20).for_each(|_| pause());
         }
-        self.go_on("progress after connection resets", WITHOUT);
+        self.await_responses("progress after connection resets", RESPONSES_DEGRADED);
         broken
     }
 
     pub(super) fn slow_sync(&mut self, node: u32) -> u64 {
         let pid = self.servers.pid(node);
         let strace = Strace::syncs(pid, Sync::Slow(SLOW_SYNC), self.servers.dir());
-        self.go_on_for("progress with a slow disk", WITHOUT, CUT);
+        self.await_responses_for("progress with a slow disk", RESPONSES_DEGRADED, CUT);
         strace.hits()
     }
 
@@ -155,10 +155,10 @@ impl Nemesis<'_> {
         });
         let hits = strace.hits();
         drop(strace);
-        self.go_on("progress with a node stopped", WITHOUT);
+        self.await_responses("progress with a node stopped", RESPONSES_DEGRADED);
         // The node exits on its own, so that its supervisor restarts it.
         assert_eq!(self.servers.await_end(node), Some(1), "node {node}");
-        self.servers.revive(node, Clock::Right);
+        self.servers.revive(node, NodeClock::Right);
         hits
     }
 
@@ -168,8 +168,8 @@ impl Nemesis<'_> {
         wait_until("the node to detect its full disk", LIMIT, || {
             self.servers.ended(node).is_some() || self.is_full(node)
         });
-        self.go_on_for("progress with a full disk", BESIDE, CUT);
-        self.servers.relieve(node);
+        self.await_responses_for("progress with a full disk", RESPONSES_PARTIAL, CUT);
+        self.servers.free_disk(node);
         // Stopped replicas restart automatically. If an fsync failed, the node exits and needs a supervisor.
         wait_until("the node to recover or exit", LIMIT, || {
             let has_recovered =
@@ -178,7 +178,7 @@ impl Nemesis<'_> {
         });
         if self.servers.ended(node).is_some() {
             self.servers.await_end(node);
-            self.servers.revive(node, Clock::Right);
+            self.servers.revive(node, NodeClock::Right);
         }
         1
     }
@@ -189,13 +189,13 @@ impl Nemesis<'_> {
         errors.is_some_and(|errors| errors.contains("NOSPACE"))
     }
 
-    pub(super) fn another_clock(&mut self, node: u32, clock: Clock) -> u64 {
+    pub(super) fn skew_clock(&mut self, node: u32, clock: NodeClock) -> u64 {
         self.servers.stop(node);
         self.servers.revive(node, clock);
-        self.go_on_for("progress with a skewed clock", WITHOUT, OTHER_CLOCK);
+        self.await_responses_for("progress with a skewed clock", RESPONSES_DEGRADED, OTHER_CLOCK);
         let off = self.servers.clock_off_ms(node);
         self.servers.stop(node);
-        self.servers.revive(node, Clock::Right);
+        self.servers.revive(node, NodeClock::Right);
         off.saturating_sub(OFF_MS_MIN)
     }
 
@@ -203,7 +203,7 @@ impl Nemesis<'_> {
     pub(super) fn wipe(&mut self, node: u32) -> u64 {
         self.servers.kill(node);
         self.servers.lose_data(node);
-        self.servers.spawn(node, Clock::Right);
+        self.servers.spawn(node, NodeClock::Right);
         let ended = wait_for("the wiped node to be rejected", LIMIT, || {
             self.servers.ended(node)
         });
@@ -212,9 +212,9 @@ impl Nemesis<'_> {
         let last = said.lines().last().unwrap_or_default();
         assert!(last.contains("the cluster refuses this node"), "{last}");
         self.servers.await_end(node);
-        self.go_on("progress with a node down", WITHOUT);
-        self.servers.find_data(node);
-        self.servers.revive(node, Clock::Right);
+        self.await_responses("progress with a node down", RESPONSES_DEGRADED);
+        self.servers.restore_data(node);
+        self.servers.revive(node, NodeClock::Right);
         1
     }
 }

@@ -10,7 +10,7 @@ use caucus_tests::random::Random;
 use caucus_tests::wait::{Stopwatch, pause};
 use serde_json::{Value, json};
 
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 /// The longest TTL that the workload uses.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(3);
@@ -20,7 +20,7 @@ const KEYS: u64 = 3;
 /// The maximum time that a client waits for its lease to expire. The final checks look for the lease again.
 const END_WAIT: Duration = Duration::from_secs(8);
 
-pub(super) fn play(scene: &Scene, number: u64) {
+pub(super) fn play(scene: &RunContext, number: u64) {
     let mut lessee = Lessee {
         scene,
         nodes: scene.nodes(),
@@ -36,7 +36,7 @@ pub(super) fn play(scene: &Scene, number: u64) {
 
 /// A client that uses one lease at a time.
 struct Lessee<'s> {
-    scene: &'s Scene,
+    scene: &'s RunContext,
     nodes: Vec<Client>,
     random: Random,
     at: usize,

@@ -6,11 +6,11 @@ use caucus_tests::kv;
 use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 pub(super) const LOCK: &str = "proof";
 
-pub(super) fn play(scene: &Scene, number: u64) {
+pub(super) fn play(scene: &RunContext, number: u64) {
     let mut nodes = scene.nodes();
     let mut at = number as usize;
     while !scene.recorder.is_over() {
@@ -22,7 +22,7 @@ pub(super) fn play(scene: &Scene, number: u64) {
 }
 
 /// Runs one acquire, write and release cycle. Returns `None` if the client should try another node.
-fn turn(scene: &Scene, number: u64, node: &mut Client) -> Option<()> {
+fn turn(scene: &RunContext, number: u64, node: &mut Client) -> Option<()> {
     // Each call uses a new process name, so that a lost response cannot be attributed to a later call.
     let by = format!("locker-{number}-{}", scene.recorder.process());
     let lock = |token: &Value| json!({"lock": LOCK, "token": token});

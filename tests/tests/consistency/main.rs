@@ -25,11 +25,11 @@ mod nemesis;
 mod nodes;
 mod registers;
 mod runs;
-mod saved;
+mod backups;
 mod scene;
 mod sets;
 mod soak;
-mod trip;
+mod replacement;
 mod watchers;
 
 use std::path::{Path, PathBuf};
@@ -44,8 +44,8 @@ use caucus_tests::say_skipped;
 use caucus_tests::servers::Servers;
 use serde_json::json;
 
-use nemesis::{Fault, Nemesis};
-use scene::Scene;
+use nemesis::{NemesisFault, Nemesis};
+use scene::RunContext;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const NODES: u32 = 3;
@@ -53,13 +53,13 @@ const CLIENTS: u64 = 4;
 const RUN: Duration = Duration::from_secs(60);
 
 /// The results of a run.
-struct Report {
+struct ConsistencyReport {
     answers: usize,
-    faults: Vec<Fault>,
+    faults: Vec<NemesisFault>,
     history: History,
 }
 
-fn run(seed: u64, faults: &[Fault], time: Duration) -> Report {
+fn run(seed: u64, faults: &[NemesisFault], time: Duration) -> ConsistencyReport {
     let servers = Servers::start(NODES, &settings(seed));
     let faults = possible(&servers, faults);
     play(seed, servers, 0, &faults, |nemesis| {
@@ -67,25 +67,25 @@ fn run(seed: u64, faults: &[Fault], time: Duration) -> Report {
     })
 }
 
-/// Executes a run in which `deed` injects these faults. `room` is the number of nodes that may join.
+/// Executes a run in which `inject_faults` injects these faults. `room` is the number of nodes that may join.
 fn play(
     seed: u64,
     mut servers: Servers,
     room: u32,
-    faults: &[Fault],
-    deed: impl FnOnce(&mut Nemesis<'_>) -> Vec<Fault>,
-) -> Report {
+    faults: &[NemesisFault],
+    inject_faults: impl FnOnce(&mut Nemesis<'_>) -> Vec<NemesisFault>,
+) -> ConsistencyReport {
     let members = servers.nodes();
     let all = *members.start()..=members.end() + room;
     let addresses = all.map(|node| servers.address(node));
-    let scene = Arc::new(Scene::new(seed, addresses.collect(), members));
+    let scene = Arc::new(RunContext::new(seed, addresses.collect(), members));
     let names: Vec<&str> = faults.iter().map(|fault| fault.name()).collect();
     let header = json!({
         "seed": seed, "nodes": NODES, "nemesis": names, "effects": true,
         "least": {"all": 300, "during": 1, "after": 50, "placed": 50},
     });
     scene.recorder.say(Type::Info, "harness", "header", header);
-    let kept = Kept(Arc::clone(&scene));
+    let kept = HistorySaver(Arc::clone(&scene));
     bank::open(&scene);
     let actors = actors(&scene);
     let until = Arc::new(AtomicU64::new(0));
@@ -95,22 +95,22 @@ fn play(
         scene: &scene,
         random: Random::nth(seed, 1000),
     };
-    let done = deed(&mut nemesis);
+    let done = inject_faults(&mut nemesis);
     scene.recorder.end();
     actors.into_iter().for_each(join);
     until.store(ending::last(&servers, &scene), Ordering::Release);
     watchers.into_iter().for_each(join);
-    ending::comes_to_rest(&servers);
+    ending::await_recovery(&servers);
     ending::every_key_is_free(&servers);
     let groups = ending::replicas_agree(&servers);
     ending::nodes_agree(&servers);
     eprintln!("seed {seed}: {done:?}; the replicas of {groups} groups agree");
     let history = scene.recorder.history();
     assert!(
-        nodes::have_played(&history),
+        nodes::made_progress(&history),
         "too few ZooKeeper requests succeeded"
     );
-    Report {
+    ConsistencyReport {
         answers: judge(&kept),
         faults: done,
         history,
@@ -126,16 +126,16 @@ fn settings(seed: u64) -> String {
 }
 
 /// Saves the history of a failed run, whatever the cause of the failure.
-struct Kept(Arc<Scene>);
+struct HistorySaver(Arc<RunContext>);
 
-impl Kept {
+impl HistorySaver {
     fn file(&self) -> PathBuf {
         let name = format!("consistency-{}.jsonl", self.0.seed);
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(name)
     }
 }
 
-impl Drop for Kept {
+impl Drop for HistorySaver {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let (file, seed) = (self.file(), self.0.seed);
@@ -149,7 +149,7 @@ impl Drop for Kept {
 }
 
 /// Returns the faults that this host supports.
-fn possible(servers: &Servers, faults: &[Fault]) -> Vec<Fault> {
+fn possible(servers: &Servers, faults: &[NemesisFault]) -> Vec<NemesisFault> {
     let mut possible = Vec::new();
     for fault in faults {
         match fault.is_possible(servers) {
@@ -160,12 +160,12 @@ fn possible(servers: &Servers, faults: &[Fault]) -> Vec<Fault> {
     possible
 }
 
-fn spawn(scene: &Arc<Scene>, work: impl FnOnce(&Scene) + Send + 'static) -> JoinHandle<()> {
+fn spawn(scene: &Arc<RunContext>, work: impl FnOnce(&RunContext) + Send + 'static) -> JoinHandle<()> {
     let scene = Arc::clone(scene);
     std::thread::spawn(move || work(&scene))
 }
 
-fn actors(scene: &Arc<Scene>) -> Vec<JoinHandle<()>> {
+fn actors(scene: &Arc<RunContext>) -> Vec<JoinHandle<()>> {
     let mut actors: Vec<JoinHandle<()>> = Vec::new();
     for n in 0..CLIENTS {
         actors.push(spawn(scene, move |scene| registers::play(scene, n)));
@@ -186,7 +186,7 @@ fn actors(scene: &Arc<Scene>) -> Vec<JoinHandle<()>> {
     actors
 }
 
-fn watchers(scene: &Arc<Scene>, until: &Arc<AtomicU64>) -> Vec<JoinHandle<()>> {
+fn watchers(scene: &Arc<RunContext>, until: &Arc<AtomicU64>) -> Vec<JoinHandle<()>> {
     let prefixes = ["/p/", "/p/0/", "/"].into_iter().enumerate();
     let watchers = prefixes.map(|(n, prefix)| {
         let until = Arc::clone(until);
@@ -205,7 +205,7 @@ fn join(actor: JoinHandle<()>) {
 }
 
 /// Checks the history and returns the number of responses checked. Panics on any violation.
-fn judge(kept: &Kept) -> usize {
+fn judge(kept: &HistorySaver) -> usize {
     let (history, seed) = (kept.0.recorder.history(), kept.0.seed);
     let checked = caucus_history::check(&history);
     let found = checked.violations;

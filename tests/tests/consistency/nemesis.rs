@@ -3,24 +3,24 @@
 use std::time::Duration;
 
 use crate::LIMIT;
-use crate::scene::Scene;
+use crate::scene::RunContext;
 use caucus_history::history::Type;
 use caucus_tests::random::Random;
-use caucus_tests::servers::{Clock, Servers};
+use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::strace::Strace;
 use caucus_tests::wait::{Stopwatch, wait_until};
 use serde_json::json;
 
 /// The number of responses to wait for between two faults, while the cluster is healthy.
-const WHOLE: usize = 150;
+const RESPONSES_HEALTHY: usize = 150;
 /// The number of responses to wait for while a node is down.
-pub(super) const WITHOUT: usize = 100;
+pub(super) const RESPONSES_DEGRADED: usize = 100;
 /// The number of responses to wait for while some groups may be unreachable and block their clients.
-pub(super) const BESIDE: usize = 10;
+pub(super) const RESPONSES_PARTIAL: usize = 10;
 
 /// A fault that the nemesis can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum NemesisFault {
     /// One node is killed with SIGKILL and restarted.
     Kill,
     /// All nodes are killed at the same time and restarted.
@@ -34,9 +34,9 @@ pub(super) enum Fault {
     /// One node is partitioned from all others.
     CutNode,
     /// A node's outgoing traffic is blocked.
-    Dumb,
+    BlockOutbound,
     /// A node's incoming traffic is blocked.
-    Deaf,
+    BlockInbound,
     /// All peer traffic is delayed.
     Delay,
     /// Connections are reset repeatedly.
@@ -55,60 +55,60 @@ pub(super) enum Fault {
     Wipe,
 }
 
-impl Fault {
+impl NemesisFault {
     /// All faults.
-    pub(super) const ALL: [Fault; 16] = [
-        Fault::Kill,
-        Fault::KillAll,
-        Fault::Pause,
-        Fault::PauseLong,
-        Fault::CutPair,
-        Fault::CutNode,
-        Fault::Dumb,
-        Fault::Deaf,
-        Fault::Delay,
-        Fault::Resets,
-        Fault::SlowSync,
-        Fault::FailSync,
-        Fault::FullDisk,
-        Fault::ClockOff,
-        Fault::ClockRate,
-        Fault::Wipe,
+    pub(super) const ALL: [NemesisFault; 16] = [
+        NemesisFault::Kill,
+        NemesisFault::KillAll,
+        NemesisFault::Pause,
+        NemesisFault::PauseLong,
+        NemesisFault::CutPair,
+        NemesisFault::CutNode,
+        NemesisFault::BlockOutbound,
+        NemesisFault::BlockInbound,
+        NemesisFault::Delay,
+        NemesisFault::Resets,
+        NemesisFault::SlowSync,
+        NemesisFault::FailSync,
+        NemesisFault::FullDisk,
+        NemesisFault::ClockOff,
+        NemesisFault::ClockRate,
+        NemesisFault::Wipe,
     ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            Fault::Kill => "kill",
-            Fault::KillAll => "kill-all",
-            Fault::Pause => "pause",
-            Fault::PauseLong => "pause-long",
-            Fault::CutPair => "cut-pair",
-            Fault::CutNode => "cut-node",
-            Fault::Dumb => "dumb",
-            Fault::Deaf => "deaf",
-            Fault::Delay => "delay",
-            Fault::Resets => "resets",
-            Fault::SlowSync => "slow-sync",
-            Fault::FailSync => "fail-sync",
-            Fault::FullDisk => "full-disk",
-            Fault::ClockOff => "clock-off",
-            Fault::ClockRate => "clock-rate",
-            Fault::Wipe => "wipe",
+            NemesisFault::Kill => "kill",
+            NemesisFault::KillAll => "kill-all",
+            NemesisFault::Pause => "pause",
+            NemesisFault::PauseLong => "pause-long",
+            NemesisFault::CutPair => "cut-pair",
+            NemesisFault::CutNode => "cut-node",
+            NemesisFault::BlockOutbound => "dumb",
+            NemesisFault::BlockInbound => "deaf",
+            NemesisFault::Delay => "delay",
+            NemesisFault::Resets => "resets",
+            NemesisFault::SlowSync => "slow-sync",
+            NemesisFault::FailSync => "fail-sync",
+            NemesisFault::FullDisk => "full-disk",
+            NemesisFault::ClockOff => "clock-off",
+            NemesisFault::ClockRate => "clock-rate",
+            NemesisFault::Wipe => "wipe",
         }
     }
 
     /// Checks that this host supports the fault. The error names the missing prerequisite.
     pub(super) fn is_possible(self, servers: &Servers) -> Result<(), &'static str> {
         match self {
-            Fault::SlowSync | Fault::FailSync if !Strace::is_here() => {
+            NemesisFault::SlowSync | NemesisFault::FailSync if !Strace::is_available() => {
                 Err("strace is not installed")
             }
-            Fault::ClockOff | Fault::ClockRate
+            NemesisFault::ClockOff | NemesisFault::ClockRate
                 if caucus_tests::servers::libfaketime().is_none() =>
             {
                 Err("libfaketime is not installed")
             }
-            Fault::FullDisk if !servers.have_disks() => Err("cannot mount small disks"),
+            NemesisFault::FullDisk if !servers.have_disks() => Err("cannot mount small disks"),
             _ => Ok(()),
         }
     }
@@ -117,13 +117,13 @@ impl Fault {
 /// The task that injects faults.
 pub(super) struct Nemesis<'r> {
     pub(super) servers: &'r mut Servers,
-    pub(super) scene: &'r Scene,
+    pub(super) scene: &'r RunContext,
     pub(super) random: Random,
 }
 
 impl Nemesis<'_> {
     /// Injects each fault once, then random ones until `time` has elapsed. Returns the injected faults.
-    pub(super) fn play(&mut self, faults: &[Fault], time: Duration) -> Vec<Fault> {
+    pub(super) fn play(&mut self, faults: &[NemesisFault], time: Duration) -> Vec<NemesisFault> {
         let begun = Stopwatch::start();
         let mut done = Vec::new();
         let mut ahead = faults.to_vec();
@@ -132,25 +132,25 @@ impl Nemesis<'_> {
                 0 => faults[self.random.below(faults.len() as u64) as usize],
                 len => ahead.swap_remove(self.random.below(len as u64) as usize),
             };
-            self.go_on("progress before a fault", WHOLE);
-            self.strike(fault);
+            self.await_responses("progress before a fault", RESPONSES_HEALTHY);
+            self.inject(fault);
             done.push(fault);
         }
-        self.go_on("progress after the last fault", WHOLE);
+        self.await_responses("progress after the last fault", RESPONSES_HEALTHY);
         done
     }
 
     /// Waits for `more` additional successful transactions.
-    pub(super) fn go_on(&self, what: &str, more: usize) {
+    pub(super) fn await_responses(&self, what: &str, more: usize) {
         let answered = || self.scene.recorder.count("txn", Type::Ok);
         let goal = answered() + more;
         wait_until(what, LIMIT, || answered() >= goal);
     }
 
-    /// Like `go_on`, but also waits for at least `time`, because some faults take time to have an effect.
-    pub(super) fn go_on_for(&self, what: &str, more: usize, time: Duration) {
+    /// Like `await_responses`, but also waits for at least `time`, because some faults take time to have an effect.
+    pub(super) fn await_responses_for(&self, what: &str, more: usize, time: Duration) {
         let begun = Stopwatch::start();
-        self.go_on(what, more);
+        self.await_responses(what, more);
         wait_until(what, LIMIT, || begun.elapsed() >= time);
     }
 
@@ -167,35 +167,35 @@ impl Nemesis<'_> {
         }
     }
 
-    pub(super) fn strike(&mut self, fault: Fault) {
+    pub(super) fn inject(&mut self, fault: NemesisFault) {
         let node = match fault {
-            Fault::PauseLong => self.servers.busiest(),
+            NemesisFault::PauseLong => self.servers.busiest(),
             _ => self.victim(),
         };
         self.say(fault, json!({"step": "begin", "node": node}));
         let effect = match fault {
-            Fault::Kill => self.kill(node),
-            Fault::KillAll => self.kill_all(),
-            Fault::Pause => self.pause(node, Duration::ZERO),
-            Fault::PauseLong => self.pause(node, crate::leases::TTL_MAX + Duration::from_secs(2)),
-            Fault::CutPair => self.cut_pair(node),
-            Fault::CutNode => self.cut_node(node),
-            Fault::Dumb => self.cut(&self.from(node)),
-            Fault::Deaf => self.cut(&self.to(node)),
-            Fault::Delay => self.delay(),
-            Fault::Resets => self.resets(),
-            Fault::SlowSync => self.slow_sync(node),
-            Fault::FailSync => self.fail_sync(node),
-            Fault::FullDisk => self.full_disk(node),
-            Fault::ClockOff => {
+            NemesisFault::Kill => self.kill(node),
+            NemesisFault::KillAll => self.kill_all(),
+            NemesisFault::Pause => self.pause(node, Duration::ZERO),
+            NemesisFault::PauseLong => self.pause(node, crate::leases::TTL_MAX + Duration::from_secs(2)),
+            NemesisFault::CutPair => self.cut_pair(node),
+            NemesisFault::CutNode => self.cut_node(node),
+            NemesisFault::BlockOutbound => self.cut(&self.from(node)),
+            NemesisFault::BlockInbound => self.cut(&self.to(node)),
+            NemesisFault::Delay => self.delay(),
+            NemesisFault::Resets => self.resets(),
+            NemesisFault::SlowSync => self.slow_sync(node),
+            NemesisFault::FailSync => self.fail_sync(node),
+            NemesisFault::FullDisk => self.full_disk(node),
+            NemesisFault::ClockOff => {
                 let off = ["+3600s", "-3600s"][self.random.below(2) as usize];
-                self.another_clock(node, Clock::Off(off))
+                self.skew_clock(node, NodeClock::Off(off))
             }
-            Fault::ClockRate => {
+            NemesisFault::ClockRate => {
                 let rate = ["x1.1", "x0.9"][self.random.below(2) as usize];
-                self.another_clock(node, Clock::Rate(rate))
+                self.skew_clock(node, NodeClock::Rate(rate))
             }
-            Fault::Wipe => self.wipe(node),
+            NemesisFault::Wipe => self.wipe(node),
         };
         self.say(
             fault,
@@ -203,7 +203,7 @@ impl Nemesis<'_> {
         );
     }
 
-    fn say(&self, fault: Fault, value: serde_json::Value) {
+    fn say(&self, fault: NemesisFault, value: serde_json::Value) {
         self.scene
             .recorder
             .say(Type::Info, "nemesis", fault.name(), value);

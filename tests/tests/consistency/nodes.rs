@@ -7,24 +7,24 @@ use caucus_history::Recorder;
 use caucus_history::history::{History, Line, Process, Type};
 use caucus_history::record::line;
 use caucus_tests::random::Random;
-use caucus_zookeeper::client::{Client, Reply};
+use caucus_zookeeper::client::{Client, ZkReply};
 use caucus_zookeeper::{
-    Acl, Answer, Code, ConnectResponse, Create, Done, Path, Read, Request, SetData,
+    Acl, ZkResponse, Code, ConnectResponse, Create, MultiStepResult, Path, Read, Request, SetData,
 };
 use serde_json::{Value, json};
 
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 /// The key prefix of all znodes that this workload writes.
 pub(super) const PREFIX: &str = "/@zk/main/r";
 const NODES: u64 = 4;
 const SESSION_MS: i32 = 20_000;
 /// The time after which a client considers its server failed.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
-const ANSWERS_MIN: usize = 100;
+const RESPONSES_MIN: usize = 100;
 
-pub(super) fn play(scene: &Scene, number: u64) {
+pub(super) fn play(scene: &RunContext, number: u64) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().expect("a runtime");
     runtime.block_on(async {
@@ -36,7 +36,7 @@ pub(super) fn play(scene: &Scene, number: u64) {
             let address = port(&scene.addresses[scene.member(at)]);
             let before = session.as_ref().map(|(session, zxid)| (session, *zxid));
             let opened =
-                tokio::time::timeout(PATIENCE, Client::resume(&address, SESSION_MS, before));
+                tokio::time::timeout(RESPONSE_TIMEOUT, Client::resume(&address, SESSION_MS, before));
             let Ok(Ok(mut client)) = opened.await else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -52,12 +52,12 @@ pub(super) fn play(scene: &Scene, number: u64) {
 }
 
 /// Whether enough ZooKeeper requests succeeded for the history to be meaningful.
-pub(super) fn have_played(history: &History) -> bool {
+pub(super) fn made_progress(history: &History) -> bool {
     let of_nodes = history.lines.iter().filter(|line| {
         let key = line.value[0][1].as_str().unwrap_or_default();
         line.kind == Type::Ok && line.f == "txn" && key.starts_with(PREFIX)
     });
-    of_nodes.count() >= ANSWERS_MIN
+    of_nodes.count() >= RESPONSES_MIN
 }
 
 /// Returns a node's ZooKeeper address, which is two ports above its client port.
@@ -69,7 +69,7 @@ fn port(address: &str) -> String {
 }
 
 /// Runs a random operation. Returns false if the connection is no longer usable.
-async fn act(scene: &Scene, client: &mut Client, random: &mut Random) -> bool {
+async fn act(scene: &RunContext, client: &mut Client, random: &mut Random) -> bool {
     let recorder = &scene.recorder;
     let node = random.below(NODES);
     match random.below(8) {
@@ -92,15 +92,15 @@ fn begin(recorder: &Recorder, steps: Vec<Value>) -> Line {
 }
 
 /// Sends a request and returns the reply, or `None` if the outcome is unknown.
-async fn call(client: &mut Client, request: Request) -> Option<Reply> {
-    let answer = tokio::time::timeout(PATIENCE, client.call(request)).await;
+async fn call(client: &mut Client, request: Request) -> Option<ZkReply> {
+    let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.call(request)).await;
     answer.ok()?.ok()
 }
 
 /// Records the outcome of a write.
-fn written(recorder: &Recorder, begin: Line, reply: Option<&Reply>) -> bool {
-    let is_done = |answer: &Answer| match answer {
-        Answer::Multi(done) => done.iter().all(|done| matches!(done, Done::Answer(..))),
+fn written(recorder: &Recorder, begin: Line, reply: Option<&ZkReply>) -> bool {
+    let is_done = |answer: &ZkResponse| match answer {
+        ZkResponse::Multi(done) => done.iter().all(|done| matches!(done, MultiStepResult::ZkResponse(..))),
         _ => true,
     };
     let steps = begin.value.as_array().map_or(0, Vec::len);
@@ -177,11 +177,11 @@ async fn read(recorder: &Recorder, client: &mut Client, node: u64, synced: bool)
     });
     let mut reply = call(client, get).await;
     if synced && reply.is_some() {
-        let answer = tokio::time::timeout(PATIENCE, client.answer()).await;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.answer()).await;
         reply = answer.ok().and_then(Result::ok);
     }
     let known = match reply.as_ref().map(|reply| &reply.answer) {
-        Some(Ok(Answer::Data(Some(data), stat))) => {
+        Some(Ok(ZkResponse::Data(Some(data), stat))) => {
             let value: u64 = String::from_utf8_lossy(data).parse().expect("a number");
             Some((Value::from(value), stat.mzxid.cast_unsigned()))
         }

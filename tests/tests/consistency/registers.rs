@@ -4,7 +4,7 @@ use caucus_tests::random::Random;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 /// The number of directories, which spread the keys over the groups.
 const DIRECTORIES: u64 = 6;
@@ -14,7 +14,7 @@ const KEYS: u64 = 2;
 /// small enough for the checker's search.
 const ERA: u64 = 4000;
 
-pub(super) fn play(scene: &Scene, number: u64) {
+pub(super) fn play(scene: &RunContext, number: u64) {
     let mut client = Client::new(scene, number as usize);
     let mut random = Random::nth(scene.seed, number);
     while !scene.recorder.is_over() {
@@ -38,7 +38,7 @@ fn two(mut draw: impl FnMut() -> String) -> [String; 2] {
     }
 }
 
-fn act(scene: &Scene, client: &mut Client<'_>, random: &mut Random) {
+fn act(scene: &RunContext, client: &mut Client<'_>, random: &mut Random) {
     let number = scene.recorder.value();
     let value = Value::from(number);
     let register = |random: &mut Random| key('r', number, random);

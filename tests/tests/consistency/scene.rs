@@ -8,10 +8,10 @@ use caucus_history::Recorder;
 use caucus_tests::http;
 
 /// The time after which a client considers its node failed. It exceeds the request deadline that the client sets.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The context that every workload client needs.
-pub(super) struct Scene {
+pub(super) struct RunContext {
     pub(super) recorder: Recorder,
     /// The addresses of all nodes that take part in the run at any time.
     pub(super) addresses: Vec<String>,
@@ -20,9 +20,9 @@ pub(super) struct Scene {
     pub(super) seed: u64,
 }
 
-impl Scene {
-    pub(super) fn new(seed: u64, addresses: Vec<String>, members: RangeInclusive<u32>) -> Scene {
-        Scene {
+impl RunContext {
+    pub(super) fn new(seed: u64, addresses: Vec<String>, members: RangeInclusive<u32>) -> RunContext {
+        RunContext {
             recorder: Recorder::new(),
             addresses,
             members: Mutex::new(members),
@@ -49,7 +49,7 @@ impl Scene {
     pub(super) fn nodes(&self) -> Vec<http::Client> {
         let nodes = self.addresses.iter().map(|address| {
             let mut client = http::Client::new(address);
-            client.set_patience(PATIENCE);
+            client.set_response_timeout(RESPONSE_TIMEOUT);
             client
         });
         nodes.collect()

@@ -7,7 +7,7 @@ use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
 use crate::client::{Client, read_value};
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 /// The number of values after which the workload starts a new set.
 const ERA: u64 = 2000;
@@ -18,7 +18,7 @@ fn prefix(era: u64) -> String {
     format!("/p/set{era}.")
 }
 
-pub(super) fn add(scene: &Scene, number: u64) {
+pub(super) fn add(scene: &RunContext, number: u64) {
     let mut client = Client::new(scene, number as usize);
     let mut random = Random::nth(scene.seed, 300 + number);
     while !scene.recorder.is_over() {
@@ -31,7 +31,7 @@ pub(super) fn add(scene: &Scene, number: u64) {
     }
 }
 
-pub(super) fn look(scene: &Scene, number: u64) {
+pub(super) fn look(scene: &RunContext, number: u64) {
     let mut nodes = scene.nodes();
     let mut random = Random::nth(scene.seed, 310 + number);
     let mut turn = 0;

@@ -14,7 +14,7 @@ use caucus_tests::random::Random;
 use caucus_tests::wait::Stopwatch;
 use serde_json::json;
 
-use crate::nemesis::Fault;
+use crate::nemesis::NemesisFault;
 use crate::{RUN, run};
 
 /// The number of fault kinds per run.
@@ -25,13 +25,13 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Returns the faults for a seed.
-fn mix(seed: u64) -> Vec<Fault> {
+fn mix(seed: u64) -> Vec<NemesisFault> {
     if let Ok(names) = std::env::var("SOAK_FAULTS") {
-        let named = |fault: &Fault| names.split(',').any(|name| name == fault.name());
-        return Fault::ALL.into_iter().filter(named).collect();
+        let named = |fault: &NemesisFault| names.split(',').any(|name| name == fault.name());
+        return NemesisFault::ALL.into_iter().filter(named).collect();
     }
     let mut random = Random::nth(seed, 2000);
-    let mut left = Fault::ALL.to_vec();
+    let mut left = NemesisFault::ALL.to_vec();
     (0..MIX)
         .map(|_| left.swap_remove(random.below(left.len() as u64) as usize))
         .collect()

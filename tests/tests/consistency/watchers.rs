@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use caucus_history::history::Type;
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
-use crate::scene::Scene;
+use crate::scene::RunContext;
 
 /// Records the received events from the first revision up to the revision that is eventually stored in `until`.
-pub(super) fn watch(scene: &Scene, number: usize, prefix: &str, until: &AtomicU64) {
+pub(super) fn watch(scene: &RunContext, number: usize, prefix: &str, until: &AtomicU64) {
     let name = format!("watcher-{number}");
     let mut last = None;
     let mut at = number;
@@ -22,11 +22,11 @@ pub(super) fn watch(scene: &Scene, number: usize, prefix: &str, until: &AtomicU6
         at += 1;
         let address = &scene.addresses[scene.member(at)];
         let query = format!("/v1/watch?prefix={prefix}&from=1&progress=1");
-        let Ok(Ok(mut watching)) = Messages::try_open(address, &query, last) else {
+        let Ok(Ok(mut watching)) = NdjsonMessages::try_open(address, &query, last) else {
             pause();
             continue;
         };
-        watching.set_patience(std::time::Duration::from_secs(5));
+        watching.set_response_timeout(std::time::Duration::from_secs(5));
         while !is_done(last) {
             let Ok(Some(message)) = watching.message() else {
                 break;
@@ -35,10 +35,10 @@ pub(super) fn watch(scene: &Scene, number: usize, prefix: &str, until: &AtomicU6
                 break;
             };
             let events: Vec<Value> = registers(&message);
-            let told = json!({
+            let received = json!({
                 "watch": name, "prefix": written(prefix), "from": 1, "events": events, "through": revision,
             });
-            scene.recorder.say(Type::Ok, &name, "watch", told);
+            scene.recorder.say(Type::Ok, &name, "watch", received);
             last = Some(revision);
         }
     }

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use caucus_sdk::{Client, Endpoints};
-use caucus_tests::process::{self, Process};
+use caucus_tests::process::{self, ChildProcess};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -23,12 +23,12 @@ const TTL: Duration = Duration::from_secs(10);
 /// The first endpoint is stopped with SIGSTOP for longer than the TTL, and then resumes.
 #[test]
 fn locks_watches_and_writes_survive_a_frozen_node() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let start = |name: &str, words: &str| {
         let words = format!("{words} {NO_TIMEOUT}");
-        Process::start(caucus(&cluster, &words), cluster.dir(), name)
+        ChildProcess::start(caucus(&cluster, &words), cluster.dir(), name)
     };
-    let await_output = |process: &Process, text: &str| {
+    let await_output = |process: &ChildProcess, text: &str| {
         wait_until(text, LIMIT, || process.stdout().contains(text));
     };
     let queue = || cluster.client(2).get("/v1/locks/queue").json();

@@ -1,7 +1,7 @@
 //! Credentials and TLS files, from options, URLs and the environment.
 
 use caucus_tests::process::{Finished, command, finish, run_at};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 
 /// Runs a command with environment variables, given as `NAME=VALUE` without the `CAUCUS_` prefix.
 fn run_with(variables: &[&str], words: &str) -> Finished {
@@ -15,7 +15,7 @@ fn run_with(variables: &[&str], words: &str) -> Finished {
 
 #[test]
 fn options_take_precedence_over_the_environment() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     for words in [
         "user set root --roles root --new-password secret",
         "role set app --readwrite /app/",
@@ -53,7 +53,7 @@ fn options_take_precedence_over_the_environment() {
 }
 
 fn an_import_signs_in(target: &str) {
-    let source = Cluster::start(Options::nodes(1));
+    let source = DevCluster::start(Options::nodes(1));
     run_at(&source.endpoints(), "kv put /app/imported 1").succeeds();
     let import = format!("import etcd --from {}", source.endpoints());
     run_at(target, &format!("{import} --user root:secret")).succeeds();

@@ -24,7 +24,7 @@ fn plain(path: &Path) -> &str {
 }
 
 /// Whether all programs are installed. Reports a skip otherwise.
-fn are_here(programs: &[&str]) -> bool {
+fn are_installed(programs: &[&str]) -> bool {
     let is_missing = |name: &&&str| Command::new(name).arg("--version").output().is_err();
     let missing = programs.iter().find(is_missing);
     if let Some(name) = missing {

@@ -6,7 +6,7 @@ use std::process::Command;
 use caucus_tests::process::{command, finish};
 use serde_json::Value;
 
-use super::{are_here, deployed, plain, text};
+use super::{are_installed, deployed, plain, text};
 
 fn read(path: &str) -> Value {
     let read = serde_saphyr::from_str(&text(&deployed(path)));
@@ -66,7 +66,7 @@ fn compose_mounts_existing_files() {
         }
     }
     assert!(brought > 5, "{brought}");
-    if are_here(&["promtool"]) {
+    if are_installed(&["promtool"]) {
         let mut promtool = Command::new("promtool");
         promtool.args(["check", "config", plain(&dir.path().join("prometheus.yml"))]);
         finish(&mut promtool).succeeds();

@@ -4,33 +4,33 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use caucus_tests::http::Client;
-use caucus_tests::process::{Process, command_of, finish, run, shipped};
+use caucus_tests::process::{ChildProcess, command_of, finish, run, shipped};
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{kv, ports};
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{are_here, config, deployed, is_ready, plain, text};
+use super::{are_installed, config, deployed, is_ready, plain, text};
 
 /// The dpkg flags for a scratch root, which cannot run programs, has no other packages and need not belong to root.
 const DPKG: &str =
     "--force-script-chrootless --force-depends --force-not-root --force-bad-path --log=/dev/null";
 
 /// A scratch root directory in which dpkg installs packages.
-struct Machine {
+struct ScratchRoot {
     dir: TempDir,
 }
 
-impl Machine {
-    fn new() -> Machine {
+impl ScratchRoot {
+    fn new() -> ScratchRoot {
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let database = dir.path().join("root/var/lib/dpkg");
         for name in ["info", "updates"] {
             std::fs::create_dir_all(database.join(name)).expect("failed to create the directory");
         }
         std::fs::write(database.join("status"), "").expect("failed to write the status file");
-        Machine { dir }
+        ScratchRoot { dir }
     }
 
     fn at(&self, path: &str) -> PathBuf {
@@ -92,7 +92,7 @@ impl Machine {
         let words: Vec<String> = words.collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let service = command_of(words[0].as_ref(), &[], &words[1..]);
-        let mut node = Process::start_nodes(service, self.dir.path(), "service");
+        let mut node = ChildProcess::start_nodes(service, self.dir.path(), "service");
         wait_until("the service to be ready", LIMIT, || is_ready(port));
         and(&mut Client::new(&format!("127.0.0.1:{port}")));
         node.signal(Signal::TERM);
@@ -111,10 +111,10 @@ fn uncommented(example: &str) -> String {
 
 #[test]
 fn the_package_keeps_configuration_and_data() {
-    if !are_here(&["dpkg", "dpkg-shlibdeps", "systemd-sysusers", "strip"]) {
+    if !are_installed(&["dpkg", "dpkg-shlibdeps", "systemd-sysusers", "strip"]) {
         return;
     }
-    let machine = Machine::new();
+    let machine = ScratchRoot::new();
     let (old, new) = machine.packages();
     machine.dpkg(&["--install", plain(&old)]);
     let file = machine.at("etc/caucus/caucus.toml");

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use caucus_tests::http::Client;
-use caucus_tests::process::{Process, command};
+use caucus_tests::process::{ChildProcess, command};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{kv, ports};
 use serde_json::{Value, json};
@@ -15,18 +15,18 @@ use super::manifests::pod_environment;
 const PODS: [u16; 3] = [1, 2, 3];
 const KEY: &str = "/kept/key";
 
-struct Pods {
-    running: [Option<Process>; 3],
+struct LoopbackPods {
+    running: [Option<ChildProcess>; 3],
     /// The client port of pod 1.
     base: u16,
     // Dropped after the processes.
     dir: TempDir,
 }
 
-impl Pods {
+impl LoopbackPods {
     /// Starts a new cluster and writes [`KEY`].
-    fn create() -> Pods {
-        let mut pods = Pods {
+    fn create() -> LoopbackPods {
+        let mut pods = LoopbackPods {
             running: [None, None, None],
             base: ports::free_base(3),
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
@@ -65,13 +65,13 @@ impl Pods {
         value
     }
 
-    fn spawn(&self, pod: u16, flags: &str) -> Process {
+    fn spawn(&self, pod: u16, flags: &str) -> ChildProcess {
         let mut server = command(&format!("server --set node.threads=1 {flags}"));
         for (name, value) in pod_environment(pod.into()) {
             server.env(name, self.on_loopback(pod, value));
         }
         server.env("CAUCUS_NODE_DATA_DIR", self.volume(pod));
-        Process::start_nodes(server, self.dir.path(), &format!("caucus-{pod}"))
+        ChildProcess::start_nodes(server, self.dir.path(), &format!("caucus-{pod}"))
     }
 
     fn start(&mut self, pod: u16) {
@@ -127,7 +127,7 @@ impl Pods {
     }
 }
 
-impl Drop for Pods {
+impl Drop for LoopbackPods {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for process in self.running.iter().flatten() {
@@ -139,7 +139,7 @@ impl Drop for Pods {
 
 #[test]
 fn a_cluster_starts_after_all_addresses_have_changed() {
-    let mut pods = Pods::create();
+    let mut pods = LoopbackPods::create();
     pods.change_all_addresses();
     pods.assert_serves();
     pods.await_members(&[1, 2, 3]);
@@ -148,7 +148,7 @@ fn a_cluster_starts_after_all_addresses_have_changed() {
 /// `balance.dead_after_seconds` keeps its default of ten minutes, far above the test's deadlines.
 #[test]
 fn pods_that_lose_their_volumes_in_turn_replace_their_nodes() {
-    let mut pods = Pods::create();
+    let mut pods = LoopbackPods::create();
     pods.lose_volume(2);
     // Without the option, the node is rejected and leaves an identity file with the rejected id.
     let mut refused = pods.spawn(2, "--set cluster.rejoin_after_data_loss=false");

@@ -4,18 +4,18 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use caucus_tests::ports;
-use caucus_tests::process::{Process, command, finish, shipped};
+use caucus_tests::process::{ChildProcess, command, finish, shipped};
 use caucus_tests::wait::LIMIT;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{are_here, config, deployed, is_ready, plain, text};
+use super::{are_installed, config, deployed, is_ready, plain, text};
 
 /// A node and the socket on which systemd would receive its notifications.
 struct Notifying {
     port: u16,
-    node: Process,
-    heard: UnixDatagram,
+    node: ChildProcess,
+    notifications: UnixDatagram,
     _dir: TempDir,
 }
 
@@ -27,16 +27,16 @@ impl Notifying {
         let config = config(&dir.path().join("data"), port, founders);
         std::fs::write(&file, config).expect("failed to write the configuration file");
         let socket = dir.path().join("notify");
-        let heard = UnixDatagram::bind(&socket).expect("a socket");
-        heard.set_read_timeout(Some(LIMIT)).expect("a limit");
+        let notifications = UnixDatagram::bind(&socket).expect("a socket");
+        notifications.set_read_timeout(Some(LIMIT)).expect("a limit");
         let mut server = command(&["server", "--config", plain(&file)]);
         server.env("NOTIFY_SOCKET", &socket);
         server.env("WATCHDOG_USEC", "100000");
-        let node = Process::start_nodes(server, dir.path(), "node");
+        let node = ChildProcess::start_nodes(server, dir.path(), "node");
         Notifying {
             port,
             node,
-            heard,
+            notifications,
             _dir: dir,
         }
     }
@@ -44,7 +44,7 @@ impl Notifying {
     fn next(&self) -> String {
         let mut message = [0; 256];
         let length = self
-            .heard
+            .notifications
             .recv(&mut message)
             .expect("timed out waiting for a notification");
         String::from_utf8_lossy(&message[..length])
@@ -53,18 +53,18 @@ impl Notifying {
     }
 
     /// Returns the next notification that is not a watchdog keepalive.
-    fn news(&self) -> String {
+    fn next_state_change(&self) -> String {
         loop {
             match self.next() {
                 sign if sign == "WATCHDOG=1" => {}
-                news => return news,
+                next_state_change => return next_state_change,
             }
         }
     }
 
     fn stop(mut self) {
         self.node.signal(Signal::TERM);
-        assert_eq!(self.news(), "STOPPING=1");
+        assert_eq!(self.next_state_change(), "STOPPING=1");
         assert_eq!(self.node.wait(LIMIT), Some(0), "{}", self.node.stderr());
     }
 }
@@ -72,7 +72,7 @@ impl Notifying {
 #[test]
 fn node_notifies_systemd_of_readiness_liveness_and_shutdown() {
     let node = Notifying::start(1);
-    assert_eq!(node.news(), "READY=1");
+    assert_eq!(node.next_state_change(), "READY=1");
     assert!(is_ready(node.port));
     assert_eq!(node.next(), "WATCHDOG=1");
     node.stop();
@@ -90,7 +90,7 @@ fn node_without_peers_is_live_but_not_ready() {
 
 #[test]
 fn unit_file_passes_systemd_verification() {
-    if !are_here(&["systemd-analyze"]) {
+    if !are_installed(&["systemd-analyze"]) {
         return;
     }
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");

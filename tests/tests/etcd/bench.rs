@@ -1,14 +1,14 @@
 //! `caucus bench kubernetes` and `caucus bench pods` with a small cluster. Latencies depend on the machine, so only counts are asserted.
 
 use caucus_tests::process::{run, run_at};
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use serde_json::Value;
 
 const BENCH: &str = "bench kubernetes --nodes 10 --duration 2s --warmup 0 --page-size 100";
 
 #[test]
 fn the_kubernetes_workload_measures_every_objective_and_protects_existing_keys() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let bench = |more: &str| run_at(&cluster.endpoints(), format!("{BENCH} {more}").as_str());
 
     let finished = bench("-o json");
@@ -42,7 +42,7 @@ fn the_kubernetes_workload_measures_every_objective_and_protects_existing_keys()
 
 #[test]
 fn the_pods_workload_counts_the_keys_of_each_operation() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let bench = |operation: &str| {
         let common = "--clients 1 --warmup 0 --duration 0 --page-size 7 -o json";
         let line = format!("bench pods {common} --operation {operation}");

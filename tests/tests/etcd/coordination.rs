@@ -13,9 +13,9 @@ use caucus_etcd::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest,
 use caucus_etcd::v3lockpb::lock_client::LockClient;
 use caucus_etcd::v3lockpb::{LockRequest, UnlockRequest};
 use caucus_tests::http::Client;
-use caucus_tests::process::Process;
+use caucus_tests::process::ChildProcess;
 use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -26,14 +26,14 @@ use super::{node, run};
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Starts `etcdctl` in the background.
-fn begin(cluster: &Cluster, all: &str, name: &str, args: &[&str]) -> Process {
+fn begin(cluster: &DevCluster, all: &str, name: &str, args: &[&str]) -> ChildProcess {
     let mut command = Command::new(ETCDCTL);
     command
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", all])
         .args(args)
         .stdin(Stdio::null());
-    Process::start(command, cluster.dir(), name)
+    ChildProcess::start(command, cluster.dir(), name)
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn etcdctl_locks_and_elects() {
     });
 }
 
-fn lease(cluster: &Cluster, ttl: u64) -> i64 {
+fn lease(cluster: &DevCluster, ttl: u64) -> i64 {
     let body = json!({ "TTL": ttl }).to_string();
     let granted =
         Client::new(&cluster.address(1)).request("POST", "/v3/lease/grant", &[], body.as_bytes());
@@ -137,7 +137,7 @@ async fn lock_at(
 
 #[test]
 fn lock_service_grants_queues_and_releases() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 60), lease(&cluster, 60));
     let ask = |lease| LockRequest {
         name: "/locks/service/a".into(),
@@ -213,7 +213,7 @@ fn lock_service_grants_queues_and_releases() {
 #[test]
 fn waiters_on_one_connection_do_not_block_unlock() {
     const WAITING: usize = 1500;
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 600), lease(&cluster, 600));
     let ask = |lease| LockRequest {
         name: "/locks/many".into(),
@@ -257,7 +257,7 @@ fn keepalives_continue_while_one_group_is_unavailable() {
     const TIMEOUT: Duration = Duration::from_millis(500);
     let options = Options::nodes(3).set("cluster.replication=1");
     let timeout = format!("http.request_timeout_ms={}", TIMEOUT.as_millis());
-    let mut cluster = Cluster::start(options.set(&timeout));
+    let mut cluster = DevCluster::start(options.set(&timeout));
     let leases: Vec<i64> = (0..40).map(|_| lease(&cluster, 3600)).collect();
     cluster.kill(3);
     run(async {
@@ -289,7 +289,7 @@ fn keepalives_continue_while_one_group_is_unavailable() {
 
 #[test]
 fn election_service_campaigns_proclaims_and_resigns() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 60), lease(&cluster, 60));
     let leader_of = || LeaderRequest {
         name: "boss".into(),
@@ -366,7 +366,7 @@ fn election_service_campaigns_proclaims_and_resigns() {
 /// Covers the JSON routes, including keepalive streams.
 #[test]
 fn gateway_serves_leases_locks_and_elections() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let mut post = |path: &str, body: Value| {
         let body = body.to_string();

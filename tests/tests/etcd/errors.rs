@@ -11,7 +11,7 @@ use caucus_etcd::etcdserverpb::{
 use caucus_etcd::v3electionpb::CampaignRequest;
 use caucus_etcd::v3electionpb::election_client::ElectionClient;
 use caucus_tests::http::Client;
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::Value;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -19,13 +19,13 @@ use tonic::{Code, Status};
 use crate::{channel, node, real_etcd, run};
 
 /// A request and its expected error.
-struct Case {
-    request: Asked,
+struct EtcdErrorCase {
+    request: RejectedRequest,
     code: Code,
     text: &'static str,
 }
 
-enum Asked {
+enum RejectedRequest {
     Range(RangeRequest),
     Put(PutRequest),
     Delete(DeleteRangeRequest),
@@ -63,8 +63,8 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const FAR: i64 = 1 << 50;
 
-fn case(request: Asked, code: Code, text: &'static str) -> Case {
-    Case {
+fn case(request: RejectedRequest, code: Code, text: &'static str) -> EtcdErrorCase {
+    EtcdErrorCase {
         request,
         code,
         text,
@@ -72,32 +72,32 @@ fn case(request: Asked, code: Code, text: &'static str) -> Case {
 }
 
 /// Returns all cases. They assume that both stores contain the key `there` and are compacted above revision 2.
-fn cases() -> Vec<Case> {
+fn cases() -> Vec<EtcdErrorCase> {
     let mut cases = revisions();
     cases.extend(operations());
     cases.extend(sizes());
     cases
 }
 
-fn revisions() -> Vec<Case> {
+fn revisions() -> Vec<EtcdErrorCase> {
     let reads = |revision| then(vec![Request::RequestRange(range("there", revision))]);
     vec![
-        case(Asked::Range(range("there", 2)), Code::OutOfRange, COMPACTED),
-        case(Asked::Range(range("there", FAR)), Code::OutOfRange, FUTURE),
-        case(Asked::Txn(reads(2)), Code::OutOfRange, COMPACTED),
-        case(Asked::Txn(reads(FAR)), Code::OutOfRange, FUTURE),
+        case(RejectedRequest::Range(range("there", 2)), Code::OutOfRange, COMPACTED),
+        case(RejectedRequest::Range(range("there", FAR)), Code::OutOfRange, FUTURE),
+        case(RejectedRequest::Txn(reads(2)), Code::OutOfRange, COMPACTED),
+        case(RejectedRequest::Txn(reads(FAR)), Code::OutOfRange, FUTURE),
         case(compact(2), Code::OutOfRange, COMPACTED),
         case(compact(-1), Code::OutOfRange, COMPACTED),
         case(compact(FAR), Code::OutOfRange, FUTURE),
     ]
 }
 
-fn operations() -> Vec<Case> {
+fn operations() -> Vec<EtcdErrorCase> {
     const NO_KEY: &str = "etcdserver: key is not provided";
     const NOT_FOUND: &str = "etcdserver: key not found";
     const NO_LEASE: &str = "etcdserver: requested lease not found";
     let bad = Code::InvalidArgument;
-    let one = |put| Asked::Txn(then(vec![Request::RequestPut(put)]));
+    let one = |put| RejectedRequest::Txn(then(vec![Request::RequestPut(put)]));
     let valued = PutRequest {
         ignore_value: true,
         ..put("there")
@@ -107,24 +107,24 @@ fn operations() -> Vec<Case> {
         ..leased("there")
     };
     vec![
-        case(Asked::Range(range("", 0)), bad, NO_KEY),
-        case(Asked::Put(put("")), bad, NO_KEY),
-        case(Asked::Delete(DeleteRangeRequest::default()), bad, NO_KEY),
+        case(RejectedRequest::Range(range("", 0)), bad, NO_KEY),
+        case(RejectedRequest::Put(put("")), bad, NO_KEY),
+        case(RejectedRequest::Delete(DeleteRangeRequest::default()), bad, NO_KEY),
         case(one(put("")), bad, NO_KEY),
-        case(Asked::Put(kept("gone")), bad, NOT_FOUND),
+        case(RejectedRequest::Put(kept("gone")), bad, NOT_FOUND),
         case(one(kept("gone")), bad, NOT_FOUND),
-        case(Asked::Put(valued), bad, "etcdserver: value is provided"),
+        case(RejectedRequest::Put(valued), bad, "etcdserver: value is provided"),
         case(
-            Asked::Put(keeps_lease),
+            RejectedRequest::Put(keeps_lease),
             bad,
             "etcdserver: lease is provided",
         ),
-        case(Asked::Put(leased("there")), Code::NotFound, NO_LEASE),
+        case(RejectedRequest::Put(leased("there")), Code::NotFound, NO_LEASE),
         case(one(leased("there")), Code::NotFound, NO_LEASE),
     ]
 }
 
-fn sizes() -> Vec<Case> {
+fn sizes() -> Vec<EtcdErrorCase> {
     let bad = Code::InvalidArgument;
     let twice = then(vec![Request::RequestPut(put("a")); 2]);
     let many = then(vec![Request::RequestRange(range("there", 0)); 129]);
@@ -134,16 +134,16 @@ fn sizes() -> Vec<Case> {
     };
     vec![
         case(
-            Asked::Txn(twice),
+            RejectedRequest::Txn(twice),
             bad,
             "etcdserver: duplicate key given in txn request",
         ),
         case(
-            Asked::Txn(many),
+            RejectedRequest::Txn(many),
             bad,
             "etcdserver: too many operations in txn request",
         ),
-        case(Asked::Put(large), bad, "etcdserver: request is too large"),
+        case(RejectedRequest::Put(large), bad, "etcdserver: request is too large"),
     ]
 }
 
@@ -162,8 +162,8 @@ fn leased(key: &'static str) -> PutRequest {
     }
 }
 
-fn compact(revision: i64) -> Asked {
-    Asked::Compact(CompactionRequest {
+fn compact(revision: i64) -> RejectedRequest {
+    RejectedRequest::Compact(CompactionRequest {
         revision,
         physical: false,
     })
@@ -185,25 +185,25 @@ async fn prepare(channel: Channel) {
     client.compact(compact).await.expect("a compaction");
 }
 
-async fn refusal(channel: Channel, asked: &Asked) -> Option<Status> {
+async fn refusal(channel: Channel, asked: &RejectedRequest) -> Option<Status> {
     let mut client = KvClient::new(channel);
     match asked {
-        Asked::Range(request) => client.range(request.clone()).await.err(),
-        Asked::Put(request) => client.put(request.clone()).await.err(),
-        Asked::Delete(request) => client.delete_range(request.clone()).await.err(),
-        Asked::Txn(request) => client.txn(request.clone()).await.err(),
-        Asked::Compact(request) => client.compact(*request).await.err(),
+        RejectedRequest::Range(request) => client.range(request.clone()).await.err(),
+        RejectedRequest::Put(request) => client.put(request.clone()).await.err(),
+        RejectedRequest::Delete(request) => client.delete_range(request.clone()).await.err(),
+        RejectedRequest::Txn(request) => client.txn(request.clone()).await.err(),
+        RejectedRequest::Compact(request) => client.compact(*request).await.err(),
     }
 }
 
 /// Returns the gateway's unmodified status and body.
-fn through_gateway(address: &str, asked: &Asked) -> (u16, Value) {
+fn through_gateway(address: &str, asked: &RejectedRequest) -> (u16, Value) {
     let (path, body) = match asked {
-        Asked::Range(request) => ("range", serde_json::to_vec(request)),
-        Asked::Put(request) => ("put", serde_json::to_vec(request)),
-        Asked::Delete(request) => ("deleterange", serde_json::to_vec(request)),
-        Asked::Txn(request) => ("txn", serde_json::to_vec(request)),
-        Asked::Compact(request) => ("compaction", serde_json::to_vec(request)),
+        RejectedRequest::Range(request) => ("range", serde_json::to_vec(request)),
+        RejectedRequest::Put(request) => ("put", serde_json::to_vec(request)),
+        RejectedRequest::Delete(request) => ("deleterange", serde_json::to_vec(request)),
+        RejectedRequest::Txn(request) => ("txn", serde_json::to_vec(request)),
+        RejectedRequest::Compact(request) => ("compaction", serde_json::to_vec(request)),
     };
     let body = body.expect("failed to serialize the request");
     let target = format!("/v3/kv/{path}");
@@ -214,7 +214,7 @@ fn through_gateway(address: &str, asked: &Asked) -> (u16, Value) {
 
 #[test]
 fn errors_match_etcd_verbatim() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let etcd = real_etcd();
     run(async {
         prepare(node(&cluster, 1)).await;
@@ -224,17 +224,17 @@ fn errors_match_etcd_verbatim() {
     });
     for (number, case) in cases().iter().enumerate() {
         let expected = (case.code, case.text.to_owned());
-        let told = |status: Option<Status>| {
+        let status_of = |status: Option<Status>| {
             let status = status.unwrap_or_else(|| panic!("case {number} was not rejected"));
             (status.code(), status.message().to_owned())
         };
         let ours = run(async { refusal(node(&cluster, 2), &case.request).await });
-        assert_eq!(told(ours), expected, "case {number}: Caucus");
+        assert_eq!(status_of(ours), expected, "case {number}: Caucus");
         let ours = through_gateway(&cluster.address(3), &case.request);
         assert_eq!(ours.1["error"], case.text, "case {number}: {ours:?}");
         if let Some(etcd) = &etcd {
             let theirs = run(async { refusal(channel(etcd.address()), &case.request).await });
-            assert_eq!(told(theirs), expected, "case {number}: etcd");
+            assert_eq!(status_of(theirs), expected, "case {number}: etcd");
             let theirs = through_gateway(etcd.address(), &case.request);
             assert_eq!(ours, theirs, "case {number}: the gateways");
         }

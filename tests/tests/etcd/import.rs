@@ -6,9 +6,9 @@ use std::time::Duration;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
 use caucus_etcd::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
-use caucus_tests::process::{self, Process};
+use caucus_tests::process::{self, ChildProcess};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::Value;
 use tonic::transport::Channel;
 
@@ -66,7 +66,7 @@ async fn all(channel: Channel, revision: i64) -> BTreeMap<Vec<u8>, Vec<u8>> {
 #[test]
 fn interrupted_import_resumes() {
     let Some(etcd) = real_etcd() else { return };
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     run(async { fill(channel(etcd.address())).await });
     let state = cluster.dir().join("state");
     let state_name = state.to_str().expect("the path is valid UTF-8");
@@ -86,7 +86,7 @@ fn interrupted_import_resumes() {
         "json",
     ];
     let slowly = [&args[..], &["--parallel", "1"]].concat();
-    let mut first = Process::start(process::command(&slowly), cluster.dir(), "import");
+    let mut first = ChildProcess::start(process::command(&slowly), cluster.dir(), "import");
     let read = || -> Option<Value> {
         let text = std::fs::read(&state).ok()?;
         serde_json::from_slice(&text).ok()

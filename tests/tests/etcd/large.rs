@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use caucus_etcd::etcdserverpb::DeleteRangeRequest;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::json;
 
 use crate::requests::{put, range};
@@ -19,7 +19,7 @@ const LARGE_BYTES: usize = 1_200_000;
 
 #[test]
 fn a_range_of_any_size_is_deleted() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let fill = || {
         run(async {
             let mut client = KvClient::new(node(&cluster, 1));

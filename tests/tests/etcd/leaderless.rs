@@ -11,7 +11,7 @@ use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
 use caucus_etcd::etcdserverpb::{
     MemberListRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use futures::StreamExt as _;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -20,7 +20,7 @@ use tonic::{Code, Request, Status, Streaming};
 use crate::{node, run};
 
 const NO_LEADER: &str = "etcdserver: no leader";
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Marks a request as requiring a leader.
 fn led<T>(message: T) -> Request<T> {
@@ -59,7 +59,7 @@ fn is_no_leader(status: &Status) -> bool {
 
 #[test]
 fn node_without_quorum_reports_no_leader() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     run(async {
         let channel = node(&cluster, 1);
         let mut kv = KvClient::new(channel.clone());
@@ -69,7 +69,7 @@ fn node_without_quorum_reports_no_leader() {
         let mut watching = watch(channel.clone()).await;
         cluster.kill(2);
         cluster.kill(3);
-        let ended = timeout(PATIENCE, watching.message()).await;
+        let ended = timeout(RESPONSE_TIMEOUT, watching.message()).await;
         let ended = ended
             .expect("the stream ends")
             .expect_err("the stream ends with an error");
@@ -79,7 +79,7 @@ fn node_without_quorum_reports_no_leader() {
             .await
             .expect_err("the cluster has no leader");
         assert!(is_no_leader(&refused), "{refused}");
-        says_what_it_is(channel).await;
+        reports_status(channel).await;
         probes(&cluster);
         cluster.revive(2);
         let again = async {
@@ -87,14 +87,14 @@ fn node_without_quorum_reports_no_leader() {
                 assert_eq!(status.code(), Code::Unavailable, "{status}");
             }
         };
-        timeout(PATIENCE, again)
+        timeout(RESPONSE_TIMEOUT, again)
             .await
             .expect("a leader is elected again");
     });
 }
 
 /// The node responds to status and member list requests before these clients time out.
-async fn says_what_it_is(channel: Channel) {
+async fn reports_status(channel: Channel) {
     let waits = |mut request: Request<StatusRequest>| {
         request.set_timeout(Duration::from_secs(5));
         request
@@ -110,7 +110,7 @@ async fn says_what_it_is(channel: Channel) {
     assert_eq!(listed.members.len(), 3);
 }
 
-fn probes(cluster: &Cluster) {
+fn probes(cluster: &DevCluster) {
     let mut client = cluster.client(1);
     let mut get = |path: &str| {
         let answer = client

@@ -2,17 +2,17 @@
 
 use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
 use caucus_etcd::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use tokio::sync::mpsc;
 
 use crate::{node, run};
 
 #[test]
 fn keepalive_of_a_revoked_lease_returns_zero_ttl() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     run(async {
-        let (ask, mut asked) = mpsc::unbounded_channel();
-        let keepalives = futures::stream::poll_fn(move |context| asked.poll_recv(context));
+        let (ask, mut request_stream) = mpsc::unbounded_channel();
+        let keepalives = futures::stream::poll_fn(move |context| request_stream.poll_recv(context));
         let mut keeper = LeaseClient::new(node(&cluster, 2));
         let mut granter = LeaseClient::new(node(&cluster, 1));
         let mut revoker = LeaseClient::new(node(&cluster, 3));

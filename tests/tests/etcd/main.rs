@@ -20,7 +20,7 @@ mod unchanged;
 mod watch;
 
 use caucus_etcd::real::Etcd;
-use caucus_tests::{Cluster, say_skipped};
+use caucus_tests::{DevCluster, say_skipped};
 use tonic::transport::{Channel, Endpoint};
 
 /// Starts a real etcd for comparison. Reports a skip and returns `None` if etcd is not installed.
@@ -38,7 +38,7 @@ fn channel(address: &str) -> Channel {
     endpoint.expect("an address").connect_lazy()
 }
 
-fn node(cluster: &Cluster, node: u32) -> Channel {
+fn node(cluster: &DevCluster, node: u32) -> Channel {
     channel(&cluster.address(node))
 }
 

@@ -15,7 +15,7 @@ use caucus_etcd::health::health_check_response::ServingStatus;
 use caucus_etcd::health::health_client::HealthClient;
 use caucus_tests::http::Client;
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, process, say_skipped};
+use caucus_tests::{DevCluster, Options, process, say_skipped};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -27,7 +27,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn cluster_without_users_reports_auth_as_disabled() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     if Path::new(ETCDCTL).exists() {
         // etcdctl requests a token first.
         let put = ["--user", "root:secret", "put", "/a/b/c", "d"];
@@ -61,7 +61,7 @@ fn cluster_without_users_reports_auth_as_disabled() {
 
 #[test]
 fn operators_see_a_healthy_etcd_3_6() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(3);
     let version = get(&mut client, "/version");
     let version: Value = serde_json::from_str(&version.1).expect("JSON");
@@ -107,7 +107,7 @@ fn operators_see_a_healthy_etcd_3_6() {
 /// Sends the same requests as `etcdctl move-leader` and `etcdctl member remove`.
 #[test]
 fn move_leader_and_member_remove_work() {
-    let cluster = Cluster::start(Options::nodes(4));
+    let cluster = DevCluster::start(Options::nodes(4));
     let urls = (1..=4).map(|node| format!("http://{}", cluster.address(node)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
     wait_until("the format level upgrade", LIMIT, || {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use caucus_tests::{Cluster, Guarded, Options, say_skipped};
+use caucus_tests::{DevCluster, SecureCluster, Options, say_skipped};
 
 const PYTHON: &str = "/usr/bin/python3";
 
@@ -44,12 +44,12 @@ fn python_client_works_with_and_without_auth() {
     if !has.is_ok_and(|done| done.status.success()) {
         return say_skipped("python3-etcd3 is not installed");
     }
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     run(&cluster.address(2), &[]);
     drop(cluster);
-    let guarded = Guarded::start(3);
+    let guarded = SecureCluster::start(3);
     let ca = guarded.ca.to_str().expect("the path is valid UTF-8");
-    let (user, password) = Guarded::ROOT.split_once(':').expect("both");
+    let (user, password) = SecureCluster::ROOT.split_once(':').expect("both");
     run(&guarded.cluster.address(2), &[ca, user, password]);
 }
 

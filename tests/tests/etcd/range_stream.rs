@@ -3,7 +3,7 @@
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::range_request::SortOrder;
 use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -49,7 +49,7 @@ async fn streamed(
 
 #[test]
 fn merged_chunks_equal_the_range_response() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     run(async {
         let mut client = KvClient::new(node(&cluster, 2));
         let mut last = 0;
@@ -95,8 +95,8 @@ fn merged_chunks_equal_the_range_response() {
                 .await
                 .expect("pieces");
             let expected = patient.range(request).await.expect("a range").into_inner();
-            let told = |answer: RangeResponse| (answer.kvs, answer.more, answer.count);
-            assert_eq!(told(whole), told(expected));
+            let summary = |answer: RangeResponse| (answer.kvs, answer.more, answer.count);
+            assert_eq!(summary(whole), summary(expected));
         }
         refusals(&mut client).await;
     });

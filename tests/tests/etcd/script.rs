@@ -3,7 +3,7 @@
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use caucus_etcd::script;
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use tonic::transport::Channel;
 
 use crate::{channel, node, real_etcd, run};
@@ -12,7 +12,7 @@ const SEEDS: std::ops::Range<u64> = 0..12;
 
 #[test]
 fn responses_match_etcd() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     for seed in SEEDS {
         let Some(etcd) = real_etcd() else { return };
         run(async {

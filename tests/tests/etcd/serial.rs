@@ -20,7 +20,7 @@ use caucus_etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use caucus_tests::http::Client;
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{DevCluster, Options, kv};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -40,15 +40,15 @@ fn key(number: u64) -> String {
 
 /// A request and its response. The start and end times come from a shared counter, so they are totally ordered.
 #[derive(Debug)]
-struct Event {
+struct RecordedOperation {
     begun: u64,
     ended: u64,
     revision: u64,
-    what: What,
+    what: SerialOperation,
 }
 
 #[derive(Debug)]
-enum What {
+enum SerialOperation {
     Put {
         key: String,
         value: String,
@@ -70,9 +70,9 @@ enum What {
 }
 
 /// A small deterministic random number generator. Only variety matters, not quality.
-struct Dice(u64);
+struct Lcg(u64);
 
-impl Dice {
+impl Lcg {
     fn roll(&mut self, sides: u64) -> u64 {
         self.0 = self
             .0
@@ -86,14 +86,14 @@ struct Actor {
     name: u64,
     channels: Vec<Channel>,
     moments: Arc<AtomicU64>,
-    dice: Dice,
-    events: Vec<Event>,
+    dice: Lcg,
+    events: Vec<RecordedOperation>,
     /// The last observed revision of each key.
     seen: HashMap<String, u64>,
 }
 
 impl Actor {
-    async fn play(mut self) -> Vec<Event> {
+    async fn play(mut self) -> Vec<RecordedOperation> {
         for turn in 0..OPERATIONS {
             let at = self.dice.roll(self.channels.len() as u64) as usize;
             let mut client = KvClient::new(self.channels[at].clone());
@@ -101,7 +101,7 @@ impl Actor {
             // A failed request gives no information, so it is not recorded.
             if let Ok((revision, what)) = self.act(&mut client, turn).await {
                 let ended = self.moments.fetch_add(1, Ordering::SeqCst);
-                self.events.push(Event {
+                self.events.push(RecordedOperation {
                     begun,
                     ended,
                     revision,
@@ -116,7 +116,7 @@ impl Actor {
         &mut self,
         client: &mut KvClient<Channel>,
         turn: u64,
-    ) -> Result<(u64, What), Status> {
+    ) -> Result<(u64, SerialOperation), Status> {
         let key = key(self.dice.roll(2 * DIRECTORIES));
         let value = format!("{}.{turn}", self.name);
         match self.dice.roll(10) {
@@ -124,7 +124,7 @@ impl Actor {
                 let put = put(&key, value.as_str());
                 let answer = client.put(put).await?.into_inner();
                 let revision = answer.header.expect("a header").revision as u64;
-                Ok((revision, What::Put { key, value }))
+                Ok((revision, SerialOperation::Put { key, value }))
             }
             3 => {
                 let delete = DeleteRangeRequest {
@@ -136,12 +136,12 @@ impl Actor {
                 match answer.deleted {
                     0 => Ok((
                         revision,
-                        What::Read {
+                        SerialOperation::Read {
                             prefix: key,
                             found: BTreeMap::new(),
                         },
                     )),
-                    _ => Ok((revision, What::Deleted { key })),
+                    _ => Ok((revision, SerialOperation::Deleted { key })),
                 }
             }
             4..6 => self.swap(client, key, value).await,
@@ -158,7 +158,7 @@ impl Actor {
         client: &mut KvClient<Channel>,
         prefix: String,
         range_end: Vec<u8>,
-    ) -> Result<(u64, What), Status> {
+    ) -> Result<(u64, SerialOperation), Status> {
         let range = RangeRequest {
             key: prefix.clone().into(),
             range_end: range_end.into(),
@@ -172,7 +172,7 @@ impl Actor {
                 .iter()
                 .map(|(key, (revision, _))| (key.clone(), *revision)),
         );
-        Ok((revision, What::Read { prefix, found }))
+        Ok((revision, SerialOperation::Read { prefix, found }))
     }
 
     async fn swap(
@@ -180,7 +180,7 @@ impl Actor {
         client: &mut KvClient<Channel>,
         one: String,
         value: String,
-    ) -> Result<(u64, What), Status> {
+    ) -> Result<(u64, SerialOperation), Status> {
         let step = 1 + self.dice.roll(DIRECTORIES - 1);
         let other = (0..2 * DIRECTORIES)
             .map(|n| key(n + step))
@@ -210,7 +210,7 @@ impl Actor {
         let succeeded = answer.succeeded;
         Ok((
             revision,
-            What::Swapped {
+            SerialOperation::Swapped {
                 keys,
                 value,
                 succeeded,
@@ -228,10 +228,10 @@ fn found(answer: RangeResponse) -> BTreeMap<String, (u64, String)> {
 }
 
 /// The writes of each key by revision. `None` is a deletion.
-struct Truth(BTreeMap<String, BTreeMap<u64, Option<String>>>);
+struct KeyHistories(BTreeMap<String, BTreeMap<u64, Option<String>>>);
 
-impl Truth {
-    fn read(client: &mut Client) -> Truth {
+impl KeyHistories {
+    fn read(client: &mut Client) -> KeyHistories {
         let mut truth = BTreeMap::new();
         for number in 0..2 * DIRECTORIES {
             let key = key(number);
@@ -250,7 +250,7 @@ impl Truth {
             }
             truth.insert(key, changes);
         }
-        Truth(truth)
+        KeyHistories(truth)
     }
 
     /// Returns the modification revision and value of a key at a revision.
@@ -263,23 +263,23 @@ impl Truth {
         self.0[key].get(&revision)
     }
 
-    fn check(&self, event: &Event) {
+    fn check(&self, event: &RecordedOperation) {
         let at = event.revision;
         match &event.what {
-            What::Put { key, value } => {
+            SerialOperation::Put { key, value } => {
                 assert_eq!(
                     self.changed(key, at),
                     Some(&Some(value.clone())),
                     "{event:?}"
                 );
             }
-            What::Deleted { key } => assert_eq!(self.changed(key, at), Some(&None), "{event:?}"),
-            What::Read { prefix, found } => {
+            SerialOperation::Deleted { key } => assert_eq!(self.changed(key, at), Some(&None), "{event:?}"),
+            SerialOperation::Read { prefix, found } => {
                 let keys = self.0.keys().filter(|key| key.starts_with(prefix));
                 let state = keys.filter_map(|key| Some((key.clone(), self.at(key, at)?)));
                 assert_eq!(*found, state.collect(), "{event:?}");
             }
-            What::Swapped {
+            SerialOperation::Swapped {
                 keys,
                 value,
                 succeeded,
@@ -316,10 +316,10 @@ impl Truth {
 }
 
 /// Asserts that a request that starts after a response with revision R gets at least R, or more than R if it writes.
-fn check_real_time(events: &[Event]) {
-    let mut by_end: Vec<&Event> = events.iter().collect();
+fn check_real_time(events: &[RecordedOperation]) {
+    let mut by_end: Vec<&RecordedOperation> = events.iter().collect();
     by_end.sort_by_key(|event| event.ended);
-    let mut by_begin: Vec<&Event> = events.iter().collect();
+    let mut by_begin: Vec<&RecordedOperation> = events.iter().collect();
     by_begin.sort_by_key(|event| event.begun);
     let (mut told, mut ended) = (0, by_end.iter().peekable());
     for event in by_begin {
@@ -327,9 +327,9 @@ fn check_real_time(events: &[Event]) {
             told = told.max(before.revision);
         }
         let writes = match &event.what {
-            What::Put { .. } | What::Deleted { .. } => true,
-            What::Swapped { succeeded, .. } => *succeeded,
-            What::Read { .. } => false,
+            SerialOperation::Put { .. } | SerialOperation::Deleted { .. } => true,
+            SerialOperation::Swapped { succeeded, .. } => *succeeded,
+            SerialOperation::Read { .. } => false,
         };
         let least = told + u64::from(writes);
         assert!(
@@ -341,12 +341,12 @@ fn check_real_time(events: &[Event]) {
 
 #[test]
 fn one_order_explains_every_answer() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let moments = Arc::new(AtomicU64::new(0));
     // Use worker threads, because killing a node blocks this thread.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(2).enable_all().build();
-    let events: Vec<Event> = runtime.expect("a runtime").block_on(async {
+    let events: Vec<RecordedOperation> = runtime.expect("a runtime").block_on(async {
         let actors = (0..CLIENTS).map(|name| Actor {
             name,
             channels: cluster
@@ -354,7 +354,7 @@ fn one_order_explains_every_answer() {
                 .map(|number| node(&cluster, number))
                 .collect(),
             moments: moments.clone(),
-            dice: Dice(name.wrapping_mul(77) + 5),
+            dice: Lcg(name.wrapping_mul(77) + 5),
             events: Vec::new(),
             seen: HashMap::new(),
         });
@@ -380,7 +380,7 @@ fn one_order_explains_every_answer() {
         answered * 2 > CLIENTS * OPERATIONS,
         "only {answered} responses"
     );
-    let truth = Truth::read(&mut cluster.client(1));
+    let truth = KeyHistories::read(&mut cluster.client(1));
     for event in &events {
         truth.check(event);
     }

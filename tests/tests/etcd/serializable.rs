@@ -12,7 +12,7 @@ use caucus_etcd::etcdserverpb::{
     TxnRequest,
 };
 use caucus_tests::wait::{pause, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use tonic::{Code, Request, Status};
 
 use crate::requests::{put, range, revision};
@@ -20,7 +20,7 @@ use crate::{channel, node, run};
 
 const LIMIT: Duration = Duration::from_secs(90);
 /// The request timeout, which bounds the wait when there is no quorum.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of directories, enough to span more than one group.
 const SPREAD: usize = 12;
 const WIDE: (&str, &str) = ("/wide/", "/wide0");
@@ -32,28 +32,28 @@ fn serializable((key, end): (&str, &str)) -> RangeRequest {
     }
 }
 
-fn patient<T>(message: T) -> Request<T> {
+fn with_timeout<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(PATIENCE);
+    request.set_timeout(RESPONSE_TIMEOUT);
     request
 }
 
 fn ask(address: &str, request: RangeRequest) -> Result<RangeResponse, Status> {
     run(async {
         let read = KvClient::new(channel(address))
-            .range(patient(request))
+            .range(with_timeout(request))
             .await;
         read.map(tonic::Response::into_inner)
     })
 }
 
-fn read(cluster: &Cluster, at: u32, keys: (&str, &str)) -> RangeResponse {
+fn read(cluster: &DevCluster, at: u32, keys: (&str, &str)) -> RangeResponse {
     ask(&cluster.address(at), serializable(keys)).expect("a serializable read")
 }
 
 /// Waits until a node returns these values. On a slow machine, the latest write may take longer to arrive than a read
 /// waits.
-fn sees(cluster: &Cluster, at: u32, keys: (&str, &str), wanted: &[&str]) -> RangeResponse {
+fn sees(cluster: &DevCluster, at: u32, keys: (&str, &str), wanted: &[&str]) -> RangeResponse {
     wait_for(
         "writes through other nodes to become visible",
         LIMIT,
@@ -66,7 +66,7 @@ fn sees(cluster: &Cluster, at: u32, keys: (&str, &str), wanted: &[&str]) -> Rang
 }
 
 /// Writes a key through a node and returns the revision.
-fn write(cluster: &Cluster, at: u32, key: &str, value: &str) -> i64 {
+fn write(cluster: &DevCluster, at: u32, key: &str, value: &str) -> i64 {
     let written = run(async { KvClient::new(node(cluster, at)).put(put(key, value)).await });
     revision(written.expect("a write").into_inner().header)
 }
@@ -88,7 +88,7 @@ fn values(read: &RangeResponse) -> Vec<&[u8]> {
 
 #[test]
 fn a_serializable_read_through_an_idle_node_is_fresh() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let ranges = [("/calm/", "/calm0"), ("\0", "\0")];
     // Node 3 observes one revision and then stays idle.
     write(&cluster, 3, "/calm/a", "1");
@@ -111,7 +111,7 @@ fn a_serializable_read_through_an_idle_node_is_fresh() {
 
 #[test]
 fn node_without_quorum_serves_serializable_reads() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let written = run(async { KvClient::new(node(&cluster, 2)).txn(write_all("1")).await });
     let first = revision(written.expect("written").into_inner().header);
     write(&cluster, 2, "/wide/0/k", "2");
@@ -124,7 +124,7 @@ fn node_without_quorum_serves_serializable_reads() {
 }
 
 /// Without a quorum, node 1 serves the same data as before, and requests that need a quorum fail.
-fn is_served(cluster: &Cluster, before: &RangeResponse, first: i64) {
+fn is_served(cluster: &DevCluster, before: &RangeResponse, first: i64) {
     let address = cluster.address(1);
     for _ in 0..3 {
         let found = read(cluster, 1, WIDE);
@@ -156,22 +156,22 @@ fn is_served(cluster: &Cluster, before: &RangeResponse, first: i64) {
             success: reads.into(),
             ..TxnRequest::default()
         };
-        let done = KvClient::new(channel(&address)).txn(patient(reads)).await;
+        let done = KvClient::new(channel(&address)).txn(with_timeout(reads)).await;
         let done = done.expect("the read-only transaction failed").into_inner();
         assert!(done.succeeded && done.responses.len() == 2);
         let mut maintenance = MaintenanceClient::new(channel(&address));
-        let status = maintenance.status(patient(StatusRequest {})).await;
+        let status = maintenance.status(with_timeout(StatusRequest {})).await;
         assert!(status.expect("a status").into_inner().db_size > 0);
-        let hash = maintenance.hash_kv(patient(HashKvRequest { revision: first }));
+        let hash = maintenance.hash_kv(with_timeout(HashKvRequest { revision: first }));
         let hash = hash.await.expect("a hash").into_inner();
         assert_eq!(hash.hash_revision, first);
     });
 }
 
 /// Sets the stop flag on drop, so that a panic in one thread stops the others.
-struct Ends<'a>(&'a AtomicBool);
+struct StopFlagGuard<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopFlagGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -179,7 +179,7 @@ impl Drop for Ends<'_> {
 
 /// Reads from one node until stopped, checking atomicity and monotonicity.
 fn read_on(address: &str, is_over: &AtomicBool, answered: &AtomicU64, restarts: &AtomicU32) {
-    let _ends = Ends(is_over);
+    let _ends = StopFlagGuard(is_over);
     let (mut highest, mut of) = (0, 0);
     while !is_over.load(Ordering::Relaxed) {
         let started = restarts.load(Ordering::Relaxed);
@@ -205,7 +205,7 @@ fn read_on(address: &str, is_over: &AtomicBool, answered: &AtomicU64, restarts: 
 
 #[test]
 fn no_node_exposes_a_partial_transaction() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let written = run(async { KvClient::new(node(&cluster, 1)).txn(write_all("0")).await });
     written.expect("written");
     for at in cluster.nodes() {
@@ -216,13 +216,13 @@ fn no_node_exposes_a_partial_transaction() {
     let (written, answered) = (AtomicU64::new(0), [const { AtomicU64::new(0) }; 3]);
     let restarts = [const { AtomicU32::new(0) }; 3];
     std::thread::scope(|scope| {
-        let _ends = Ends(&is_over);
+        let _ends = StopFlagGuard(&is_over);
         scope.spawn(|| {
             let mut number = 0_usize;
             while !is_over.load(Ordering::Relaxed) {
                 number += 1;
                 let address = &addresses[number % addresses.len()];
-                let write = patient(write_all(&number.to_string()));
+                let write = with_timeout(write_all(&number.to_string()));
                 let done = run(async { KvClient::new(channel(address)).txn(write).await });
                 match done {
                     Ok(_) => _ = written.fetch_add(1, Ordering::Relaxed),
@@ -234,7 +234,7 @@ fn no_node_exposes_a_partial_transaction() {
             let is_over = &is_over;
             scope.spawn(move || read_on(address, is_over, answered, restarts));
         }
-        let goes_on = |but: Option<usize>| {
+        let await_progress = |but: Option<usize>| {
             let counts = || {
                 [&answered[0], &answered[1], &answered[2], &written]
                     .map(|count| count.load(Ordering::Relaxed))
@@ -245,14 +245,14 @@ fn no_node_exposes_a_partial_transaction() {
                 pairs.all(|(of, (before, now))| now > before + 3 || Some(of) == but)
             });
         };
-        goes_on(None);
+        await_progress(None);
         for killed in 1..=3_u32 {
             let index = killed as usize - 1;
             cluster.kill(killed);
-            goes_on(Some(index));
+            await_progress(Some(index));
             restarts[index].fetch_add(1, Ordering::Relaxed);
             cluster.revive(killed);
-            goes_on(None);
+            await_progress(None);
         }
     });
 }

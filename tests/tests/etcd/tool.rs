@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use caucus_tests::http::Client;
-use caucus_tests::process::Process;
-use caucus_tests::stream::Stream;
+use caucus_tests::process::ChildProcess;
+use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, say_skipped};
 use serde_json::{Value, json};
 
 pub(super) const ETCDCTL: &str = "/usr/bin/etcdctl";
@@ -42,12 +42,12 @@ pub(super) fn etcdctl(endpoints: &str, args: &[&str], input: &str) -> String {
 }
 
 /// Starts a cluster and returns it with its endpoints, or `None` if etcdctl is not installed.
-pub(super) fn started() -> Option<(Cluster, String)> {
+pub(super) fn started() -> Option<(DevCluster, String)> {
     if !Path::new(ETCDCTL).exists() {
         say_skipped("etcdctl is not installed");
         return None;
     }
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     // Some etcdctl commands send the endpoint as the HTTP/2 `:authority`, where a URL is invalid.
     let all = cluster.endpoints().replace("http://", "");
     Some((cluster, all))
@@ -145,7 +145,7 @@ fn etcdctl_maintenance_commands_work() {
 
 #[test]
 fn gateway_uses_the_etcd_json_format() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let mut client = Client::new(&cluster.address(1));
     let mut post = |path: &str, body: Value| {
         let body = body.to_string();
@@ -197,7 +197,7 @@ fn etcdctl_watches() {
         .args(["--endpoints", &all, "watch", "--prefix", "/fruit/"])
         .args(["--rev", &revision, "--prev-kv"])
         .stdin(Stdio::null());
-    let watching = Process::start(command, cluster.dir(), "etcdctl-watch");
+    let watching = ChildProcess::start(command, cluster.dir(), "etcdctl-watch");
     ctl(&["put", "/fruit/2/name", "v2"]);
     ctl(&["put", "/fruit/1/name", "v3"]);
     ctl(&["del", "/fruit/1/name"]);
@@ -212,11 +212,11 @@ fn etcdctl_watches() {
 
 #[test]
 fn the_gateway_streams_watches() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let address = cluster.address(1);
     let create = json!({"create_request": {"key": "Zm9v"}}).to_string();
     let target = ("POST", "/v3/watch");
-    let stream = Stream::open(&address, target, &[], create.as_bytes());
+    let stream = ResponseLines::open(&address, target, &[], create.as_bytes());
     let mut stream = stream.expect("the node responds").expect("a stream");
     let mut next = || {
         let line = stream

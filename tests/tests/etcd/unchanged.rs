@@ -9,7 +9,7 @@ use caucus_etcd::etcdserverpb::response_op::Response;
 use caucus_etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
@@ -80,7 +80,7 @@ fn remove_nothing(at: u32, there: &str) -> TxnRequest {
 
 #[test]
 fn no_op_requests_consume_no_revision() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     for at in cluster.nodes() {
         run(async {
             let mut client = KvClient::new(node(&cluster, at));
@@ -144,7 +144,7 @@ async fn unnumbered(client: &mut KvClient<Channel>, asked: TxnRequest) -> TxnRes
 
 #[test]
 fn no_op_cross_group_transactions_consume_no_revision() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     for at in cluster.nodes() {
         run(async {
             let mut client = KvClient::new(node(&cluster, at));

@@ -16,7 +16,7 @@ use caucus_etcd::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use caucus_etcd::mvccpb::{Event, KeyValue};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 use tonic::transport::Channel;
@@ -24,21 +24,21 @@ use tonic::transport::Channel;
 use crate::requests::put;
 use crate::{node, real_etcd, run};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A watch stream and a client that writes.
-struct Talk {
+struct WatchExchange {
     kv: KvClient<Channel>,
     ask: mpsc::UnboundedSender<WatchRequest>,
     answers: Streaming<WatchResponse>,
     /// The revisions of the writes so far.
     revisions: Vec<i64>,
     /// A transcript of all responses, with each revision replaced by the index of its write.
-    heard: Vec<String>,
+    transcript: Vec<String>,
 }
 
-impl Talk {
-    async fn begin(channel: Channel) -> Talk {
+impl WatchExchange {
+    async fn begin(channel: Channel) -> WatchExchange {
         let (ask, asked) = mpsc::unbounded_channel();
         let mut watch = WatchClient::new(channel.clone());
         // A real etcd responds to the call only after it has received a request.
@@ -51,12 +51,12 @@ impl Talk {
             Some((request, asked))
         });
         let answers = watch.watch(asked).await;
-        let mut talk = Talk {
+        let mut talk = WatchExchange {
             kv: KvClient::new(channel),
             ask,
             answers: answers.expect("a stream").into_inner(),
             revisions: Vec::new(),
-            heard: Vec::new(),
+            transcript: Vec::new(),
         };
         talk.next().await;
         talk
@@ -70,8 +70,8 @@ impl Talk {
     }
 
     async fn next(&mut self) -> WatchResponse {
-        let next = tokio::time::timeout(PATIENCE, self.answers.message()).await;
-        let next = next.unwrap_or_else(|_| panic!("no further response after {:#?}", self.heard));
+        let next = tokio::time::timeout(RESPONSE_TIMEOUT, self.answers.message()).await;
+        let next = next.unwrap_or_else(|_| panic!("no further response after {:#?}", self.transcript));
         next.expect("the stream failed")
             .expect("the stream ended unexpectedly")
     }
@@ -88,7 +88,7 @@ impl Talk {
             answer.compact_revision > 0,
             answer.events.len(),
         );
-        self.heard.push(note);
+        self.transcript.push(note);
         answer
     }
 
@@ -123,12 +123,12 @@ impl Talk {
                         .as_ref()
                         .map_or("-".into(), |kv| self.shown(kv)),
                 );
-                self.heard.push(note);
+                self.transcript.push(note);
             }
             let newest = events.last().and_then(|event| event.kv.as_ref());
             last = newest.map_or(0, |kv| kv.mod_revision);
         }
-        assert_eq!(seen, count, "{:#?}", self.heard);
+        assert_eq!(seen, count, "{:#?}", self.transcript);
     }
 
     fn shown(&self, kv: &KeyValue) -> String {
@@ -194,7 +194,7 @@ fn cancel(watch_id: i64) -> RequestUnion {
 }
 
 async fn talk(channel: Channel) -> Vec<String> {
-    let mut talk = Talk::begin(channel).await;
+    let mut talk = WatchExchange::begin(channel).await;
     talk.ask(RequestUnion::CreateRequest(prefix()));
     talk.note("all").await;
     talk.put("/w/1/a", "1").await;
@@ -241,11 +241,11 @@ async fn talk(channel: Channel) -> Vec<String> {
     let mark = talk.note("progress").await;
     assert!(mark.header.expect("a header").revision >= talk.revisions[4]);
 
-    talk_of_one_key_and_the_past(&mut talk).await;
-    talk.heard
+    watch_one_key_and_compacted_history(&mut talk).await;
+    talk.transcript
 }
 
-async fn talk_of_one_key_and_the_past(talk: &mut Talk) {
+async fn watch_one_key_and_compacted_history(talk: &mut WatchExchange) {
     let one = WatchCreateRequest {
         key: "/w/2/b".into(),
         filters: vec![FilterType::Nodelete as i32],
@@ -280,7 +280,7 @@ async fn talk_of_one_key_and_the_past(talk: &mut Talk) {
 
 #[test]
 fn watch_exchange_matches_etcd() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let ours = run(async { talk(node(&cluster, 2)).await });
     let Some(etcd) = real_etcd() else {
         return;
@@ -293,9 +293,9 @@ fn watch_exchange_matches_etcd() {
 #[test]
 fn progress_notification_covers_all_watches() {
     const PAST: usize = 300;
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     run(async {
-        let mut talk = Talk::begin(node(&cluster, 1)).await;
+        let mut talk = WatchExchange::begin(node(&cluster, 1)).await;
         let mut first = None;
         for number in 0..PAST {
             let written = talk.kv.put(put("/past/a", number.to_string())).await;

@@ -4,7 +4,7 @@
 //!
 //! All fail points are armed, and a fail point that no node reaches fails these tests.
 
-mod deaths;
+mod crashes;
 mod stalls;
 mod traffic;
 mod transactions;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use caucus_planted::{POINTS, Point};
-use caucus_tests::Cluster;
+use caucus_tests::DevCluster;
 use caucus_tests::wait::{Stopwatch, pause, wait_until};
 
 use crate::traffic::{self, Traffic};
@@ -24,10 +24,10 @@ fn stops(point: &Point) -> bool {
 }
 
 /// The pairs of fail point and action that have not triggered yet.
-type Wanted = BTreeSet<(usize, &'static str)>;
+type PendingActions = BTreeSet<(usize, &'static str)>;
 
 /// Returns a node's armed actions for the remaining fail points.
-fn places(wanted: &Wanted, node: u32) -> String {
+fn places(wanted: &PendingActions, node: u32) -> String {
     let fails = node == 3;
     let all = wanted.iter().filter(|(_, action)| {
         (*action == "fail") == fails || !wanted.iter().any(|(_, other)| (*other == "fail") == fails)
@@ -38,7 +38,7 @@ fn places(wanted: &Wanted, node: u32) -> String {
 
 #[test]
 fn nodes_stall_or_fail_at_each_fail_point() {
-    let mut wanted = Wanted::new();
+    let mut wanted = PendingActions::new();
     for (at, point) in POINTS.iter().enumerate() {
         wanted.insert((at, "stall"));
         if point.can_fail && !stops(point) {
@@ -48,15 +48,15 @@ fn nodes_stall_or_fail_at_each_fail_point() {
     let each: Vec<String> = (1..=3).map(|node| places(&wanted, node)).collect();
     // With this timeout, a leader that stalls for a second stays leader and reaches the later fail points.
     let options = traffic::options().set("raft.election_timeout_ms_max=1400");
-    let mut cluster = Cluster::start(options.armed(&each.join(",")));
+    let mut cluster = DevCluster::start(options.armed(&each.join(",")));
     let traffic = Traffic::start(&cluster);
     let begun = Stopwatch::start();
     let (mut since, mut next) = (Stopwatch::start(), 1);
     while !wanted.is_empty() {
         let before = wanted.len();
         for node in cluster.nodes() {
-            let heard = cluster.said(node);
-            wanted.retain(|(at, action)| !heard.contains(&said(&POINTS[*at], action)));
+            let output = cluster.said(node);
+            wanted.retain(|(at, action)| !output.contains(&said(&POINTS[*at], action)));
         }
         if wanted.len() < before {
             since = Stopwatch::start();
@@ -87,7 +87,7 @@ fn nodes_stall_or_fail_at_each_fail_point() {
 }
 
 /// The node's replicas stop, and the other nodes continue without it. The node rejoins after a restart.
-fn fail_and_revive(cluster: &mut Cluster, point: &Point, node: u32, traffic: &Traffic) {
+fn fail_and_revive(cluster: &mut DevCluster, point: &Point, node: u32, traffic: &Traffic) {
     cluster.kill(node);
     cluster.revive_armed(node, Some(&armed(node, point, "fail")));
     wait_until("a node to fail", LIMIT, || {

@@ -9,13 +9,13 @@ use std::time::Duration;
 use caucus_tests::corruption::{INCOMPRESSIBLE_BYTES, incompressible};
 use caucus_tests::http::Client;
 use caucus_tests::kv::{self, encoded};
-use caucus_tests::load::Load;
-use caucus_tests::stream::Messages;
+use caucus_tests::load::WriteLoad;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
-use crate::transfers::{self, Told};
+use crate::transfers::{self, TransferOutcomes};
 
 const WRITERS: usize = 3;
 /// The size of the values that grow a Raft log.
@@ -30,7 +30,7 @@ const CUT_LIMIT: Duration = Duration::from_secs(30);
 /// The TTL of the renewed lease. It exceeds most leader outages.
 const KEPT_TTL_S: u64 = 30;
 /// The idle time after which a stream is reopened.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the options of a cluster that truncates its logs early.
 pub(crate) fn options() -> Options {
@@ -75,24 +75,24 @@ impl Clients {
 
 /// All running workloads.
 pub(crate) struct Traffic {
-    load: Load,
+    load: WriteLoad,
     stop: Arc<AtomicBool>,
-    told: Arc<Mutex<Told>>,
-    watchers: Vec<Watcher>,
+    outcomes: Arc<Mutex<TransferOutcomes>>,
+    watchers: Vec<TransferWatcher>,
     others: Vec<JoinHandle<()>>,
-    kept: Arc<Kept>,
+    kept: Arc<RenewedLease>,
     filling: Arc<Filling>,
 }
 
 /// Controls the rate at which the logs grow.
 #[derive(Default)]
 struct Filling {
-    in_haste: AtomicBool,
+    at_full_speed: AtomicBool,
     values: AtomicU64,
 }
 
 impl Traffic {
-    pub(crate) fn start(cluster: &Cluster) -> Traffic {
+    pub(crate) fn start(cluster: &DevCluster) -> Traffic {
         let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
         let mut client = cluster.client(1);
         let old = kv::put(&mut client, "/old/a/key", &json!(1));
@@ -106,8 +106,8 @@ impl Traffic {
         assert!([200, 410].contains(&compacted.status), "{compacted:?}");
 
         let stop = Arc::new(AtomicBool::new(false));
-        let told = Arc::<Mutex<Told>>::default();
-        let kept = Arc::<Kept>::default();
+        let outcomes = Arc::<Mutex<TransferOutcomes>>::default();
+        let kept = Arc::<RenewedLease>::default();
         let filling = Arc::<Filling>::default();
         let work = |mut turn: Box<dyn FnMut() + Send>| {
             let stop = stop.clone();
@@ -118,20 +118,20 @@ impl Traffic {
             })
         };
         let others = vec![
-            work(transfer(&addresses, &told)),
+            work(transfer(&addresses, &outcomes)),
             work(fill_logs(&addresses, &filling)),
-            work(let_leases_end(&addresses)),
+            work(let_leases_expire(&addresses)),
             work(keep_alive(&addresses, &kept)),
-            work(read_what_is_compacted(&addresses, old)),
+            work(watch_compacted_history(&addresses, old)),
         ];
         let watchers = addresses
             .iter()
-            .map(|address| Watcher::start(address, from + 1, &stop));
+            .map(|address| TransferWatcher::start(address, from + 1, &stop));
         Traffic {
             watchers: watchers.collect(),
-            load: Load::start(cluster, WRITERS),
+            load: WriteLoad::start(cluster, WRITERS),
             stop,
-            told,
+            outcomes,
             others,
             kept,
             filling,
@@ -149,11 +149,11 @@ impl Traffic {
         let begun = Stopwatch::start();
         let values = || self.filling.values.load(Ordering::Relaxed);
         let goal = values() + CUT_VALUES;
-        self.filling.in_haste.store(true, Ordering::Relaxed);
+        self.filling.at_full_speed.store(true, Ordering::Relaxed);
         while values() < goal && begun.elapsed() < CUT_LIMIT {
             pause();
         }
-        self.filling.in_haste.store(false, Ordering::Relaxed);
+        self.filling.at_full_speed.store(false, Ordering::Relaxed);
         let begun = Stopwatch::start();
         while begun.elapsed() < CUT_TAKES {
             pause();
@@ -162,7 +162,7 @@ impl Traffic {
 
     /// Waits until the cluster is available, stops the workloads, and checks the stored data against the recorded
     /// responses. All nodes must be running.
-    pub(crate) fn finish(self, cluster: &Cluster) {
+    pub(crate) fn finish(self, cluster: &DevCluster) {
         self.await_progress();
         let mut client = cluster.client(1);
         self.stop.store(true, Ordering::Relaxed);
@@ -172,21 +172,21 @@ impl Traffic {
         // Check the lease first: its keepalives have stopped, and the other checks may outlast its TTL.
         self.kept.check(&mut client);
         let ledgers = self.load.finish();
-        let mut told = self.told.lock().expect("the mutex is not poisoned");
-        told.await_unlocked(&mut client, LIMIT);
-        assert!(told.done.len() > 50, "only {} transfers", told.done.len());
+        let mut outcomes = self.outcomes.lock().expect("the mutex is not poisoned");
+        outcomes.await_unlocked(&mut client, LIMIT);
+        assert!(outcomes.done.len() > 50, "only {} transfers", outcomes.done.len());
         for node in cluster.nodes() {
             let (who, mut client) = (format!("node {node}"), cluster.client(node));
             ledgers
                 .iter()
                 .for_each(|ledger| ledger.check(&mut client, &who));
-            told.check(&mut client, &who);
+            outcomes.check(&mut client, &who);
         }
         // A watcher that receives this write has received all earlier ones.
         let end = kv::put(&mut client, &transfers::log(u64::MAX), &json!("end"));
         let end = end["revision"].as_u64().expect("a number");
         for watcher in self.watchers {
-            watcher.check(&told, end);
+            watcher.check(&outcomes, end);
         }
         wait_until("leases without keepalives to expire", LIMIT, || {
             kv::list(&mut client, "/ending/").is_empty()
@@ -194,13 +194,13 @@ impl Traffic {
     }
 }
 
-type Turn = Box<dyn FnMut() + Send>;
+type WorkloadStep = Box<dyn FnMut() + Send>;
 
-fn transfer(addresses: &[String], told: &Arc<Mutex<Told>>) -> Turn {
-    let (mut clients, told) = (Clients::new(addresses), told.clone());
+fn transfer(addresses: &[String], outcomes: &Arc<Mutex<TransferOutcomes>>) -> WorkloadStep {
+    let (mut clients, outcomes) = (Clients::new(addresses), outcomes.clone());
     Box::new(move || {
-        let mut told = told.lock().expect("the mutex is not poisoned");
-        if !told.transfer(&mut clients.client) {
+        let mut outcomes = outcomes.lock().expect("the mutex is not poisoned");
+        if !outcomes.transfer(&mut clients.client) {
             clients.next();
         }
     })
@@ -208,7 +208,7 @@ fn transfer(addresses: &[String], told: &Arc<Mutex<Told>>) -> Turn {
 
 /// Writes large values to one directory, and so to one group, so that even a short outage leaves a node behind the
 /// truncated log.
-fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> Turn {
+fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> WorkloadStep {
     let (mut clients, mut turn) = (Clients::new(addresses), 0_u64);
     let filling = filling.clone();
     let pieces = (LARGE_BYTES / INCOMPRESSIBLE_BYTES) as u64;
@@ -221,7 +221,7 @@ fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> Turn {
         match put {
             Ok(answer) if answer.status < 300 => {
                 filling.values.fetch_add(1, Ordering::Relaxed);
-                let pauses = if filling.in_haste.load(Ordering::Relaxed) {
+                let pauses = if filling.at_full_speed.load(Ordering::Relaxed) {
                     1
                 } else {
                     30
@@ -234,7 +234,7 @@ fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> Turn {
 }
 
 /// Grants leases with keys in several groups and lets them expire.
-fn let_leases_end(addresses: &[String]) -> Turn {
+fn let_leases_expire(addresses: &[String]) -> WorkloadStep {
     let (mut clients, mut turn) = (Clients::new(addresses), 0_u64);
     Box::new(move || {
         turn += 1;
@@ -261,32 +261,32 @@ fn grant(clients: &mut Clients, ttl: u64) -> Option<String> {
 
 /// A renewed lease, and the losses among its predecessors.
 #[derive(Default)]
-struct Kept {
-    lease: Mutex<Option<Held>>,
+struct RenewedLease {
+    lease: Mutex<Option<GrantedLease>>,
     /// The leases that ended before their TTL expired.
     lost: Mutex<Vec<String>>,
 }
 
-struct Held {
+struct GrantedLease {
     lease: String,
     /// The time since the last acknowledged keepalive was sent.
     since: Stopwatch,
 }
 
-impl Held {
-    fn get(clients: &mut Clients) -> Option<Held> {
+impl GrantedLease {
+    fn get(clients: &mut Clients) -> Option<GrantedLease> {
         let since = Stopwatch::start();
         let lease = grant(clients, KEPT_TTL_S)?;
-        Some(Held { lease, since })
+        Some(GrantedLease { lease, since })
     }
 
     /// Whether the TTL has elapsed. The lease may be gone only if an outage prevented keepalives for that long.
-    fn had_its_time(&self) -> bool {
+    fn ttl_has_elapsed(&self) -> bool {
         self.since.elapsed() >= Duration::from_secs(KEPT_TTL_S)
     }
 }
 
-impl Kept {
+impl RenewedLease {
     fn check(&self, client: &mut Client) {
         let lost = self.lost.lock().expect("the mutex is not poisoned");
         assert!(
@@ -301,19 +301,19 @@ impl Kept {
             shown.ok().filter(|answer| !answer.is_retryable())
         });
         assert!(
-            shown.status == 200 || held.had_its_time(),
+            shown.status == 200 || held.ttl_has_elapsed(),
             "{}",
             shown.text()
         );
     }
 }
 
-fn keep_alive(addresses: &[String], kept: &Arc<Kept>) -> Turn {
+fn keep_alive(addresses: &[String], kept: &Arc<RenewedLease>) -> WorkloadStep {
     let (mut clients, kept) = (Clients::new(addresses), kept.clone());
     Box::new(move || {
         let mut held = kept.lease.lock().expect("the mutex is not poisoned");
         let Some(now) = &mut *held else {
-            *held = Held::get(&mut clients);
+            *held = GrantedLease::get(&mut clients);
             return;
         };
         let since = Stopwatch::start();
@@ -322,7 +322,7 @@ fn keep_alive(addresses: &[String], kept: &Arc<Kept>) -> Turn {
             if answer["leases"][0]["ttl"] == json!(KEPT_TTL_S) {
                 now.since = since;
             } else {
-                if !now.had_its_time() {
+                if !now.ttl_has_elapsed() {
                     let lost = format!("{} after {:?}", now.lease, now.since.elapsed());
                     kept.lost
                         .lock()
@@ -330,7 +330,7 @@ fn keep_alive(addresses: &[String], kept: &Arc<Kept>) -> Turn {
                         .push(lost);
                 }
                 // Until a new lease is granted, the final check sees this one, whose TTL has elapsed.
-                if let Some(next) = Held::get(&mut clients) {
+                if let Some(next) = GrantedLease::get(&mut clients) {
                     *now = next;
                 }
             }
@@ -340,15 +340,15 @@ fn keep_alive(addresses: &[String], kept: &Arc<Kept>) -> Turn {
 }
 
 /// Watches from a compacted revision. Any node that responds must report the compaction.
-fn read_what_is_compacted(addresses: &[String], old: u64) -> Turn {
+fn watch_compacted_history(addresses: &[String], old: u64) -> WorkloadStep {
     let (addresses, mut turn) = (addresses.to_vec(), 0);
     Box::new(move || {
         turn += 1;
         let address = &addresses[turn % addresses.len()];
         let query = format!("/v1/watch?prefix={}&from={old}", encoded("/old/"));
         // The error arrives either immediately or at the end of the stream.
-        if let Ok(Ok(mut watching)) = Messages::try_open(address, &query, None) {
-            watching.set_patience(PATIENCE);
+        if let Ok(Ok(mut watching)) = NdjsonMessages::try_open(address, &query, None) {
+            watching.set_response_timeout(STREAM_IDLE_TIMEOUT);
             let message = watching.message().ok().flatten();
             let changes = message.is_some_and(|message| message["event"] == "changes");
             assert!(!changes, "a watch received compacted changes");
@@ -358,16 +358,16 @@ fn read_what_is_compacted(addresses: &[String], old: u64) -> Turn {
 }
 
 /// A watcher of all transfers on one node.
-struct Watcher {
+struct TransferWatcher {
     who: String,
     end: Arc<AtomicU64>,
     thread: JoinHandle<BTreeMap<String, u64>>,
 }
 
-impl Watcher {
-    fn start(address: &str, from: u64, stop: &Arc<AtomicBool>) -> Watcher {
+impl TransferWatcher {
+    fn start(address: &str, from: u64, stop: &Arc<AtomicBool>) -> TransferWatcher {
         let end = Arc::new(AtomicU64::new(u64::MAX));
-        let mut follower = Follower {
+        let mut follower = TransferStream {
             address: address.to_owned(),
             at: from - 1,
             seen: BTreeMap::new(),
@@ -379,14 +379,14 @@ impl Watcher {
             }
             follower.seen
         });
-        Watcher {
+        TransferWatcher {
             who: address.to_owned(),
             end,
             thread,
         }
     }
 
-    fn check(self, told: &Told, end: u64) {
+    fn check(self, outcomes: &TransferOutcomes, end: u64) {
         self.end.store(end, Ordering::Relaxed);
         let who = &self.who;
         wait_until("the watcher to receive all changes", LIMIT, || {
@@ -396,14 +396,14 @@ impl Watcher {
             .thread
             .join()
             .unwrap_or_else(|_| panic!("{who}: the watcher panicked"));
-        for number in &told.done {
+        for number in &outcomes.done {
             let key = transfers::log(*number);
             assert!(seen.contains_key(&key), "{who}: no event for {key}");
         }
     }
 }
 
-struct Follower {
+struct TransferStream {
     address: String,
     /// The revision up to which all changes have been received.
     at: u64,
@@ -411,14 +411,14 @@ struct Follower {
     seen: BTreeMap<String, u64>,
 }
 
-impl Follower {
+impl TransferStream {
     /// Consumes one stream until it ends.
     fn follow(&mut self, until: &AtomicU64, stop: &AtomicBool) {
         let query = format!("/v1/watch?prefix={}", encoded("/log/"));
-        let Ok(Ok(mut watching)) = Messages::try_open(&self.address, &query, Some(self.at)) else {
+        let Ok(Ok(mut watching)) = NdjsonMessages::try_open(&self.address, &query, Some(self.at)) else {
             return pause();
         };
-        watching.set_patience(PATIENCE);
+        watching.set_response_timeout(STREAM_IDLE_TIMEOUT);
         while let Ok(Some(message)) = watching.message() {
             self.take(&message);
             let ended = stop.load(Ordering::Relaxed) && self.at >= until.load(Ordering::Relaxed);

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use caucus_planted::{POINTS, Point};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 
 use crate::armed;
-use crate::transfers::Told;
+use crate::transfers::TransferOutcomes;
 
 /// The maximum time that keys may stay locked after a node crashes.
 const UNLOCK_LIMIT: Duration = Duration::from_secs(5);
@@ -29,22 +29,22 @@ fn steps() -> (Vec<&'static Point>, Vec<&'static Point>) {
 fn dies_at(step: &Point) {
     let victim = 2;
     let options = Options::nodes(3).armed(&armed(victim, step, "die"));
-    let mut cluster = Cluster::start(options);
+    let mut cluster = DevCluster::start(options);
     let mut client = cluster.client(1);
-    let mut told = Told::default();
+    let mut outcomes = TransferOutcomes::default();
     while cluster.is_up(victim) {
         let name = step.name;
         assert!(
-            told.sent() < TRANSFERS_MAX,
+            outcomes.sent() < TRANSFERS_MAX,
             "{name}: no transfer reached this fail point"
         );
-        told.transfer(&mut client);
+        outcomes.transfer(&mut client);
     }
     // This covers all keys, including those that the crashed node left locked.
-    told.await_unlocked(&mut cluster.client(3), UNLOCK_LIMIT);
-    told.check(&mut cluster.client(3), step.name);
+    outcomes.await_unlocked(&mut cluster.client(3), UNLOCK_LIMIT);
+    outcomes.check(&mut cluster.client(3), step.name);
     cluster.revive(victim);
-    told.check(&mut cluster.client(victim), step.name);
+    outcomes.check(&mut cluster.client(victim), step.name);
 }
 
 #[test]

@@ -32,13 +32,13 @@ fn transfer(number: u64) -> Value {
 
 /// The outcomes that were reported for the transfers.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct TransferOutcomes {
     sent: u64,
     pub(crate) done: BTreeSet<u64>,
     refused: BTreeSet<u64>,
 }
 
-impl Told {
+impl TransferOutcomes {
     /// Sends the next transfer and returns whether it was acknowledged.
     pub(crate) fn transfer(&mut self, client: &mut Client) -> bool {
         let number = self.sent;

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const RESPONSE_LIMIT: Duration = Duration::from_secs(30);
 const FRAME_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of consecutive pings. An idle server could send pings forever.
 const PINGS_MAX: usize = 30;
@@ -26,9 +26,9 @@ const STATUS_200: u8 = 0x88;
 
 /// A frame from the server, reduced to what the tests need.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Told {
+pub(super) enum ServerFrame {
     /// The response headers of this stream, and whether the status is 200.
-    Answer(u32, bool),
+    ResponseHeaders(u32, bool),
     /// A chunk of a response body.
     Body(Vec<u8>),
     /// The server reset this stream.
@@ -47,7 +47,7 @@ impl Http2 {
     pub(super) fn open(address: &str) -> Http2 {
         let stream = TcpStream::connect(address).expect("a connection");
         stream
-            .set_read_timeout(Some(ANSWER_LIMIT))
+            .set_read_timeout(Some(RESPONSE_LIMIT))
             .expect("a socket");
         let mut http2 = Http2 { stream, next: 1 };
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -131,7 +131,7 @@ impl Http2 {
     }
 
     /// Returns the next frame that is relevant to a test.
-    pub(super) fn next(&mut self) -> Told {
+    pub(super) fn next(&mut self) -> ServerFrame {
         let mut pings = 0;
         loop {
             let mut head = [0; 9];
@@ -145,10 +145,10 @@ impl Http2 {
             }
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
             match head[3] {
-                HEADERS => return Told::Answer(stream, payload.first() == Some(&STATUS_200)),
-                DATA if !payload.is_empty() => return Told::Body(payload),
-                RESET => return Told::Reset(stream),
-                GOAWAY => return Told::End,
+                HEADERS => return ServerFrame::ResponseHeaders(stream, payload.first() == Some(&STATUS_200)),
+                DATA if !payload.is_empty() => return ServerFrame::Body(payload),
+                RESET => return ServerFrame::Reset(stream),
+                GOAWAY => return ServerFrame::End,
                 PING if head[4] == 0 => {
                     self.send(PING, 1, 0, &payload);
                     pings += 1;
@@ -177,13 +177,13 @@ fn grpc_headers(method: &str) -> Vec<u8> {
     block
 }
 
-fn end(error: &io::Error) -> Told {
+fn end(error: &io::Error) -> ServerFrame {
     let is_end = matches!(
         error.kind(),
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
     );
     assert!(is_end, "failed to read a frame: {error}");
-    Told::End
+    ServerFrame::End
 }
 
 /// Encodes an HPACK string literal without Huffman coding.

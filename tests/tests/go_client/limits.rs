@@ -1,10 +1,10 @@
 //! HTTP/2 requests at the protocol's limits, and idle connections.
 
 use caucus_tests::kv;
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::json;
 
-use super::http2::{Http2, Told, text};
+use super::http2::{Http2, ServerFrame, text};
 
 /// A literal `:authority` that is added to the dynamic table.
 const KEPT_AUTHORITY: u8 = 0x41;
@@ -17,7 +17,7 @@ fn authority(value: &[u8]) -> Vec<u8> {
 
 #[test]
 fn http2_edge_cases_are_served() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     an_authority_may_be_anything(&cluster);
     long_keys_are_listed_in_pages(&cluster);
     a_burst_of_keepalives_is_answered(&cluster);
@@ -25,16 +25,16 @@ fn http2_edge_cases_are_served() {
 }
 
 /// Returns a connection that has received the server's settings.
-fn established(cluster: &Cluster) -> Http2 {
+fn established(cluster: &DevCluster) -> Http2 {
     let mut http2 = Http2::open(&cluster.address(1));
     let stream = http2.get("/healthz", &authority(b"127.0.0.1"));
-    assert_eq!(http2.next(), Told::Answer(stream, true));
-    assert!(matches!(http2.next(), Told::Body(_)));
+    assert_eq!(http2.next(), ServerFrame::ResponseHeaders(stream, true));
+    assert!(matches!(http2.next(), ServerFrame::Body(_)));
     http2
 }
 
 /// etcd's Go client sends all due keepalives in one loop, one frame each.
-fn a_burst_of_keepalives_is_answered(cluster: &Cluster) {
+fn a_burst_of_keepalives_is_answered(cluster: &DevCluster) {
     const KEEPALIVES: usize = 10_000;
     let mut http2 = established(cluster);
     // Each `LeaseKeepAliveRequest` names a different lease, as a three-byte varint.
@@ -43,11 +43,11 @@ fn a_burst_of_keepalives_is_answered(cluster: &Cluster) {
         "/etcdserverpb.Lease/LeaseKeepAlive",
         (0..KEEPALIVES).map(request),
     );
-    assert_eq!(http2.next(), Told::Answer(stream, true));
+    assert_eq!(http2.next(), ServerFrame::ResponseHeaders(stream, true));
     let (mut received, mut responses) = (Vec::new(), 0);
     while responses < KEEPALIVES {
         match http2.next() {
-            Told::Body(piece) => received.extend(piece),
+            ServerFrame::Body(piece) => received.extend(piece),
             other => panic!("{other:?} after {responses} responses"),
         }
         // A flag, four bytes of length, and a message of less than 256 bytes.
@@ -59,20 +59,20 @@ fn a_burst_of_keepalives_is_answered(cluster: &Cluster) {
 }
 
 /// A node that resumes after a pause reads calls together with the resets that their deadlines caused.
-fn a_burst_of_cancelled_calls_keeps_the_connection(cluster: &Cluster) {
+fn a_burst_of_cancelled_calls_keeps_the_connection(cluster: &DevCluster) {
     let mut http2 = established(cluster);
     http2.cancel_calls("/etcdserverpb.KV/Range", 2000);
     let stream = http2.get("/healthz", &authority(b"127.0.0.1"));
     loop {
         match http2.next() {
-            Told::Answer(answered, true) if answered == stream => break,
-            other => assert_ne!(other, Told::End),
+            ServerFrame::ResponseHeaders(answered, true) if answered == stream => break,
+            other => assert_ne!(other, ServerFrame::End),
         }
     }
 }
 
 /// gRPC libraries let their users set any `:authority`.
-fn an_authority_may_be_anything(cluster: &Cluster) {
+fn an_authority_may_be_anything(cluster: &DevCluster) {
     let mut http2 = Http2::open(&cluster.address(1));
     for value in [
         "#initially=[http://127.0.0.1:2379;http://127.0.0.1:22379]",
@@ -82,17 +82,17 @@ fn an_authority_may_be_anything(cluster: &Cluster) {
     ] {
         for written in [&authority(value.as_bytes())[..], NEWEST] {
             let stream = http2.get("/healthz", written);
-            assert_eq!(http2.next(), Told::Answer(stream, true), "{value}");
-            assert!(matches!(http2.next(), Told::Body(_)));
+            assert_eq!(http2.next(), ServerFrame::ResponseHeaders(stream, true), "{value}");
+            assert!(matches!(http2.next(), ServerFrame::Body(_)));
         }
     }
     // `http2` still rejects a request that is invalid for another reason.
     let stream = http2.get("", &authority(b"127.0.0.1:2379"));
-    assert_eq!(http2.next(), Told::Reset(stream));
+    assert_eq!(http2.next(), ServerFrame::Reset(stream));
 }
 
 /// The percent-encoded prefix and cursor of such a page take about 18 KB.
-fn long_keys_are_listed_in_pages(cluster: &Cluster) {
+fn long_keys_are_listed_in_pages(cluster: &DevCluster) {
     let mut client = cluster.client(1);
     let prefix = "/".to_owned() + &"é".repeat(1950);
     for name in ["a", "b"] {
@@ -109,30 +109,30 @@ fn long_keys_are_listed_in_pages(cluster: &Cluster) {
         "the target must exceed the default header limit"
     );
     let stream = http2.get(&target, &authority(b"127.0.0.1"));
-    assert_eq!(http2.next(), Told::Answer(stream, true));
+    assert_eq!(http2.next(), ServerFrame::ResponseHeaders(stream, true));
 }
 
 #[test]
 fn only_idle_connections_are_closed() {
-    let cluster = Cluster::start(Options::nodes(1).set("http.header_timeout_ms=1000"));
+    let cluster = DevCluster::start(Options::nodes(1).set("http.header_timeout_ms=1000"));
     let mut watching = Http2::open(&cluster.address(1));
     let stream = watching.get("/v1/watch?prefix=/a/", &authority(b"127.0.0.1"));
-    assert_eq!(watching.next(), Told::Answer(stream, true));
+    assert_eq!(watching.next(), ServerFrame::ResponseHeaders(stream, true));
 
     let mut silent = Http2::open(&cluster.address(1));
     let mut idle = Http2::open(&cluster.address(1));
     let stream = idle.get("/healthz", &authority(b"127.0.0.1"));
-    assert_eq!(idle.next(), Told::Answer(stream, true));
-    assert!(matches!(idle.next(), Told::Body(_)));
-    assert_eq!(idle.next(), Told::End);
-    assert_eq!(silent.next(), Told::End);
+    assert_eq!(idle.next(), ServerFrame::ResponseHeaders(stream, true));
+    assert!(matches!(idle.next(), ServerFrame::Body(_)));
+    assert_eq!(idle.next(), ServerFrame::End);
+    assert_eq!(silent.next(), ServerFrame::End);
 
     // The watch connection is older than both and is still open.
     kv::put(&mut cluster.client(1), "/a/b", &json!("seen"));
     let mut seen = Vec::new();
     while !String::from_utf8_lossy(&seen).contains("seen") {
         match watching.next() {
-            Told::Body(piece) => seen.extend(piece),
+            ServerFrame::Body(piece) => seen.extend(piece),
             other => panic!("{other:?}"),
         }
     }

@@ -10,7 +10,7 @@ mod snapshot;
 use std::path::PathBuf;
 use std::process::Command;
 
-use caucus_tests::{Cluster, Guarded, Options, say_skipped};
+use caucus_tests::{DevCluster, SecureCluster, Options, say_skipped};
 
 /// Runs a program to completion. Panics with its output lines that start with `FAILED`.
 fn run(command: &mut Command) {
@@ -42,7 +42,7 @@ fn go_client_and_etcdctl_work() {
         Ok(built) => built,
         Err(why) => return say_skipped(&why),
     };
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     run(Command::new(checks)
         .args(["-endpoints", &cluster.endpoints()])
         .arg("-etcdctl")
@@ -56,14 +56,14 @@ fn go_client_works_with_tls_and_auth() {
         Ok(built) => built,
         Err(why) => return say_skipped(&why),
     };
-    let guarded = Guarded::start(3);
+    let guarded = SecureCluster::start(3);
     run(Command::new(checks)
-        .args(["-endpoints", &guarded.endpoints, "-user", Guarded::ROOT])
+        .args(["-endpoints", &guarded.endpoints, "-user", SecureCluster::ROOT])
         .arg("-cacert")
         .arg(&guarded.ca)
         .arg("-etcdctl")
         .arg(etcdctl)
-        .env("ETCDCTL_USER", Guarded::ROOT)
+        .env("ETCDCTL_USER", SecureCluster::ROOT)
         .env("ETCDCTL_CACERT", &guarded.ca));
 }
 
@@ -73,6 +73,6 @@ fn old_client_without_a_valid_authority_is_served() {
         Ok(built) => built,
         Err(why) => return say_skipped(&why),
     };
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     run(Command::new(old).arg(cluster.endpoints()));
 }

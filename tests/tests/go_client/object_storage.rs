@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use caucus_tests::process::{Process, command, finish};
+use caucus_tests::process::{ChildProcess, command, finish};
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{Cluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, say_skipped};
 
 use super::go;
 
@@ -26,8 +26,8 @@ fn backups_are_stored_in_an_s3_bucket() {
         .env("ROOT_ACCESS_KEY", "user")
         .env("ROOT_SECRET_KEY", "secret");
     let output = tempfile::tempdir().expect("a folder");
-    let _server = Process::start(server, output.path(), "server");
-    let cluster = Cluster::start(Options::nodes(1));
+    let _server = ChildProcess::start(server, output.path(), "server");
+    let cluster = DevCluster::start(Options::nodes(1));
     let ask = |words: &str, secret: &str| {
         let mut command = command(&format!("{words} --endpoints {}", cluster.endpoints()));
         command

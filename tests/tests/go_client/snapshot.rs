@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use caucus_tests::process::{Process, run_at};
+use caucus_tests::process::{ChildProcess, run_at};
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{Cluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, say_skipped};
 use serde_json::Value;
 
 use super::go;
@@ -51,7 +51,7 @@ impl Programs {
     }
 
     /// Starts an etcd server from a snapshot. Returns the process and its address.
-    fn restore(&self, folder: &Path, saved: &str) -> (Process, String) {
+    fn restore(&self, folder: &Path, saved: &str) -> (ChildProcess, String) {
         let data = folder.join("data").display().to_string();
         let port = ports::free_base(1);
         let [client, peer] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
@@ -64,7 +64,7 @@ impl Programs {
         );
         let mut etcd = Command::new(&self.etcd);
         etcd.args(serve.split_whitespace());
-        let etcd = Process::start(etcd, folder, "etcd");
+        let etcd = ChildProcess::start(etcd, folder, "etcd");
         wait_for("etcd to become ready", LIMIT, || {
             let mut ask = Command::new(&self.etcdctl);
             let done = ask.args(["--endpoints", &client, "get", "a"]).output();
@@ -80,7 +80,7 @@ fn snapshots_round_trip_with_the_latest_etcd() {
         Ok(programs) => programs,
         Err(why) => return say_skipped(&why),
     };
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let endpoints = cluster.endpoints();
     let ask = |words: &str| programs.ask(&endpoints, words);
     let lease = ask("lease grant 1000");
@@ -131,7 +131,7 @@ fn back(programs: &Programs, etcd: &str, folder: &Path) {
     programs.ask(etcd, "del /many/2");
     let saved = folder.join("back.db").display().to_string();
     programs.ask(etcd, &format!("snapshot save {saved}"));
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
     let import = format!("import etcd --snapshot {saved} -o json");
     let imported = run_at(&endpoints, &import[..]).json();

@@ -3,10 +3,10 @@
 use caucus_tests::http::Client;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::ports::zookeeper_address;
-use caucus_tests::process::{Process, command, run, run_at};
-use caucus_tests::servers::{Clock, Servers};
+use caucus_tests::process::{ChildProcess, command, run, run_at};
+use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options, kv, ports};
+use caucus_tests::{DevCluster, Options, kv, ports};
 use serde_json::json;
 
 fn status(client: &mut Client, path: &str) -> Option<u16> {
@@ -20,7 +20,7 @@ fn a_restarted_node_is_ready_only_after_its_replicas_have_caught_up() {
     servers.stop(3);
     kv::put(&mut servers.client(1), "/missed/a/key", &json!(1));
     servers.wires().refuse(3);
-    servers.spawn(3, Clock::Right);
+    servers.spawn(3, NodeClock::Right);
     let mut client = servers.client(3);
     // The node reaches the others, so its router serves every key.
     wait_until("a write through the node", LIMIT, || {
@@ -36,14 +36,14 @@ fn a_restarted_node_is_ready_only_after_its_replicas_have_caught_up() {
     );
     let verdict = run_at(&servers.endpoints(), "node safe-to-stop 2");
     assert_eq!(verdict.code, Some(1), "{verdict:?}");
-    servers.wires().mend();
+    servers.wires().heal();
     servers.await_ready(3);
 }
 
 #[test]
 fn the_outage_of_one_group_leaves_the_other_nodes_ready() {
     let options = Options::nodes(3).set("cluster.replication=1");
-    let mut cluster = Cluster::start(options.set("cluster.groups=3"));
+    let mut cluster = DevCluster::start(options.set("cluster.groups=3"));
     cluster.kill(3);
     let endpoint = format!("http://{}", cluster.address(1));
     let report = wait_for("the outage to be reported", LIMIT, || {
@@ -64,13 +64,13 @@ fn the_outage_of_one_group_leaves_the_other_nodes_ready() {
 }
 
 /// The error alert uses this counter, because a failed request only closes its connection.
-fn zookeeper_failures_are_counted(cluster: &Cluster) {
+fn zookeeper_failures_are_counted(cluster: &DevCluster) {
     let errors =
         || Scrape::of(&mut cluster.client(1)).sum("caucus_zookeeper_server_errors_total", &[]);
     assert_eq!(errors(), 0.0);
     let address = zookeeper_address(&cluster.address(1));
     let bench = format!("bench get --target zookeeper --endpoints {address} --clients 1");
-    let _client = Process::start(command(&bench), cluster.dir(), "zookeeper-client");
+    let _client = ChildProcess::start(command(&bench), cluster.dir(), "zookeeper-client");
     wait_until("a server error", LIMIT, || errors() > 0.0);
 }
 
@@ -79,7 +79,7 @@ fn probe_port_is_plaintext_with_mutual_tls() {
     let address = format!("127.0.0.1:{}", ports::free_base(1) + 5);
     let mut options = Options::nodes(1).set(&format!("listen.probes={address}"));
     options.args.push("--tls".to_owned());
-    let cluster = Cluster::prepare(options);
+    let cluster = DevCluster::prepare(options);
     let authority = cluster.node_dir(1).with_file_name("ca.crt");
     let mut cluster = cluster.with(&format!("tls.client_ca={}", authority.display()));
     cluster.up();

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use caucus_tests::process::{Process, caucus, run_at};
-use caucus_tests::servers::{Clock, Servers};
+use caucus_tests::process::{ChildProcess, caucus, run_at};
+use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::{LIMIT, wait_for};
 
 use crate::repository;
@@ -47,7 +47,7 @@ fn restart(servers: &mut Servers, commands: &str, lost: Option<u32>) -> (i32, St
         format!("{}:{}:{inherited}", dir.display(), binaries.display()),
     );
     shell.env("CAUCUS_ENDPOINTS", servers.endpoints());
-    let mut shell = Process::start(shell, &dir, "rolling-restart");
+    let mut shell = ChildProcess::start(shell, &dir, "rolling-restart");
     let mut restarted = Vec::new();
     let status = wait_for("the procedure to finish", 3 * LIMIT, || {
         for node in servers.nodes() {
@@ -55,7 +55,7 @@ fn restart(servers: &mut Servers, commands: &str, lost: Option<u32>) -> (i32, St
             if request.exists() {
                 servers.stop(node);
                 if lost != Some(node) {
-                    servers.spawn(node, Clock::Right);
+                    servers.spawn(node, NodeClock::Right);
                 }
                 restarted.push(node);
                 fs::remove_file(request).expect("the request exists");
@@ -112,7 +112,7 @@ fn the_documented_procedure_fails_no_request_and_stops_at_a_lost_node() {
     run_at(&endpoints, "node safe-to-stop 9 --wait").fails(1, &["no node `9`"]);
 
     // A node that was just killed still has a report that is less than a second old, but must not count as available.
-    servers.revive(1, Clock::Right);
+    servers.revive(1, NodeClock::Right);
     run_at(&endpoints, "node safe-to-stop 2 --wait --wait-timeout 60").succeeds();
     servers.kill(3);
     assert_eq!(run_at(&endpoints, "node safe-to-stop 2").code, Some(1));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_tests::corruption::{corrupt_value, incompressible};
 use caucus_tests::process::run_at;
-use caucus_tests::servers::{Clock, Servers};
+use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::{LIMIT, Stopwatch, pause};
 use caucus_tests::{kv, say_skipped};
 use rustix::process::Signal;
@@ -59,7 +59,7 @@ const NODE_FAULTS: [State; 5] = [
         name: "a stopped node",
         enter: |servers| servers.stop(3),
         expected: SILENT,
-        leave: Some(|servers| servers.revive(3, Clock::Right)),
+        leave: Some(|servers| servers.revive(3, NodeClock::Right)),
     },
     State {
         name: "a frozen node",
@@ -78,7 +78,7 @@ const NODE_FAULTS: [State; 5] = [
             &["node 3", "resolve and reach"],
             &[DEGRADED],
         ),
-        leave: Some(|servers| servers.wires().mend()),
+        leave: Some(|servers| servers.wires().heal()),
     },
     State {
         name: "a leader that cannot be reached",
@@ -93,7 +93,7 @@ const NODE_FAULTS: [State; 5] = [
             isro: "null",
             alerts: &[UNAVAILABLE],
         },
-        leave: Some(|servers| servers.wires().mend()),
+        leave: Some(|servers| servers.wires().heal()),
     },
     State {
         name: "only the placement leader survives",
@@ -116,7 +116,7 @@ const NODE_FAULTS: [State; 5] = [
         leave: Some(|servers| {
             [2, 3]
                 .into_iter()
-                .for_each(|n| servers.revive(n, Clock::Right))
+                .for_each(|n| servers.revive(n, NodeClock::Right))
         }),
     },
 ];
@@ -130,7 +130,7 @@ const STORAGE_FAULTS: [State; 4] = [
             &["node 3", "caucus compact"],
             &[DEGRADED, "CaucusDiskFull"],
         ),
-        leave: Some(|servers| servers.relieve(3)),
+        leave: Some(|servers| servers.free_disk(3)),
     },
     State {
         name: "all disks full",
@@ -141,7 +141,7 @@ const STORAGE_FAULTS: [State; 4] = [
             isro: "ro",
             alerts: &[UNAVAILABLE, "CaucusDiskFull"],
         },
-        leave: Some(|servers| servers.nodes().for_each(|node| servers.relieve(node))),
+        leave: Some(|servers| servers.nodes().for_each(|node| servers.free_disk(node))),
     },
     State {
         name: "failing backups",
@@ -200,7 +200,7 @@ fn break_backups(servers: &mut Servers) {
         let text = fs::read_to_string(&config).expect("a configuration");
         let destination = config.join("backups");
         fs::write(&config, format!("{text}[backup]\nto = {destination:?}\n")).expect("a file");
-        servers.spawn(node, Clock::Right);
+        servers.spawn(node, NodeClock::Right);
     }
     servers.nodes().for_each(|node| servers.await_ready(node));
 }
@@ -217,10 +217,10 @@ fn corrupt_table(servers: &mut Servers) {
     }
     // A restart proves that the node has applied the writes, and the stop after it flushes them.
     servers.stop(3);
-    servers.revive(3, Clock::Right);
+    servers.revive(3, NodeClock::Right);
     servers.stop(3);
     corrupt_value(&servers.disk(3).join("data"), &incompressible(10));
-    servers.spawn(3, Clock::Right);
+    servers.spawn(3, NodeClock::Right);
 }
 
 /// Like `wait_until`, but the panic shows the last difference.

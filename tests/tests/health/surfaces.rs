@@ -32,15 +32,15 @@ pub(crate) struct Surfaces<'a> {
     pub(crate) node: u32,
 }
 
-type Check = Result<(), String>;
+type SurfaceResult = Result<(), String>;
 
-fn check(holds: bool, found: impl FnOnce() -> String) -> Check {
+fn check(holds: bool, found: impl FnOnce() -> String) -> SurfaceResult {
     holds.then_some(()).ok_or_else(found)
 }
 
 impl Surfaces<'_> {
     /// Fails with the first surface that differs.
-    pub(crate) fn check(&self, expected: &Expected) -> Check {
+    pub(crate) fn check(&self, expected: &Expected) -> SurfaceResult {
         self.api(expected)?;
         self.cluster_status(expected)?;
         let scrape = Scrape::of(&mut self.servers.client(self.node));
@@ -56,7 +56,7 @@ impl Surfaces<'_> {
     }
 
     /// Checks `/v1/cluster`, which the console displays.
-    pub(crate) fn api(&self, expected: &Expected) -> Check {
+    pub(crate) fn api(&self, expected: &Expected) -> SurfaceResult {
         let cluster = self.servers.client(self.node).get("/v1/cluster").json();
         let problems = cluster["problems"].as_array().into_iter().flatten();
         let is_named = expected.problem.is_none_or(|(kind, words)| {
@@ -68,7 +68,7 @@ impl Surfaces<'_> {
         })
     }
 
-    fn cluster_status(&self, expected: &Expected) -> Check {
+    fn cluster_status(&self, expected: &Expected) -> SurfaceResult {
         let status = run_at(&self.endpoint(), "cluster status");
         let code = i32::from(expected.status != "healthy");
         let holds = status.stdout.starts_with(expected.status)
@@ -77,7 +77,7 @@ impl Surfaces<'_> {
         check(holds, || format!("cluster status: {status:?}"))
     }
 
-    fn doctor(&self, expected: &Expected) -> Check {
+    fn doctor(&self, expected: &Expected) -> SurfaceResult {
         let doctor = run_at(&self.endpoint(), "doctor --watch 1 --timeout 2 -o json");
         let report: Value = serde_json::from_str(&doctor.stdout).expect("JSON");
         let findings = report["findings"].as_array().into_iter().flatten();
@@ -93,7 +93,7 @@ impl Surfaces<'_> {
     }
 
     /// Evaluates the shipped rules on the node's current samples, held constant for half an hour.
-    fn alerts(&self, scrape: &Scrape, expected: &Expected) -> Check {
+    fn alerts(&self, scrape: &Scrape, expected: &Expected) -> SurfaceResult {
         let samples = scrape.samples.iter();
         let samples = samples.filter(|sample| sample.name.starts_with("caucus_cluster_"));
         let series = samples.map(|sample| {
@@ -128,7 +128,7 @@ impl Surfaces<'_> {
         check(tested.code == Some(0), || format!("alerts: {tested:?}"))
     }
 
-    fn four_letter_commands(&self, expected: &Expected) -> Check {
+    fn four_letter_commands(&self, expected: &Expected) -> SurfaceResult {
         let isro = self.command("isro");
         check(isro == expected.isro, || format!("isro: {isro}"))?;
         for (command, field) in [("srvr", "Mode: "), ("mntr", "zk_server_state")] {
@@ -156,7 +156,7 @@ impl Surfaces<'_> {
     }
 
     /// Writes fail if and only if the status is `unavailable`.
-    fn writes(&self, expected: &Expected) -> Check {
+    fn writes(&self, expected: &Expected) -> SurfaceResult {
         let mut client = self.servers.client(self.node);
         let failure = (0..DIRECTORIES).find_map(|directory| {
             let path = kv::path(&format!("/health/{directory}/key")) + "?timeout=2";
@@ -174,7 +174,7 @@ fn names_problem(text: &str, expected: &Expected) -> bool {
     words.iter().all(|word| text.contains(word))
 }
 
-fn metrics(scrape: &Scrape, expected: &Expected) -> Check {
+fn metrics(scrape: &Scrape, expected: &Expected) -> SurfaceResult {
     let status = scrape.sum("caucus_cluster_status", &[("status", expected.status)]);
     let has_kind = |(kind, _)| scrape.sum("caucus_cluster_problems", &[("kind", kind)]) == 1.0;
     let has_leader = scrape.sum("etcd_server_has_leader", &[]) == 1.0;

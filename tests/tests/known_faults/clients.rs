@@ -3,12 +3,12 @@
 
 use caucus_history::Recorder;
 use caucus_history::history::Type;
-use caucus_history::record::{Answered, ClientLog, Ended, elements};
+use caucus_history::record::{RecordedResponse, ClientLog, TxnCompletion, elements};
 use caucus_tests::random::Random;
 use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
-use crate::gateway::{Failed, Gateway, decode, encode, number, range, revision};
+use crate::gateway::{Failed, EtcdGatewayClient, decode, encode, number, range, revision};
 
 pub(super) const REGISTERS: &str = "/r/";
 const KEYS: u64 = 8;
@@ -17,7 +17,7 @@ const NUMBERS: u64 = 2000;
 
 pub(super) struct Client<'s> {
     recorder: &'s Recorder,
-    members: Vec<Gateway>,
+    members: Vec<EtcdGatewayClient>,
     at: usize,
     log: ClientLog,
 }
@@ -41,7 +41,7 @@ impl<'s> Client<'s> {
     pub(super) fn new(recorder: &'s Recorder, addresses: &[String], at: usize) -> Client<'s> {
         Client {
             recorder,
-            members: addresses.iter().map(|to| Gateway::hasty(to)).collect(),
+            members: addresses.iter().map(|to| EtcdGatewayClient::with_short_timeout(to)).collect(),
             at,
             log: ClientLog::new(recorder),
         }
@@ -113,12 +113,12 @@ impl<'s> Client<'s> {
         self.log.end(self.recorder, begin, ended)?.rev
     }
 
-    fn read_and_append(&mut self, keys: &[&str], mut steps: Vec<Value>) -> Ended {
+    fn read_and_append(&mut self, keys: &[&str], mut steps: Vec<Value>) -> TxnCompletion {
         let gets: Vec<Value> = keys.iter().map(|key| json!(["r", key])).collect();
         let body = json!({"success": gets.iter().map(operation).collect::<Vec<Value>>()});
         let read = match self.ask(&body, &gets) {
-            Ended::Answer(read) => read,
-            Ended::NotApplied(why) | Ended::Unknown(why) => return Ended::NotApplied(why),
+            TxnCompletion::Answer(read) => read,
+            TxnCompletion::NotApplied(why) | TxnCompletion::Unknown(why) => return TxnCompletion::NotApplied(why),
         };
         let (mut compares, mut puts) = (Vec::new(), Vec::new());
         for (at, (key, step)) in keys.iter().zip(&mut steps).enumerate() {
@@ -133,33 +133,33 @@ impl<'s> Client<'s> {
                 step[2] = elements(&text);
             }
         }
-        let whole = |answer: &Value, steps| Answered {
+        let whole = |answer: &Value, steps| RecordedResponse {
             revision: Some(revision(answer)),
             steps,
-            ..Answered::default()
+            ..RecordedResponse::default()
         };
         if puts.is_empty() {
-            return Ended::Answer(whole(&read, steps));
+            return TxnCompletion::Answer(whole(&read, steps));
         }
         let body = json!({"compare": compares, "success": puts});
         match self.ask(&body, &steps) {
-            Ended::Answer(answer) if answer["succeeded"] != json!(true) => {
-                Ended::NotApplied("a concurrent write changed the list".to_owned())
+            TxnCompletion::Answer(answer) if answer["succeeded"] != json!(true) => {
+                TxnCompletion::NotApplied("a concurrent write changed the list".to_owned())
             }
             ended => ended.map(|answer| whole(&answer, steps)),
         }
     }
 
     /// Sends a transaction with these steps to a member, and switches to the next member if it fails.
-    fn ask(&mut self, body: &Value, steps: &[Value]) -> Ended<Value> {
+    fn ask(&mut self, body: &Value, steps: &[Value]) -> TxnCompletion<Value> {
         let at = self.at % self.members.len();
         let ended = match self.members[at].call("kv/txn", body) {
-            Ok(answer) => return Ended::Answer(answer),
+            Ok(answer) => return TxnCompletion::Answer(answer),
             // A read-only transaction changes nothing, whatever its outcome.
             Err(Failed::Unknown(why)) if steps.iter().any(|step| step[0] != "r") => {
-                Ended::Unknown(why)
+                TxnCompletion::Unknown(why)
             }
-            Err(Failed::Never(why) | Failed::Unknown(why)) => Ended::NotApplied(why),
+            Err(Failed::Never(why) | Failed::Unknown(why)) => TxnCompletion::NotApplied(why),
         };
         self.at += 1;
         pause();
@@ -168,7 +168,7 @@ impl<'s> Client<'s> {
 }
 
 /// Extracts the results of a transaction's steps.
-fn answered(mut steps: Vec<Value>, answer: &Value) -> Answered {
+fn answered(mut steps: Vec<Value>, answer: &Value) -> RecordedResponse {
     let held = answer["succeeded"] == json!(true);
     let mut mods = Vec::new();
     if held {
@@ -176,12 +176,12 @@ fn answered(mut steps: Vec<Value>, answer: &Value) -> Answered {
         let read = steps.iter_mut().zip(responses);
         mods = read.map(|(step, response)| learn(step, response)).collect();
     }
-    Answered {
+    RecordedResponse {
         revision: Some(revision(answer)),
         held: Some(held),
         steps,
         mods,
-        ..Answered::default()
+        ..RecordedResponse::default()
     }
 }
 
@@ -231,7 +231,7 @@ pub(super) fn register(found: &Value) -> Value {
 }
 
 /// Records the final state of all registers and lists.
-pub(super) fn read_last(recorder: &Recorder, gateway: &mut Gateway) {
+pub(super) fn read_last(recorder: &Recorder, gateway: &mut EtcdGatewayClient) {
     let read = gateway.must("kv/range", &range("/"));
     let found = read["kvs"].as_array().into_iter().flatten();
     let entry = |found: &Value| {

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use caucus_tests::wait::wait_for;
-use caucus_tests::{ports, process::Process, say_skipped};
+use caucus_tests::{ports, process::ChildProcess, say_skipped};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -16,12 +16,12 @@ const JAVA: &str = "/usr/bin/java";
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 /// The startup timeout. A busy machine starts three JVMs slowly.
 const LIMIT: Duration = Duration::from_secs(120);
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const COUNT: u16 = 3;
 
 /// A running ZooKeeper ensemble.
 pub(super) struct Ensemble {
-    processes: Vec<Process>,
+    processes: Vec<ChildProcess>,
     base: u16,
     // Dropped after the processes.
     _dir: TempDir,
@@ -83,12 +83,12 @@ impl Ensemble {
     }
 
     /// Resumes a paused server.
-    pub(super) fn go_on(&self, server: u16) {
+    pub(super) fn proceed(&self, server: u16) {
         self.processes[usize::from(server)].signal(Signal::CONT);
     }
 }
 
-fn spawn(dir: &Path, base: u16, server: u16, servers: &str) -> Process {
+fn spawn(dir: &Path, base: u16, server: u16, servers: &str) -> ChildProcess {
     let name = format!("z{server}");
     let data = dir.join(&name);
     std::fs::create_dir(&data).expect("failed to create the data directory");
@@ -109,7 +109,7 @@ fn spawn(dir: &Path, base: u16, server: u16, servers: &str) -> Process {
         .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
         .arg(&file)
         .stdin(Stdio::null());
-    Process::start(command, dir, &name)
+    ChildProcess::start(command, dir, &name)
 }
 
 /// A request: its opcode and encoded fields.
@@ -163,13 +163,13 @@ impl Request {
 }
 
 /// A response.
-pub(super) struct Reply {
+pub(super) struct JuteReply {
     /// The zxid of the last change that this server has applied, which serves as the revision.
     pub(super) zxid: u64,
     body: Vec<u8>,
 }
 
-impl Reply {
+impl JuteReply {
     /// Returns the value that was read and the zxid at which it was written.
     pub(super) fn value(&self) -> (String, u64) {
         let length = u32::from_be_bytes(self.body[..4].try_into().expect("four bytes"));
@@ -181,21 +181,21 @@ impl Reply {
 }
 
 /// A session on one connection.
-pub(super) struct Session {
+pub(super) struct JuteSession {
     stream: TcpStream,
     requests: i32,
 }
 
-impl Session {
-    pub(super) fn open(address: &str) -> io::Result<Session> {
+impl JuteSession {
+    pub(super) fn open(address: &str) -> io::Result<JuteSession> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let mut session = Session {
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        let mut session = JuteSession {
             stream,
             requests: 0,
         };
-        let timeout_ms = i32::try_from(PATIENCE.as_millis()).expect("the timeout fits in an i32");
+        let timeout_ms = i32::try_from(RESPONSE_TIMEOUT.as_millis()).expect("the timeout fits in an i32");
         // Protocol version, last zxid seen, timeout, no session id, an all-zero password, and not read-only.
         let mut greeting = [&[0; 12][..], &timeout_ms.to_be_bytes(), &[0; 8]].concat();
         greeting.extend([&16_i32.to_be_bytes()[..], &[0; 17]].concat());
@@ -229,13 +229,13 @@ impl Session {
     }
 
     /// Reads the next response.
-    pub(super) fn receive(&mut self) -> io::Result<Reply> {
+    pub(super) fn receive(&mut self) -> io::Result<JuteReply> {
         let payload = self.read()?;
         let (head, body) = payload
             .split_at_checked(16)
             .ok_or(io::ErrorKind::InvalidData)?;
         match head[12..16] {
-            [0, 0, 0, 0] => Ok(Reply {
+            [0, 0, 0, 0] => Ok(JuteReply {
                 zxid: u64::from_be_bytes(head[4..12].try_into().expect("eight bytes")),
                 body: body.to_vec(),
             }),
@@ -244,7 +244,7 @@ impl Session {
     }
 
     /// Sends a request and reads its response.
-    pub(super) fn call(&mut self, request: &Request) -> io::Result<Reply> {
+    pub(super) fn call(&mut self, request: &Request) -> io::Result<JuteReply> {
         self.send(request)?;
         self.receive()
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use caucus_tests::http::Client;
-use caucus_tests::stream::Stream;
+use caucus_tests::stream::ResponseLines;
 use serde_json::{Value, json};
 
 /// The request timeout. Elections take a second or two.
-const PATIENCE: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Encodes bytes as base64, as the JSON mapping requires.
 pub(super) fn encode(text: &str) -> String {
@@ -50,21 +50,21 @@ pub(super) enum Failed {
 }
 
 /// A client of one member's gateway.
-pub(super) struct Gateway {
+pub(super) struct EtcdGatewayClient {
     client: Client,
 }
 
-impl Gateway {
-    pub(super) fn new(address: &str) -> Gateway {
-        Gateway {
+impl EtcdGatewayClient {
+    pub(super) fn new(address: &str) -> EtcdGatewayClient {
+        EtcdGatewayClient {
             client: Client::new(address),
         }
     }
 
     /// Creates a client with a short timeout, so that the caller can fail over to another member.
-    pub(super) fn hasty(address: &str) -> Gateway {
-        let mut gateway = Gateway::new(address);
-        gateway.client.set_patience(PATIENCE);
+    pub(super) fn with_short_timeout(address: &str) -> EtcdGatewayClient {
+        let mut gateway = EtcdGatewayClient::new(address);
+        gateway.client.set_response_timeout(RESPONSE_TIMEOUT);
         gateway
     }
 
@@ -94,18 +94,18 @@ impl Gateway {
 }
 
 /// A watch stream.
-pub(super) struct Watch {
-    stream: Stream,
+pub(super) struct GatewayWatchStream {
+    stream: ResponseLines,
 }
 
-impl Watch {
+impl GatewayWatchStream {
     /// Sends all requests at once, because this gateway stops reading requests when it starts to respond.
-    pub(super) fn open(address: &str, requests: &[Value]) -> io::Result<Watch> {
+    pub(super) fn open(address: &str, requests: &[Value]) -> io::Result<GatewayWatchStream> {
         let body: String = requests.iter().map(Value::to_string).collect();
-        let opened = Stream::open(address, ("POST", "/v3/watch"), &[], body.as_bytes())?;
+        let opened = ResponseLines::open(address, ("POST", "/v3/watch"), &[], body.as_bytes())?;
         let mut stream = opened.map_err(|answer| io::Error::other(answer.text()))?;
-        stream.set_patience(Duration::from_secs(5));
-        Ok(Watch { stream })
+        stream.set_response_timeout(Duration::from_secs(5));
+        Ok(GatewayWatchStream { stream })
     }
 
     /// Returns a request that watches a prefix from a revision.

@@ -12,35 +12,35 @@ use caucus_tests::wait::{Stopwatch, pause, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::clients::{Client, play, read_last};
-use crate::gateway::{Gateway, revision};
+use crate::gateway::{EtcdGatewayClient, revision};
 use crate::members::{COUNT, Members};
-use crate::scene::{Ends, judge, refused_by, turn};
-use crate::watchers::{Manner, watch};
+use crate::scene::{EndRunOnDrop, judge, failing_checkers, turn};
+use crate::watchers::{WatcherOptions, watch};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const CLIENTS: u64 = 6;
 
 #[derive(Debug, Clone, Copy)]
-enum Fault {
+enum MemberFault {
     Kill,
     Pause,
 }
 
 /// The workload of one client thread.
-type Work = Box<dyn FnOnce(&Recorder, &[String]) + Send>;
+type ClientWorkload = Box<dyn FnOnce(&Recorder, &[String]) + Send>;
 
 /// The parameters of a run against etcd.
-struct Run {
+struct EtcdRun {
     seed: u64,
-    watchers: Manner,
+    watchers: WatcherOptions,
     compacts: bool,
 }
 
-impl Run {
+impl EtcdRun {
     /// Executes the run, cycling through all faults for at least `least`.
     fn play(&self, members: &mut Members, least: Duration) -> Arc<Recorder> {
         let recorder = Arc::new(Recorder::new());
-        let ends = Ends(&recorder);
+        let ends = EndRunOnDrop(&recorder);
         let header = json!({
             "seed": self.seed, "nemesis": ["kill", "pause"],
             "least": {"all": 500, "during": 1, "after": 50},
@@ -48,7 +48,7 @@ impl Run {
         recorder.say(Type::Info, "harness", "header", header);
         let addresses = members.addresses();
         let until = Arc::new(AtomicU64::new(0));
-        let spawn = |work: Work| {
+        let spawn = |work: ClientWorkload| {
             let (recorder, addresses) = (Arc::clone(&recorder), addresses.clone());
             std::thread::spawn(move || work(&recorder, &addresses))
         };
@@ -72,14 +72,14 @@ impl Run {
             .collect();
         let clock = Stopwatch::start();
         let mut random = Random::nth(seed, 1000);
-        for fault in [Fault::Kill, Fault::Pause].into_iter().cycle() {
-            self.harm(
+        for fault in [MemberFault::Kill, MemberFault::Pause].into_iter().cycle() {
+            self.inject(
                 &recorder,
                 members,
                 fault,
                 random.below(COUNT as u64) as usize,
             );
-            if clock.elapsed() > least && matches!(fault, Fault::Pause) {
+            if clock.elapsed() > least && matches!(fault, MemberFault::Pause) {
                 break;
             }
         }
@@ -91,36 +91,36 @@ impl Run {
         });
         until.store(last, Ordering::Release);
         watchers.into_iter().for_each(join);
-        read_last(&recorder, &mut Gateway::new(&addresses[0]));
+        read_last(&recorder, &mut EtcdGatewayClient::new(&addresses[0]));
         recorder
     }
 
-    fn harm(&self, recorder: &Recorder, members: &mut Members, fault: Fault, member: usize) {
-        let go_on = |what: &str, more: usize| {
+    fn inject(&self, recorder: &Recorder, members: &mut Members, fault: MemberFault, member: usize) {
+        let proceed = |what: &str, more: usize| {
             let goal = recorder.count("txn", Type::Ok) + more;
             wait_until(what, LIMIT, || recorder.count("txn", Type::Ok) >= goal);
         };
         let name = match fault {
-            Fault::Kill => "kill",
-            Fault::Pause => "pause",
+            MemberFault::Kill => "kill",
+            MemberFault::Pause => "pause",
         };
         let say = |step: &str| {
             let value = json!({"step": step, "member": member});
             recorder.say(Type::Info, "nemesis", name, value);
         };
-        go_on("progress before a fault", 200);
+        proceed("progress before a fault", 200);
         say("begin");
         match fault {
-            Fault::Kill => members.kill(member),
-            Fault::Pause => members.pause(member),
+            MemberFault::Kill => members.kill(member),
+            MemberFault::Pause => members.pause(member),
         }
-        go_on("progress with a member down", 200);
+        proceed("progress with a member down", 200);
         match fault {
-            Fault::Kill => members.revive(member),
-            Fault::Pause => members.go_on(member),
+            MemberFault::Kill => members.revive(member),
+            MemberFault::Pause => members.proceed(member),
         }
         say("end");
-        go_on("progress after a fault", 200);
+        proceed("progress after a fault", 200);
     }
 }
 
@@ -133,7 +133,7 @@ fn join(actor: JoinHandle<()>) {
 
 /// Compacts up to the current revision several times per second.
 fn compact(recorder: &Recorder, addresses: &[String]) {
-    let mut members: Vec<Gateway> = addresses.iter().map(|to| Gateway::hasty(to)).collect();
+    let mut members: Vec<EtcdGatewayClient> = addresses.iter().map(|to| EtcdGatewayClient::with_short_timeout(to)).collect();
     let mut at = 0;
     while !recorder.is_over() {
         let clock = Stopwatch::start();
@@ -162,9 +162,9 @@ fn etcd_keys_pass_all_checks() {
     let Some(mut members) = Members::start(&[]) else {
         return;
     };
-    let run = Run {
+    let run = EtcdRun {
         seed: 1,
-        watchers: Manner {
+        watchers: WatcherOptions {
             progress: false,
             messages: 0,
         },
@@ -180,9 +180,9 @@ fn etcd_watches_fail_the_checks() {
     let Some(mut members) = Members::start(&[]) else {
         return;
     };
-    let run = Run {
+    let run = EtcdRun {
         seed: 2,
-        watchers: Manner {
+        watchers: WatcherOptions {
             progress: true,
             messages: 40,
         },
@@ -191,7 +191,7 @@ fn etcd_watches_fail_the_checks() {
     let recorder = run.play(&mut members, least());
     let found = judge("etcd watches", &recorder.history());
     assert_eq!(
-        refused_by(&found),
+        failing_checkers(&found),
         ["watched"],
         "only the watch checker reports violations"
     );

@@ -8,9 +8,9 @@ use caucus_tests::http::Client;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_until};
 use serde_json::{Value, json};
 
-use crate::gateway::{Failed, Gateway, number};
+use crate::gateway::{Failed, EtcdGatewayClient, number};
 use crate::members::{COUNT, Members};
-use crate::scene::{judge, refused_by, turn};
+use crate::scene::{judge, failing_checkers, turn};
 
 /// The number of leases that a leader revokes concurrently. The other revocations wait for these.
 const REVOKED_AT_ONCE: u32 = 16;
@@ -23,7 +23,7 @@ const WATCHED: Duration = Duration::from_secs(12);
 const ATTEMPTS: usize = 3;
 
 /// Makes and records one lease call. Returns whether the lease still exists.
-fn call(recorder: &Recorder, gateway: &mut Gateway, lease: &str, what: &str) -> Option<bool> {
+fn call(recorder: &Recorder, gateway: &mut EtcdGatewayClient, lease: &str, what: &str) -> Option<bool> {
     let by = format!("holder-{}", recorder.value());
     let said = json!({"lease": lease, "do": what});
     recorder.say(Type::Invoke, &by, "lease", said.clone());
@@ -71,7 +71,7 @@ fn deposed_leader_revokes_renewed_leases() {
             continue;
         }
         eprintln!("attempt {attempt}");
-        assert_eq!(refused_by(&found), ["leases"]);
+        assert_eq!(failing_checkers(&found), ["leases"]);
         assert!(found[0].why.contains("before its time"), "{found:?}");
         return;
     }
@@ -84,7 +84,7 @@ fn change_the_leader(recorder: &Recorder, members: &Members) {
     let old = members.leader(0).expect("a leader");
     let others = [(old + 1) % COUNT, (old + 2) % COUNT];
     let clock = Stopwatch::start();
-    let mut gateway = Gateway::new(&members.address(old));
+    let mut gateway = EtcdGatewayClient::new(&members.address(old));
     let mut leases: Vec<String> = (0..LEASES)
         .map(|_| (1000 + recorder.value()).to_string())
         .collect();
@@ -103,18 +103,18 @@ fn change_the_leader(recorder: &Recorder, members: &Members) {
         pending.is_some_and(|pending| pending.parse::<u32>().is_ok_and(|n| n >= REVOKED_AT_ONCE))
     });
     members.pause(old);
-    others.iter().for_each(|other| members.go_on(*other));
+    others.iter().for_each(|other| members.proceed(*other));
     wait_until("a new leader", LIMIT, || {
         members
             .leader(others[0])
             .is_some_and(|leader| leader != old)
     });
-    let mut gateway = Gateway::new(&members.address(others[0]));
+    let mut gateway = EtcdGatewayClient::new(&members.address(others[0]));
     // The leases whose revocation the old leader had already replicated are legitimately gone.
     for _ in 0..2 {
         leases.retain(|lease| call(recorder, &mut gateway, lease, "renew") == Some(true));
     }
-    members.go_on(old);
+    members.proceed(old);
     let clock = Stopwatch::start();
     while clock.elapsed() < WATCHED {
         for lease in &leases {

@@ -5,9 +5,9 @@ use caucus_history::Recorder;
 use caucus_history::history::Type;
 use serde_json::{Value, json};
 
-use crate::gateway::{Gateway, encode, number};
+use crate::gateway::{EtcdGatewayClient, encode, number};
 use crate::members::Members;
-use crate::scene::{judge, refused_by, turn};
+use crate::scene::{judge, failing_checkers, turn};
 
 const NAME: &str = "subject";
 /// etcd's minimum TTL. These tests renew no lease.
@@ -22,7 +22,7 @@ struct Holder {
 }
 
 /// Acquires the lock, waiting as long as necessary.
-fn lock(recorder: &Recorder, gateway: &mut Gateway, ttl_s: u64) -> Holder {
+fn lock(recorder: &Recorder, gateway: &mut EtcdGatewayClient, ttl_s: u64) -> Holder {
     let name = format!("locker-{}", recorder.value());
     let said = |token: &Value| json!({"lock": NAME, "token": token});
     recorder.say(Type::Invoke, &name, "lock", said(&Value::Null));
@@ -38,7 +38,7 @@ fn lock(recorder: &Recorder, gateway: &mut Gateway, ttl_s: u64) -> Holder {
 impl Holder {
     /// Performs a write that only the holder may perform. If `guarded` is set, the write requires that the lock's key
     /// is still the one that this holder created.
-    fn act(&self, recorder: &Recorder, gateway: &mut Gateway, guarded: bool) {
+    fn act(&self, recorder: &Recorder, gateway: &mut EtcdGatewayClient, guarded: bool) {
         let said = json!({"lock": NAME, "token": self.token});
         recorder.say(Type::Invoke, &self.name, "guarded", said.clone());
         let token = self.token.to_string();
@@ -60,13 +60,13 @@ fn two_holders(what: &str, guarded: bool) -> Option<Vec<&'static str>> {
     let _turn = turn();
     let members = Members::start(&[])?;
     let recorder = Recorder::new();
-    let mut gateway = Gateway::new(&members.address(0));
+    let mut gateway = EtcdGatewayClient::new(&members.address(0));
     let first = lock(&recorder, &mut gateway, SHORT_S);
     first.act(&recorder, &mut gateway, guarded);
-    let second = lock(&recorder, &mut Gateway::new(&members.address(1)), LONG_S);
-    second.act(&recorder, &mut Gateway::new(&members.address(1)), guarded);
+    let second = lock(&recorder, &mut EtcdGatewayClient::new(&members.address(1)), LONG_S);
+    second.act(&recorder, &mut EtcdGatewayClient::new(&members.address(1)), guarded);
     first.act(&recorder, &mut gateway, guarded);
-    Some(refused_by(&judge(what, &recorder.history())))
+    Some(failing_checkers(&judge(what, &recorder.history())))
 }
 
 #[test]
@@ -98,12 +98,12 @@ fn lock_is_granted_to_a_waiter_whose_lease_expired() {
         for member in 0..2 {
             _ = lock(
                 &recorder,
-                &mut Gateway::new(&members.address(member)),
+                &mut EtcdGatewayClient::new(&members.address(member)),
                 SHORT_S,
             );
         }
         let found = judge("etcd lock without lease", &recorder.history());
-        refused_by(&found) == ["locks"]
+        failing_checkers(&found) == ["locks"]
     });
     assert!(has_it);
 }

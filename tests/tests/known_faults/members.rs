@@ -3,7 +3,7 @@
 use caucus_tests::http::Client;
 use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::wires::Wires;
-use caucus_tests::{ports, process::Process, say_skipped};
+use caucus_tests::{ports, process::ChildProcess, say_skipped};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-use crate::gateway::Gateway;
+use crate::gateway::EtcdGatewayClient;
 
 const ETCD: &str = "/usr/bin/etcd";
 pub(super) const COUNT: usize = 3;
@@ -28,7 +28,7 @@ pub(super) fn number(member: usize) -> u32 {
 
 /// A running etcd cluster.
 pub(super) struct Members {
-    processes: Vec<Option<Process>>,
+    processes: Vec<Option<ChildProcess>>,
     base: u16,
     options: Vec<String>,
     /// The number of process starts, which gives each start its own output files.
@@ -104,12 +104,12 @@ impl Members {
             .stdin(Stdio::null());
         self.starts += 1;
         let output = format!("{name}-{}", self.starts);
-        self.processes[member] = Some(Process::start(command, self.dir.path(), &output));
+        self.processes[member] = Some(ChildProcess::start(command, self.dir.path(), &output));
     }
 
     /// Waits until a member is ready and returns its member id.
     fn serves(&self, member: usize) -> Value {
-        let mut gateway = Gateway::new(&self.address(member));
+        let mut gateway = EtcdGatewayClient::new(&self.address(member));
         let mut answer = wait_for("an etcd member to become ready", LIMIT, || {
             gateway.call("kv/range", &json!({"key": "YQ=="})).ok()
         });
@@ -133,7 +133,7 @@ impl Members {
     }
 
     /// Resumes a paused member.
-    pub(super) fn go_on(&self, member: usize) {
+    pub(super) fn proceed(&self, member: usize) {
         self.signal(member, Signal::CONT);
     }
 
@@ -157,7 +157,7 @@ impl Members {
 
     /// Returns the leader as reported by a member.
     pub(super) fn leader(&self, asked: usize) -> Option<usize> {
-        let mut gateway = Gateway::new(&self.address(asked));
+        let mut gateway = EtcdGatewayClient::new(&self.address(asked));
         let status = gateway.call("maintenance/status", &json!({})).ok()?;
         self.ids.iter().position(|id| status["leader"] == *id)
     }

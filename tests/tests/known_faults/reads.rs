@@ -8,8 +8,8 @@ use caucus_history::history::{Process, Type};
 use caucus_history::record::line;
 use serde_json::{Value, json};
 
-use crate::ensemble::{COUNT, Ensemble, Request, Session};
-use crate::scene::{judge, refused_by, turn};
+use crate::ensemble::{COUNT, Ensemble, Request, JuteSession};
+use crate::scene::{judge, failing_checkers, turn};
 
 const KEYS: [&str; 2] = ["/a", "/b"];
 /// The number of writes per writer and round.
@@ -19,14 +19,14 @@ const ROUNDS_SYNCED: usize = 10;
 
 /// A client's session and its process number in the history.
 struct Client {
-    session: Session,
+    session: JuteSession,
     process: u64,
 }
 
 impl Client {
     fn new(recorder: &Recorder, address: &str) -> Client {
         Client {
-            session: Session::open(address).expect("a session"),
+            session: JuteSession::open(address).expect("a session"),
             process: recorder.process(),
         }
     }
@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Reads a key from a paused server, which is resumed only after the request has been sent.
-    fn read(&mut self, recorder: &Recorder, key: &str, synced: bool, go_on: impl FnOnce()) {
+    fn read(&mut self, recorder: &Recorder, key: &str, synced: bool, proceed: impl FnOnce()) {
         self.say(
             recorder,
             Type::Invoke,
@@ -65,7 +65,7 @@ impl Client {
         session
             .send(&Request::get(key))
             .expect("failed to send the read");
-        go_on();
+        proceed();
         if synced {
             session.receive().expect("the sync failed");
         }
@@ -102,8 +102,8 @@ fn lag(ensemble: &Ensemble, synced: bool, rounds: usize) -> History {
                 });
             }
         });
-        reader.read(&recorder, KEYS[0], synced, || ensemble.go_on(behind));
-        if !refused_by(&caucus_history::check(&recorder.history()).violations).is_empty() {
+        reader.read(&recorder, KEYS[0], synced, || ensemble.proceed(behind));
+        if !failing_checkers(&caucus_history::check(&recorder.history()).violations).is_empty() {
             break;
         }
     }
@@ -118,7 +118,7 @@ fn zookeeper_reads_are_not_linearizable() {
     };
     let history = lag(&ensemble, false, ROUNDS_MAX);
     let found = judge("zookeeper reads", &history);
-    assert_eq!(refused_by(&found), ["replay", "windows"]);
+    assert_eq!(failing_checkers(&found), ["replay", "windows"]);
 
     let mut writes = history.lines.clone();
     writes.retain(|line| line.value[0][0] == "w");

@@ -14,9 +14,9 @@ pub(super) fn turn() -> MutexGuard<'static, ()> {
 }
 
 /// Ends a run on drop, even if the test panics, so that the test does not wait for workers that were never stopped.
-pub(super) struct Ends<'r>(pub(super) &'r Recorder);
+pub(super) struct EndRunOnDrop<'r>(pub(super) &'r Recorder);
 
-impl Drop for Ends<'_> {
+impl Drop for EndRunOnDrop<'_> {
     fn drop(&mut self) {
         self.0.end();
     }
@@ -47,7 +47,7 @@ pub(super) fn judge(what: &str, history: &History) -> Vec<Violation> {
 }
 
 /// Returns the distinct names of the checkers that reported violations.
-pub(super) fn refused_by(found: &[Violation]) -> Vec<&'static str> {
+pub(super) fn failing_checkers(found: &[Violation]) -> Vec<&'static str> {
     let names: BTreeSet<&str> = found.iter().map(|violation| violation.checker).collect();
     names.into_iter().collect()
 }

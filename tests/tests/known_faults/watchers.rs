@@ -9,11 +9,11 @@ use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
 use crate::clients::{REGISTERS, register};
-use crate::gateway::{Watch, decode, number, revision};
+use crate::gateway::{GatewayWatchStream, decode, number, revision};
 
 /// A logical watch of registers from a start revision. It continues across reconnects.
 #[derive(Clone)]
-pub(super) struct Told {
+pub(super) struct RecordedWatch {
     name: String,
     prefix: String,
     from: u64,
@@ -21,9 +21,9 @@ pub(super) struct Told {
     pub(super) last: u64,
 }
 
-impl Told {
-    pub(super) fn new(recorder: &Recorder, prefix: &str, from: u64) -> Told {
-        Told {
+impl RecordedWatch {
+    pub(super) fn new(recorder: &Recorder, prefix: &str, from: u64) -> RecordedWatch {
+        RecordedWatch {
             name: format!("watch-{}", recorder.value()),
             prefix: prefix.to_owned(),
             from,
@@ -33,12 +33,12 @@ impl Told {
 
     /// Opens the watch, or resumes it after the last received revision. If `progress` is set, also requests a progress
     /// notification.
-    pub(super) fn open(&self, address: &str, progress: bool) -> std::io::Result<Watch> {
-        let mut requests = vec![Watch::create(&self.prefix, self.last + 1)];
+    pub(super) fn open(&self, address: &str, progress: bool) -> std::io::Result<GatewayWatchStream> {
+        let mut requests = vec![GatewayWatchStream::create(&self.prefix, self.last + 1)];
         if progress {
-            requests.push(Watch::ask_progress());
+            requests.push(GatewayWatchStream::ask_progress());
         }
-        Watch::open(address, &requests)
+        GatewayWatchStream::open(address, &requests)
     }
 
     /// Records a message. If the watch was cancelled by a compaction, returns the revision to restart from.
@@ -60,11 +60,11 @@ impl Told {
             (None, false) => revision(message),
         };
         self.last = self.last.max(through);
-        let told = json!({
+        let received = json!({
             "watch": self.name, "prefix": self.prefix, "from": self.from,
             "events": events, "through": through,
         });
-        recorder.say(Type::Ok, &self.name, "watch", told);
+        recorder.say(Type::Ok, &self.name, "watch", received);
         None
     }
 }
@@ -80,7 +80,7 @@ fn event(event: &Value) -> Value {
 
 /// The behaviour of a watcher.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Manner {
+pub(super) struct WatcherOptions {
     /// Whether the watcher requests a progress notification each time it opens a watch.
     pub(super) progress: bool,
     /// The maximum number of messages to read before reconnecting, possibly to another member. 0 means no limit.
@@ -93,19 +93,19 @@ pub(super) fn watch(
     recorder: &Recorder,
     addresses: &[String],
     seed: u64,
-    manner: Manner,
+    manner: WatcherOptions,
     until: &AtomicU64,
 ) {
     let mut random = Random::nth(seed, 77);
-    let mut told = Told::new(recorder, REGISTERS, 1);
+    let mut received = RecordedWatch::new(recorder, REGISTERS, 1);
     let mut at = random.below(addresses.len() as u64) as usize;
-    let is_done = |told: &Told| {
+    let is_done = |received: &RecordedWatch| {
         let until = until.load(Ordering::Acquire);
-        until > 0 && told.last >= until
+        until > 0 && received.last >= until
     };
-    while !is_done(&told) {
+    while !is_done(&received) {
         at += 1;
-        let Ok(mut watch) = told.open(&addresses[at % addresses.len()], manner.progress) else {
+        let Ok(mut watch) = received.open(&addresses[at % addresses.len()], manner.progress) else {
             pause();
             continue;
         };
@@ -113,12 +113,12 @@ pub(super) fn watch(
             0 => u64::MAX,
             most => 2 + random.below(most),
         };
-        while left > 0 && !is_done(&told) {
+        while left > 0 && !is_done(&received) {
             let Ok(Some(message)) = watch.message() else {
                 break;
             };
-            if let Some(first) = told.take(recorder, &message) {
-                told = Told::new(recorder, REGISTERS, first);
+            if let Some(first) = received.take(recorder, &message) {
+                received = RecordedWatch::new(recorder, REGISTERS, first);
                 break;
             }
             left -= 1;

@@ -10,10 +10,10 @@ use caucus_tests::wait::{LIMIT, wait_until};
 use serde_json::{Value, json};
 
 use crate::clients::Client;
-use crate::gateway::{Gateway, Watch, range, revision};
+use crate::gateway::{EtcdGatewayClient, GatewayWatchStream, range, revision};
 use crate::members::{COUNT, Members, number};
-use crate::scene::{Ends, judge, refused_by, turn};
-use crate::watchers::Told;
+use crate::scene::{EndRunOnDrop, judge, failing_checkers, turn};
+use crate::watchers::RecordedWatch;
 
 /// etcd's leader retains 5,000 entries for lagging followers, and more until its next snapshot.
 const ENTRIES_KEPT: u64 = 5000;
@@ -29,11 +29,11 @@ const LATE: Duration = Duration::from_millis(500);
 const ATTEMPTS: usize = 5;
 
 /// Reads a watch until it has reached a revision.
-fn read(recorder: &Recorder, told: &mut Told, watch: &mut Watch, until: u64) {
-    while told.last < until {
+fn read(recorder: &Recorder, received: &mut RecordedWatch, watch: &mut GatewayWatchStream, until: u64) {
+    while received.last < until {
         let message = watch.message().expect("failed to read the watch");
         let message = message.expect("the watch ended unexpectedly");
-        assert_eq!(told.take(recorder, &message), None, "nothing is compacted");
+        assert_eq!(received.take(recorder, &message), None, "nothing is compacted");
     }
 }
 
@@ -54,13 +54,13 @@ fn deletion_at_the_compacted_revision_is_lost() {
     client.write("/r/0", json!(1)).expect("the write failed");
     let removed = client.delete("/r/0").expect("the delete failed");
     let compact = json!({"revision": removed.to_string(), "physical": true});
-    Gateway::new(&members.address(0)).must("kv/compaction", &compact);
-    let mut told = Told::new(&recorder, "/r/", removed);
-    let mut watch = told.open(&members.address(0), false).expect("a watch");
+    EtcdGatewayClient::new(&members.address(0)).must("kv/compaction", &compact);
+    let mut received = RecordedWatch::new(&recorder, "/r/", removed);
+    let mut watch = received.open(&members.address(0), false).expect("a watch");
     let last = client.write("/r/1", json!(2)).expect("the write failed");
-    read(&recorder, &mut told, &mut watch, last);
+    read(&recorder, &mut received, &mut watch, last);
     let found = judge("etcd compaction", &recorder.history());
-    assert_eq!(refused_by(&found), ["watched"]);
+    assert_eq!(failing_checkers(&found), ["watched"]);
     assert_eq!(whys(&found), [format!("/r/0 at {removed} is missing")]);
 }
 
@@ -82,18 +82,18 @@ fn progress_notification_overtakes_events() {
     }
     // The bug does not show if the events arrive immediately, so try several watches.
     for _ in 0..ATTEMPTS {
-        let mut told = Told::new(&recorder, "/r/", 1);
-        let mut watch = told.open(&members.address(0), true).expect("a watch");
-        read(&recorder, &mut told, &mut watch, last);
+        let mut received = RecordedWatch::new(&recorder, "/r/", 1);
+        let mut watch = received.open(&members.address(0), true).expect("a watch");
+        read(&recorder, &mut received, &mut watch, last);
         while let Ok(Some(message)) = watch.message() {
-            told.take(&recorder, &message);
+            received.take(&recorder, &message);
             if message["events"].is_array() || message["watch_id"] == json!("-1") {
                 break;
             }
         }
     }
     let found = judge("etcd progress", &recorder.history());
-    assert_eq!(refused_by(&found), ["watched"]);
+    assert_eq!(failing_checkers(&found), ["watched"]);
     assert!(
         whys(&found)[0].contains("comes after all up to"),
         "{found:?}"
@@ -116,7 +116,7 @@ fn watch_repeats_events_after_a_snapshot() {
             continue;
         }
         eprintln!("attempt {attempt}");
-        assert_eq!(refused_by(&found), ["watched"]);
+        assert_eq!(failing_checkers(&found), ["watched"]);
         assert!(
             whys(&found)[0].contains("comes after all up to"),
             "{found:?}"
@@ -140,7 +140,7 @@ fn lag(members: &Members) -> Arc<Recorder> {
     write_much(&recorder, &others);
     let (to_it, from_leader) = ([(0, number(behind))], [(number(leader), 0)]);
     members.wires.cut(&to_it);
-    members.go_on(behind);
+    members.proceed(behind);
     wait_until("a snapshot to be in flight", LIMIT, || {
         members.sends_snapshot(leader)
     });
@@ -152,8 +152,8 @@ fn lag(members: &Members) -> Arc<Recorder> {
     let last = (0..NOT_IN_SNAPSHOT).map(|_| write()).max();
     // A watch on another member would have received everything up to this revision.
     let from = last.expect("some") + 1;
-    let mut told = Told::new(&recorder, "/r/hot", from);
-    let mut watch = told.open(&members.address(behind), false).expect("a watch");
+    let mut received = RecordedWatch::new(&recorder, "/r/hot", from);
+    let mut watch = received.open(&members.address(behind), false).expect("a watch");
     let created = watch.message().expect("failed to read the watch");
     assert_eq!(
         created.expect("the watch ended unexpectedly")["created"],
@@ -162,14 +162,14 @@ fn lag(members: &Members) -> Arc<Recorder> {
     members.wires.delay(&from_leader, LATE);
     members.wires.reopen(&to_it);
     let end = write();
-    read(&recorder, &mut told, &mut watch, end);
+    read(&recorder, &mut received, &mut watch, end);
     recorder
 }
 
 /// Writes until a member that receives nothing needs a snapshot.
 fn write_much(recorder: &Arc<Recorder>, addresses: &[String]) {
-    let ends = Ends(recorder);
-    let begun = revision(&Gateway::new(&addresses[0]).must("kv/range", &range("/")));
+    let ends = EndRunOnDrop(recorder);
+    let begun = revision(&EtcdGatewayClient::new(&addresses[0]).must("kv/range", &range("/")));
     let last = AtomicU64::new(begun);
     let lag = ENTRIES_KEPT + MESSAGES_AHEAD * WRITERS + 1000;
     std::thread::scope(|threads| {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use caucus_tests::process::{Finished, finish};
-use caucus_tests::{Cluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, say_skipped};
 
 const ETCDCTL: &str = "/usr/bin/etcdctl";
 const ROOT: &str = "root:secret";
@@ -52,7 +52,7 @@ fn etcdctl_auth_commands_work() {
     }
     let mut options = Options::nodes(3);
     options.args.push("--tls".to_owned());
-    let cluster = Cluster::start(options);
+    let cluster = DevCluster::start(options);
     let data = cluster.node_dir(1);
     let etcdctl = Etcdctl {
         endpoints: cluster.endpoints().replace("http://", "https://"),
@@ -61,13 +61,13 @@ fn etcdctl_auth_commands_work() {
             .expect("the node directory has a parent")
             .join("ca.crt"),
     };
-    switches_on(&etcdctl);
+    enables_auth(&etcdctl);
     makes_users(&etcdctl);
-    keeps_them_to_their_rights(&etcdctl);
-    takes_all_back(&etcdctl);
+    enforces_permissions(&etcdctl);
+    revokes_and_deletes(&etcdctl);
 }
 
-fn switches_on(etcdctl: &Etcdctl) {
+fn enables_auth(etcdctl: &Etcdctl) {
     etcdctl.fails("", "auth enable", "root user does not exist");
     etcdctl.says("", "user add root:secret", "User root created");
     etcdctl.says("", "role add root", "Role root created");
@@ -96,7 +96,7 @@ fn makes_users(etcdctl: &Etcdctl) {
     etcdctl.says(ROOT, "user list", "ann\nroot\n");
 }
 
-fn keeps_them_to_their_rights(etcdctl: &Etcdctl) {
+fn enforces_permissions(etcdctl: &Etcdctl) {
     etcdctl.says(ANN, "put /app/1 x", "OK");
     etcdctl.says(ANN, "get --prefix /app/", "/app/1\nx\n");
     etcdctl.says(ANN, "user get ann", "Roles: app");
@@ -114,7 +114,7 @@ fn keeps_them_to_their_rights(etcdctl: &Etcdctl) {
     }
 }
 
-fn takes_all_back(etcdctl: &Etcdctl) {
+fn revokes_and_deletes(etcdctl: &Etcdctl) {
     let revoke = "role revoke-permission app a";
     let revoked = "Permission of key a is revoked from role app";
     etcdctl.says(ROOT, revoke, revoked);

@@ -3,15 +3,15 @@
 use std::io::ErrorKind;
 use std::net::TcpListener;
 
-use caucus_tests::http::Answer;
+use caucus_tests::http::HttpResponse;
 use caucus_tests::process::{Finished, run_at};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::ConnectResponse;
 use caucus_zookeeper::client::Client;
 use serde_json::{Value, json};
 
-use super::{ask, guard};
+use super::{ask, enable_auth};
 
 const ROOT: &str = "root:secret";
 /// Ann and Bob each write their own prefix, and share locks and services.
@@ -20,15 +20,15 @@ const BOB: &str = "bob:pw";
 /// Eve writes only her own prefix.
 const EVE: &str = "eve:pw";
 
-struct Node(Cluster);
+struct AuthNode(DevCluster);
 
-impl Node {
+impl AuthNode {
     fn root(&self, words: &str) -> Finished {
         run_at(&self.0.endpoints(), &format!("{words} --user {ROOT}")[..])
     }
 
     /// Sends a request, given as "METHOD TARGET", as `user`.
-    fn send(&self, user: &str, request: &str, body: &Value) -> Answer {
+    fn send(&self, user: &str, request: &str, body: &Value) -> HttpResponse {
         let request = request.split_once(' ').expect("a method and a target");
         ask(&mut self.0.client(1), user, request, body)
     }
@@ -81,9 +81,9 @@ fn lease_of(body: &Value) -> String {
 fn users_are_isolated_from_each_other() {
     // The list excludes the loopback mock below, and no instance has an address inside it.
     let options = Options::nodes(1).set("services.check_networks=127.9.9.9");
-    let mut node = Node(Cluster::start(options));
+    let mut node = AuthNode(DevCluster::start(options));
     let ownerless = lease_of(&node.allowed("", "POST /v1/leases", &json!({ "ttl": 600 })));
-    guard(&node.0.endpoints());
+    enable_auth(&node.0.endpoints());
     let shared = "--readwrite /@lock/ --readwrite /@service/";
     for (name, more) in [("ann", shared), ("bob", shared), ("eve", "")] {
         let role = format!("role set {name} --readwrite /{name}/* {more}");
@@ -102,7 +102,7 @@ fn users_are_isolated_from_each_other() {
     owners_survive_a_restart(&mut node, &owned);
 }
 
-fn leases_have_owners(node: &Node) -> String {
+fn leases_have_owners(node: &AuthNode) -> String {
     let null = &Value::Null;
     let lease = lease_of(&node.allowed(ANN, "POST /v1/leases", &json!({ "ttl": 600 })));
     let renew = format!("POST /v1/leases/{lease}/keepalive");
@@ -136,7 +136,7 @@ fn leases_have_owners(node: &Node) -> String {
     lease
 }
 
-fn ownerless_leases_are_protected_by_their_keys(node: &Node, lease: &str) {
+fn ownerless_leases_are_protected_by_their_keys(node: &AuthNode, lease: &str) {
     node.allowed(
         ANN,
         &format!("PUT /v1/kv/%2Fann%2Fold?lease={lease}"),
@@ -151,7 +151,7 @@ fn ownerless_leases_are_protected_by_their_keys(node: &Node, lease: &str) {
     node.allowed(ANN, &format!("DELETE /v1/leases/{lease}"), &Value::Null);
 }
 
-fn a_release_reports_its_real_outcome(node: &Node) {
+fn a_release_reports_its_real_outcome(node: &AuthNode) {
     let null = &Value::Null;
     let acquire = |user| node.allowed(user, "POST /v1/locks/y/acquire", &json!({ "ttl": 600 }));
     let held = acquire(BOB);
@@ -176,7 +176,7 @@ fn a_release_reports_its_real_outcome(node: &Node) {
     node.allowed(BOB, &format!("DELETE /v1/locks/y/holders/{lease}"), null);
 }
 
-fn zookeeper_sessions_are_protected(node: &Node, other_lease: &str) {
+fn zookeeper_sessions_are_protected(node: &AuthNode, other_lease: &str) {
     let address = node.0.address(1);
     let (host, port) = address.rsplit_once(':').expect("a host and a port");
     let address = format!("{host}:{}", port.parse::<u16>().expect("a port") + 2);
@@ -204,7 +204,7 @@ fn zookeeper_sessions_are_protected(node: &Node, other_lease: &str) {
     assert!(remaining() <= before);
 }
 
-fn compaction_is_a_privilege(node: &Node) {
+fn compaction_is_a_privilege(node: &AuthNode) {
     let revision = || json!({ "revision": node.allowed(EVE, "POST /v1/leases", &json!({ "ttl": 1 }))["revision"] });
     let set = |flag: &str| {
         node.root(&format!("role set eve -o json {flag}--readwrite /eve/"))
@@ -220,7 +220,7 @@ fn compaction_is_a_privilege(node: &Node) {
     node.denied(EVE, "POST /v1/compact", &revision());
 }
 
-fn health_checks_stay_inside_the_allowed_networks(node: &Node) {
+fn health_checks_stay_inside_the_allowed_networks(node: &AuthNode) {
     let mock = TcpListener::bind("127.0.0.1:0").expect("a port");
     mock.set_nonblocking(true).expect("a socket");
     let port = mock.local_addr().expect("an address").port();
@@ -246,7 +246,7 @@ fn health_checks_stay_inside_the_allowed_networks(node: &Node) {
     );
 }
 
-fn account_inputs_mean_what_they_say(node: &Node) {
+fn account_inputs_mean_what_they_say(node: &AuthNode) {
     for (call, name) in [("changepw", "ann"), ("add", "new")] {
         let body = json!({ "name": name, "hashedPassword": "JDJhJDEw" });
         let answer = node.send(ROOT, &format!("POST /v3/auth/user/{call}"), &body);
@@ -284,7 +284,7 @@ fn account_inputs_mean_what_they_say(node: &Node) {
     node.allowed("kim:wide", "PUT /v1/kv/%2Feve%2Fk", &json!(1));
 }
 
-fn refusals_are_logged(node: &Node) {
+fn refusals_are_logged(node: &AuthNode) {
     node.send("ann:hunter2", "GET /v1/leases", &Value::Null);
     let log = wait_for("the rejections to be logged", LIMIT, || {
         let log = node.0.said(1);
@@ -298,7 +298,7 @@ fn refusals_are_logged(node: &Node) {
     assert!(!log.contains("hunter2"), "{log}");
 }
 
-fn owners_survive_a_restart(node: &mut Node, lease: &str) {
+fn owners_survive_a_restart(node: &mut AuthNode, lease: &str) {
     node.0.kill(1);
     node.0.revive(1);
     node.cannot_use(EVE, lease);
@@ -308,8 +308,8 @@ fn owners_survive_a_restart(node: &mut Node, lease: &str) {
 /// The backup schedule has no client, so it must act as the system.
 #[test]
 fn scheduled_backups_run_with_authentication_enabled() {
-    let mut cluster = Cluster::start(Options::nodes(1));
-    guard(&cluster.endpoints());
+    let mut cluster = DevCluster::start(Options::nodes(1));
+    enable_auth(&cluster.endpoints());
     cluster.down();
     let destination = cluster.dir().join("backups");
     let mut cluster = cluster.with(&format!("backup.to={}", destination.display()));

@@ -5,19 +5,19 @@ use std::net::TcpStream;
 
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
-use super::{ask, guard};
+use super::{ask, enable_auth};
 
 const WATCH: &str =
     "GET /v1/watch?prefix=/ HTTP/1.0\r\nhost: a\r\nauthorization: Basic YW5uOnB3\r\n\r\n";
 
 #[test]
 fn role_limits_are_enforced() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
-    guard(&endpoints);
+    enable_auth(&endpoints);
     let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
     as_root("role set few --readwrite / --watches 1 --leases 1").succeeds();
     as_root("user set ann --roles few --new-password pw").succeeds();
@@ -80,7 +80,7 @@ fn role_limits_are_enforced() {
 
 #[test]
 fn prefix_quota_is_enforced() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let endpoints = cluster.endpoints();
     run_at(&endpoints, "quota set /app/ --keys 2 --bytes 1000").succeeds();
     let node = &mut cluster.client(2);

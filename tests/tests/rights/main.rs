@@ -10,14 +10,14 @@ mod table;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
-use caucus_tests::http::{Answer, Client};
+use caucus_tests::http::{HttpResponse, Client};
 use caucus_tests::process::{run, run_at};
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 /// Creates the `root` user and enables authentication.
-fn guard(endpoints: &str) {
+fn enable_auth(endpoints: &str) {
     run_at(
         endpoints,
         "user set root --roles root --new-password secret",
@@ -27,7 +27,7 @@ fn guard(endpoints: &str) {
 }
 
 /// Sends a request with HTTP Basic authentication.
-fn ask(node: &mut Client, user: &str, (method, target): (&str, &str), body: &Value) -> Answer {
+fn ask(node: &mut Client, user: &str, (method, target): (&str, &str), body: &Value) -> HttpResponse {
     use base64::Engine as _;
     let pair = base64::prelude::BASE64_STANDARD.encode(user);
     let authorization = format!("Basic {pair}");
@@ -44,14 +44,14 @@ fn ask(node: &mut Client, user: &str, (method, target): (&str, &str), body: &Val
 
 #[test]
 fn roles_are_enforced_on_every_node_and_audited() {
-    let cluster = Cluster::prepare(Options::nodes(3));
+    let cluster = DevCluster::prepare(Options::nodes(3));
     let audit = cluster.dir().join("audit.jsonl");
     let mut cluster = cluster.with(&format!("audit.file={}", audit.display()));
     cluster.up();
     let endpoints = cluster.endpoints();
     run_at(&endpoints, "auth enable").fails(1, &["there has to be a user `root` first"]);
     run_at(&endpoints, "kv put /other/a 1").succeeds();
-    guard(&endpoints);
+    enable_auth(&endpoints);
 
     run_at(&endpoints, "kv get /other/a").fails(1, &["sign in first"]);
     let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
@@ -95,9 +95,9 @@ fn roles_are_enforced_on_every_node_and_audited() {
 /// Revoking a permission ends an open watch: no further events arrive, and the client receives the reason.
 #[test]
 fn watch_ends_when_its_permission_is_revoked() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
-    guard(&endpoints);
+    enable_auth(&endpoints);
     let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
     as_root("role set app --read /app/").succeeds();
     as_root("user set ann --roles app --new-password pw").succeeds();

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use caucus_tests::process::{command, finish, run};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 
 const SECRET: &str = "MIGHhunter2";
 
@@ -105,7 +105,7 @@ fn tutorial_certificates_work_and_refusals_are_explained() {
     ] {
         options = options.set(&format!("tls.{field}={}", path(file)));
     }
-    let mut cluster = Cluster::prepare(options);
+    let mut cluster = DevCluster::prepare(options);
     cluster.try_up();
     let endpoints = cluster.endpoints().replace("http://", "https://");
     let caucus = |name: &str, words: &str| {

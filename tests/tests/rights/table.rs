@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use caucus_tests::process::run_at;
-use caucus_tests::{Cluster, Options, sources};
+use caucus_tests::{DevCluster, Options, sources};
 use serde_json::{Value, json};
 
-use super::{ask, guard};
+use super::{ask, enable_auth};
 
 /// Maps each request in the first column to the requirement in the second.
 fn documented() -> BTreeMap<String, String> {
@@ -70,9 +70,9 @@ fn every_peer_request_is_documented() {
 #[test]
 fn every_http_operation_enforces_its_documented_permission() {
     let documented = documented();
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
-    guard(&endpoints);
+    enable_auth(&endpoints);
     run_at(
         &endpoints,
         "user set bare --new-password pw --user root:secret",
@@ -128,9 +128,9 @@ fn every_http_operation_enforces_its_documented_permission() {
 #[test]
 fn every_etcd_call_enforces_its_documented_permission() {
     let documented = documented();
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
-    guard(&endpoints);
+    enable_auth(&endpoints);
     run_at(
         &endpoints,
         "user set bare --new-password pw --user root:secret",

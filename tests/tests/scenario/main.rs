@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use caucus_tests::random::Random;
 use caucus_tests::wait::{Stopwatch, pause};
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 
 /// The duration of the run.
-const DAY: Duration = Duration::from_secs(120);
+const RUN_TIME: Duration = Duration::from_secs(120);
 /// The time for which all nodes are up between two kills.
-const WHOLE: Duration = Duration::from_secs(3);
+const UPTIME: Duration = Duration::from_secs(3);
 /// The time for which a killed node stays down.
-const WITHOUT: Duration = Duration::from_secs(4);
+const DOWNTIME: Duration = Duration::from_secs(4);
 
 /// Waits while the workers run.
-fn go_on_for(time: Duration) {
+fn wait_while_workers_run(time: Duration) {
     let begun = Stopwatch::start();
     while begun.elapsed() < time {
         pause();
@@ -37,8 +37,8 @@ fn join<T>(worker: JoinHandle<T>) -> T {
 /// Spawns a worker that runs until `over` is set.
 fn begin<T: Send + 'static>(
     over: &Arc<AtomicBool>,
-    any: workers::Any,
-    work: fn(workers::Any, &AtomicBool) -> T,
+    any: workers::FailoverClient,
+    work: fn(workers::FailoverClient, &AtomicBool) -> T,
 ) -> JoinHandle<T> {
     let over = Arc::clone(over);
     std::thread::spawn(move || work(any, &over))
@@ -46,9 +46,9 @@ fn begin<T: Send + 'static>(
 
 #[test]
 fn mixed_recipe_workload_survives_node_failures() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let over = Arc::new(AtomicBool::new(false));
-    let any = |at| workers::Any::of(&cluster).starting_at(at);
+    let any = |at| workers::FailoverClient::of(&cluster).starting_at(at);
     workers::prepare(&mut any(0));
     let publisher = begin(&over, any(0), workers::publish_configuration);
     let lockers = [0, 1, 2].map(|at| begin(&over, any(at), workers::count_under_lock));
@@ -61,7 +61,7 @@ fn mixed_recipe_workload_survives_node_failures() {
     over.store(true, Ordering::Release);
     assert!(kills >= 8, "only {kills} kills");
 
-    let mut any = workers::Any::of(&cluster);
+    let mut any = workers::FailoverClient::of(&cluster);
     workers::check_configuration(&mut any, &join(publisher));
     let tokens: Vec<u64> = lockers.into_iter().flat_map(join).collect();
     workers::check_lock(&mut any, tokens);
@@ -75,15 +75,15 @@ fn mixed_recipe_workload_survives_node_failures() {
 }
 
 /// Repeatedly kills and restarts a random node. Returns the number of kills.
-fn kill_at_random(cluster: &mut Cluster) -> usize {
+fn kill_at_random(cluster: &mut DevCluster) -> usize {
     let mut random = Random::new(0x5eed_0f0d_a15a_daca);
     let begun = Stopwatch::start();
     let mut kills = 0;
-    while begun.elapsed() < DAY {
-        go_on_for(WHOLE);
+    while begun.elapsed() < RUN_TIME {
+        wait_while_workers_run(UPTIME);
         let node = 1 + random.below(3) as u32;
         cluster.kill(node);
-        go_on_for(WITHOUT);
+        wait_while_workers_run(DOWNTIME);
         cluster.revive(node);
         kills += 1;
     }

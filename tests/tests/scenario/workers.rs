@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use caucus_tests::Cluster;
-use caucus_tests::http::{Answer, Client};
+use caucus_tests::DevCluster;
+use caucus_tests::http::{HttpResponse, Client};
 use caucus_tests::kv;
-use caucus_tests::stream::Messages;
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -17,28 +17,28 @@ const TTL_S: u64 = 8;
 const VERSIONS_KEPT: usize = 10_000;
 
 /// A client that fails over between all nodes.
-pub(super) struct Any {
+pub(super) struct FailoverClient {
     addresses: Vec<String>,
     clients: Vec<Client>,
     at: usize,
 }
 
-impl Any {
-    pub(super) fn of(cluster: &Cluster) -> Any {
-        Any {
+impl FailoverClient {
+    pub(super) fn of(cluster: &DevCluster) -> FailoverClient {
+        FailoverClient {
             addresses: cluster.nodes().map(|node| cluster.address(node)).collect(),
             clients: cluster.nodes().map(|node| cluster.client(node)).collect(),
             at: 0,
         }
     }
 
-    pub(super) fn starting_at(mut self, at: usize) -> Any {
+    pub(super) fn starting_at(mut self, at: usize) -> FailoverClient {
         self.at = at;
         self
     }
 
     /// Makes one attempt. On a transport or server error, returns `None` and switches to the next node.
-    fn try_send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> Option<Answer> {
+    fn try_send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> Option<HttpResponse> {
         let at = self.at % self.clients.len();
         let sent = self.clients[at].try_send_as(name, what, body);
         let answer = sent.ok().filter(|answer| answer.status < 500);
@@ -51,7 +51,7 @@ impl Any {
 
     /// Retries until a final response arrives. A retry is safe only for a read or with an idempotency key.
     #[track_caller]
-    fn send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> Answer {
+    fn send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> HttpResponse {
         wait_for(what.1, LIMIT, || {
             let answer = self.try_send(what, name, body)?;
             (!answer.is_retryable()).then_some(answer)
@@ -66,7 +66,7 @@ impl Any {
     }
 }
 
-pub(super) fn prepare(any: &mut Any) {
+pub(super) fn prepare(any: &mut FailoverClient) {
     let policy = json!({"versions_max": VERSIONS_KEPT});
     for (target, body) in [
         ("/v1/config/day?policy", &policy),
@@ -79,7 +79,7 @@ pub(super) fn prepare(any: &mut Any) {
 }
 
 /// Publishes values repeatedly. Returns the version and value of each publication.
-pub(super) fn publish_configuration(mut any: Any, over: &AtomicBool) -> Vec<(u64, u64)> {
+pub(super) fn publish_configuration(mut any: FailoverClient, over: &AtomicBool) -> Vec<(u64, u64)> {
     let mut published = Vec::new();
     let mut value = 0;
     while !over.load(Ordering::Acquire) {
@@ -98,7 +98,7 @@ pub(super) fn publish_configuration(mut any: Any, over: &AtomicBool) -> Vec<(u64
 }
 
 /// Asserts that each publication created exactly one version, in order, and that the retained versions are readable.
-pub(super) fn check_configuration(any: &mut Any, published: &[(u64, u64)]) {
+pub(super) fn check_configuration(any: &mut FailoverClient, published: &[(u64, u64)]) {
     assert!(
         published.len() > 20,
         "only {} publications",
@@ -121,7 +121,7 @@ pub(super) fn check_configuration(any: &mut Any, published: &[(u64, u64)]) {
 }
 
 /// Increments a counter under the lock. Returns the tokens of the increments that definitely succeeded.
-pub(super) fn count_under_lock(mut any: Any, over: &AtomicBool) -> Vec<u64> {
+pub(super) fn count_under_lock(mut any: FailoverClient, over: &AtomicBool) -> Vec<u64> {
     let mut tokens = Vec::new();
     let path = kv::path("/day/count");
     while !over.load(Ordering::Acquire) {
@@ -158,7 +158,7 @@ pub(super) fn count_under_lock(mut any: Any, over: &AtomicBool) -> Vec<u64> {
 }
 
 /// Asserts that no increment was lost.
-pub(super) fn check_lock(any: &mut Any, mut tokens: Vec<u64>) {
+pub(super) fn check_lock(any: &mut FailoverClient, mut tokens: Vec<u64>) {
     let taken = tokens.len();
     assert!(taken > 50, "the lock was held only {taken} times");
     tokens.sort_unstable();
@@ -172,7 +172,7 @@ pub(super) fn check_lock(any: &mut Any, mut tokens: Vec<u64>) {
 }
 
 /// Campaigns and resigns repeatedly. Returns the token of each leadership.
-pub(super) fn lead_and_resign(mut any: Any, over: &AtomicBool) -> Vec<u64> {
+pub(super) fn lead_and_resign(mut any: FailoverClient, over: &AtomicBool) -> Vec<u64> {
     let mut tokens: Vec<u64> = Vec::new();
     while !over.load(Ordering::Acquire) {
         let ask = json!({"ttl": 3, "wait": 5, "value": "me"});
@@ -202,7 +202,7 @@ pub(super) fn check_election(mut tokens: Vec<u64>) {
 
 /// Keeps an instance registered with heartbeats and checks that it stays discoverable. Returns the number of
 /// acknowledged heartbeats.
-pub(super) fn stay_registered(mut any: Any, over: &AtomicBool) -> usize {
+pub(super) fn stay_registered(mut any: FailoverClient, over: &AtomicBool) -> usize {
     let target = "/v1/services/day/one";
     let body = json!({"address": "h", "port": 1, "ttl": TTL_S});
     let registered = any.send(("PUT", target), None, &body);
@@ -236,7 +236,7 @@ pub(super) fn stay_registered(mut any: Any, over: &AtomicBool) -> usize {
 }
 
 /// Publishes messages. Returns the value at each offset.
-pub(super) fn publish_messages(mut any: Any, over: &AtomicBool) -> BTreeMap<u64, u64> {
+pub(super) fn publish_messages(mut any: FailoverClient, over: &AtomicBool) -> BTreeMap<u64, u64> {
     let mut said = BTreeMap::new();
     let mut next = 0_u64;
     while !over.load(Ordering::Acquire) {
@@ -253,7 +253,7 @@ pub(super) fn publish_messages(mut any: Any, over: &AtomicBool) -> BTreeMap<u64,
 }
 
 /// Subscribes to the topic and resumes whenever the stream ends. Returns the offset and value of each message.
-pub(super) fn read_messages(any: Any, over: &AtomicBool) -> Vec<(u64, u64)> {
+pub(super) fn read_messages(any: FailoverClient, over: &AtomicBool) -> Vec<(u64, u64)> {
     let mut read: Vec<(u64, u64)> = Vec::new();
     let mut at = 0;
     while !over.load(Ordering::Acquire) {
@@ -261,11 +261,11 @@ pub(super) fn read_messages(any: Any, over: &AtomicBool) -> Vec<(u64, u64)> {
         let address = &any.addresses[at % any.addresses.len()];
         let last = read.last().map(|(offset, _)| *offset);
         let target = "/v1/topics/day/subscribe?from=first";
-        let Ok(Ok(mut stream)) = Messages::try_open(address, target, last) else {
+        let Ok(Ok(mut stream)) = NdjsonMessages::try_open(address, target, last) else {
             pause();
             continue;
         };
-        stream.set_patience(Duration::from_secs(2));
+        stream.set_response_timeout(Duration::from_secs(2));
         while let Ok(Some(message)) = stream.message() {
             if message["event"] == "message" {
                 let offset = message["offset"].as_u64().expect("an offset");
@@ -280,7 +280,7 @@ pub(super) fn read_messages(any: Any, over: &AtomicBool) -> Vec<(u64, u64)> {
 }
 
 /// Asserts that each message was stored and read exactly once, at its offset, without gaps.
-pub(super) fn check_messages(any: &mut Any, said: &BTreeMap<u64, u64>, read: &[(u64, u64)]) {
+pub(super) fn check_messages(any: &mut FailoverClient, said: &BTreeMap<u64, u64>, read: &[(u64, u64)]) {
     assert!(said.len() > 100, "only {} messages", said.len());
     for (at, (offset, value)) in said.iter().enumerate() {
         assert_eq!((*offset, *value), (at as u64, at as u64));
@@ -298,7 +298,7 @@ pub(super) fn check_messages(any: &mut Any, said: &BTreeMap<u64, u64>, read: &[(
 }
 
 /// Renews a lease that has keys in several groups. Returns the number of acknowledged keepalives.
-pub(super) fn keep_a_lease(mut any: Any, over: &AtomicBool) -> usize {
+pub(super) fn keep_a_lease(mut any: FailoverClient, over: &AtomicBool) -> usize {
     let granted = any.send(("POST", "/v1/leases"), None, &json!({ "ttl": TTL_S }));
     let lease = granted.json()["lease"]
         .as_str()
@@ -331,7 +331,7 @@ pub(super) fn keep_a_lease(mut any: Any, over: &AtomicBool) -> usize {
 }
 
 /// Asserts that leases expire with all their keys once the keepalives stop.
-pub(super) fn check_that_all_ends(any: &mut Any) {
+pub(super) fn check_that_all_ends(any: &mut FailoverClient) {
     wait_until("the lease's keys to be deleted", LIMIT, || {
         let listed = any.get("/v1/kv?prefix=/day-lease/");
         listed["items"] == json!([])

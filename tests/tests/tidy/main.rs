@@ -10,14 +10,14 @@ mod skips;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_tests::sources::{self, Source, functions};
+use caucus_tests::sources::{self, SourceFile, functions};
 
 const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
 /// `planted`, which is empty in release builds, and the three services know each other only through `api`.
-const ARROWS: [(&str, &str); 37] = [
+const ALLOWED_DEPENDENCIES: [(&str, &str); 37] = [
     ("base2histogram", ""),
     ("display-more", ""),
     ("caucus-ring", ""),
@@ -140,7 +140,7 @@ fn functions_are_short() {
 
 #[test]
 fn crates_use_only_allowed_dependencies() {
-    let allowed = BTreeMap::from(ARROWS);
+    let allowed = BTreeMap::from(ALLOWED_DEPENDENCIES);
     let mut wrong = Vec::new();
     let mut seen = BTreeSet::new();
     for source in sources::all()
@@ -170,7 +170,7 @@ fn crates_use_only_allowed_dependencies() {
         seen.insert(name);
     }
     assert_none("arrows", &wrong);
-    assert_eq!(seen.len(), ARROWS.len(), "{seen:?}");
+    assert_eq!(seen.len(), ALLOWED_DEPENDENCIES.len(), "{seen:?}");
 }
 
 /// Returns the workspace crates in any dependency table.
@@ -222,7 +222,7 @@ fn is_metric_name(name: &str) -> bool {
     name.chars().all(plain) && parts.len() >= 3 && ends_well
 }
 
-fn is_metrics(source: &Source) -> bool {
+fn is_metrics(source: &SourceFile) -> bool {
     source.path.ends_with("metrics.rs") && !source.path.starts_with("tests/")
 }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use caucus_tests::sources::{self, Source};
+use caucus_tests::sources::{self, SourceFile};
 
 use crate::assert_none;
 
 const README_LINES_MAX: usize = 80;
 /// The top-level folders. A word that starts with one is treated as a path.
-const ROOMS: [&str; 6] = [
+const TOP_FOLDERS: [&str; 6] = [
     "deploy/",
     "placement/",
     "router/",
@@ -19,7 +19,7 @@ const ROOMS: [&str; 6] = [
 
 /// All pages, and a function that checks whether a path exists.
 struct Site {
-    pages: Vec<Source>,
+    pages: Vec<SourceFile>,
     exists: fn(&str) -> bool,
 }
 
@@ -32,18 +32,18 @@ impl Site {
         }
     }
 
-    fn page(&self, path: &str) -> Option<&Source> {
+    fn page(&self, path: &str) -> Option<&SourceFile> {
         self.pages.iter().find(|page| page.path == path)
     }
 
     /// Returns the links of a page whose target file or heading does not exist.
-    fn broken_links(&self, page: &Source) -> Vec<String> {
+    fn broken_links(&self, page: &SourceFile) -> Vec<String> {
         let links = links(&page.text).filter(|link| !link.contains("://"));
         let leads = |link: &&str| {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
             let file = match file {
                 "" => page.path.clone(),
-                file => beside(&page.path, file),
+                file => resolve_link(&page.path, file),
             };
             let found = heading.is_empty()
                 || self.page(&file).is_some_and(|target| {
@@ -58,7 +58,7 @@ impl Site {
     }
 
     /// Returns the repository paths that a page mentions and that do not exist.
-    fn missing_paths(&self, page: &Source) -> Vec<String> {
+    fn missing_paths(&self, page: &SourceFile) -> Vec<String> {
         let missing = paths(&page.text).filter(|path| !(self.exists)(path));
         missing
             .map(|path| format!("{}: {path}", page.path))
@@ -66,9 +66,9 @@ impl Site {
     }
 
     /// Returns the sections that a file cites, as in `protocols.md §2`, and that no page has.
-    fn missing_sections(&self, source: &Source) -> Vec<String> {
+    fn missing_sections(&self, source: &SourceFile) -> Vec<String> {
         let has = |(name, number): &(&str, u32)| {
-            let named = |page: &&Source| page.path.rsplit('/').next() == Some(name);
+            let named = |page: &&SourceFile| page.path.rsplit('/').next() == Some(name);
             let mut pages = self.pages.iter().filter(named);
             pages.any(|page| has_section(&page.text, *number))
         };
@@ -86,7 +86,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Resolves a page's link to a path relative to the repository root.
-fn beside(page: &str, link: &str) -> String {
+fn resolve_link(page: &str, link: &str) -> String {
     let mut path: Vec<&str> = page.split('/').collect();
     path.pop();
     for part in link.split('/') {
@@ -119,7 +119,7 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| c.is_whitespace() || "`()|\"',;".contains(c));
     let words = words.map(|word| word.trim_end_matches(['.', ':']));
     words.filter(|word| {
-        ROOMS.iter().any(|room| word.starts_with(room)) && !word.contains(['<', '*', '{', '…'])
+        TOP_FOLDERS.iter().any(|room| word.starts_with(room)) && !word.contains(['<', '*', '{', '…'])
     })
 }
 
@@ -328,7 +328,7 @@ fn documented_metrics_exist() {
 
 #[test]
 fn broken_links_paths_and_sections_are_found() {
-    let page = |path: &str, text: &str| Source {
+    let page = |path: &str, text: &str| SourceFile {
         path: path.to_owned(),
         text: text.to_owned(),
     };

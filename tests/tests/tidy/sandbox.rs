@@ -50,7 +50,7 @@ pub(crate) struct Sandbox {
 
 /// The result of a script.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct ScriptRun {
     pub(crate) succeeded: bool,
     /// Standard output followed by standard error.
     pub(crate) output: String,
@@ -91,7 +91,7 @@ impl Sandbox {
     }
 
     /// Runs shell commands in the home directory. `ROCKSDB_LIB_DIR` is set, so `setup.sh` does not compile RocksDB.
-    pub(crate) fn run(&self, commands: &str) -> Run {
+    pub(crate) fn run(&self, commands: &str) -> ScriptRun {
         std::fs::write(self.path("calls"), "").expect("the sandbox is writable");
         let done = Command::new(self.path("bin/bash"))
             .args(["-euo", "pipefail", "-c", commands])
@@ -104,7 +104,7 @@ impl Sandbox {
             .output()
             .expect("bash starts");
         let calls = std::fs::read_to_string(self.path("calls")).expect("the file was created");
-        Run {
+        ScriptRun {
             succeeded: done.status.success(),
             output: String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned(),
             calls: calls.lines().map(str::to_owned).collect(),
@@ -112,15 +112,15 @@ impl Sandbox {
     }
 }
 
-impl Run {
+impl ScriptRun {
     #[track_caller]
-    pub(crate) fn succeeds(self) -> Run {
+    pub(crate) fn succeeds(self) -> ScriptRun {
         assert!(self.succeeded, "{self:#?}");
         self
     }
 
     #[track_caller]
-    pub(crate) fn fails_with(self, message: &str) -> Run {
+    pub(crate) fn fails_with(self, message: &str) -> ScriptRun {
         assert!(
             !self.succeeded && self.output.contains(message),
             "{self:#?}"

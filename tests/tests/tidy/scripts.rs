@@ -5,7 +5,7 @@ use std::fs;
 use caucus_tests::sources;
 
 use crate::assert_none;
-use crate::sandbox::{Run, Sandbox};
+use crate::sandbox::{ScriptRun, Sandbox};
 
 /// The test binaries of the fake workspace, sorted. Two of the names contain the name of a background target as a
 /// substring.
@@ -56,7 +56,7 @@ fn ci_machine() -> Sandbox {
     sandbox
 }
 
-fn setup(sandbox: &Sandbox, commands: &str) -> Run {
+fn setup(sandbox: &Sandbox, commands: &str) -> ScriptRun {
     sandbox.run(&format!(". deploy/local/lib/setup.sh; {commands}"))
 }
 

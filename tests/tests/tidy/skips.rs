@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use caucus_tests::say_skipped;
-use caucus_tests::sources::{self, Function, Source, functions};
+use caucus_tests::sources::{self, Function, SourceFile, functions};
 
 use crate::assert_none;
 
@@ -18,7 +18,7 @@ const IGNORED: [&str; 3] = [
 const SHARED_PROBES: [&str; 1] = ["router/etcd/wire/src/real.rs"];
 
 /// Returns the ignored tests and ignored documentation examples, each with the function that follows it.
-fn ignored(source: &Source) -> Vec<String> {
+fn ignored(source: &SourceFile) -> Vec<String> {
     let is_marker = |line: &str| {
         let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
         let line = line.trim_start();
@@ -52,7 +52,7 @@ fn reports_skip(text: &str, reporters: &[String]) -> bool {
 }
 
 /// Returns the names of the functions that report a skip, directly or through one other function.
-fn reporters(sources: &[&Source]) -> Vec<String> {
+fn reporters(sources: &[&SourceFile]) -> Vec<String> {
     let mut names = Vec::new();
     for _ in 0..2 {
         let known = names.clone();
@@ -67,7 +67,7 @@ fn reporters(sources: &[&Source]) -> Vec<String> {
 }
 
 /// Returns each test's top-level `if` and `let … else` statements that return early, with their text.
-fn early_returns(source: &Source) -> Vec<(String, String)> {
+fn early_returns(source: &SourceFile) -> Vec<(String, String)> {
     let lines: Vec<&str> = source.text.lines().collect();
     let depth = |line: &str| line.len() - line.trim_start().len();
     let mut found = Vec::new();
@@ -97,14 +97,14 @@ fn early_returns(source: &Source) -> Vec<(String, String)> {
 
 /// Returns the early returns in `source` that neither report a skip nor call a function of the same test binary that
 /// does.
-fn silent_returns(source: &Source, all: &[Source]) -> Vec<String> {
+fn silent_returns(source: &SourceFile, all: &[SourceFile]) -> Vec<String> {
     let mut found = early_returns(source);
     if !found.is_empty() {
         let (folder, _) = source
             .path
             .rsplit_once('/')
             .expect("the file is in a crate");
-        let is_near = |other: &&Source| {
+        let is_near = |other: &&SourceFile| {
             let is_module = !folder.ends_with("/tests") && other.path.starts_with(folder);
             is_module || other.path == source.path || SHARED_PROBES.contains(&&other.path[..])
         };
@@ -134,7 +134,7 @@ fn silent_returns_and_ignored_tests_are_found() {
         #[test]\nfn reported() {\n    if !probe() {\n        return;\n    }\n}\n\
         #[test]\nfn guard() {\n    if !other_probe() {\n        return;\n    }\n}\n\
         #[tokio::test]\n#[ignore]\nasync fn binding() {\n    let Some(_) = tool() else { return };\n}\n";
-    let all = [Source {
+    let all = [SourceFile {
         path: "tests/tests/a.rs".to_owned(),
         text: text.to_owned(),
     }];

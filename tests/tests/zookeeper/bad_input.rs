@@ -5,21 +5,21 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use caucus_tests::random::Random;
-use caucus_tests::{Cluster, Options, parts};
+use caucus_tests::{DevCluster, Options, parts};
 use caucus_zookeeper::client::Client;
 use caucus_zookeeper::jute::{Jute as _, frame};
-use caucus_zookeeper::{Answer, ConnectRequest, Read, Request, WatchOf};
+use caucus_zookeeper::{ZkResponse, ConnectRequest, Read, Request, WatchOf};
 
 use crate::calls::read;
 use crate::{SESSION_MS, address, run};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends bytes and returns everything that the server sends until it closes the connection.
-fn told(address: &str, bytes: &[u8]) -> Vec<u8> {
+fn response(address: &str, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("a connection");
     stream
-        .set_read_timeout(Some(PATIENCE))
+        .set_read_timeout(Some(RESPONSE_TIMEOUT))
         .expect("failed to set the read timeout");
     let mut answer = Vec::new();
     // The server may close the connection before everything is sent or read.
@@ -51,27 +51,27 @@ fn asked(request: &Request) -> Vec<u8> {
 
 #[test]
 fn malformed_input_does_not_affect_other_clients() {
-    let cluster = Cluster::start(Options::nodes(1));
+    let cluster = DevCluster::start(Options::nodes(1));
     let here = address(&cluster, 1);
     parts!(
         lengths(&here),
         operations(&here),
-        damaged(&here),
+        corrupt_requests(&here),
         many(&here)
     );
-    assert_eq!(told(&here, b"ruok"), b"imok");
+    assert_eq!(response(&here, b"ruok"), b"imok");
 }
 
 fn lengths(here: &str) {
     for length in [-1, i32::MIN, i32::MAX, 2_000_000] {
         let mut bytes = length.to_be_bytes().to_vec();
         bytes.extend([0; 100]);
-        assert_eq!(told(here, &bytes), b"", "{length}");
+        assert_eq!(response(here, &bytes), b"", "{length}");
         // The result is the same within a session.
         let after = [hello(), bytes].concat();
         assert_eq!(
-            told(here, &after).len(),
-            told(here, &hello()).len(),
+            response(here, &after).len(),
+            response(here, &hello()).len(),
             "{length}"
         );
     }
@@ -84,19 +84,19 @@ fn operations(here: &str) {
         99.write(out);
     });
     // The reply header has the xid, an irrelevant zxid and the error code "unimplemented".
-    let answer = told(here, &unknown);
+    let answer = response(here, &unknown);
     assert_eq!(answer[answer.len() - 16..][..4], [0, 0, 0, 7]);
     assert_eq!(answer[answer.len() - 4..], (-6_i32).to_be_bytes());
     let odd = WatchOf {
         path: "/".to_owned(),
         kind: 17,
     };
-    let answer = told(here, &asked(&Request::AddWatch(odd)));
+    let answer = response(here, &asked(&Request::AddWatch(odd)));
     assert_eq!(answer[answer.len() - 4..], (-8_i32).to_be_bytes());
 }
 
 /// Sends valid requests with randomly corrupted bytes.
-fn damaged(here: &str) {
+fn corrupt_requests(here: &str) {
     let mut random = Random::new(7);
     let good = asked(&Request::GetData(Read {
         path: "/zookeeper".to_owned(),
@@ -109,9 +109,9 @@ fn damaged(here: &str) {
             bytes[at] = random.below(256) as u8;
         }
         bytes.truncate(bytes.len() - random.below(8) as usize);
-        told(here, &bytes);
+        response(here, &bytes);
     }
-    assert_eq!(told(here, b"ruok"), b"imok");
+    assert_eq!(response(here, b"ruok"), b"imok");
 }
 
 /// A client that pipelines far more requests than the server keeps in flight receives every response, in order.
@@ -124,7 +124,7 @@ fn many(here: &str) {
         client.flush().await.expect("failed to send the requests");
         for _ in 0..5_000 {
             let answer = client.answer().await.expect("the server responds").answer;
-            assert_eq!(answer, Ok(Answer::Names(vec!["zookeeper".to_owned()])));
+            assert_eq!(answer, Ok(ZkResponse::Names(vec!["zookeeper".to_owned()])));
         }
     });
 }

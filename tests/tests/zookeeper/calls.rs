@@ -1,9 +1,9 @@
 //! Request builders for the single-client tests.
 
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, Answer, Code, Create, Read, Request, Versioned};
+use caucus_zookeeper::{Acl, ZkResponse, Code, Create, Read, Request, Versioned};
 
-pub(crate) async fn call(client: &mut Client, request: Request) -> Result<Answer, Code> {
+pub(crate) async fn call(client: &mut Client, request: Request) -> Result<ZkResponse, Code> {
     client
         .call(request)
         .await

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};
 
-use caucus_tests::{Cluster, Options, parts, say_skipped};
+use caucus_tests::{DevCluster, Options, parts, say_skipped};
 
 use crate::{address, real};
 
@@ -61,7 +61,7 @@ other.stop(); other.close()
 #[test]
 fn curator_cli_and_kazoo_work() {
     let Some(jars) = real::jars() else { return };
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let all = (1..=3).map(|node| address(&cluster, node));
     let all = all.collect::<Vec<_>>().join(",");
     parts!(
@@ -120,7 +120,7 @@ fn recipes(jars: &str, all: &str) {
 }
 
 /// Each node is killed and restarted while a client is connected. The client loses connections but keeps its session.
-fn survivor(mut cluster: Cluster, jars: &str, all: &str) {
+fn survivor(mut cluster: DevCluster, jars: &str, all: &str) {
     let mut command = java(jars);
     command.args([RECIPES, all, "survive"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -8,9 +8,9 @@ use caucus_etcd::etcdserverpb::watch_client::WatchClient;
 use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
 use caucus_etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use caucus_tests::wait::Stopwatch;
-use caucus_tests::{Cluster, Options, parts};
+use caucus_tests::{DevCluster, Options, parts};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Answer, Request};
+use caucus_zookeeper::{ZkResponse, Request};
 use futures::StreamExt as _;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -44,7 +44,7 @@ assert client.exists("/kazoo")
 fn idle_clients_keep_their_connections_and_sessions() {
     let Some(jars) = real::jars() else { return };
     let options = Options::nodes(3).set(&format!("http.header_timeout_ms={TIMEOUT_MS}"));
-    let mut cluster = Cluster::start(options);
+    let mut cluster = DevCluster::start(options);
     parts!(
         run(built_in_znodes_have_empty_data(&cluster)),
         run(close_always_gets_a_response(&cluster)),
@@ -54,31 +54,31 @@ fn idle_clients_keep_their_connections_and_sessions() {
 }
 
 /// Sessions close continuously, so each round of background renewals finds some whose lease was just revoked.
-async fn close_always_gets_a_response(cluster: &Cluster) {
+async fn close_always_gets_a_response(cluster: &DevCluster) {
     let closer = |node| async move {
         let stopwatch = Stopwatch::start();
         while stopwatch.elapsed() < Duration::from_secs(3) {
             let mut client = connect(cluster, node, SESSION_MS).await;
             let reply = client.call(Request::Close).await;
             let reply = reply.expect("the response precedes the end of the connection");
-            assert_eq!(reply.answer, Ok(Answer::Empty));
+            assert_eq!(reply.answer, Ok(ZkResponse::Empty));
         }
     };
     futures::future::join_all((0..24).map(|number| closer(1 + number % 3))).await;
 }
 
-async fn connect(cluster: &Cluster, node: u32, timeout_ms: i32) -> Client {
+async fn connect(cluster: &DevCluster, node: u32, timeout_ms: i32) -> Client {
     let client = Client::open(&address(cluster, node), timeout_ms).await;
     let client = client.expect("a session");
     assert_eq!(client.session().timeout_ms, timeout_ms);
     client
 }
 
-async fn built_in_znodes_have_empty_data(cluster: &Cluster) {
+async fn built_in_znodes_have_empty_data(cluster: &DevCluster) {
     let mut client = connect(cluster, 1, SESSION_MS).await;
     for path in ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"] {
         let answer = call(&mut client, Request::GetData(read(path))).await;
-        let is_empty = matches!(&answer, Ok(Answer::Data(Some(data), _)) if data.is_empty());
+        let is_empty = matches!(&answer, Ok(ZkResponse::Data(Some(data), _)) if data.is_empty());
         assert!(is_empty, "{path}: {answer:?}");
     }
 }
@@ -126,7 +126,7 @@ impl Drop for Program {
     }
 }
 
-fn all_clients_idle(cluster: &Cluster, jars: &str) {
+fn all_clients_idle(cluster: &DevCluster, jars: &str) {
     let curator = Program::start(java(jars).arg(CURATOR), &address(cluster, 1));
     let kazoo = Program::start(
         Command::new(PYTHON).args(["-c", KAZOO]),
@@ -183,7 +183,7 @@ async fn ping(client: &mut Client) {
 }
 
 /// Pings for three timeouts, at the interval that ZooKeeper's clients use.
-async fn only_ping(cluster: &Cluster) {
+async fn only_ping(cluster: &DevCluster) {
     let mut client = connect(cluster, 3, TIMEOUT_MS).await;
     let created = call(&mut client, create("/rust", EPHEMERAL)).await;
     created.expect("a znode");
@@ -196,7 +196,7 @@ async fn only_ping(cluster: &Cluster) {
 }
 
 /// Opens a session with an ephemeral znode, pauses and pings. The stopwatch starts before the ping.
-async fn pause_and_ping(cluster: &Cluster, path: &str, pause: Duration) -> (Client, Stopwatch) {
+async fn pause_and_ping(cluster: &DevCluster, path: &str, pause: Duration) -> (Client, Stopwatch) {
     let mut client = connect(cluster, 3, TIMEOUT_MS).await;
     let created = call(&mut client, create(path, EPHEMERAL)).await;
     created.expect("a znode");
@@ -206,7 +206,7 @@ async fn pause_and_ping(cluster: &Cluster, path: &str, pause: Duration) -> (Clie
     (client, stopwatch)
 }
 
-async fn expires_after_the_timeout(cluster: &Cluster, path: &str, stopwatch: Stopwatch) {
+async fn expires_after_the_timeout(cluster: &DevCluster, path: &str, stopwatch: Stopwatch) {
     let mut observer = connect(cluster, 1, SESSION_MS).await;
     let exists = || Request::Exists(read(path));
     while call(&mut observer, exists()).await.is_ok() {
@@ -216,19 +216,19 @@ async fn expires_after_the_timeout(cluster: &Cluster, path: &str, stopwatch: Sto
     assert!(lived >= TIMEOUT, "{path} expired after {lived:?}");
 }
 
-async fn a_session_outlives_its_connection(cluster: &Cluster) {
+async fn a_session_outlives_its_connection(cluster: &DevCluster) {
     let (client, stopwatch) = pause_and_ping(cluster, "/closed", TIMEOUT / 5).await;
     drop(client);
     expires_after_the_timeout(cluster, "/closed", stopwatch).await;
 }
 
-async fn a_session_outlives_its_node(cluster: &mut Cluster) {
+async fn a_session_outlives_its_node(cluster: &mut DevCluster) {
     let (_client, stopwatch) = pause_and_ping(cluster, "/killed", TIMEOUT / 2).await;
     cluster.kill(3);
     expires_after_the_timeout(cluster, "/killed", stopwatch).await;
 }
 
-async fn a_resumed_session_keeps_its_timeout(cluster: &Cluster) {
+async fn a_resumed_session_keeps_its_timeout(cluster: &DevCluster) {
     let first = connect(cluster, 1, TIMEOUT_MS).await;
     let (server, session) = (address(cluster, 2), Some((first.session(), first.zxid())));
     let resumed = Client::resume(&server, TIMEOUT_MS, session).await;

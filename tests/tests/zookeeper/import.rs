@@ -1,9 +1,9 @@
 //! `caucus import zookeeper`: a full copy of a running ensemble, followed by an incremental copy.
 
 use caucus_tests::process::run_at;
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Answer, Code, Path, Read, Request, SetData};
+use caucus_zookeeper::{ZkResponse, Code, Path, Read, Request, SetData};
 use serde_json::json;
 
 use crate::calls::{call, create, create_for, delete, read};
@@ -23,7 +23,7 @@ fn running_ensemble_is_imported() {
     let Some(zookeeper) = real::Server::start() else {
         return;
     };
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let dir = tempfile::tempdir().expect("a folder");
     let state = dir.path().join("copy.state");
     let import = format!(
@@ -76,15 +76,15 @@ fn running_ensemble_is_imported() {
     assert_eq!(part["code"], "impossible", "{part}");
     let whole = delete("/@zk/main/").json();
     assert_eq!(whole["succeeded"], true, "{whole}");
-    run(begin_again(&address(&cluster, 3)));
+    run(import_target_is_empty(&address(&cluster, 3)));
 }
 
-async fn begin_again(here: &str) {
+async fn import_target_is_empty(here: &str) {
     let mut client = Client::open(here, SESSION_MS).await.expect("a session");
     let names = call(&mut client, Request::GetChildren(Read::default())).await;
-    assert_eq!(names, Ok(Answer::Names(vec!["zookeeper".to_owned()])));
+    assert_eq!(names, Ok(ZkResponse::Names(vec!["zookeeper".to_owned()])));
     let made = call(&mut client, create("/a", 0)).await;
-    assert_eq!(made, Ok(Answer::Path("/a".to_owned())));
+    assert_eq!(made, Ok(ZkResponse::Path("/a".to_owned())));
 }
 
 async fn look(here: &str) {
@@ -96,7 +96,7 @@ async fn look(here: &str) {
         .await
         .expect("authentication failed");
     let found = call(client, Request::GetData(read("/secret"))).await;
-    let Ok(Answer::Data(Some(data), stat)) = found else {
+    let Ok(ZkResponse::Data(Some(data), stat)) = found else {
         panic!("{found:?}");
     };
     assert_eq!((&data[..], stat.version), (&b"new"[..], 1));
@@ -104,9 +104,9 @@ async fn look(here: &str) {
     assert_eq!(gone, Err(Code::NoNode));
     let names = call(client, Request::GetChildren(read("/a"))).await;
     let expected = ["n-0000000001", "n-0000000003"].map(str::to_owned);
-    assert_eq!(names, Ok(Answer::Names(expected.into())));
+    assert_eq!(names, Ok(ZkResponse::Names(expected.into())));
     let next = call(client, create("/a/n-", 2)).await;
-    assert_eq!(next, Ok(Answer::Path("/a/n-0000000004".to_owned())));
+    assert_eq!(next, Ok(ZkResponse::Path("/a/n-0000000004".to_owned())));
     let path = "/".to_owned();
     assert!(call(client, Request::Sync(Path { path })).await.is_ok());
 }

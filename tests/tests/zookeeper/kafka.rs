@@ -2,9 +2,9 @@
 
 use std::process::{Command, Stdio};
 
-use caucus_tests::process::Process;
+use caucus_tests::process::ChildProcess;
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{Cluster, Options, ports};
+use caucus_tests::{DevCluster, Options, ports};
 
 use crate::{address, real};
 
@@ -26,7 +26,7 @@ fn kafka_works_and_survives_node_failures() {
     let Some(jars) = real::jars_in("CAUCUS_TEST_KAFKA") else {
         return;
     };
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let dir = tempfile::tempdir().expect("a folder");
     let broker = format!("127.0.0.1:{}", ports::free_base(1));
     let all = (1..=3).map(|node| address(&cluster, node));
@@ -51,7 +51,7 @@ fn kafka_works_and_survives_node_failures() {
         .args(["-cp", &jars, "kafka.Kafka"])
         .arg(&file)
         .stdin(Stdio::null());
-    let kafka = Process::start(command, dir.path(), "kafka");
+    let kafka = ChildProcess::start(command, dir.path(), "kafka");
     wait_until("Kafka", LIMIT, || {
         kafka
             .stderr()

@@ -7,13 +7,13 @@ mod idle;
 mod import;
 mod kafka;
 mod real;
-mod rights;
-mod saved;
+mod permissions;
+mod backup;
 mod script;
 
 use std::time::Duration;
 
-use caucus_tests::{Cluster, Options};
+use caucus_tests::{DevCluster, Options};
 
 /// The session timeout. It exceeds any pause on a busy machine.
 const SESSION_MS: i32 = 40_000;
@@ -22,7 +22,7 @@ const SESSION_MS: i32 = 40_000;
 const SUPER: &str = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=";
 
 /// Returns a node's ZooKeeper address. `caucus dev` uses the port after the peer port.
-fn address(cluster: &Cluster, node: u32) -> String {
+fn address(cluster: &DevCluster, node: u32) -> String {
     caucus_tests::ports::zookeeper_address(&cluster.address(node)).to_string()
 }
 
@@ -40,7 +40,7 @@ fn responses_match_zookeeper() {
     let Some(zookeeper) = real::Server::start() else {
         return;
     };
-    let cluster = Cluster::start(Options::nodes(3).set(&format!("zookeeper.super_digest={SUPER}")));
+    let cluster = DevCluster::start(Options::nodes(3).set(&format!("zookeeper.super_digest={SUPER}")));
     let mut differences = Vec::new();
     for seed in 0..script::SEEDS {
         let theirs = run(script::run(

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use caucus_tests::process::Process;
+use caucus_tests::process::ChildProcess;
 use caucus_tests::wait::wait_for;
 use caucus_tests::{ports, say_skipped};
 use tempfile::TempDir;
@@ -33,7 +33,7 @@ pub(super) fn jars_in(variable: &str) -> Option<String> {
 /// A running ZooKeeper server.
 pub(super) struct Server {
     port: u16,
-    _process: Process,
+    _process: ChildProcess,
     // Dropped after the process.
     _dir: TempDir,
 }
@@ -72,7 +72,7 @@ impl Server {
             .arg(&file)
             .stdin(Stdio::null());
         let server = Server {
-            _process: Process::start(command, dir.path(), "zookeeper"),
+            _process: ChildProcess::start(command, dir.path(), "zookeeper"),
             port,
             _dir: dir,
         };

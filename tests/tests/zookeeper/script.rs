@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use caucus_tests::random::Random;
-use caucus_zookeeper::client::{Client, Reply};
+use caucus_zookeeper::client::{Client, ZkReply};
 use caucus_zookeeper::{
-    Acl, Answer, Auth, Create, CreateTtl, Done, Path, Read, Request, SetAcl, SetData, Stat,
+    Acl, ZkResponse, Auth, Create, CreateTtl, MultiStepResult, Path, Read, Request, SetAcl, SetData, Stat,
     Versioned, WatchOf, WatcherEvent,
 };
 
@@ -14,7 +14,7 @@ use crate::SESSION_MS;
 
 pub(super) const SEEDS: u64 = 12;
 const STEPS: usize = 600;
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const PATHS: [&str; 9] = [
     "/a",
@@ -41,7 +41,7 @@ const ODD: [&str; 10] = [
 ];
 
 /// A request and a description of its response.
-pub(super) struct Line {
+pub(super) struct ScriptExchange {
     asked: String,
     told: String,
 }
@@ -54,7 +54,7 @@ struct Script {
 }
 
 /// Runs a script with one session on each of two addresses.
-pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<Line> {
+pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<ScriptExchange> {
     let [first, second] = &addresses;
     let mut clients = [
         Client::open(first, SESSION_MS).await.expect("a session"),
@@ -91,7 +91,7 @@ pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<Line> {
                 told += &format!(" | other: {}", events([early, late].concat(), &request));
             }
         }
-        lines.push(Line { asked, told });
+        lines.push(ScriptExchange { asked, told });
     }
     for mut client in clients {
         call(&mut client, Request::Close).await;
@@ -99,15 +99,15 @@ pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<Line> {
     lines
 }
 
-async fn call(client: &mut Client, request: Request) -> Reply {
+async fn call(client: &mut Client, request: Request) -> ZkReply {
     let asked = format!("{request:?}");
-    let answer = tokio::time::timeout(PATIENCE, client.call(request)).await;
+    let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.call(request)).await;
     let answer = answer.unwrap_or_else(|_| panic!("no response to {asked}"));
     answer.unwrap_or_else(|error| panic!("{asked}: {error}"))
 }
 
 /// Returns the first difference between two runs of a script.
-pub(super) fn difference(seed: u64, theirs: &[Line], ours: &[Line]) -> Option<String> {
+pub(super) fn difference(seed: u64, theirs: &[ScriptExchange], ours: &[ScriptExchange]) -> Option<String> {
     let both = theirs.iter().zip(ours);
     let (theirs, ours) = both
         .into_iter()
@@ -118,9 +118,9 @@ pub(super) fn difference(seed: u64, theirs: &[Line], ours: &[Line]) -> Option<St
     ))
 }
 
-fn is_done(reply: &Reply) -> bool {
+fn is_done(reply: &ZkReply) -> bool {
     match &reply.answer {
-        Ok(Answer::Multi(done)) => !done.iter().any(|done| matches!(done, Done::Refused(_))),
+        Ok(ZkResponse::Multi(done)) => !done.iter().any(|done| matches!(done, MultiStepResult::Refused(_))),
         answer => answer.is_ok(),
     }
 }
@@ -172,7 +172,7 @@ async fn clear(address: &str) {
             watch: false,
         };
         let reply = call(client, Request::GetChildren(read)).await;
-        if let Ok(Answer::Names(names)) = reply.answer {
+        if let Ok(ZkResponse::Names(names)) = reply.answer {
             let slash = if path == "/" { "" } else { "/" };
             let below = names
                 .iter()
@@ -338,30 +338,30 @@ impl Script {
     }
 
     /// Describes a reply. Each zxid is replaced by the step that created it, and timestamps are omitted.
-    fn words(&self, reply: &Reply) -> String {
+    fn words(&self, reply: &ZkReply) -> String {
         match &reply.answer {
             Ok(answer) => self.answer(answer),
             Err(code) => format!("{code:?}"),
         }
     }
 
-    fn answer(&self, answer: &Answer) -> String {
+    fn answer(&self, answer: &ZkResponse) -> String {
         let sorted = |names: &[String]| {
             let mut names = names.to_vec();
             names.sort();
             names
         };
         match answer {
-            Answer::Stat(stat) => self.stat(stat),
-            Answer::Created(path, stat) => format!("{path:?} {}", self.stat(stat)),
-            Answer::Data(data, stat) => format!("{data:?} {}", self.stat(stat)),
-            Answer::Acl(acl, stat) => format!("{acl:?} {}", self.stat(stat)),
-            Answer::Names(names) => format!("{:?}", sorted(names)),
-            Answer::Children(names, stat) => format!("{:?} {}", sorted(names), self.stat(stat)),
-            Answer::Multi(done) => {
+            ZkResponse::Stat(stat) => self.stat(stat),
+            ZkResponse::Created(path, stat) => format!("{path:?} {}", self.stat(stat)),
+            ZkResponse::Data(data, stat) => format!("{data:?} {}", self.stat(stat)),
+            ZkResponse::Acl(acl, stat) => format!("{acl:?} {}", self.stat(stat)),
+            ZkResponse::Names(names) => format!("{:?}", sorted(names)),
+            ZkResponse::Children(names, stat) => format!("{:?} {}", sorted(names), self.stat(stat)),
+            ZkResponse::Multi(done) => {
                 let words = done.iter().map(|done| match done {
-                    Done::Answer(kind, answer) => format!("{kind} {}", self.answer(answer)),
-                    Done::Refused(code) => format!("{code:?}"),
+                    MultiStepResult::ZkResponse(kind, answer) => format!("{kind} {}", self.answer(answer)),
+                    MultiStepResult::Refused(code) => format!("{code:?}"),
                 });
                 words.collect::<Vec<_>>().join("; ")
             }

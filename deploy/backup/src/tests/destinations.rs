@@ -13,22 +13,22 @@ use super::*;
 async fn foreign_files_are_ignored() {
     let (folder, place) = temporary();
     let at = |name: &str| folder.path().join(name);
-    let mut store = Store::default();
+    let mut store = FakeStore::default();
     // A nested destination, such as a file server's snapshot folder.
-    let inner = Place::open(at(".snapshot").to_str().unwrap()).unwrap();
-    advance(&inner, &mut store, &wish(false, None)).await;
+    let inner = Destination::open(at(".snapshot").to_str().unwrap()).unwrap();
+    advance(&inner, &mut store, &backup_options(false, None)).await;
     fs::create_dir_all(at("other/tool")).unwrap();
     for file in ["other/manifest.json", "other/tool/manifest.json", "Icon\r"] {
         fs::write(at(file), "{}").unwrap();
     }
-    fs::write(at(under_way::FILE), "").unwrap();
+    fs::write(at(claim::FILE), "").unwrap();
     std::os::unix::fs::symlink(".", at("loop")).unwrap();
 
-    let made = advance(&place, &mut store, &wish(false, None)).await;
+    let made = advance(&place, &mut store, &backup_options(false, None)).await;
     let inventory = place.list().await.unwrap();
     assert_eq!(inventory.backups(), std::slice::from_ref(&made));
     assert!(inventory.unreadable().is_empty());
-    assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(2));
+    assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(2));
     assert!(place.remove("other").await.is_err());
     place.remove(&made.id).await.unwrap();
     assert!(!at(&made.id).exists() && at("other/manifest.json").exists());
@@ -40,18 +40,18 @@ async fn a_corrupt_manifest_affects_only_its_own_chain() {
     let damage = |backup: &Manifest| {
         fs::write(folder.path().join(&backup.id).join(manifest::FILE), "").unwrap();
     };
-    let (mut store, wish) = (Store::default(), wish(false, None));
-    let old = advance(&place, &mut store, &wish).await;
-    advance(&place, &mut store, &wish).await;
+    let (mut store, backup_options) = (FakeStore::default(), backup_options(false, None));
+    let old = advance(&place, &mut store, &backup_options).await;
+    advance(&place, &mut store, &backup_options).await;
     damage(&old);
-    let full = advance(&place, &mut store, &wish).await;
+    let full = advance(&place, &mut store, &backup_options).await;
     assert_eq!(full.kind, Kind::Full);
-    assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(3));
+    assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(3));
 
     // An older state is restored only on request.
-    let newest = advance(&place, &mut store, &wish).await;
+    let newest = advance(&place, &mut store, &backup_options).await;
     damage(&newest);
-    let refused = restored(&place, When::Latest, None).await.unwrap_err();
+    let refused = restored(&place, RestorePoint::Latest, None).await.unwrap_err();
     let text = refused.to_string();
     assert!(
         text.contains(&newest.id) && text.ends_with(&full.id),
@@ -60,23 +60,23 @@ async fn a_corrupt_manifest_affects_only_its_own_chain() {
     let inventory = place.list().await.unwrap();
     assert_eq!(inventory.chain_to(&full.id).unwrap().until(), 3);
 
-    create(&place, &store, &wish).await.unwrap();
-    assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(4));
+    create(&place, &store, &backup_options).await.unwrap();
+    assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(4));
     place.remove(&old.id).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_prefix_is_used_as_given_and_its_encoded_form_is_still_read() {
     let bucket = Arc::new(InMemory::new());
-    let open = |prefix| Place::in_bucket(bucket.clone(), prefix, "s3://bucket");
+    let open = |prefix| Destination::in_bucket(bucket.clone(), prefix, "s3://bucket");
     let (earlier, place) = (open("M%C3%A4rz/a%7Eb"), open("März/a~b/"));
-    let mut store = Store::default();
-    let full = advance(&earlier, &mut store, &wish(false, None)).await;
-    let next = advance(&place, &mut store, &wish(false, None)).await;
+    let mut store = FakeStore::default();
+    let full = advance(&earlier, &mut store, &backup_options(false, None)).await;
+    let next = advance(&place, &mut store, &backup_options(false, None)).await;
     assert_eq!(next.after, Some(full.revision));
     let path = Path::parse(format!("März/a~b/{}/manifest.json", next.id));
     bucket.head(&path.unwrap()).await.unwrap();
-    assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(2));
+    assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(2));
     place.remove(&full.id).await.unwrap();
     assert_eq!(earlier.list().await.unwrap().backups(), []);
 }
@@ -86,11 +86,11 @@ fn mistyped_addresses_are_rejected() {
     let wrong =
         "s3:/b/x s3:b S3://b s3:// s3:///x gs:/b ftp://b ~ ~/x file://~/x s3://id:hid/den@b/x";
     for address in wrong.split(' ').chain([""]) {
-        let refused = Place::check(address).unwrap_err().to_string();
+        let refused = Destination::check(address).unwrap_err().to_string();
         assert!(!refused.contains("hid"), "{refused}");
     }
     for address in ["./~/x", "./s3:/b", "/a:b@c", "09:30/x", "s3://b/a:b@c"] {
-        assert!(Place::check(address).is_ok(), "{address}");
+        assert!(Destination::check(address).is_ok(), "{address}");
     }
 }
 

@@ -8,21 +8,21 @@ use super::*;
 async fn a_changed_key_starts_a_full_backup() {
     let (_folder, place) = temporary();
     let (a, b) = (key("a"), key("b"));
-    let mut store = Store::default();
-    let first = advance(&place, &mut store, &wish(false, Some(&a))).await;
+    let mut store = FakeStore::default();
+    let first = advance(&place, &mut store, &backup_options(false, Some(&a))).await;
     // Without a change in between, each full backup needs a name of its own.
     for (key, warning) in [(Some(&b), "another key"), (None, "NOT encrypted")] {
-        let made = crate::create(&place, &store, &wish(false, key)).await;
+        let made = crate::create(&place, &store, &backup_options(false, key)).await;
         let made = made.unwrap();
         assert_eq!(made.backups[0].kind, Kind::Full);
         assert!(made.warnings[0].contains(warning), "{made:?}");
-        assert!(restored(&place, When::Latest, key).await.unwrap() == store.at(1));
+        assert!(restored(&place, RestorePoint::Latest, key).await.unwrap() == store.at(1));
     }
     for kind in [Kind::Full, Kind::Changes] {
-        let made = advance(&place, &mut store, &wish(false, Some(&b))).await;
+        let made = advance(&place, &mut store, &backup_options(false, Some(&b))).await;
         assert_eq!(made.kind, kind);
     }
-    assert!(restored(&place, When::Latest, Some(&b)).await.unwrap() == store.at(3));
+    assert!(restored(&place, RestorePoint::Latest, Some(&b)).await.unwrap() == store.at(3));
     let chain = place.list().await.unwrap().chain_to(&first.id).unwrap();
     let restored = restored_from(&place, &chain, &keyring(&[&b, &a])).await;
     assert!(restored.unwrap() == store.at(1));
@@ -31,7 +31,7 @@ async fn a_changed_key_starts_a_full_backup() {
 #[tokio::test]
 async fn unencrypted_backups_are_rejected_with_a_key_unless_allowed() {
     let (_folder, place) = temporary();
-    let made = advance(&place, &mut Store::default(), &wish(false, None)).await;
+    let made = advance(&place, &mut FakeStore::default(), &backup_options(false, None)).await;
     let mut keys = keyring(&[&key("a")]);
     let refused = verify(&place, std::slice::from_ref(&made), &keys).await;
     assert!(matches!(refused, Err(Error::Unencrypted(_))), "{refused:?}");
@@ -52,12 +52,12 @@ fn forge(folder: &Path, manifest: &Manifest, mac: Option<&str>) {
 async fn a_modified_manifest_is_rejected_with_and_without_its_mac() {
     let (folder, place) = temporary();
     let key = key("a");
-    let mut made = advance(&place, &mut Store::default(), &wish(false, Some(&key))).await;
+    let mut made = advance(&place, &mut FakeStore::default(), &backup_options(false, Some(&key))).await;
     let mac = key.mac(&serde_json::to_string(&made).unwrap());
     made.time_ms += 1;
     for (mac, why) in [(Some(&*mac), "MAC is wrong"), (None, "MAC is missing")] {
         forge(folder.path(), &made, mac);
-        let refused = restored(&place, When::Latest, Some(&key)).await;
+        let refused = restored(&place, RestorePoint::Latest, Some(&key)).await;
         assert!(refused.unwrap_err().to_string().contains(why), "{why}");
     }
 }
@@ -65,8 +65,8 @@ async fn a_modified_manifest_is_rejected_with_and_without_its_mac() {
 #[tokio::test]
 async fn an_encrypted_backup_without_a_mac_is_restored() {
     let (folder, place) = temporary();
-    let (key, mut store) = (key("a"), Store::default());
-    let mut made = advance(&place, &mut store, &wish(false, None)).await;
+    let (key, mut store) = (key("a"), FakeStore::default());
+    let mut made = advance(&place, &mut store, &backup_options(false, None)).await;
     let (backup, part) = (folder.path().join(&made.id), &mut made.parts[0]);
     let plain = std::fs::read(backup.join(&part.file)).unwrap();
     part.file.push_str(".sealed");
@@ -76,8 +76,8 @@ async fn an_encrypted_backup_without_a_mac_is_restored() {
     std::fs::write(backup.join(&part.file), sealed).unwrap();
     made.key = Some(key.mark().to_owned());
     forge(folder.path(), &made, None);
-    assert!(restored(&place, When::Latest, Some(&key)).await.unwrap() == store.at(1));
-    let next = advance(&place, &mut store, &wish(false, Some(&key))).await;
+    assert!(restored(&place, RestorePoint::Latest, Some(&key)).await.unwrap() == store.at(1));
+    let next = advance(&place, &mut store, &backup_options(false, Some(&key))).await;
     assert!(next.kind == Kind::Full && next.has_mac());
 }
 
@@ -88,18 +88,18 @@ async fn an_encrypted_backup_is_resumed_only_from_an_authentic_state() {
     for is_modified in [false, true] {
         let (folder, place) = temporary();
         store.cut = Some(20 << 20);
-        let wish = wish(false, Some(&key));
-        create(&place, &store, &wish).await.unwrap_err();
-        let claim = folder.path().join(under_way::FILE);
+        let backup_options = backup_options(false, Some(&key));
+        create(&place, &store, &backup_options).await.unwrap_err();
+        let claim = folder.path().join(claim::FILE);
         let state = std::fs::read_to_string(&claim).unwrap();
         assert!(state.contains(r#""begun":null"#), "{state}");
         if is_modified {
             std::fs::write(&claim, state.replace("test", "fake")).unwrap();
         }
         store.cut = None;
-        let next = Wish {
+        let next = BackupOptions {
             release: "next".to_owned(),
-            ..wish
+            ..backup_options
         };
         let made = create(&place, &store, &next).await.unwrap();
         assert_eq!(made[0].release, if is_modified { "next" } else { "test" });

@@ -2,17 +2,17 @@
 
 use super::*;
 
-fn store(cluster: &'static str) -> Store {
-    Store {
+fn store(cluster: &'static str) -> FakeStore {
+    FakeStore {
         cluster,
-        ..Store::default()
+        ..FakeStore::default()
     }
 }
 
-fn at(full: bool, now_ms: fn() -> u64) -> Wish {
-    Wish {
+fn at(full: bool, now_ms: fn() -> u64) -> BackupOptions {
+    BackupOptions {
         now_ms,
-        ..wish(full, None)
+        ..backup_options(full, None)
     }
 }
 
@@ -21,23 +21,23 @@ async fn clusters_never_hide_or_expire_each_other() {
     let (_folder, place) = temporary();
     let (mut lost, mut new) = (store("1"), store("2"));
     lost.put(9, vec![1]);
-    let old = advance(&place, &mut lost, &wish(true, None)).await;
-    let last = advance(&place, &mut lost, &wish(true, None)).await;
-    let other = advance(&place, &mut new, &wish(false, None)).await;
+    let old = advance(&place, &mut lost, &backup_options(true, None)).await;
+    let last = advance(&place, &mut lost, &backup_options(true, None)).await;
+    let other = advance(&place, &mut new, &backup_options(false, None)).await;
     assert_eq!(other.kind, Kind::Full);
 
     let inventory = place.list().await.unwrap();
     for cluster in [None, Some("c")] {
-        let refused = inventory.chain(cluster, When::Latest).unwrap_err();
+        let refused = inventory.chain(cluster, RestorePoint::Latest).unwrap_err();
         let text = refused.to_string();
         assert!(text.contains("c1 (") && text.contains("c2 ("), "{text}");
     }
     let chosen = |cluster, when| inventory.chain(cluster, when).unwrap().last().clone();
-    assert_eq!(chosen(Some("c1"), When::Latest), last);
+    assert_eq!(chosen(Some("c1"), RestorePoint::Latest), last);
     // Only one cluster has these states.
-    assert_eq!(chosen(None, When::Revision(2)), old);
-    assert_eq!(chosen(None, When::Time(last.time_ms)), last);
-    assert!(inventory.chain(None, When::Time(other.time_ms)).is_err());
+    assert_eq!(chosen(None, RestorePoint::Revision(2)), old);
+    assert_eq!(chosen(None, RestorePoint::Time(last.time_ms)), last);
+    assert!(inventory.chain(None, RestorePoint::Time(other.time_ms)).is_err());
     assert_eq!(inventory.chain_to(&old.id).unwrap().until(), 2);
 
     let expired = expired(inventory.backups(), u64::MAX);
@@ -45,7 +45,7 @@ async fn clusters_never_hide_or_expire_each_other() {
     assert!(!expired.contains(&&last) && !expired.contains(&&other));
     // Each cluster continues its own chain, although the other cluster created the last backup.
     lost.compacted = lost.revision();
-    let next = advance(&place, &mut lost, &wish(false, None)).await;
+    let next = advance(&place, &mut lost, &backup_options(false, None)).await;
     assert_eq!(next.after, Some(last.revision));
 }
 
@@ -55,7 +55,7 @@ async fn revisions_order_backups_when_the_clock_goes_back() {
     let mut store = store("1");
     advance(&place, &mut store, &at(true, || 9_000_000)).await;
     let last = advance(&place, &mut store, &at(true, || 1_000_000)).await;
-    assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(2));
+    assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(2));
     let inventory = place.list().await.unwrap();
     assert!(!expired(inventory.backups(), u64::MAX).contains(&&last));
 }
@@ -65,9 +65,9 @@ async fn a_cluster_behind_its_backups_is_an_error() {
     let (_folder, place) = temporary();
     let mut store = store("1");
     store.put(9, vec![1]);
-    advance(&place, &mut store, &wish(true, None)).await;
+    advance(&place, &mut store, &backup_options(true, None)).await;
     store.changes.pop();
-    let refused = create(&place, &store, &wish(false, None)).await;
+    let refused = create(&place, &store, &backup_options(false, None)).await;
     assert!(refused.unwrap_err().to_string().contains("rolled back"));
 }
 
@@ -75,12 +75,12 @@ async fn a_cluster_behind_its_backups_is_an_error() {
 async fn a_stale_claim_does_not_delete_a_complete_backup() {
     let (folder, place) = temporary();
     let mut lost = store("1");
-    let made = advance(&place, &mut lost, &wish(true, None)).await;
+    let made = advance(&place, &mut lost, &backup_options(true, None)).await;
     let begun = serde_json::json!({ "manifest": made, "last": "" });
     // The clock of the lost writer was far ahead.
     let claim = serde_json::json!({ "writer": "lost", "alive_ms": 1_u64 << 50, "begun": begun });
-    std::fs::write(folder.path().join(under_way::FILE), claim.to_string()).unwrap();
-    advance(&place, &mut store("2"), &wish(true, None)).await;
+    std::fs::write(folder.path().join(claim::FILE), claim.to_string()).unwrap();
+    advance(&place, &mut store("2"), &backup_options(true, None)).await;
     let chain = place.list().await.unwrap().chain_to(&made.id).unwrap();
     let restored = restored_from(&place, &chain, &Keyring::default()).await;
     assert!(restored.unwrap() == lost.at(1));
@@ -88,14 +88,14 @@ async fn a_stale_claim_does_not_delete_a_complete_backup() {
 
 #[tokio::test]
 async fn only_the_last_version_of_a_key_must_fit_the_limits() {
-    let mut store = Store::default();
+    let mut store = FakeStore::default();
     store.put(1, vec![0; 2_000_000]);
     store.put(1, vec![0; 10]);
     let rehearse = async |until| {
         let changes = store.changes.iter().zip(1..);
         let entries = changes.map(|((key, value), at)| item(key, value.as_ref().unwrap(), at));
         let entries = futures::stream::iter([Ok(entries.collect::<Vec<_>>())]);
-        write((entries, until), &Where::default(), &Rehearsal::default()).await
+        write((entries, until), &KeySelection::default(), &DryRun::default()).await
     };
     let refused = rehearse(1).await.unwrap_err().to_string();
     assert!(

@@ -8,13 +8,13 @@ use crate::pipeline::IN_FLIGHT_MAX;
 
 /// A target whose first write is slow.
 #[derive(Default)]
-struct Slow(Mutex<Seen>);
+struct Slow(Mutex<WriteStats>);
 
 #[derive(Default)]
-struct Seen {
+struct WriteStats {
     writes: u64,
     /// The number of writes that had started when the first write completed.
-    writes_beside_first: u64,
+    writes_during_first: u64,
     in_flight: usize,
     in_flight_max: usize,
     open_keys: BTreeSet<Bytes>,
@@ -22,7 +22,7 @@ struct Seen {
     keep_alives: u64,
 }
 
-impl Target for Slow {
+impl RestoreTarget for Slow {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
         let (mut entries, mut keys) = (BytesMut::from(entries), Vec::new());
         let mut seen = self.0.lock().unwrap();
@@ -45,7 +45,7 @@ impl Target for Slow {
             seen.in_flight -= 1;
             seen.open_keys.retain(|key| !keys.contains(key));
             if is_first {
-                seen.writes_beside_first = seen.writes;
+                seen.writes_during_first = seen.writes;
             }
             Ok(())
         })
@@ -62,7 +62,7 @@ impl Target for Slow {
 }
 
 /// Restores 100 changes spread over `keys` keys. Each change fills a request.
-async fn restore_slowly(keys: u64, lease: u64) -> Seen {
+async fn restore_slowly(keys: u64, lease: u64) -> WriteStats {
     let value = Bytes::from(vec![7; 256 << 10]);
     let change = |revision: u64| {
         let record = Record {
@@ -78,7 +78,7 @@ async fn restore_slowly(keys: u64, lease: u64) -> Seen {
         Slow::default(),
         futures::stream::iter((1..=100).map(change)),
     );
-    write((changes, u64::MAX), &Where::default(), &target)
+    write((changes, u64::MAX), &KeySelection::default(), &target)
         .await
         .unwrap();
     let seen = target.0.into_inner().unwrap();
@@ -89,10 +89,10 @@ async fn restore_slowly(keys: u64, lease: u64) -> Seen {
 #[tokio::test(start_paused = true)]
 async fn a_slow_request_delays_only_its_own_keys() {
     let distinct = restore_slowly(100, 0).await;
-    assert_eq!(distinct.writes_beside_first, 100);
+    assert_eq!(distinct.writes_during_first, 100);
     assert_eq!(distinct.in_flight_max, IN_FLIGHT_MAX);
     let repeated = restore_slowly(40, 0).await;
-    assert!(repeated.writes_beside_first < repeated.writes);
+    assert!(repeated.writes_during_first < repeated.writes);
     assert_eq!(repeated.revisions.values().min(), Some(&61));
 }
 

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::stream::{Incoming, Outgoing};
 use crate::dial::Dial;
-use crate::error::Failure;
+use crate::error::RequestFailure;
 
 /// The flow-control window. It exceeds any response, so the server never waits for a window update.
 const WINDOW_BYTES: u32 = 64 << 20;
@@ -29,15 +29,15 @@ pub(super) const PREFIX_BYTES: usize = 5;
 
 /// A cloneable handle to a connection.
 #[derive(Clone)]
-pub(crate) struct Line {
+pub(crate) struct GrpcConnection {
     authority: String,
     authorization: Option<HeaderValue>,
     sender: SendRequest<Bytes>,
 }
 
-impl Line {
+impl GrpcConnection {
     /// Opens a connection. A task on this thread drives it until the last handle is dropped.
-    pub(crate) async fn open(dial: &Dial) -> Result<Line, Failure> {
+    pub(crate) async fn open(dial: &Dial) -> Result<GrpcConnection, RequestFailure> {
         let stream = dial.connect().await?;
         let mut builder = Builder::new();
         builder
@@ -45,13 +45,13 @@ impl Line {
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX);
-        let opened = builder.handshake(Gathering(stream)).await;
+        let opened = builder.handshake(UnvectoredStream(stream)).await;
         let (sender, connection) = opened.map_err(|error| broken(&error))?;
         tokio::task::spawn_local(async move {
             // Calls in flight receive the same error.
             let _ = connection.await;
         });
-        Ok(Line {
+        Ok(GrpcConnection {
             authority: dial.authority.clone(),
             authorization: dial.authorization.clone(),
             sender,
@@ -59,14 +59,14 @@ impl Line {
     }
 
     /// Builds the request headers for a method.
-    pub(crate) fn head(&self, path: &str) -> Result<Request<()>, Failure> {
+    pub(crate) fn head(&self, path: &str) -> Result<Request<()>, RequestFailure> {
         let uri = Uri::builder()
             .scheme("http")
             .authority(self.authority.as_str())
             .path_and_query(path)
             .build();
         let mut head = Request::new(());
-        *head.uri_mut() = uri.map_err(|error| Failure::Broken(error.to_string()))?;
+        *head.uri_mut() = uri.map_err(|error| RequestFailure::Broken(error.to_string()))?;
         *head.method_mut() = Method::POST;
         *head.version_mut() = Version::HTTP_2;
         let headers = head.headers_mut();
@@ -83,7 +83,7 @@ impl Line {
         &mut self,
         head: Request<()>,
         first: &impl Message,
-    ) -> Result<(Outgoing, Incoming), Failure> {
+    ) -> Result<(Outgoing, Incoming), RequestFailure> {
         let ready = poll_fn(|context| self.sender.poll_ready(context)).await;
         ready.map_err(|error| broken(&error))?;
         let sent = self.sender.send_request(head, false);
@@ -92,7 +92,7 @@ impl Line {
         requests.send(first)?;
         let response = response.await.map_err(|error| broken(&error))?;
         if response.status() != StatusCode::OK {
-            return Err(Failure::Refused(response.status().to_string()));
+            return Err(RequestFailure::Refused(response.status().to_string()));
         }
         // A call that fails immediately has its status in the headers.
         if response.headers().contains_key("grpc-status") {
@@ -102,7 +102,7 @@ impl Line {
     }
 
     /// Makes a unary call and waits for the complete response.
-    pub(crate) async fn call<Q, A>(&mut self, head: &Request<()>, message: &Q) -> Result<A, Failure>
+    pub(crate) async fn call<Q, A>(&mut self, head: &Request<()>, message: &Q) -> Result<A, RequestFailure>
     where
         Q: Message,
         A: Message + Default,
@@ -115,7 +115,7 @@ impl Line {
         sent.map_err(|error| broken(&error))?;
         let answer = answer.await.map_err(|error| broken(&error))?;
         if answer.status() != StatusCode::OK {
-            return Err(Failure::Refused(answer.status().to_string()));
+            return Err(RequestFailure::Refused(answer.status().to_string()));
         }
         let (head, mut body) = answer.into_parts();
         let message = collect(&mut body).await?;
@@ -123,10 +123,10 @@ impl Line {
         // A trailers-only response has its status in the headers.
         succeeded(trailers.as_ref().unwrap_or(&head.headers))?;
         if message.len() < PREFIX_BYTES {
-            return Err(Failure::Refused("the response has no message".to_owned()));
+            return Err(RequestFailure::Refused("the response has no message".to_owned()));
         }
         let message = A::decode(message.slice(PREFIX_BYTES..));
-        message.map_err(|error| Failure::Refused(error.to_string()))
+        message.map_err(|error| RequestFailure::Refused(error.to_string()))
     }
 }
 
@@ -142,7 +142,7 @@ pub(super) fn framed(message: &impl Message) -> Bytes {
 }
 
 /// Collects the whole body, without a copy if it arrives in one chunk.
-async fn collect(body: &mut RecvStream) -> Result<Bytes, Failure> {
+async fn collect(body: &mut RecvStream) -> Result<Bytes, RequestFailure> {
     let mut whole = Bytes::new();
     let mut pieces = BytesMut::new();
     while let Some(piece) = body.data().await {
@@ -174,33 +174,33 @@ pub(super) fn length_of(mut begin: &[u8]) -> usize {
     PREFIX_BYTES + begin.get_u32() as usize
 }
 
-pub(super) fn succeeded(headers: &HeaderMap) -> Result<(), Failure> {
+pub(super) fn succeeded(headers: &HeaderMap) -> Result<(), RequestFailure> {
     let text = |name| {
         let value = headers.get(name).map(HeaderValue::as_bytes);
         String::from_utf8_lossy(value.unwrap_or_default()).into_owned()
     };
     match headers.get("grpc-status").map(HeaderValue::as_bytes) {
         Some(b"0") => Ok(()),
-        Some(_) => Err(Failure::Refused(format!(
+        Some(_) => Err(RequestFailure::Refused(format!(
             "status {}: {}",
             text("grpc-status"),
             text("grpc-message")
         ))),
-        None => Err(Failure::Refused(
+        None => Err(RequestFailure::Refused(
             "the response has no gRPC status".to_owned(),
         )),
     }
 }
 
-pub(super) fn broken(error: &h2::Error) -> Failure {
-    Failure::Broken(error.to_string())
+pub(super) fn broken(error: &h2::Error) -> RequestFailure {
+    RequestFailure::Broken(error.to_string())
 }
 
 /// A socket wrapper that reports no support for vectored writes. `h2` then copies small messages into its own buffer
 /// and sends many calls in one system call.
-struct Gathering(Stream);
+struct UnvectoredStream(Stream);
 
-impl AsyncRead for Gathering {
+impl AsyncRead for UnvectoredStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -210,7 +210,7 @@ impl AsyncRead for Gathering {
     }
 }
 
-impl AsyncWrite for Gathering {
+impl AsyncWrite for UnvectoredStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -16,13 +16,13 @@ use caucus_etcd::etcdserverpb::{
 use caucus_etcd::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
 use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-pub(super) use self::line::Line;
+pub(super) use self::line::GrpcConnection;
 pub(super) use self::stream::{Incoming, Outgoing};
 use super::args::Args;
 use super::dial::Dial;
-use super::error::Failure;
-use super::keyspace::Pair;
-use super::target::Connection;
+use super::error::RequestFailure;
+use super::keyspace::BenchPair;
+use super::target::BenchConnection;
 use super::workload::Request;
 
 /// The lease TTL, which exceeds the length of any run.
@@ -30,7 +30,7 @@ const LEASE_TTL_S: i64 = 3600;
 
 /// A handle to a connection that several clients share.
 pub(super) struct EtcdGrpc {
-    line: Line,
+    line: GrpcConnection,
     heads: Rc<Heads>,
     /// The lease for this client's locks; 0 until it is granted.
     lease: i64,
@@ -49,10 +49,10 @@ struct Heads {
     unlock: http::Request<()>,
 }
 
-impl Connection for EtcdGrpc {
-    async fn open(args: &Args, endpoint: &str) -> Result<Self, Failure> {
+impl BenchConnection for EtcdGrpc {
+    async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure> {
         let dial = Dial::new(args, endpoint, "h2")?;
-        let line = Line::open(&dial).await?;
+        let line = GrpcConnection::open(&dial).await?;
         let heads = Heads {
             dial,
             put: line.head("/etcdserverpb.KV/Put")?,
@@ -79,19 +79,19 @@ impl Connection for EtcdGrpc {
         })
     }
 
-    async fn execute(&mut self, request: &Request<'_>) -> Result<(), Failure> {
+    async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         if self.is_broken {
-            self.line = Line::open(&self.heads.dial).await?;
+            self.line = GrpcConnection::open(&self.heads.dial).await?;
             self.is_broken = false;
         }
         let done = self.call(request).await;
-        self.is_broken = matches!(done, Err(Failure::Broken(_)));
+        self.is_broken = matches!(done, Err(RequestFailure::Broken(_)));
         done
     }
 }
 
 impl EtcdGrpc {
-    async fn call(&mut self, request: &Request<'_>) -> Result<(), Failure> {
+    async fn call(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         let (line, heads) = (&mut self.line, &*self.heads);
         match request {
             Request::Put(pair) => {
@@ -99,26 +99,26 @@ impl EtcdGrpc {
                 Ok(())
             }
             Request::Get(pair) => {
-                let answer: RangeResponse = line.call(&heads.range, &get(pair)).await?;
-                match answer.kvs.first() {
+                let response: RangeResponse = line.call(&heads.range, &get(pair)).await?;
+                match response.kvs.first() {
                     Some(found) if !found.value.is_empty() => Ok(()),
-                    Some(_) | None => Err(Failure::Refused(format!("key {} not found", pair.key))),
+                    Some(_) | None => Err(RequestFailure::Refused(format!("key {} not found", pair.key))),
                 }
             }
             Request::Txn(pairs) => {
-                let answer: TxnResponse = line.call(&heads.txn, &txn(pairs)).await?;
-                match answer.succeeded {
+                let response: TxnResponse = line.call(&heads.txn, &txn(pairs)).await?;
+                match response.succeeded {
                     true => Ok(()),
-                    false => Err(Failure::Refused(format!("key {} not found", pairs[0].key))),
+                    false => Err(RequestFailure::Refused(format!("key {} not found", pairs[0].key))),
                 }
             }
             Request::List(listing) => {
-                let asked = prefix_range(listing.prefix);
-                let answer: RangeResponse = line.call(&heads.range, &asked).await?;
-                let (got, expected) = (answer.kvs.len(), listing.keys);
+                let message = prefix_range(listing.prefix);
+                let response: RangeResponse = line.call(&heads.range, &message).await?;
+                let (got, expected) = (response.kvs.len(), listing.keys);
                 match got == expected {
                     true => Ok(()),
-                    false => Err(Failure::Refused(format!(
+                    false => Err(RequestFailure::Refused(format!(
                         "received {got} keys, expected {expected}"
                     ))),
                 }
@@ -126,26 +126,26 @@ impl EtcdGrpc {
             Request::Lock(number) => self.lock(*number).await,
             // Option validation rejects these workloads. A transaction is one operation and cannot serve as a batch.
             Request::Batch(_) | Request::Publish(..) => {
-                Err(Failure::Refused("batches are for Caucus only".to_owned()))
+                Err(RequestFailure::Refused("batches are for Caucus only".to_owned()))
             }
         }
     }
 
-    async fn lock(&mut self, number: usize) -> Result<(), Failure> {
+    async fn lock(&mut self, number: usize) -> Result<(), RequestFailure> {
         let (line, heads) = (&mut self.line, &*self.heads);
         if self.lease == 0 {
             let ttl = LEASE_TTL_S;
-            let asked = LeaseGrantRequest { ttl, id: 0 };
-            let granted: LeaseGrantResponse = line.call(&heads.grant, &asked).await?;
+            let message = LeaseGrantRequest { ttl, id: 0 };
+            let granted: LeaseGrantResponse = line.call(&heads.grant, &message).await?;
             self.lease = granted.id;
         }
-        let asked = LockRequest {
+        let message = LockRequest {
             name: format!("/bench-lock/{number}/l").into(),
             lease: self.lease,
         };
-        let held: LockResponse = line.call(&heads.lock, &asked).await?;
-        let asked = UnlockRequest { key: held.key };
-        let _: UnlockResponse = line.call(&heads.unlock, &asked).await?;
+        let held: LockResponse = line.call(&heads.lock, &message).await?;
+        let message = UnlockRequest { key: held.key };
+        let _: UnlockResponse = line.call(&heads.unlock, &message).await?;
         Ok(())
     }
 }
@@ -154,7 +154,7 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn put(pair: &Pair<'_>) -> PutRequest {
+fn put(pair: &BenchPair<'_>) -> PutRequest {
     PutRequest {
         key: bytes(pair.key),
         value: bytes(pair.value),
@@ -163,7 +163,7 @@ fn put(pair: &Pair<'_>) -> PutRequest {
 }
 
 /// Builds a linearizable read, which is etcd's default: `serializable` stays false.
-fn get(pair: &Pair<'_>) -> RangeRequest {
+fn get(pair: &BenchPair<'_>) -> RangeRequest {
     RangeRequest {
         key: bytes(pair.key),
         ..RangeRequest::default()
@@ -184,8 +184,8 @@ pub(super) fn prefix_range(prefix: &str) -> RangeRequest {
 }
 
 /// Builds a transaction that overwrites the keys if all of them exist, and reads them otherwise.
-fn txn(pairs: &[Pair<'_>]) -> TxnRequest {
-    let exists = |pair: &Pair<'_>| Compare {
+fn txn(pairs: &[BenchPair<'_>]) -> TxnRequest {
+    let exists = |pair: &BenchPair<'_>| Compare {
         result: CompareResult::Greater.into(),
         target: CompareTarget::Version.into(),
         key: bytes(pair.key),
@@ -214,20 +214,20 @@ mod tests {
 
     #[test]
     fn prefix_range_covers_exactly_the_prefix() {
-        let asked = prefix_range("/bench/");
-        assert_eq!(&asked.key[..], b"/bench/");
-        assert_eq!(&asked.range_end[..], b"/bench0");
+        let message = prefix_range("/bench/");
+        assert_eq!(&message.key[..], b"/bench/");
+        assert_eq!(&message.range_end[..], b"/bench0");
     }
 
     #[test]
     fn a_transaction_compares_and_writes_all_its_keys() {
-        let pair = |key| Pair { key, value: "v" };
-        let asked = txn(&[pair("/a/1"), pair("/b/2")]);
-        assert_eq!(asked.compare.len(), 2);
-        assert_eq!(asked.success.len(), 2);
-        assert_eq!(asked.failure.len(), 2);
+        let pair = |key| BenchPair { key, value: "v" };
+        let message = txn(&[pair("/a/1"), pair("/b/2")]);
+        assert_eq!(message.compare.len(), 2);
+        assert_eq!(message.success.len(), 2);
+        assert_eq!(message.failure.len(), 2);
         assert_eq!(
-            asked.success[1].request,
+            message.success[1].request,
             Some(OpRequest::RequestPut(put(&pair("/b/2"))))
         );
     }

@@ -5,13 +5,13 @@ use h2::{RecvStream, SendStream};
 use prost::Message;
 
 use super::line::{PREFIX_BYTES, broken, framed, length_of, succeeded};
-use crate::error::Failure;
+use crate::error::RequestFailure;
 
 /// The requests of a call.
 pub(crate) struct Outgoing(pub(super) SendStream<Bytes>);
 
 impl Outgoing {
-    pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), Failure> {
+    pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), RequestFailure> {
         let sent = self.0.send_data(framed(message), false);
         sent.map_err(|error| broken(&error))
     }
@@ -30,12 +30,12 @@ impl Incoming {
     }
 
     /// Returns the next message. The end of the stream is a failure.
-    pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A, Failure> {
+    pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A, RequestFailure> {
         while self.buffer.len() < length_of(&self.buffer).max(PREFIX_BYTES) {
             let Some(piece) = self.body.data().await else {
                 let trailers = self.body.trailers().await.map_err(|error| broken(&error))?;
                 succeeded(&trailers.unwrap_or_default())?;
-                return Err(Failure::Refused("the server ended the stream".to_owned()));
+                return Err(RequestFailure::Refused("the server ended the stream".to_owned()));
             };
             let piece = piece.map_err(|error| broken(&error))?;
             let released = self.body.flow_control().release_capacity(piece.len());
@@ -44,6 +44,6 @@ impl Incoming {
         }
         let message = self.buffer.split_to(length_of(&self.buffer)).freeze();
         let message = A::decode(message.slice(PREFIX_BYTES..));
-        message.map_err(|error| Failure::Refused(error.to_string()))
+        message.map_err(|error| RequestFailure::Refused(error.to_string()))
     }
 }

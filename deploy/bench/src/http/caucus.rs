@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::connection::Dialect;
-use crate::keyspace::Pair;
+use crate::keyspace::BenchPair;
 use crate::workload::Request;
 
 /// Escapes all but the unreserved characters, so the slashes of a key become `%2F`.
@@ -88,7 +88,7 @@ fn post(out: &mut Vec<u8>, host: &str, path: &str, body: &str) -> std::io::Resul
     )
 }
 
-fn publish_body(pairs: &[Pair<'_>]) -> String {
+fn publish_body(pairs: &[BenchPair<'_>]) -> String {
     let mut body = String::from(r#"{"messages":["#);
     for (number, pair) in pairs.iter().enumerate() {
         if number > 0 {
@@ -102,7 +102,7 @@ fn publish_body(pairs: &[Pair<'_>]) -> String {
 
 /// Builds the body of a batch. Values need no JSON escaping. Keys contain the user's prefix, so `serde_json` encodes
 /// them.
-fn batch_body(pairs: &[Pair<'_>]) -> String {
+fn batch_body(pairs: &[BenchPair<'_>]) -> String {
     let mut body = String::from(r#"{"operations":["#);
     for (number, pair) in pairs.iter().enumerate() {
         if number > 0 {
@@ -119,7 +119,7 @@ fn batch_body(pairs: &[Pair<'_>]) -> String {
 }
 
 #[derive(Deserialize)]
-struct BatchAnswer {
+struct BatchResponseBody {
     results: Vec<BatchResult>,
 }
 
@@ -130,10 +130,10 @@ struct BatchResult {
 
 /// Whether every operation succeeded. A batch returns status 200 even if some of its operations failed.
 fn all_done(body: &[u8], expected: usize) -> bool {
-    match serde_json::from_slice::<BatchAnswer>(body) {
-        Ok(answer) => {
-            answer.results.len() == expected
-                && answer.results.iter().all(|result| result.error.is_none())
+    match serde_json::from_slice::<BatchResponseBody>(body) {
+        Ok(response) => {
+            response.results.len() == expected
+                && response.results.iter().all(|result| result.error.is_none())
         }
         Err(_) => false,
     }
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_key_is_one_path_segment() {
-        let pair = Pair {
+        let pair = BenchPair {
             key: "/bench/1/2",
             value: "abc",
         };
@@ -172,11 +172,11 @@ mod tests {
     #[test]
     fn batch_body_is_json_and_matches_content_length() {
         let pairs = vec![
-            Pair {
+            BenchPair {
                 key: "/a",
                 value: "1",
             },
-            Pair {
+            BenchPair {
                 key: "/b",
                 value: "2",
             },

@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::response::{Parsed, Response, parse};
 use crate::args::Args;
 use crate::dial::Dial;
-use crate::error::Failure;
-use crate::target::Connection;
+use crate::error::RequestFailure;
+use crate::target::BenchConnection;
 use crate::workload::Request;
 
 /// The maximum number of bytes of an error response that a message includes.
@@ -42,8 +42,8 @@ pub(crate) struct HttpConnection<D> {
     dialect: PhantomData<D>,
 }
 
-impl<D: Dialect> Connection for HttpConnection<D> {
-    async fn open(args: &Args, endpoint: &str) -> Result<Self, Failure> {
+impl<D: Dialect> BenchConnection for HttpConnection<D> {
+    async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure> {
         let dial = Dial::new(args, endpoint, "http/1.1")?;
         let mut host = dial.authority.clone();
         if let Some(Ok(authorization)) = dial.authorization.as_ref().map(HeaderValue::to_str) {
@@ -66,7 +66,7 @@ impl<D: Dialect> Connection for HttpConnection<D> {
         None
     }
 
-    async fn execute(&mut self, request: &Request<'_>) -> Result<(), Failure> {
+    async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         self.outgoing.clear();
         self.is_first = true;
         D::encode(&self.host, request, &mut self.outgoing);
@@ -74,7 +74,7 @@ impl<D: Dialect> Connection for HttpConnection<D> {
         if answer.is_ok() && !self.outgoing.is_empty() {
             answer = self.exchange(request).await;
         }
-        if matches!(answer, Err(Failure::Broken(_))) {
+        if matches!(answer, Err(RequestFailure::Broken(_))) {
             self.stream = None;
         }
         answer
@@ -82,18 +82,18 @@ impl<D: Dialect> Connection for HttpConnection<D> {
 }
 
 impl<D: Dialect> HttpConnection<D> {
-    async fn connect(&mut self) -> Result<(), Failure> {
+    async fn connect(&mut self) -> Result<(), RequestFailure> {
         self.stream = Some(self.dial.connect().await?);
         self.incoming.clear();
         Ok(())
     }
 
-    async fn exchange(&mut self, request: &Request<'_>) -> Result<(), Failure> {
+    async fn exchange(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         if self.stream.is_none() {
             self.connect().await?;
         }
         let Some(stream) = &mut self.stream else {
-            return Err(Failure::Broken("not connected".to_owned()));
+            return Err(RequestFailure::Broken("not connected".to_owned()));
         };
         stream.write_all(&self.outgoing).await?;
         stream.flush().await?;
@@ -101,14 +101,14 @@ impl<D: Dialect> HttpConnection<D> {
         self.outgoing.clear();
         loop {
             if stream.read_buf(&mut self.incoming).await? == 0 {
-                return Err(Failure::Broken(
+                return Err(RequestFailure::Broken(
                     "the server closed the connection".to_owned(),
                 ));
             }
             let response = match parse(&self.incoming) {
                 Ok(Parsed::Partial) => continue,
                 Ok(Parsed::Complete(response)) => response,
-                Err(malformed) => return Err(Failure::Broken(malformed.0.to_owned())),
+                Err(malformed) => return Err(RequestFailure::Broken(malformed.0.to_owned())),
             };
             let judged = judge::<D>(request, &response);
             if judged.is_ok() && was_first {
@@ -124,14 +124,14 @@ impl<D: Dialect> HttpConnection<D> {
     }
 }
 
-fn judge<D: Dialect>(request: &Request<'_>, response: &Response<'_>) -> Result<(), Failure> {
+fn judge<D: Dialect>(request: &Request<'_>, response: &Response<'_>) -> Result<(), RequestFailure> {
     let success = (200..300).contains(&response.status);
     if success && D::check(request, &response.body) {
         return Ok(());
     }
     let sample = &response.body[..response.body.len().min(SAMPLE_BYTES_MAX)];
     let sample = String::from_utf8_lossy(sample);
-    Err(Failure::Refused(format!(
+    Err(RequestFailure::Refused(format!(
         "status {}: {}",
         response.status,
         sample.trim_end()

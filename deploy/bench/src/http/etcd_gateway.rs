@@ -57,14 +57,14 @@ impl Dialect for EtcdGateway {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::Pair;
+    use crate::keyspace::BenchPair;
 
     #[test]
     fn keys_and_values_are_base64() {
         let mut out = Vec::new();
         EtcdGateway::encode(
             "h:1",
-            &Request::Put(Pair {
+            &Request::Put(BenchPair {
                 key: "foo",
                 value: "bar",
             }),

@@ -81,7 +81,7 @@ pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
     })
 }
 
-struct Head {
+struct ParsedHead {
     status: u16,
     framing: Framing,
     closes: bool,
@@ -92,7 +92,7 @@ enum Framing {
     Chunked,
 }
 
-fn parse_head(head: &httparse::Response<'_, '_>) -> Result<Head, Malformed> {
+fn parse_head(head: &httparse::Response<'_, '_>) -> Result<ParsedHead, Malformed> {
     let (Some(1), Some(status)) = (head.version, head.code) else {
         return Err(httparse::Error::Version.into());
     };
@@ -122,7 +122,7 @@ fn parse_head(head: &httparse::Response<'_, '_>) -> Result<Head, Malformed> {
             ));
         }
     };
-    Ok(Head {
+    Ok(ParsedHead {
         status,
         framing,
         closes,

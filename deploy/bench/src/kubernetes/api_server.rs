@@ -9,11 +9,11 @@ use tokio::task::{LocalSet, spawn_blocking};
 use tokio::time::Instant;
 
 use super::client::{Client, SETUP_TIMEOUT, revision_of, within};
-use super::model::{BUSY_KINDS, KINDS, Kind};
-use super::run::Run;
-use super::watches::Watch;
+use super::model::{BUSY_KINDS, KINDS, ObjectKind};
+use super::run::KubernetesRun;
+use super::watches::KindWatch;
 use crate::args::Args;
-use crate::error::Failure;
+use crate::error::RequestFailure;
 use crate::etcd_grpc::{Incoming, prefix_range};
 
 /// Consistent lists per second and API server.
@@ -27,7 +27,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct ApiServer {
     pub(super) client: Client,
     /// One watch per kind, on a second connection.
-    pub(super) watches: Vec<Watch>,
+    pub(super) watches: Vec<KindWatch>,
 }
 
 impl ApiServer {
@@ -37,10 +37,10 @@ impl ApiServer {
         args: &Args,
         endpoint: &str,
         revision: i64,
-    ) -> Result<Vec<Incoming>, Failure> {
+    ) -> Result<Vec<Incoming>, RequestFailure> {
         let client = &Client::connect(args, endpoint).await?;
         let watches = (0..KINDS).map(|kind| async move {
-            Watch::open(client, &Kind(kind).directory(&args.key_prefix), revision).await
+            KindWatch::open(client, &ObjectKind(kind).directory(&args.key_prefix), revision).await
         });
         let opened = within(Instant::now(), SETUP_TIMEOUT, try_join_all(watches)).await?;
         let (watches, responses) = opened.into_iter().unzip();
@@ -50,7 +50,7 @@ impl ApiServer {
 }
 
 /// Reads the current revision and waits until a watch has reached it. Lists alternate between busy and quiet kinds.
-pub(super) async fn consistent_list(run: &Run, number: usize, due: Instant) {
+pub(super) async fn consistent_list(run: &KubernetesRun, number: usize, due: Instant) {
     let server = &run.servers[number % run.servers.len()];
     let turn = number / run.servers.len();
     let kind = match turn % 2 {
@@ -58,7 +58,7 @@ pub(super) async fn consistent_list(run: &Run, number: usize, due: Instant) {
         _ => BUSY_KINDS + turn / 2 % (KINDS - BUSY_KINDS),
     };
     let list = async {
-        let key = Kind(kind).directory(run.prefix());
+        let key = ObjectKind(kind).directory(run.prefix());
         let revision = server.client.revision(key.into()).await?;
         server.watches[kind].reach(revision).await
     };
@@ -69,15 +69,15 @@ pub(super) async fn consistent_list(run: &Run, number: usize, due: Instant) {
 /// Starts one more API server, which lists all kinds concurrently and watches each from the revision of its list.
 ///
 /// The start is complete when all watches have caught up. The API server then stops.
-pub(super) async fn start(run: &Run, due: Instant) -> Result<(), Failure> {
+pub(super) async fn start(run: &KubernetesRun, due: Instant) -> Result<(), RequestFailure> {
     let endpoints = &run.args.endpoints;
     let endpoint = &endpoints[run.servers.len() % endpoints.len()];
     let client = &Client::connect(&run.args, endpoint).await?;
-    let kinds = (0..KINDS).map(Kind).map(|kind| async move {
+    let kinds = (0..KINDS).map(ObjectKind).map(|kind| async move {
         let directory = kind.directory(run.prefix());
         let page_size = run.args.kubernetes.page_size;
         let listed = match kind {
-            Kind::PODS => list_on_own_thread(&run.args, endpoint, &directory, due).await,
+            ObjectKind::PODS => list_on_own_thread(&run.args, endpoint, &directory, due).await,
             _ => {
                 within(
                     due,
@@ -87,7 +87,7 @@ pub(super) async fn start(run: &Run, due: Instant) -> Result<(), Failure> {
                 .await
             }
         };
-        if kind == Kind::PODS {
+        if kind == ObjectKind::PODS {
             match &listed {
                 Ok((_, count)) => {
                     run.pods_listed.set(Some(*count));
@@ -110,7 +110,7 @@ async fn list_on_own_thread(
     endpoint: &str,
     directory: &str,
     due: Instant,
-) -> Result<(i64, i64), Failure> {
+) -> Result<(i64, i64), RequestFailure> {
     let (args, endpoint, directory) = (Arc::clone(args), endpoint.to_owned(), directory.to_owned());
     let listed = spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -133,7 +133,7 @@ pub(super) async fn list<'a>(
     directory: &str,
     page_size: u32,
     on_page: impl Fn(usize),
-) -> Result<(i64, i64), Failure> {
+) -> Result<(i64, i64), RequestFailure> {
     let mut request = RangeRequest {
         limit: page_size.into(),
         ..prefix_range(directory)
@@ -152,15 +152,15 @@ pub(super) async fn list<'a>(
             _ if received == count => return Ok((request.revision, count)),
             _ => {
                 let message = format!("the list of {directory} has {received} of {count} keys");
-                return Err(Failure::Refused(message));
+                return Err(RequestFailure::Refused(message));
             }
         }
     }
 }
 
 /// Watches a directory from the revision of its list until the watch has reached the current revision.
-async fn catch_up(run: &Run, client: &Client, directory: &str, listed: i64) -> Result<(), Failure> {
-    let (watch, responses) = Watch::open(client, directory, listed).await?;
+async fn catch_up(run: &KubernetesRun, client: &Client, directory: &str, listed: i64) -> Result<(), RequestFailure> {
+    let (watch, responses) = KindWatch::open(client, directory, listed).await?;
     let current = client.revision(run.compaction_key()).await?;
     if current == listed {
         return Ok(());

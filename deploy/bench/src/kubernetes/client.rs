@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 use super::model;
 use crate::args::Args;
 use crate::dial::Dial;
-use crate::error::Failure;
-use crate::etcd_grpc::Line;
+use crate::error::RequestFailure;
+use crate::etcd_grpc::GrpcConnection;
 
 /// The timeout of a request that no objective measures.
 pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,14 +28,14 @@ const EVENT_TTL_S: i64 = 3600;
 pub(super) async fn within<T>(
     from: Instant,
     limit: Duration,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let timed_out = |_| Failure::Refused(format!("timed out after {} s", limit.as_secs()));
+    work: impl Future<Output = Result<T, RequestFailure>>,
+) -> Result<T, RequestFailure> {
+    let timed_out = |_| RequestFailure::Refused(format!("timed out after {} s", limit.as_secs()));
     timeout_at(from + limit, work).await.map_err(timed_out)?
 }
 
 /// The result of a conditional write.
-pub(super) enum Outcome {
+pub(super) enum ConditionalWrite {
     /// The write was applied at this revision.
     Applied(i64),
     /// The key has this different `mod_revision`; 0 if it does not exist.
@@ -43,12 +43,12 @@ pub(super) enum Outcome {
 }
 
 /// One connection.
-pub(super) struct Client(pub(super) Line);
+pub(super) struct Client(pub(super) GrpcConnection);
 
 impl Client {
-    pub(super) async fn connect(args: &Args, endpoint: &str) -> Result<Client, Failure> {
+    pub(super) async fn connect(args: &Args, endpoint: &str) -> Result<Client, RequestFailure> {
         let dial = Dial::new(args, endpoint, "h2")?;
-        let line = within(Instant::now(), SETUP_TIMEOUT, Line::open(&dial)).await?;
+        let line = within(Instant::now(), SETUP_TIMEOUT, GrpcConnection::open(&dial)).await?;
         Ok(Client(line))
     }
 
@@ -56,16 +56,16 @@ impl Client {
         &self,
         path: &str,
         request: &impl Message,
-    ) -> Result<A, Failure> {
+    ) -> Result<A, RequestFailure> {
         self.0.clone().call(&self.0.head(path)?, request).await
     }
 
-    pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Failure> {
+    pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, RequestFailure> {
         self.call("/etcdserverpb.KV/Range", request).await
     }
 
     /// Returns the current revision, from a linearizable read of one key.
-    pub(super) async fn revision(&self, key: Bytes) -> Result<i64, Failure> {
+    pub(super) async fn revision(&self, key: Bytes) -> Result<i64, RequestFailure> {
         let request = RangeRequest {
             key,
             ..RangeRequest::default()
@@ -74,7 +74,7 @@ impl Client {
     }
 
     /// Writes unconditionally, and returns the revision.
-    pub(super) async fn put(&self, key: Bytes, value: Bytes) -> Result<i64, Failure> {
+    pub(super) async fn put(&self, key: Bytes, value: Bytes) -> Result<i64, RequestFailure> {
         let request = PutRequest {
             key,
             value,
@@ -91,29 +91,29 @@ impl Client {
         key: Bytes,
         mod_revision: i64,
         change: OpRequest,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<ConditionalWrite, RequestFailure> {
         let request = conditional(key, CompareResult::Equal, mod_revision, change);
         let mut response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
         if response.succeeded {
-            return revision_of(response.header.as_ref()).map(Outcome::Applied);
+            return revision_of(response.header.as_ref()).map(ConditionalWrite::Applied);
         }
         let read = response.responses.pop().and_then(|read| read.response);
         let Some(OpResponse::ResponseRange(read)) = read else {
-            return Err(Failure::Refused(
+            return Err(RequestFailure::Refused(
                 "the transaction response has no range result".to_owned(),
             ));
         };
         let current = read.kvs.first().map_or(0, |found| found.mod_revision);
-        Ok(Outcome::Conflict(current))
+        Ok(ConditionalWrite::Conflict(current))
     }
 
     /// Replaces the value of an existing key. The server does the work of [`Client::write`], but the client needs no revision.
-    pub(super) async fn overwrite(&self, key: Bytes, bytes: usize) -> Result<(), Failure> {
+    pub(super) async fn overwrite(&self, key: Bytes, bytes: usize) -> Result<(), RequestFailure> {
         let request = conditional(key.clone(), CompareResult::Greater, 0, put(&key, bytes, 0));
         let response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
         match response.succeeded {
             true => Ok(()),
-            false => Err(Failure::Refused(format!(
+            false => Err(RequestFailure::Refused(format!(
                 "{} does not exist; run --operation fill first",
                 String::from_utf8_lossy(&key)
             ))),
@@ -124,7 +124,7 @@ impl Client {
     pub(super) async fn batch(
         &self,
         changes: impl Iterator<Item = OpRequest>,
-    ) -> Result<i64, Failure> {
+    ) -> Result<i64, RequestFailure> {
         let request = TxnRequest {
             success: changes.map(operation).collect(),
             ..TxnRequest::default()
@@ -135,7 +135,7 @@ impl Client {
     }
 
     /// Grants a lease for events.
-    pub(super) async fn grant(&self) -> Result<i64, Failure> {
+    pub(super) async fn grant(&self) -> Result<i64, RequestFailure> {
         let request = LeaseGrantRequest {
             ttl: EVENT_TTL_S,
             id: 0,
@@ -146,7 +146,7 @@ impl Client {
         Ok(lease.id)
     }
 
-    pub(super) async fn compact(&self, revision: i64) -> Result<(), Failure> {
+    pub(super) async fn compact(&self, revision: i64) -> Result<(), RequestFailure> {
         let request = CompactionRequest {
             revision,
             physical: false,
@@ -197,7 +197,7 @@ pub(super) fn delete(key: &Bytes) -> OpRequest {
     })
 }
 
-pub(super) fn revision_of(header: Option<&ResponseHeader>) -> Result<i64, Failure> {
+pub(super) fn revision_of(header: Option<&ResponseHeader>) -> Result<i64, RequestFailure> {
     let revision = header.map(|header| header.revision);
-    revision.ok_or_else(|| Failure::Refused("the response has no header".to_owned()))
+    revision.ok_or_else(|| RequestFailure::Refused("the response has no header".to_owned()))
 }

@@ -22,13 +22,13 @@ const WRITES_PER_POD: usize = 6;
 
 /// A kind of object, as an index below [`KINDS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Kind(pub(super) usize);
+pub(super) struct ObjectKind(pub(super) usize);
 
-impl Kind {
-    pub(super) const PODS: Kind = Kind(0);
-    pub(super) const NODES: Kind = Kind(1);
-    pub(super) const LEASES: Kind = Kind(2);
-    pub(super) const EVENTS: Kind = Kind(3);
+impl ObjectKind {
+    pub(super) const PODS: ObjectKind = ObjectKind(0);
+    pub(super) const NODES: ObjectKind = ObjectKind(1);
+    pub(super) const LEASES: ObjectKind = ObjectKind(2);
+    pub(super) const EVENTS: ObjectKind = ObjectKind(3);
 
     /// Returns the common prefix of this kind's keys, with a trailing slash.
     pub(super) fn directory(self, prefix: &str) -> String {
@@ -43,8 +43,8 @@ impl Kind {
         let directory = self.directory(prefix);
         let namespace = index / PODS_PER_NAMESPACE;
         let key = match self {
-            Kind::NODES => format!("{directory}node-{index}"),
-            Kind::LEASES => format!("{directory}kube-node-lease/node-{index}"),
+            ObjectKind::NODES => format!("{directory}node-{index}"),
+            ObjectKind::LEASES => format!("{directory}kube-node-lease/node-{index}"),
             _ => format!("{directory}namespace-{namespace}/object-{index}-{generation}"),
         };
         key.into()
@@ -53,7 +53,7 @@ impl Kind {
 
 /// The size and the write rates of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub(super) struct Model {
+pub(super) struct KubernetesModel {
     pub(super) nodes: usize,
     pub(super) pods: usize,
     pub(super) api_servers: usize,
@@ -63,15 +63,15 @@ pub(super) struct Model {
     pub(super) events_per_s: f64,
 }
 
-impl Model {
+impl KubernetesModel {
     /// Scales proportionally up to 5,000 nodes, and from there along the line through the values for 100,000 nodes.
-    pub(super) fn new(nodes: u32) -> Model {
+    pub(super) fn new(nodes: u32) -> KubernetesModel {
         let count = f64::from(nodes);
         let beyond = (count - 5_000.0).max(0.0) / 95_000.0;
         let scaled = |small: f64, large: f64| {
             small * count.min(5_000.0) / 5_000.0 + (large - small) * beyond
         };
-        Model {
+        KubernetesModel {
             nodes: nodes as usize,
             pods: scaled(150_000.0, 900_000.0).round() as usize,
             api_servers: 3 + (3.0 * beyond).round() as usize,
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn the_model_matches_both_reference_clusters() {
         let figures = |nodes| {
-            let model = Model::new(nodes);
+            let model = KubernetesModel::new(nodes);
             (model.pods, model.api_servers, model.writes_per_s().round())
         };
         assert_eq!(figures(500), (15_000, 3, 152.0));
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_pod_is_deleted_created_and_updated_four_times() {
         for nodes in [1, 5_000, 200_000] {
-            let model = Model::new(nodes);
+            let model = KubernetesModel::new(nodes);
             let writes = (0..30_000).map(|number| model.pod_write(number));
             let sizes: Vec<_> = writes.filter(|write| write.0 == 7).take(6).collect();
             let sizes: Vec<_> = sizes.iter().map(|write| write.1.unwrap_or(0)).collect();

@@ -17,14 +17,14 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
 use super::api_server::list;
-use super::client::{Client, Outcome, SETUP_TIMEOUT, delete, put, within};
-use super::model::Kind;
+use super::client::{Client, ConditionalWrite, SETUP_TIMEOUT, delete, put, within};
+use super::model::ObjectKind;
 use super::options::Operation;
 use super::run::unprepared;
 use super::schedule::Schedule;
-use super::watches::Watch;
+use super::watches::KindWatch;
 use crate::args::Args;
-use crate::error::{Error, Failure};
+use crate::error::{Error, RequestFailure};
 use crate::etcd_grpc::prefix_range;
 use crate::report::{Latency, milliseconds};
 
@@ -36,7 +36,7 @@ const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of a run.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct PodsReport {
     workload: &'static str,
     operation: Operation,
     /// The time from the end of the warm-up until the last response and the last event.
@@ -50,7 +50,7 @@ pub(crate) struct Report {
     latency_us: Latency,
 }
 
-impl Report {
+impl PodsReport {
     pub(crate) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("numbers and strings serialize to JSON")
     }
@@ -67,7 +67,7 @@ impl Report {
 }
 
 /// The state that the tasks of a run share. All tasks run on one thread.
-struct Pods {
+struct PodsRun {
     args: Arc<Args>,
     operation: Operation,
     directory: String,
@@ -81,11 +81,11 @@ struct Pods {
 }
 
 /// Runs the operation until it is complete, `--duration` has passed, or the process is interrupted.
-pub(crate) async fn drive(args: Arc<Args>, operation: Operation) -> Result<Report, Error> {
+pub(crate) async fn drive(args: Arc<Args>, operation: Operation) -> Result<PodsReport, Error> {
     let phases = async {
         let interrupt = signal(SignalKind::interrupt());
         let mut interrupt = interrupt.map_err(|error| Error::Thread(error.to_string()))?;
-        let pods = Pods::prepare(Arc::clone(&args), operation).await;
+        let pods = PodsRun::prepare(Arc::clone(&args), operation).await;
         let pods = pods.map_err(|failure| unprepared(&args.endpoints.join(","), &failure))?;
         let mut load = std::pin::pin!(pods.load());
         tokio::select! {
@@ -104,9 +104,9 @@ pub(crate) async fn drive(args: Arc<Args>, operation: Operation) -> Result<Repor
     LocalSet::new().run_until(phases).await
 }
 
-impl Pods {
-    async fn prepare(args: Arc<Args>, operation: Operation) -> Result<Rc<Pods>, Failure> {
-        let directory = Kind::PODS.directory(&args.key_prefix);
+impl PodsRun {
+    async fn prepare(args: Arc<Args>, operation: Operation) -> Result<Rc<PodsRun>, RequestFailure> {
+        let directory = ObjectKind::PODS.directory(&args.key_prefix);
         let endpoints = || args.endpoints.iter().cycle();
         let mut clients = Vec::new();
         for endpoint in endpoints().take(args.connections()) {
@@ -117,7 +117,7 @@ impl Pods {
             let client = Client::connect(&args, endpoint).await?;
             let open = async {
                 let revision = client.revision(directory.clone().into()).await?;
-                Watch::open(&client, &directory, revision).await
+                KindWatch::open(&client, &directory, revision).await
             };
             watches.push(within(Instant::now(), SETUP_TIMEOUT, open).await?);
         }
@@ -125,7 +125,7 @@ impl Pods {
             true => Duration::ZERO,
             false => args.warmup,
         };
-        let pods = Rc::new(Pods {
+        let pods = Rc::new(PodsRun {
             schedule: Schedule::begin(warmup),
             remaining: RefCell::new(args.kubernetes.first_key..args.keys),
             keys: Cell::new(0),
@@ -198,7 +198,7 @@ impl Pods {
         }
     }
 
-    async fn request(&self, mut connection: usize, due: Instant) -> Result<(), Failure> {
+    async fn request(&self, mut connection: usize, due: Instant) -> Result<(), RequestFailure> {
         // Like etcd's client, a list sends each page to the next endpoint.
         let mut client = || {
             connection += 1;
@@ -214,7 +214,7 @@ impl Pods {
     }
 
     /// Performs any operation but a list, and returns its number of keys.
-    async fn call(&self, client: &Client) -> Result<usize, Failure> {
+    async fn call(&self, client: &Client) -> Result<usize, RequestFailure> {
         let any_key = || self.key(fastrand::usize(..self.args.keys));
         let range = match self.operation {
             Operation::Fill | Operation::Churn => return self.write_batch(client).await,
@@ -237,7 +237,7 @@ impl Pods {
         };
         let response = client.range(&range).await?;
         match (response.count, range.count_only) {
-            (0, _) => Err(Failure::Refused(format!(
+            (0, _) => Err(RequestFailure::Refused(format!(
                 "{} does not exist; run --operation fill first",
                 String::from_utf8_lossy(&range.key)
             ))),
@@ -247,16 +247,16 @@ impl Pods {
     }
 
     /// Creates the next keys in one transaction; `churn` deletes them in a second one.
-    async fn write_batch(&self, client: &Client) -> Result<usize, Failure> {
+    async fn write_batch(&self, client: &Client) -> Result<usize, RequestFailure> {
         let keys: Vec<_> = (self.remaining.borrow_mut().by_ref())
             .take(self.args.batch_size)
             .map(|index| self.key(index))
             .collect();
         let create = |key| put(key, self.args.value_size, 0);
         if let [key] = &keys[..] {
-            if let Outcome::Conflict(_) = client.write(key.clone(), 0, create(key)).await? {
+            if let ConditionalWrite::Conflict(_) = client.write(key.clone(), 0, create(key)).await? {
                 let key = String::from_utf8_lossy(key);
-                return Err(Failure::Refused(format!("{key} already exists")));
+                return Err(RequestFailure::Refused(format!("{key} already exists")));
             }
         } else {
             client.batch(keys.iter().map(create)).await?;
@@ -268,7 +268,7 @@ impl Pods {
     }
 
     fn key(&self, index: usize) -> Bytes {
-        Kind::PODS.key(&self.args.key_prefix, index, 0)
+        ObjectKind::PODS.key(&self.args.key_prefix, index, 0)
     }
 
     fn count(&self, keys: usize) {
@@ -290,9 +290,9 @@ impl Pods {
         }
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> PodsReport {
         let tally = self.schedule.writes.tally.borrow();
-        Report {
+        PodsReport {
             workload: "pods",
             operation: self.operation,
             duration_s: self.schedule.measured_from.elapsed().as_secs_f64(),

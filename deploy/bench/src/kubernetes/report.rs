@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::model::Model;
-use super::run::Run;
-use crate::process::Reading;
+use super::model::KubernetesModel;
+use super::run::KubernetesRun;
+use crate::process::UsageSample;
 use crate::report::{Latency, milliseconds};
 use crate::tally::Tally;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Verdict {
+enum ObjectiveVerdict {
     Held,
     Missed,
     NotMeasured,
@@ -22,7 +22,7 @@ enum Verdict {
 #[derive(Debug, Serialize)]
 struct Objective {
     name: &'static str,
-    verdict: Verdict,
+    verdict: ObjectiveVerdict,
     /// The p99 latency limit. Without a limit, the objective only requires success.
     p99_limit_ms: Option<u64>,
     samples: u64,
@@ -36,10 +36,10 @@ impl Objective {
     fn new(name: &'static str, p99_limit_ms: Option<u64>, tally: &Tally) -> Objective {
         let latency_us = (tally.requests > 0).then(|| Latency::of(tally));
         let verdict = match (&latency_us, p99_limit_ms) {
-            _ if tally.errors > 0 => Verdict::Missed,
-            (None, _) => Verdict::NotMeasured,
-            (Some(latency), Some(limit)) if latency.p99 > limit * 1000 => Verdict::Missed,
-            (Some(_), _) => Verdict::Held,
+            _ if tally.errors > 0 => ObjectiveVerdict::Missed,
+            (None, _) => ObjectiveVerdict::NotMeasured,
+            (Some(latency), Some(limit)) if latency.p99 > limit * 1000 => ObjectiveVerdict::Missed,
+            (Some(_), _) => ObjectiveVerdict::Held,
         };
         Objective {
             name,
@@ -68,9 +68,9 @@ impl Objective {
                 .p99_limit_ms
                 .map_or("-".to_owned(), |ms| ms.to_string()),
             match self.verdict {
-                Verdict::Held => "held",
-                Verdict::Missed => "MISSED",
-                Verdict::NotMeasured => "NOT MEASURED",
+                ObjectiveVerdict::Held => "held",
+                ObjectiveVerdict::Missed => "MISSED",
+                ObjectiveVerdict::NotMeasured => "NOT MEASURED",
             },
         ])
     }
@@ -82,12 +82,12 @@ fn row([name, samples, failures, p50, p99, max, limit, verdict]: [&str; 8]) -> S
 
 /// The result of a run.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct KubernetesReport {
     workload: &'static str,
     endpoints: Vec<String>,
     key_prefix: String,
     #[serde(flatten)]
-    model: Model,
+    model: KubernetesModel,
     page_size: u32,
     duration_s: f64,
     /// Whether all objectives held.
@@ -102,8 +102,8 @@ pub(crate) struct Report {
     server_rss_bytes_max: Option<u64>,
 }
 
-impl Report {
-    pub(super) fn new(run: &Run, duration: Duration, used: &Reading) -> Report {
+impl KubernetesReport {
+    pub(super) fn new(run: &KubernetesRun, duration: Duration, used: &UsageSample) -> KubernetesReport {
         let schedule = &run.schedule;
         let objectives = [
             ("writes", Some(100), &schedule.writes),
@@ -116,14 +116,14 @@ impl Report {
         .map(|(name, limit, series)| Objective::new(name, limit, &series.tally.borrow()));
         let servers = used.servers.iter();
         let cpu_s = servers.clone().map(|usage| usage.cpu_seconds);
-        Report {
+        KubernetesReport {
             workload: "kubernetes",
             endpoints: run.args.endpoints.clone(),
             key_prefix: run.args.key_prefix.clone(),
             model: run.model,
             page_size: run.args.kubernetes.page_size,
             duration_s: duration.as_secs_f64(),
-            passed: objectives.iter().all(|one| one.verdict == Verdict::Held),
+            passed: objectives.iter().all(|one| one.verdict == ObjectiveVerdict::Held),
             objectives: objectives.into(),
             pods_listed: run.pods_listed.get(),
             send_delay_us: Latency::of(&schedule.send_delay.tally.borrow()),
@@ -136,7 +136,7 @@ impl Report {
     /// The names of the objectives that were missed or not measured.
     pub(crate) fn unmet(&self) -> Vec<&'static str> {
         let objectives = self.objectives.iter();
-        let unmet = objectives.filter(|objective| objective.verdict != Verdict::Held);
+        let unmet = objectives.filter(|objective| objective.verdict != ObjectiveVerdict::Held);
         unmet.map(|objective| objective.name).collect()
     }
 
@@ -194,11 +194,11 @@ mod tests {
     #[test]
     fn an_objective_needs_samples_within_the_limit_and_no_failure() {
         for (latencies_ms, fails, expected) in [
-            (&[5, 99][..], false, Verdict::Held),
-            (&[5, 101], false, Verdict::Missed),
-            (&[5; 1000], true, Verdict::Missed),
-            (&[], true, Verdict::Missed),
-            (&[], false, Verdict::NotMeasured),
+            (&[5, 99][..], false, ObjectiveVerdict::Held),
+            (&[5, 101], false, ObjectiveVerdict::Missed),
+            (&[5; 1000], true, ObjectiveVerdict::Missed),
+            (&[], true, ObjectiveVerdict::Missed),
+            (&[], false, ObjectiveVerdict::NotMeasured),
         ] {
             let mut tally = Tally::new();
             for &latency in latencies_ms {

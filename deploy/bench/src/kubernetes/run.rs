@@ -13,22 +13,22 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::api_server::{self, ApiServer, CONSISTENT_LISTS_PER_S};
 use super::client::{Client, SETUP_TIMEOUT, within};
-use super::model::{Kind, Model};
-use super::report::Report;
+use super::model::{ObjectKind, KubernetesModel};
+use super::report::KubernetesReport;
 use super::schedule::Schedule;
 use super::watches::Deliveries;
 use super::writes::{Objects, Write};
 use crate::args::Args;
-use crate::error::{Error, Failure};
+use crate::error::{Error, RequestFailure};
 use crate::etcd_grpc::{Incoming, prefix_range};
-use crate::process::Reading;
+use crate::process::UsageSample;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The state that the tasks of a run share. All tasks run on one thread.
-pub(super) struct Run {
+pub(super) struct KubernetesRun {
     pub(super) args: Arc<Args>,
-    pub(super) model: Model,
+    pub(super) model: KubernetesModel,
     pub(super) servers: Vec<ApiServer>,
     pub(super) objects: Objects,
     pub(super) deliveries: Deliveries,
@@ -38,7 +38,7 @@ pub(super) struct Run {
     pub(super) pods_listed: Cell<Option<i64>>,
 }
 
-impl Run {
+impl KubernetesRun {
     pub(super) fn prefix(&self) -> &str {
         &self.args.key_prefix
     }
@@ -54,11 +54,11 @@ fn compaction_key(args: &Args) -> Bytes {
 }
 
 /// Runs the workload for a cluster of `nodes`.
-pub(crate) async fn drive(args: Arc<Args>, nodes: u32) -> Result<Report, Error> {
+pub(crate) async fn drive(args: Arc<Args>, nodes: u32) -> Result<KubernetesReport, Error> {
     let phases = async {
         // An invalid process ID fails before anything is written.
-        Reading::take(&args.pids)?;
-        let model = Model::new(nodes);
+        UsageSample::take(&args.pids)?;
+        let model = KubernetesModel::new(nodes);
         let servers = connect(&args, &model).await?;
         if !args.kubernetes.force {
             require_empty(&args, &servers[0].client).await?;
@@ -70,19 +70,19 @@ pub(crate) async fn drive(args: Arc<Args>, nodes: u32) -> Result<Report, Error> 
         while expire(&run) > 0 {
             sleep(EXPIRY_INTERVAL).await;
         }
-        Ok(Report::new(&run, duration, &used))
+        Ok(KubernetesReport::new(&run, duration, &used))
     };
     LocalSet::new().run_until(phases).await
 }
 
-pub(super) fn unprepared(endpoint: &str, failure: &Failure) -> Error {
+pub(super) fn unprepared(endpoint: &str, failure: &RequestFailure) -> Error {
     Error::Prepare {
         endpoint: endpoint.to_owned(),
         cause: failure.message().to_owned(),
     }
 }
 
-async fn connect(args: &Args, model: &Model) -> Result<Vec<ApiServer>, Error> {
+async fn connect(args: &Args, model: &KubernetesModel) -> Result<Vec<ApiServer>, Error> {
     let mut servers = Vec::new();
     for endpoint in args.endpoints.iter().cycle().take(model.api_servers) {
         let client = Client::connect(args, endpoint).await;
@@ -122,9 +122,9 @@ async fn require_empty(args: &Args, client: &Client) -> Result<(), Error> {
 /// Preloads the store, opens the watches and begins the warm-up.
 async fn prepare(
     args: Arc<Args>,
-    model: Model,
+    model: KubernetesModel,
     mut servers: Vec<ApiServer>,
-) -> Result<Rc<Run>, Failure> {
+) -> Result<Rc<KubernetesRun>, RequestFailure> {
     let objects = Objects::preload(&servers, &args.key_prefix, &model).await?;
     let client = &servers[0].client;
     let first_revision = client.put(compaction_key(&args), Bytes::new()).await?;
@@ -135,7 +135,7 @@ async fn prepare(
     // etcd ignores progress requests until the store has reached the watch's start revision.
     let client = &servers[0].client;
     client.put(compaction_key(&args), Bytes::new()).await?;
-    let run = Rc::new(Run {
+    let run = Rc::new(KubernetesRun {
         deliveries: Deliveries::new(servers.len()),
         schedule: Schedule::begin(args.warmup),
         pods_listed: Cell::new(None),
@@ -153,7 +153,7 @@ async fn prepare(
     Ok(run)
 }
 
-async fn follow(run: Rc<Run>, server: usize, kind: usize, responses: Incoming) {
+async fn follow(run: Rc<KubernetesRun>, server: usize, kind: usize, responses: Incoming) {
     let (watch, lag) = (&run.servers[server].watches[kind], &run.schedule.watch_lag);
     let ended = watch.follow(responses, |event| {
         run.deliveries.receive(server, event, lag)
@@ -161,19 +161,19 @@ async fn follow(run: Rc<Run>, server: usize, kind: usize, responses: Incoming) {
     lag.fail(ended.await.message());
 }
 
-fn expire(run: &Run) -> usize {
+fn expire(run: &KubernetesRun) -> usize {
     run.deliveries
         .expire(Instant::now(), &run.schedule.watch_lag)
 }
 
 /// Sends writes and consistent lists until the schedule ends.
-async fn load(run: &Rc<Run>) {
+async fn load(run: &Rc<KubernetesRun>) {
     let (schedule, model) = (&run.schedule, &run.model);
     let rates = [
-        (Kind::PODS, model.pod_writes_per_s),
-        (Kind::NODES, model.node_updates_per_s),
-        (Kind::LEASES, model.heartbeats_per_s),
-        (Kind::EVENTS, model.events_per_s),
+        (ObjectKind::PODS, model.pod_writes_per_s),
+        (ObjectKind::NODES, model.node_updates_per_s),
+        (ObjectKind::LEASES, model.heartbeats_per_s),
+        (ObjectKind::EVENTS, model.events_per_s),
     ];
     let writes = rates.map(|(kind, per_s)| {
         schedule.pace(per_s, &schedule.writes, move |number, due| {
@@ -203,11 +203,11 @@ async fn load(run: &Rc<Run>) {
 }
 
 /// Runs the measured window, and ends the schedule. The window is extended until the API server has started.
-async fn measure(run: &Rc<Run>) -> Result<(Duration, Reading), Error> {
+async fn measure(run: &Rc<KubernetesRun>) -> Result<(Duration, UsageSample), Error> {
     let (schedule, duration) = (&run.schedule, run.args.duration);
     let from = schedule.measured_from;
     sleep_until(from).await;
-    let before = Reading::take(&run.args.pids);
+    let before = UsageSample::take(&run.args.pids);
     sleep_until(from + duration / 4).await;
     // The first compaction keeps the revision that the starting API server lists.
     let client = &run.servers[0].client;
@@ -218,7 +218,7 @@ async fn measure(run: &Rc<Run>) -> Result<(Duration, Reading), Error> {
         schedule.api_server_start.record(due, started);
         sleep_until(from + duration).await;
         schedule.end();
-        (from.elapsed(), Reading::take(&run.args.pids))
+        (from.elapsed(), UsageSample::take(&run.args.pids))
     };
     let compactions = async {
         if let Err(failure) = async { compact(run, revision?).await }.await {
@@ -231,7 +231,7 @@ async fn measure(run: &Rc<Run>) -> Result<(Duration, Reading), Error> {
 
 /// Compacts periodically, each time up to the revision recorded in the previous round. The first compaction is due
 /// halfway through the window at the latest, so that every run has one.
-async fn compact(run: &Run, mut revision: i64) -> Result<(), Failure> {
+async fn compact(run: &KubernetesRun, mut revision: i64) -> Result<(), RequestFailure> {
     let (client, quarter) = (&run.servers[0].client, run.args.duration / 4);
     let interval = run.args.kubernetes.compact_interval;
     let mut due = run.schedule.measured_from + quarter + interval.min(quarter);

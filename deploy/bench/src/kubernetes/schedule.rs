@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::error::Failure;
+use crate::error::RequestFailure;
 use crate::tally::Tally;
 
 /// The maximum number of outstanding requests in one series. A request beyond this limit fails without being sent.
@@ -21,7 +21,7 @@ pub(super) struct Series {
 
 impl Series {
     /// Records the time since `due`, unless `due` is in the warm-up. A failure always counts.
-    pub(super) fn record(&self, due: Instant, result: Result<(), Failure>) {
+    pub(super) fn record(&self, due: Instant, result: Result<(), RequestFailure>) {
         match result {
             Ok(()) if due < self.measured_from => {}
             Ok(()) => self.tally.borrow_mut().record_success(1, due.elapsed()),

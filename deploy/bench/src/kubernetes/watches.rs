@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::client::{Client, revision_of};
 use super::schedule::Series;
-use crate::error::Failure;
+use crate::error::RequestFailure;
 use crate::etcd_grpc::{Incoming, Outgoing, prefix_range};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,19 +23,19 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One watch on a dedicated stream.
-pub(super) struct Watch {
+pub(super) struct KindWatch {
     requests: RefCell<Outgoing>,
     /// The highest revision of an event or progress notification.
     reached: watch::Sender<i64>,
 }
 
-impl Watch {
+impl KindWatch {
     /// Watches a directory for changes after a revision.
     pub(super) async fn open(
         client: &Client,
         directory: &str,
         after_revision: i64,
-    ) -> Result<(Watch, Incoming), Failure> {
+    ) -> Result<(KindWatch, Incoming), RequestFailure> {
         let range = prefix_range(directory);
         let create = request(RequestUnion::CreateRequest(WatchCreateRequest {
             key: range.key,
@@ -48,9 +48,9 @@ impl Watch {
         let head = client.0.head("/etcdserverpb.Watch/Watch")?;
         let (requests, mut responses) = client.0.clone().stream(head, &create).await?;
         if !next(&mut responses).await?.created {
-            return Err(Failure::Refused("the watch was not created".to_owned()));
+            return Err(RequestFailure::Refused("the watch was not created".to_owned()));
         }
-        let watch = Watch {
+        let watch = KindWatch {
             requests: RefCell::new(requests),
             reached: watch::Sender::new(0),
         };
@@ -62,7 +62,7 @@ impl Watch {
         &self,
         mut responses: Incoming,
         receive: impl Fn(&Event),
-    ) -> Failure {
+    ) -> RequestFailure {
         loop {
             let response = match next(&mut responses).await {
                 Ok(response) => response,
@@ -82,7 +82,7 @@ impl Watch {
 
     /// Sends progress requests until the watch has reached `revision`. Like an API server, it sends none if the watch
     /// has already reached it.
-    pub(super) async fn reach(&self, revision: i64) -> Result<(), Failure> {
+    pub(super) async fn reach(&self, revision: i64) -> Result<(), RequestFailure> {
         let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let mut reached = self.reached.subscribe();
         while *reached.borrow() < revision {
@@ -100,10 +100,10 @@ fn request(request: RequestUnion) -> WatchRequest {
     }
 }
 
-async fn next(responses: &mut Incoming) -> Result<WatchResponse, Failure> {
+async fn next(responses: &mut Incoming) -> Result<WatchResponse, RequestFailure> {
     let response: WatchResponse = responses.next().await?;
     if response.canceled {
-        return Err(Failure::Refused(format!(
+        return Err(RequestFailure::Refused(format!(
             "the watch was canceled (compact revision {}): {}",
             response.compact_revision, response.cancel_reason
         )));

@@ -14,9 +14,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{Load, PREPARING, connect, end, settled, unprepared};
+use super::{ScenarioRun, PREPARING, connect, end, settled, unprepared};
 use crate::args::Args;
-use crate::driver::Outcome;
+use crate::driver::BenchOutcome;
 use crate::error::Error;
 use crate::tally::Tally;
 
@@ -27,11 +27,11 @@ const ENDING: usize = 10_000;
 /// The TTL of the expiring leases, long enough to grant all of them before the first one expires.
 const ENDING_TTL_S: u64 = 15;
 /// The interval for polling the number of remaining keys. Polling adds load too.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval between batches of keepalives.
 const TICK: Duration = Duration::from_millis(20);
 
-pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
+pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     let channels = connect(args).await?;
     let lost = Arc::new(AtomicU64::new(0));
     let before = super::resident(args)?;
@@ -50,7 +50,7 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     let memory = (super::resident(args)? - before) / args.clients as f64;
 
     // Writers run first with only the keepalives, and then during the mass expiry.
-    let load = Load::begin(args);
+    let load = ScenarioRun::begin(args);
     let mut writers = JoinSet::new();
     for (number, channel) in (0..args.writers).zip(channels.iter().cycle()) {
         writers.spawn(write(channel.clone(), number, Arc::clone(&load)));
@@ -70,7 +70,7 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
         .load(Ordering::Relaxed)
         .max(args.clients.saturating_sub(alive) as u64);
     let during = ending.tally.latency_us.value_at_quantile(0.99);
-    Ok(Outcome {
+    Ok(BenchOutcome {
         figures: vec![
             ("rss_bytes_a_lease", memory),
             ("leases_lost", lost as f64),
@@ -91,7 +91,7 @@ async fn grant_all(
     channels: &[Channel],
     count: usize,
     ttl_s: u64,
-    mut told: impl FnMut(usize, i64),
+    mut granted_ids: impl FnMut(usize, i64),
 ) -> Result<(), Error> {
     let grants = (0..count)
         .zip(channels.iter().cycle())
@@ -112,7 +112,7 @@ async fn grant_all(
         .await
         .map_err(|status| unprepared(&status))?
     {
-        told(at, id);
+        granted_ids(at, id);
     }
     Ok(())
 }
@@ -120,17 +120,17 @@ async fn grant_all(
 /// Sends a keepalive for each received lease every third of its TTL, over one stream.
 async fn keep_alive(
     channel: Channel,
-    mut told: mpsc::UnboundedReceiver<i64>,
+    mut granted_ids: mpsc::UnboundedReceiver<i64>,
     lost: Arc<AtomicU64>,
 ) {
     let (requests, outgoing) = mpsc::unbounded();
-    let Ok(answers) = LeaseClient::new(channel).lease_keep_alive(outgoing).await else {
+    let Ok(responses) = LeaseClient::new(channel).lease_keep_alive(outgoing).await else {
         lost.fetch_add(1, Ordering::Relaxed);
         return;
     };
-    let mut answers = answers.into_inner();
+    let mut responses = responses.into_inner();
     let counting = async {
-        while let Ok(Some(answer)) = answers.message().await {
+        while let Ok(Some(answer)) = responses.message().await {
             lost.fetch_add(u64::from(answer.ttl <= 0), Ordering::Relaxed);
         }
     };
@@ -139,7 +139,7 @@ async fn keep_alive(
         let mut ticks = tokio::time::interval(TICK);
         loop {
             ticks.tick().await;
-            while let Ok(lease) = told.try_recv() {
+            while let Ok(lease) = granted_ids.try_recv() {
                 leases.push(lease);
             }
             due += leases.len() as f64 * TICK.as_secs_f64() * 3.0 / TTL_S as f64;
@@ -162,9 +162,9 @@ async fn keep_alive(
 }
 
 /// Overwrites a key in a closed loop.
-async fn write(channel: Channel, number: usize, load: Arc<Load>) {
+async fn write(channel: Channel, number: usize, load: Arc<ScenarioRun>) {
     let mut client = KvClient::new(channel);
-    while !load.is_over() {
+    while !load.has_ended() {
         let began = Instant::now();
         let put = PutRequest {
             key: format!("/bench/{number}/written").into(),
@@ -178,7 +178,7 @@ async fn write(channel: Channel, number: usize, load: Arc<Load>) {
     }
 }
 
-struct Ending {
+struct MassExpiry {
     /// The time between the expiry of the last lease and the deletion of the last key.
     late_s: f64,
     /// The writes during the expiry.
@@ -186,7 +186,7 @@ struct Ending {
 }
 
 /// Makes many leases with one key each expire at about the same time.
-async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<Ending, Error> {
+async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<MassExpiry, Error> {
     let mut leases = Vec::new();
     grant_all(channels, ENDING, ENDING_TTL_S, |_, id| leases.push(id)).await?;
     let granted = Instant::now();
@@ -200,9 +200,9 @@ async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<Ending, Error>
     // The expiry time of the last lease that was granted.
     let due = granted + Duration::from_secs(ENDING_TTL_S);
     tokio::time::sleep_until((due - Duration::from_secs(2)).into()).await;
-    let load = Load::begin(&Args {
+    let load = ScenarioRun::begin(&Args {
         warmup: Duration::ZERO,
-        duration: super::AFTERMATH,
+        duration: super::SETTLE_TIMEOUT,
         ..args.clone()
     });
     let mut writers = JoinSet::new();
@@ -217,7 +217,7 @@ async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<Ending, Error>
     load.over.store(true, Ordering::Relaxed);
     while writers.join_next().await.is_some() {}
     end(looks).await;
-    Ok(Ending {
+    Ok(MassExpiry {
         late_s,
         tally: load.take(),
     })
@@ -237,6 +237,6 @@ async fn count(channel: Channel, left: Arc<AtomicU64>) {
             let count = u64::try_from(found.into_inner().count).unwrap_or(0);
             left.store(count, Ordering::Relaxed);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

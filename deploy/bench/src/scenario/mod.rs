@@ -19,18 +19,18 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use super::args::{Args, Workload};
-use super::driver::Outcome;
+use super::driver::BenchOutcome;
 use super::error::Error;
-use super::process::Reading;
+use super::process::UsageSample;
 use super::tally::Tally;
 
 /// The maximum number of concurrent requests during preparation.
 const PREPARING: usize = 64;
 /// The maximum time to wait for the effects of the load after it has ended.
-const AFTERMATH: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the selected scenario.
-pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
+pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     match args.workload {
         Workload::Waiters => waiters::drive(args).await,
         Workload::Leases => leases::drive(args).await,
@@ -79,18 +79,18 @@ async fn put_all(
 }
 
 /// The state that the tasks of a run share: the measured window, the results and the stop flag.
-struct Load {
+struct ScenarioRun {
     from: Instant,
     until: Instant,
     over: AtomicBool,
     tally: Mutex<Tally>,
 }
 
-impl Load {
+impl ScenarioRun {
     /// Starts the warm-up.
-    fn begin(args: &Args) -> Arc<Load> {
+    fn begin(args: &Args) -> Arc<ScenarioRun> {
         let from = Instant::now() + args.warmup;
-        Arc::new(Load {
+        Arc::new(ScenarioRun {
             from,
             until: from + args.duration,
             over: AtomicBool::new(false),
@@ -102,7 +102,7 @@ impl Load {
         self.tally.lock().expect("the mutex is not poisoned")
     }
 
-    fn is_over(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
@@ -120,11 +120,11 @@ impl Load {
     }
 
     /// Waits for the end of the measured window, and returns the resources used in it.
-    async fn measure(&self, args: &Args) -> Result<Reading, Error> {
+    async fn measure(&self, args: &Args) -> Result<UsageSample, Error> {
         tokio::time::sleep_until(self.from.into()).await;
-        let before = Reading::take(&args.pids)?;
+        let before = UsageSample::take(&args.pids)?;
         tokio::time::sleep_until(self.until.into()).await;
-        let used = Reading::take(&args.pids)?.since(&before);
+        let used = UsageSample::take(&args.pids)?.since(&before);
         self.over.store(true, Ordering::Relaxed);
         Ok(used)
     }
@@ -137,7 +137,7 @@ impl Load {
 
 /// Polls until the condition holds. Returns `false` on timeout.
 async fn settled(mut is_true: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + AFTERMATH;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     while !is_true() {
         if Instant::now() > deadline {
             return false;
@@ -149,7 +149,7 @@ async fn settled(mut is_true: impl FnMut() -> bool) -> bool {
 
 /// Returns the total resident memory of all servers, in bytes.
 fn resident(args: &Args) -> Result<f64, Error> {
-    let reading = Reading::take(&args.pids)?;
+    let reading = UsageSample::take(&args.pids)?;
     let servers = reading.servers.iter();
     Ok(servers.map(|server| server.rss_bytes as f64).sum())
 }

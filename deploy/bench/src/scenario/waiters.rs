@@ -10,16 +10,16 @@ use caucus_etcd::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{Load, connect, end, unprepared};
+use super::{ScenarioRun, connect, end, unprepared};
 use crate::args::Args;
-use crate::driver::Outcome;
+use crate::driver::BenchOutcome;
 use crate::error::Error;
 
 /// The lease TTL, which exceeds the length of any run.
 const LEASE_TTL_S: i64 = 3600;
 
 /// Runs the scenario. Each acquisition is one operation, and its latency is the client's wait time.
-pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
+pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     let channels = connect(args).await?;
     let mut leases = Vec::new();
     for (_, channel) in (0..args.clients).zip(channels.iter().cycle()) {
@@ -31,23 +31,23 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
         let granted = granted.map_err(|status| unprepared(&status))?;
         leases.push((granted.into_inner().id, channel.clone()));
     }
-    let load = Load::begin(args);
+    let load = ScenarioRun::begin(args);
     let mut waiters = JoinSet::new();
     for (lease, channel) in leases {
         waiters.spawn(wait(channel, lease, Arc::clone(&load)));
     }
     let used = load.measure(args).await?;
     end(waiters).await;
-    Ok(Outcome {
+    Ok(BenchOutcome {
         tally: load.take(),
         used,
         figures: Vec::new(),
     })
 }
 
-async fn wait(channel: Channel, lease: i64, load: Arc<Load>) {
+async fn wait(channel: Channel, lease: i64, load: Arc<ScenarioRun>) {
     let mut client = LockClient::new(channel);
-    while !load.is_over() {
+    while !load.has_ended() {
         let began = Instant::now();
         let lock = LockRequest {
             name: "/bench/waiters".into(),

@@ -13,14 +13,14 @@ use tokio::task::JoinSet;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::{Load, connect, end, put_all, resident, settled, unprepared};
+use super::{ScenarioRun, connect, end, put_all, resident, settled, unprepared};
 use crate::args::Args;
-use crate::driver::Outcome;
+use crate::driver::BenchOutcome;
 use crate::error::Error;
-use crate::keyspace::Random;
+use crate::keyspace::SplitMix64;
 
 /// The maximum number of undelivered events per writer and watcher of a key. A backlog throttles the writers.
-const UNDER_WAY: u64 = 2;
+const UNDELIVERED_MAX: u64 = 2;
 
 /// The counts of expected and received events.
 #[derive(Default)]
@@ -30,13 +30,13 @@ struct Events {
 }
 
 impl Events {
-    fn under_way(&self) -> u64 {
+    fn undelivered(&self) -> u64 {
         let seen = self.seen.load(Ordering::Relaxed);
         self.expected.load(Ordering::Relaxed).saturating_sub(seen)
     }
 }
 
-pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
+pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     let channels = connect(args).await?;
     let keys: Arc<Vec<String>> = Arc::new(
         (0..args.keys)
@@ -59,7 +59,7 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     let memory = (resident(args)? - before) / args.clients as f64;
 
     let base = Instant::now();
-    let load = Load::begin(args);
+    let load = ScenarioRun::begin(args);
     let events = Arc::new(Events::default());
     let mut readers = JoinSet::new();
     for (requests, stream) in streams {
@@ -73,9 +73,9 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     }
     let mut writers = JoinSet::new();
     for (number, channel) in (0..args.writers).zip(channels.iter().cycle()) {
-        let writer = Writer {
+        let writer = EventWriter {
             client: KvClient::new(channel.clone()),
-            random: Random::new(1 + number as u64),
+            random: SplitMix64::new(1 + number as u64),
             keys: Arc::clone(&keys),
             watchers_of_a_key: (args.clients / args.keys).max(1) as u64,
             base,
@@ -86,10 +86,10 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     }
     let used = load.measure(args).await?;
     while writers.join_next().await.is_some() {}
-    settled(|| events.under_way() == 0).await;
-    let lost = events.under_way();
+    settled(|| events.undelivered() == 0).await;
+    let lost = events.undelivered();
     end(readers).await;
-    Ok(Outcome {
+    Ok(BenchOutcome {
         tally: load.take(),
         used,
         figures: vec![
@@ -146,7 +146,7 @@ async fn read(
     mut stream: Streaming<WatchResponse>,
     _open: mpsc::UnboundedSender<WatchRequest>,
     base: Instant,
-    load: Arc<Load>,
+    load: Arc<ScenarioRun>,
     events: Arc<Events>,
 ) {
     loop {
@@ -176,22 +176,22 @@ async fn read(
     }
 }
 
-struct Writer {
+struct EventWriter {
     client: KvClient<Channel>,
-    random: Random,
+    random: SplitMix64,
     keys: Arc<Vec<String>>,
     watchers_of_a_key: u64,
     base: Instant,
-    load: Arc<Load>,
+    load: Arc<ScenarioRun>,
     events: Arc<Events>,
 }
 
-impl Writer {
+impl EventWriter {
     /// Writes the current time as the value until the load ends.
     async fn run(mut self, writers: u64, value_size: usize) {
-        let most = UNDER_WAY * writers * self.watchers_of_a_key;
-        while !self.load.is_over() {
-            if self.events.under_way() > most {
+        let most = UNDELIVERED_MAX * writers * self.watchers_of_a_key;
+        while !self.load.has_ended() {
+            if self.events.undelivered() > most {
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
                 continue;
             }

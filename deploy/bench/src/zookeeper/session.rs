@@ -7,9 +7,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::args::Args;
-use crate::error::Failure;
-use crate::keyspace::Pair;
-use crate::target::Connection;
+use crate::error::RequestFailure;
+use crate::keyspace::BenchPair;
+use crate::target::BenchConnection;
 use crate::workload::Request;
 
 /// The session timeout, which exceeds any pause between two phases.
@@ -39,8 +39,8 @@ pub(crate) struct Session {
     has_directory: bool,
 }
 
-impl Connection for Session {
-    async fn open(_: &Args, endpoint: &str) -> Result<Self, Failure> {
+impl BenchConnection for Session {
+    async fn open(_: &Args, endpoint: &str) -> Result<Self, RequestFailure> {
         let mut session = Session {
             address: endpoint.to_owned(),
             stream: None,
@@ -57,28 +57,28 @@ impl Connection for Session {
         None
     }
 
-    async fn execute(&mut self, request: &Request<'_>) -> Result<(), Failure> {
+    async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         let (request, value_size) = match request {
             Request::Put(pair) => (set_data(pair.key, pair.value.as_bytes()), 0),
             Request::Get(pair) => (wire::Request::GetData(read(pair.key)), pair.value.len()),
             // Option validation rejects batches: `multi` is one operation and cannot serve as a batch.
             Request::Lock(number) => return self.lock(*number).await,
             Request::Batch(_) | Request::Publish(..) => {
-                return Err(Failure::Refused("batches are for Caucus only".to_owned()));
+                return Err(RequestFailure::Refused("batches are for Caucus only".to_owned()));
             }
             Request::Txn(_) | Request::List(_) => {
-                return Err(Failure::Refused(
+                return Err(RequestFailure::Refused(
                     "transactions and listings require gRPC".to_owned(),
                 ));
             }
         };
         match self.call(&request).await?.succeeded()? {
             body if body.len() > value_size => Ok(()),
-            _ => Err(Failure::Refused("the znode is empty".to_owned())),
+            _ => Err(RequestFailure::Refused("the znode is empty".to_owned())),
         }
     }
 
-    async fn preload(&mut self, pair: Pair<'_>) -> Result<(), Failure> {
+    async fn preload(&mut self, pair: BenchPair<'_>) -> Result<(), RequestFailure> {
         match self.create(pair.key, pair.value.as_bytes()).await? {
             error if error == Code::NoNode.number() => {
                 let slashes = pair.key.match_indices('/').skip(1);
@@ -100,23 +100,23 @@ impl Connection for Session {
 }
 
 /// The fields of a reply that the benchmark uses.
-struct Reply {
+struct ReplySummary {
     error: i32,
     body: Bytes,
 }
 
-impl Reply {
+impl ReplySummary {
     /// Returns the body, unless the server refused the request.
-    fn succeeded(self) -> Result<Bytes, Failure> {
+    fn succeeded(self) -> Result<Bytes, RequestFailure> {
         match self.error {
             error if error == Code::Ok.number() => Ok(self.body),
-            error => Err(Failure::Refused(format!("ZooKeeper error {error}"))),
+            error => Err(RequestFailure::Refused(format!("ZooKeeper error {error}"))),
         }
     }
 }
 
 impl Session {
-    async fn connect(&mut self) -> Result<(), Failure> {
+    async fn connect(&mut self) -> Result<(), RequestFailure> {
         let mut stream = TcpStream::connect(&self.address).await?;
         stream.set_nodelay(true)?;
         stream.write_all(&greeting()).await?;
@@ -125,18 +125,18 @@ impl Session {
         let response = ConnectResponse::read(&mut Input::new(self.receive().await?));
         // A granted timeout of zero means that the server refused the session.
         match response.map_or(0, |response| response.timeout_ms) {
-            0 => Err(Failure::Broken("the session was refused".to_owned())),
+            0 => Err(RequestFailure::Broken("the session was refused".to_owned())),
             _ => Ok(()),
         }
     }
 
-    async fn create(&mut self, path: &str, value: &[u8]) -> Result<i32, Failure> {
+    async fn create(&mut self, path: &str, value: &[u8]) -> Result<i32, RequestFailure> {
         Ok(self.call(&create(path, value, PERSISTENT)).await?.error)
     }
 
     /// Acquires and releases a lock with ZooKeeper's recipe: each client creates a sequential znode under the lock's
     /// znode, and the lowest number holds the lock.
-    async fn lock(&mut self, number: usize) -> Result<(), Failure> {
+    async fn lock(&mut self, number: usize) -> Result<(), RequestFailure> {
         let directory = format!("/bench-lock-{number}");
         if !std::mem::replace(&mut self.has_directory, true) {
             let error = self.create(&directory, b"").await?;
@@ -145,12 +145,12 @@ impl Session {
         let request = create(&format!("{directory}/l-"), b"", EPHEMERAL_SEQUENTIAL);
         let body = self.call(&request).await?.succeeded()?;
         let path = String::read(&mut Input::new(body))
-            .map_err(|_| nonsense("the create reply has no path"))?;
+            .map_err(|_| unexpected("the create reply has no path"))?;
         let request = wire::Request::GetChildren(read(&directory));
         let body = self.call(&request).await?.succeeded()?;
         // The lock is uncontended, so the only child must be this client's.
         if i32::read(&mut Input::new(body)) != Ok(1) {
-            return Err(nonsense("another client contends for the lock"));
+            return Err(unexpected("another client contends for the lock"));
         }
         let request = wire::Request::Delete(wire::Versioned {
             path,
@@ -166,43 +166,43 @@ impl Session {
     }
 
     /// Sends a request and reads its reply.
-    async fn call(&mut self, request: &wire::Request) -> Result<Reply, Failure> {
+    async fn call(&mut self, request: &wire::Request) -> Result<ReplySummary, RequestFailure> {
         let xid = self.next_xid();
         encode(&mut self.outgoing, xid, request);
         let reply = self.exchange(xid).await;
-        if matches!(reply, Err(Failure::Broken(_))) {
+        if matches!(reply, Err(RequestFailure::Broken(_))) {
             self.stream = None;
         }
         reply
     }
 
-    async fn exchange(&mut self, xid: i32) -> Result<Reply, Failure> {
+    async fn exchange(&mut self, xid: i32) -> Result<ReplySummary, RequestFailure> {
         if self.stream.is_none() {
             self.connect().await?;
         }
         let Some(stream) = &mut self.stream else {
-            return Err(Failure::Broken("not connected".to_owned()));
+            return Err(RequestFailure::Broken("not connected".to_owned()));
         };
         stream.write_all(&self.outgoing).await?;
         let Some((header, body)) = split_reply(self.receive().await?) else {
-            return Err(Failure::Broken("the reply has no header".to_owned()));
+            return Err(RequestFailure::Broken("the reply has no header".to_owned()));
         };
         if header.xid != xid {
-            return Err(Failure::Broken(format!(
+            return Err(RequestFailure::Broken(format!(
                 "sent xid {xid}, but the reply has xid {}",
                 header.xid
             )));
         }
-        Ok(Reply {
+        Ok(ReplySummary {
             error: header.error,
             body,
         })
     }
 
     /// Reads until a whole frame is at the start of the buffer; removes it and returns its payload.
-    async fn receive(&mut self) -> Result<Bytes, Failure> {
+    async fn receive(&mut self) -> Result<Bytes, RequestFailure> {
         let Some(stream) = &mut self.stream else {
-            return Err(Failure::Broken("not connected".to_owned()));
+            return Err(RequestFailure::Broken("not connected".to_owned()));
         };
         loop {
             let length = self
@@ -215,7 +215,7 @@ impl Session {
             }
             self.incoming.reserve(READ_BYTES_MIN);
             if stream.read_buf(&mut self.incoming).await? == 0 {
-                return Err(Failure::Broken(
+                return Err(RequestFailure::Broken(
                     "the server closed the connection".to_owned(),
                 ));
             }
@@ -285,14 +285,14 @@ fn read(path: &str) -> wire::Read {
     }
 }
 
-fn nonsense(what: &str) -> Failure {
-    Failure::Refused(what.to_owned())
+fn unexpected(what: &str) -> RequestFailure {
+    RequestFailure::Refused(what.to_owned())
 }
 
-fn created(path: &str, error: i32) -> Result<(), Failure> {
+fn created(path: &str, error: i32) -> Result<(), RequestFailure> {
     match Code::of(error) {
         Some(Code::Ok | Code::NodeExists) => Ok(()),
-        _ => Err(Failure::Refused(format!(
+        _ => Err(RequestFailure::Refused(format!(
             "cannot create {path}: ZooKeeper error {error}"
         ))),
     }

@@ -2,30 +2,30 @@
 
 use std::path::Path;
 
-use caucus_backup::{Inventory, Name, Place};
+use caucus_backup::{Inventory, BackupName, Destination};
 
 use crate::fatal::Fatal;
 
 /// An open destination.
-pub(super) struct Existing {
-    pub(super) place: Place,
+pub(super) struct ExistingDestination {
+    pub(super) place: Destination,
     /// The backup that the address ends with, if it has the form `PLACE/BACKUP`.
     pub(super) backup: Option<String>,
 }
 
-impl Existing {
-    pub(super) fn open(address: &str) -> Result<Existing, Fatal> {
-        let (place, backup) = match Place::check(address)? {
+impl ExistingDestination {
+    pub(super) fn open(address: &str) -> Result<ExistingDestination, Fatal> {
+        let (place, backup) = match Destination::check(address)? {
             Some(folder) => split_folder(address, &folder)?,
             None => match address.trim_end_matches('/').rsplit_once('/') {
-                Some((above, name)) if Name::parse(name).is_some() => {
+                Some((above, name)) if BackupName::parse(name).is_some() => {
                     (above.to_owned(), Some(name.to_owned()))
                 }
                 _ => (address.to_owned(), None),
             },
         };
-        Ok(Existing {
-            place: Place::open(&place)?,
+        Ok(ExistingDestination {
+            place: Destination::open(&place)?,
             backup,
         })
     }
@@ -44,7 +44,7 @@ fn split_folder(address: &str, folder: &Path) -> Result<(String, Option<String>)
         ));
     }
     let name = path.file_name().and_then(|name| name.to_str());
-    let name = name.filter(|name| Name::parse(name).is_some());
+    let name = name.filter(|name| BackupName::parse(name).is_some());
     Ok(match (path.parent(), name) {
         (Some(above), Some(name)) if path.join("manifest.json").exists() => {
             (above.display().to_string(), Some(name.to_owned()))

@@ -5,16 +5,16 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_backup::Target;
+use caucus_backup::RestoreTarget;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 /// The time between two progress lines. A shorter restore prints none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A [`Target`] that counts and throttles the bytes written to another target.
+/// A [`RestoreTarget`] that counts and throttles the bytes written to another target.
 pub(super) struct Metered<'a> {
-    target: &'a dyn Target,
+    target: &'a dyn RestoreTarget,
     /// The bytes that the dry run has counted; `None` during the dry run.
     total: Option<u64>,
     bytes_per_second: Option<NonZeroU64>,
@@ -31,7 +31,7 @@ struct State {
 
 impl<'a> Metered<'a> {
     pub(super) fn new(
-        target: &'a dyn Target,
+        target: &'a dyn RestoreTarget,
         total: Option<u64>,
         bytes_per_second: Option<NonZeroU64>,
     ) -> Metered<'a> {
@@ -86,7 +86,7 @@ impl<'a> Metered<'a> {
     }
 }
 
-impl Target for Metered<'_> {
+impl RestoreTarget for Metered<'_> {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let bytes = entries.len() as u64;
@@ -112,13 +112,13 @@ impl Target for Metered<'_> {
 
 #[cfg(test)]
 mod tests {
-    use caucus_backup::Rehearsal;
+    use caucus_backup::DryRun;
 
     use super::*;
 
     #[test]
     fn requests_follow_the_rate_and_progress_follows_the_interval() {
-        let target = Rehearsal::default();
+        let target = DryRun::default();
         let metered = Metered::new(&target, Some(30_000_000), NonZeroU64::new(1000));
         let start = metered.state().next_start;
         let at = |seconds| start + Duration::from_secs(seconds);

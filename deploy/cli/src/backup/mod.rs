@@ -9,21 +9,21 @@ mod restore;
 
 use std::path::PathBuf;
 
-use caucus_backup::{Error, Manifest, Place, Wish};
+use caucus_backup::{Error, Manifest, Destination, BackupOptions};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use self::existing::{Existing, warn_of_unreadable};
+use self::existing::{ExistingDestination, warn_of_unreadable};
 use self::keys::KeyringArgs;
 pub use self::keys::read_key;
 pub use self::remote::Remote;
 pub use self::restoration::{Restoration, begin};
 pub use self::restore::RestoreArgs;
 pub(crate) use self::restore::restore;
-use crate::ask::AskArgs;
+use crate::client_args::ClientArgs;
 use crate::clock::unix_ms;
 use crate::fatal::Fatal;
-use crate::output::{Form, print_bytes};
+use crate::output::{OutputFormat, print_bytes};
 
 /// `caucus backup`.
 #[derive(Debug, Subcommand)]
@@ -43,7 +43,7 @@ pub enum Command {
         place: String,
         /// The output format.
         #[arg(short, long, value_enum, default_value = "table")]
-        output: Form,
+        output: OutputFormat,
     },
     /// Verify backups by reading them in full, and report the first corrupt one.
     Verify {
@@ -71,7 +71,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "FILE", env = "CAUCUS_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// `caucus backup delete`.
@@ -100,7 +100,7 @@ impl From<Error> for Fatal {
             error => error,
         };
         match cause {
-            Error::BadPlace { .. }
+            Error::InvalidDestination { .. }
             | Error::Open { .. }
             | Error::NoBackup(_)
             | Error::SeveralClusters(_)
@@ -120,7 +120,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Create(args) => create(args).await,
         Command::List { place, output } => {
-            let Existing { place, backup } = Existing::open(&place)?;
+            let ExistingDestination { place, backup } = ExistingDestination::open(&place)?;
             let inventory = place.list().await?;
             warn_of_unreadable(&inventory);
             match backup {
@@ -139,7 +139,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
 
 async fn create(args: CreateArgs) -> Result<(), Fatal> {
     let key = args.key_file.as_deref().map(read_key).transpose();
-    let wish = Wish {
+    let backup_options = BackupOptions {
         full: args.full,
         key: key.map_err(Fatal::setup)?,
         release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -148,14 +148,14 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
     let source = Remote::new(args.target.cluster.connect()?);
     if args.place == "-" {
         let out = std::io::BufWriter::new(std::io::stdout());
-        let made = caucus_backup::write_tar(out, &source, &wish).await?;
+        let made = caucus_backup::write_tar(out, &source, &backup_options).await?;
         eprintln!(
             "saved {} entries at revision {}",
             made.entries, made.revision
         );
         return Ok(());
     }
-    let made = caucus_backup::create(&Place::open(&args.place)?, &source, &wish).await?;
+    let made = caucus_backup::create(&Destination::open(&args.place)?, &source, &backup_options).await?;
     for warning in &made.warnings {
         eprintln!("warning: {warning}");
     }
@@ -166,7 +166,7 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
 }
 
 async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Result<(), Fatal> {
-    let Existing { place, backup } = Existing::open(place)?;
+    let ExistingDestination { place, backup } = ExistingDestination::open(place)?;
     let inventory = place.list().await?;
     names.extend(backup);
     if names.is_empty() {
@@ -188,7 +188,7 @@ async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Resu
 }
 
 async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
-    let Existing { place, backup } = Existing::open(&args.place)?;
+    let ExistingDestination { place, backup } = ExistingDestination::open(&args.place)?;
     if let Some(backup) = backup {
         return Err(Fatal::setup(format!(
             "{}: this is the backup {backup}; specify the destination that contains it",
@@ -220,8 +220,8 @@ async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
 }
 
 /// Prints backups. A table sorts its columns by name, but `cluster` comes last: scripts rely on the positions of the others.
-fn print(form: Form, backups: &[Manifest]) -> Result<(), Fatal> {
-    if form != Form::Table {
+fn print(form: OutputFormat, backups: &[Manifest]) -> Result<(), Fatal> {
+    if form != OutputFormat::Table {
         return form.print(&shown(backups));
     }
     let rows: Vec<Value> = backups.iter().map(columns).collect();

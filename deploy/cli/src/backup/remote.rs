@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_backup::{Ask as Wanted, Contents, Refused, Source, Target};
+use caucus_backup::{Ask as SourceRequest, Contents, SourceError, BackupSource, RestoreTarget};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyDataStream;
@@ -18,7 +18,7 @@ use crate::endpoints::{Ask, Endpoints, Error};
 use crate::kv::encoded;
 
 /// The idle timeout of a backup stream, after which the node counts as failed.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of leases in one keepalive request.
 const LEASES: usize = 10_000;
 /// The maximum number of attempts of a write. Retries cover the loss of a leader.
@@ -42,7 +42,7 @@ impl Remote {
         &self.endpoints
     }
 
-    async fn open(&self, wanted: Wanted) -> Result<Contents, Error> {
+    async fn open(&self, wanted: SourceRequest) -> Result<Contents, Error> {
         let mut path = "/v1/backup?".to_owned();
         for (name, revision) in [("revision", wanted.revision), ("after", wanted.after)] {
             if let Some(revision) = revision {
@@ -54,18 +54,18 @@ impl Remote {
         }
         let ask = Ask::new(Method::GET, path);
         let mut left = self.endpoints.len();
-        let answer = loop {
+        let response = loop {
             left -= 1;
             let index = self.endpoints.in_use();
             match self.endpoints.open(&ask).await {
                 Err(Error::NoAnswer { .. }) if left > 0 => self.endpoints.leave(index),
-                answer => break answer?,
+                response => break response?,
             }
         };
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         let text = |name| text(&head.headers, name).unwrap_or_default();
         let entries = futures::stream::unfold(BodyDataStream::new(body), |mut body| async {
-            match timeout(SILENCE_MAX, body.next()).await {
+            match timeout(IDLE_TIMEOUT, body.next()).await {
                 Ok(None) => None,
                 Ok(Some(Ok(some))) => Some((Ok(some), body)),
                 Ok(Some(Err(error))) => Some((Err(error.to_string()), body)),
@@ -83,7 +83,7 @@ impl Remote {
     }
 
     /// Sends a request, and retries after retryable errors up to the attempt limit.
-    async fn insist(&self, ask: &Ask) -> Result<Value, Error> {
+    async fn send_with_retry(&self, ask: &Ask) -> Result<Value, Error> {
         let mut attempt = 1;
         loop {
             match self.endpoints.send_for_json(ask).await {
@@ -91,7 +91,7 @@ impl Remote {
                     attempt += 1;
                     tokio::time::sleep(Duration::from_millis(500)).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
@@ -106,7 +106,7 @@ impl Remote {
             unsent: true,
         })?;
         let own = own.body(json!({ "ttl": ttl_s, "lease": format!("{id:x}") }).to_string());
-        let granted = match self.insist(&own.repeatable()).await {
+        let granted = match self.send_with_retry(&own.repeatable()).await {
             // The lease's client is still alive and uses it for other keys.
             Err(error) if error.code() == Some("lease_exists") => {
                 let new = json!({ "ttl": ttl_s }).to_string();
@@ -126,24 +126,24 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-impl Source for Remote {
-    fn read(&self, ask: Wanted) -> BoxFuture<'_, Result<Contents, Refused>> {
+impl BackupSource for Remote {
+    fn read(&self, ask: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
         let opened = self.open(ask);
         let refused = |error: Error| match error.code() {
-            Some("compacted") => Refused::Compacted,
-            _ => Refused::Other(error.to_string()),
+            Some("compacted") => SourceError::Compacted,
+            _ => SourceError::Other(error.to_string()),
         };
         async move { opened.await.map_err(refused) }.boxed()
     }
 }
 
-impl Target for Remote {
+impl RestoreTarget for Remote {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
         async move {
             let ask = Ask::new(Method::POST, "/v1/restore".to_owned());
             let ask = ask.header(CONTENT_TYPE, caucus_api::backup::MEDIA_TYPE);
             let ask = ask.map_err(|error| error.to_string())?.body(entries);
-            let done = self.insist(&ask.repeatable()).await;
+            let done = self.send_with_retry(&ask.repeatable()).await;
             done.map(drop).map_err(|error| error.to_string())
         }
         .boxed()
@@ -160,7 +160,7 @@ impl Target for Remote {
                 let some: Vec<String> = some.iter().map(|lease| format!("{lease:x}")).collect();
                 let ask = Ask::new(Method::POST, "/v1/leases/keepalive".to_owned());
                 let ask = ask.body(json!({ "leases": some }).to_string());
-                let done = self.insist(&ask.repeatable()).await;
+                let done = self.send_with_retry(&ask.repeatable()).await;
                 done.map_err(|error| error.to_string())?;
             }
             Ok(())

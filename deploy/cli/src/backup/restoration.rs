@@ -7,7 +7,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use caucus_backup::{Error, Rehearsal, Restored, Target, Where};
+use caucus_backup::{Error, DryRun, Restored, RestoreTarget, KeySelection};
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ pub struct Restoration<'a> {
     /// The name of the backup or file, for messages.
     pub source: &'a str,
     /// The keys to write.
-    pub wanted: Where,
+    pub wanted: KeySelection,
     /// The highest revision of the source, if the whole source is written.
     pub known: Option<u64>,
     /// The revision of the restored state.
@@ -45,10 +45,10 @@ impl Restoration<'_> {
     pub async fn run(
         &self,
         cluster: &Cluster,
-        write: impl AsyncFn(&Where, &dyn Target) -> Result<Restored, Error>,
+        write: impl AsyncFn(&KeySelection, &dyn RestoreTarget) -> Result<Restored, Error>,
     ) -> Result<Value, Fatal> {
         let endpoints = cluster.connect()?;
-        let rehearsal = Rehearsal::default();
+        let rehearsal = DryRun::default();
         let checking = Metered::new(&rehearsal, None, None);
         let planned = write(&self.wanted, &checking).await?;
         let (keys, bytes) = (rehearsal.keys(), checking.bytes());

@@ -2,14 +2,14 @@
 
 use std::num::NonZeroU64;
 
-use caucus_backup::{Chain, Inventory, When, Where};
+use caucus_backup::{Chain, Inventory, RestorePoint, KeySelection};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::existing::{Existing, warn_of_unreadable};
+use super::existing::{ExistingDestination, warn_of_unreadable};
 use super::keys::KeyringArgs;
 use super::restoration::Restoration;
-use crate::ask::AskArgs;
+use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 
 /// `caucus restore`.
@@ -53,13 +53,13 @@ pub struct RestoreArgs {
     #[command(flatten)]
     keys: KeyringArgs,
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 impl RestoreArgs {
-    fn when(&self) -> Result<When, Fatal> {
+    fn when(&self) -> Result<RestorePoint, Fatal> {
         let Some(text) = &self.to_time else {
-            return Ok(self.to_revision.map_or(When::Latest, When::Revision));
+            return Ok(self.to_revision.map_or(RestorePoint::Latest, RestorePoint::Revision));
         };
         let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
             Fatal::setup(format!(
@@ -69,14 +69,14 @@ impl RestoreArgs {
         // `backup list` shows whole seconds, so a time without a fraction covers the entire second.
         let rest_ms = if text.contains('.') { 0 } else { 999 };
         let time_ms = (time.unix_timestamp_nanos() / 1_000_000).max(0) as u64;
-        Ok(When::Time(time_ms + rest_ms))
+        Ok(RestorePoint::Time(time_ms + rest_ms))
     }
 
-    fn chain(&self, inventory: &Inventory, name: Option<&str>, when: When) -> Result<Chain, Fatal> {
+    fn chain(&self, inventory: &Inventory, name: Option<&str>, when: RestorePoint) -> Result<Chain, Fatal> {
         let Some(name) = name else {
             return Ok(inventory.chain(self.cluster_id.as_deref(), when)?);
         };
-        if when != When::Latest || self.cluster_id.is_some() {
+        if when != RestorePoint::Latest || self.cluster_id.is_some() {
             return Err(Fatal::setup(
                 "a backup's name cannot be combined with --cluster, --to-revision or --to-time",
             ));
@@ -88,7 +88,7 @@ impl RestoreArgs {
 /// Runs `caucus restore`.
 pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let when = args.when()?;
-    let Existing { place, backup } = Existing::open(&args.place)?;
+    let ExistingDestination { place, backup } = ExistingDestination::open(&args.place)?;
     let name = args.backup.as_deref().or(backup.as_deref());
     let inventory = place.list().await?;
     let chain = args.chain(&inventory, name, when)?;
@@ -97,7 +97,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let is_whole = args.prefix.is_empty() && args.to_prefix.is_none();
     let restoration = Restoration {
         source: &source,
-        wanted: Where {
+        wanted: KeySelection {
             prefix: args.prefix.clone().into(),
             to: args.to_prefix.clone().map(Into::into),
         },

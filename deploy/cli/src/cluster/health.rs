@@ -6,14 +6,14 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{LOOK_EVERY, get, table};
-use crate::ask::AskArgs;
+use super::{POLL_INTERVAL, get, table};
+use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
-use crate::output::{Form, print_bytes};
+use crate::output::{OutputFormat, print_bytes};
 
 /// Options that repeat a check until it passes.
 #[derive(Debug, clap::Args)]
-pub struct Wait {
+pub struct WaitArgs {
     /// Repeat the check until it passes.
     #[arg(long)]
     pub(super) wait: bool,
@@ -22,11 +22,11 @@ pub struct Wait {
     wait_timeout: Option<u32>,
 }
 
-impl Wait {
+impl WaitArgs {
     /// Polls `path`, and returns the first response that passes, or the last one when the wait ends.
     async fn poll(
         &self,
-        target: &AskArgs,
+        target: &ClientArgs,
         path: &str,
         passes: impl Fn(&Value) -> bool,
     ) -> Result<Value, Fatal> {
@@ -44,18 +44,18 @@ impl Wait {
             if !may_change || !self.wait || timeout.is_some_and(|t| begun.elapsed() >= t) {
                 return Ok(response?);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Runs `caucus cluster status`.
-pub(super) async fn status(target: &AskArgs, wait: &Wait) -> Result<(), Fatal> {
+pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), Fatal> {
     let is_healthy = |cluster: &Value| cluster["status"] == "healthy";
     let cluster = wait.poll(target, "/v1/cluster", is_healthy).await?;
     match target.output {
-        Form::Table => print_bytes(table::told(&cluster).as_bytes())?,
-        form @ (Form::Json | Form::Yaml) => {
+        OutputFormat::Table => print_bytes(table::status_text(&cluster).as_bytes())?,
+        form @ (OutputFormat::Json | OutputFormat::Yaml) => {
             let fields = ["status", "problems", "epoch"];
             let fields = fields.map(|name| (name.to_owned(), cluster[name].clone()));
             form.print(&Value::from_iter(fields))?;
@@ -65,12 +65,12 @@ pub(super) async fn status(target: &AskArgs, wait: &Wait) -> Result<(), Fatal> {
 }
 
 /// Runs `caucus node safe-to-stop`.
-pub(super) async fn safe_to_stop(node: u32, target: &AskArgs, wait: &Wait) -> Result<(), Fatal> {
+pub(super) async fn safe_to_stop(node: u32, target: &ClientArgs, wait: &WaitArgs) -> Result<(), Fatal> {
     let is_safe = |verdict: &Value| verdict["safe"] == true;
     let path = format!("/v1/nodes/{node}/safe-to-stop");
     let verdict = wait.poll(target, &path, is_safe).await?;
     match target.output {
-        Form::Table => {
+        OutputFormat::Table => {
             let not = if is_safe(&verdict) { "" } else { "not " };
             let mut text = format!("node {node} is {not}safe to stop\n");
             let reasons = verdict["reasons"].as_array().into_iter().flatten();
@@ -80,7 +80,7 @@ pub(super) async fn safe_to_stop(node: u32, target: &AskArgs, wait: &Wait) -> Re
             }
             print_bytes(text.as_bytes())?;
         }
-        form @ (Form::Json | Form::Yaml) => form.print(&verdict)?,
+        form @ (OutputFormat::Json | OutputFormat::Yaml) => form.print(&verdict)?,
     }
     exit_code(is_safe(&verdict))
 }

@@ -13,18 +13,18 @@ use clap::{Subcommand, ValueEnum};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::ask::AskArgs;
+use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::output::Form;
+use crate::output::OutputFormat;
 
-use self::health::Wait;
-use self::progress::Progress;
+use self::health::WaitArgs;
+use self::progress::MoveProgressBar;
 pub use self::ring::{Ring, Vnode};
 pub(crate) use self::ring::{ring, vnode};
 
 /// The polling interval while waiting for a long-running operation.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Options of `caucus cluster`.
 #[derive(Debug, clap::Args)]
@@ -36,11 +36,11 @@ pub struct Args {
 
     /// The wait options of `status`.
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 
     /// The cluster to connect to and the output format.
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// An action of `caucus cluster`.
@@ -56,14 +56,14 @@ pub enum Show {
 #[derive(Debug, Subcommand)]
 pub enum Node {
     /// List all nodes.
-    List(AskArgs),
+    List(ClientArgs),
     /// Show a node and its replicas.
     Show {
         /// The node ID.
         node: u32,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Check that every group keeps a quorum of up-to-date voters without a node; exit with 1 otherwise.
     SafeToStop {
@@ -71,16 +71,16 @@ pub enum Node {
         node: u32,
         /// The options for waiting.
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitArgs,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Move all replicas off a node. The node keeps serving clients and receives no new replicas.
     Drain {
         /// The node and the options of the change.
         #[command(flatten)]
-        change: Change,
+        change: NodeChangeArgs,
         /// Wait until the node has no replicas.
         #[arg(long)]
         wait: bool,
@@ -89,7 +89,7 @@ pub enum Node {
     Replace {
         /// The node and the options of the change.
         #[command(flatten)]
-        change: Change,
+        change: NodeChangeArgs,
         /// The ID of the node that receives the replicas.
         #[arg(long)]
         with: u32,
@@ -98,15 +98,15 @@ pub enum Node {
         wait: bool,
     },
     /// Allow a drained node to hold replicas again.
-    Undrain(Change),
+    Undrain(NodeChangeArgs),
     // A clap alias would not appear as a command in the help, where the release compatibility check looks for it.
     /// Alias of `undrain`.
-    Add(Change),
+    Add(NodeChangeArgs),
     /// Remove a node that has no replicas.
     Remove {
         /// The node and the options of the change.
         #[command(flatten)]
-        change: Change,
+        change: NodeChangeArgs,
         /// Treat the node as permanently lost, and rebuild its replicas on other nodes first.
         #[arg(long)]
         dead: bool,
@@ -118,25 +118,25 @@ pub enum Node {
 
 /// The node that a command changes.
 #[derive(Debug, clap::Args)]
-pub struct Change {
+pub struct NodeChangeArgs {
     /// The node ID.
     node: u32,
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// `caucus group`.
 #[derive(Debug, Subcommand)]
 pub enum Group {
     /// List all data groups.
-    List(AskArgs),
+    List(ClientArgs),
     /// Show a group, its replicas and the number of entries by which each lags behind the leader.
     Show {
         /// The group ID.
         group: u32,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Transfer the leadership of a group to another node.
     TransferLeader {
@@ -147,7 +147,7 @@ pub enum Group {
         to: Option<u32>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Move a replica of a group to another node.
     MoveReplica {
@@ -164,12 +164,12 @@ pub enum Group {
         wait: bool,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Add a replica to a group.
-    AddReplica(Replica),
+    AddReplica(ReplicaArgs),
     /// Remove a surplus replica from a group.
-    RemoveReplica(Replica),
+    RemoveReplica(ReplicaArgs),
     /// Add data groups. They receive their share of the ring from the existing groups.
     Add {
         /// The number of groups to add.
@@ -177,7 +177,7 @@ pub enum Group {
         count: u32,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Remove a group after moving its vnodes and their keys to other groups.
     Remove {
@@ -191,13 +191,13 @@ pub enum Group {
         wait: bool,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
 }
 
 /// The replica to add or remove.
 #[derive(Debug, clap::Args)]
-pub struct Replica {
+pub struct ReplicaArgs {
     /// The group ID; 0 for the placement group.
     group: u32,
     /// The node to add the replica to or remove it from.
@@ -207,7 +207,7 @@ pub struct Replica {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Runs `caucus cluster`.
@@ -220,7 +220,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         }),
         Some(Show::Upgrade) => {
             let ask = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
-            print_answer(&args.target, &ask.repeatable()).await
+            print_response(&args.target, &ask.repeatable()).await
         }
         None => print(args.target, "/v1/cluster".to_owned()).await,
     }
@@ -242,7 +242,7 @@ pub(crate) async fn node(command: Node) -> Result<(), Fatal> {
         Node::Replace { change, with, wait } => {
             let ask = change.ask(Method::POST, "/replace");
             let ask = ask.body(json!({ "with": with }).to_string());
-            print_answer(&change.target, &ask.repeatable()).await?;
+            print_response(&change.target, &ask.repeatable()).await?;
             if !wait {
                 return Ok(());
             }
@@ -263,13 +263,13 @@ pub(crate) async fn node(command: Node) -> Result<(), Fatal> {
     }
 }
 
-impl Change {
+impl NodeChangeArgs {
     fn ask(&self, method: Method, how: &str) -> Ask {
         Ask::new(method, format!("/v1/nodes/{}{how}", self.node))
     }
 
     async fn make(&self, method: Method, how: &str) -> Result<(), Fatal> {
-        print_answer(&self.target, &self.ask(method, how).repeatable()).await
+        print_response(&self.target, &self.ask(method, how).repeatable()).await
     }
 
     /// Waits until the node has no replicas or no longer exists.
@@ -289,12 +289,12 @@ impl Change {
 /// Polls `path` until `left` returns 0, and shows a progress bar labelled `what` on a terminal.
 async fn wait_for(
     what: &'static str,
-    target: &AskArgs,
+    target: &ClientArgs,
     path: &str,
     left: impl Fn(&Value) -> u64,
 ) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
-    let mut progress = Progress::of(what);
+    let mut progress = MoveProgressBar::of(what);
     loop {
         match endpoints.send_for_json(&get(path.to_owned())).await {
             Ok(shown) => match left(&shown) {
@@ -304,7 +304,7 @@ async fn wait_for(
             Err(error) if error.is_retryable() => {}
             Err(error) => return Err(error.into()),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -317,7 +317,7 @@ pub(crate) async fn group(command: Group) -> Result<(), Fatal> {
             let path = format!("/v1/groups/{group}/transfer-leader");
             let body = to.map_or_else(|| json!({}), |to| json!({ "to": to }));
             let ask = Ask::new(Method::POST, path).body(body.to_string());
-            print_answer(&target, &ask.repeatable()).await
+            print_response(&target, &ask.repeatable()).await
         }
         Group::MoveReplica {
             group,
@@ -332,7 +332,7 @@ pub(crate) async fn group(command: Group) -> Result<(), Fatal> {
         Group::Add { count, target } => {
             let ask = Ask::new(Method::POST, "/v1/groups".to_owned());
             // The request is not idempotent: a retry would add the groups twice.
-            print_answer(&target, &ask.body(json!({ "count": count }).to_string())).await
+            print_response(&target, &ask.body(json!({ "count": count }).to_string())).await
         }
         Group::Remove {
             group,
@@ -342,18 +342,18 @@ pub(crate) async fn group(command: Group) -> Result<(), Fatal> {
         } => {
             let how = if undo { "?undo" } else { "" };
             let ask = Ask::new(Method::DELETE, format!("/v1/groups/{group}{how}"));
-            print_answer(&target, &ask.repeatable()).await?;
+            print_response(&target, &ask.repeatable()).await?;
             match wait {
                 true => ring::emptied(&target, group).await,
                 false => Ok(()),
             }
         }
-        Group::AddReplica(asked) => asked.change("to").await,
-        Group::RemoveReplica(asked) => asked.change("from").await,
+        Group::AddReplica(request) => request.change("to").await,
+        Group::RemoveReplica(request) => request.change("from").await,
     }
 }
 
-impl Replica {
+impl ReplicaArgs {
     async fn change(&self, what: &str) -> Result<(), Fatal> {
         let wanted = Value::from_iter([(what.to_owned(), json!(self.on))]);
         change_replicas(&self.target, self.group, &wanted, self.wait).await
@@ -362,14 +362,14 @@ impl Replica {
 
 /// Changes the replicas of a group. `wanted` names the destination node (`to`), the source node (`from`), or both.
 async fn change_replicas(
-    target: &AskArgs,
+    target: &ClientArgs,
     group: u32,
     wanted: &Value,
     wait: bool,
 ) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{group}/move-replica");
     let ask = Ask::new(Method::POST, path).body(wanted.to_string());
-    print_answer(target, &ask.repeatable()).await?;
+    print_response(target, &ask.repeatable()).await?;
     if !wait {
         return Ok(());
     }
@@ -387,27 +387,27 @@ async fn change_replicas(
     wait_for("replicas", target, &format!("/v1/groups/{group}"), left).await
 }
 
-async fn print(target: AskArgs, path: String) -> Result<(), Fatal> {
-    print_answer(&target, &get(path)).await
+async fn print(target: ClientArgs, path: String) -> Result<(), Fatal> {
+    print_response(&target, &get(path)).await
 }
 
-async fn print_answer(target: &AskArgs, asked: &Ask) -> Result<(), Fatal> {
-    show(ask(target, asked).await?, target.output)
+async fn print_response(target: &ClientArgs, request: &Ask) -> Result<(), Fatal> {
+    show(ask(target, request).await?, target.output)
 }
 
-async fn ask(target: &AskArgs, asked: &Ask) -> Result<Value, Fatal> {
+async fn ask(target: &ClientArgs, request: &Ask) -> Result<Value, Fatal> {
     let endpoints = target.cluster.connect()?;
-    Ok(endpoints.send_for_json(asked).await?)
+    Ok(endpoints.send_for_json(request).await?)
 }
 
 fn get(path: String) -> Ask {
     Ask::new(Method::GET, path)
 }
 
-fn show(mut answer: Value, form: Form) -> Result<(), Fatal> {
+fn show(mut response: Value, form: OutputFormat) -> Result<(), Fatal> {
     match form {
-        Form::Table => table::shorten(&mut answer),
-        Form::Json | Form::Yaml => {}
+        OutputFormat::Table => table::shorten(&mut response),
+        OutputFormat::Json | OutputFormat::Yaml => {}
     }
-    form.print(&answer)
+    form.print(&response)
 }

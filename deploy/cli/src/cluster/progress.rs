@@ -3,15 +3,15 @@
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// A progress bar that appears at the first update. It is hidden if standard error is not a terminal.
-pub(super) struct Progress {
+pub(super) struct MoveProgressBar {
     what: &'static str,
     bar: Option<ProgressBar>,
 }
 
-impl Progress {
+impl MoveProgressBar {
     /// Creates a progress bar for items with this plural name, such as "replicas".
-    pub(super) fn of(what: &'static str) -> Progress {
-        Progress { what, bar: None }
+    pub(super) fn of(what: &'static str) -> MoveProgressBar {
+        MoveProgressBar { what, bar: None }
     }
 
     /// Updates the bar with the number of remaining items.
@@ -30,7 +30,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for MoveProgressBar {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn bar_counts_completed_items() {
-        let mut progress = Progress::of("replicas");
+        let mut progress = MoveProgressBar::of("replicas");
         for (left, expected) in [(3, (0, 3)), (1, (2, 3)), (4, (0, 4)), (2, (2, 4))] {
             progress.show(left);
             let bar = progress

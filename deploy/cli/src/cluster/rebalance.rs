@@ -7,18 +7,18 @@ use clap::ValueEnum;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{ask, get, print, print_answer, show, wait_for};
-use crate::ask::AskArgs;
+use super::{client_args, get, print, print_response, show, wait_for};
+use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::output::Form;
+use crate::output::OutputFormat;
 use crate::text;
 
 /// Options of `caucus rebalance`.
 #[derive(Debug, clap::Args)]
 pub struct Rebalance {
     #[arg(value_enum, default_value = "status")]
-    what: Balancing,
+    what: RebalanceAction,
     /// For `apply`: a file with the output of `caucus rebalance plan -o json`, or `-` for standard input. By default, a
     /// new plan is computed.
     plan: Option<PathBuf>,
@@ -29,12 +29,12 @@ pub struct Rebalance {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// An action of `caucus rebalance`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Balancing {
+pub enum RebalanceAction {
     /// Show the moves in progress.
     Status,
     /// Show the planned moves and what blocks them.
@@ -56,7 +56,7 @@ pub enum Balancing {
 pub struct Top {
     /// The unit to rank by load.
     #[arg(long, value_enum, default_value = "group")]
-    by: By,
+    by: TopUnit,
     /// The maximum number of rows.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -64,12 +64,12 @@ pub struct Top {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     every: Option<u64>,
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// The unit by which requests are aggregated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum By {
+pub enum TopUnit {
     /// Data groups.
     Group,
     /// Vnodes of the ring.
@@ -81,34 +81,34 @@ pub enum By {
 }
 
 /// Runs `caucus rebalance`.
-pub(crate) async fn rebalance(asked: Rebalance) -> Result<(), Fatal> {
-    let is_apply = asked.what == Balancing::Apply;
-    if !is_apply && (asked.plan.is_some() || asked.wait) {
+pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
+    let is_apply = args.what == RebalanceAction::Apply;
+    if !is_apply && (args.plan.is_some() || args.wait) {
         return Err(Fatal::setup(
             "a plan and --wait apply only to `caucus rebalance apply`",
         ));
     }
-    let verb = match asked.what {
-        Balancing::Status => return print(asked.target, "/v1/rebalance".to_owned()).await,
-        Balancing::Plan => return print(asked.target, "/v1/rebalance/plan".to_owned()).await,
-        Balancing::Explain => return print(asked.target, "/v1/rebalance/explain".to_owned()).await,
-        Balancing::Apply => return apply(&asked).await,
-        Balancing::Pause => "pause",
-        Balancing::Resume => "resume",
-        Balancing::Abort => "abort",
+    let verb = match args.what {
+        RebalanceAction::Status => return print(args.target, "/v1/rebalance".to_owned()).await,
+        RebalanceAction::Plan => return print(args.target, "/v1/rebalance/plan".to_owned()).await,
+        RebalanceAction::Explain => return print(args.target, "/v1/rebalance/explain".to_owned()).await,
+        RebalanceAction::Apply => return apply(&args).await,
+        RebalanceAction::Pause => "pause",
+        RebalanceAction::Resume => "resume",
+        RebalanceAction::Abort => "abort",
     };
     let ask = Ask::new(Method::POST, format!("/v1/rebalance/{verb}"));
-    print_answer(&asked.target, &ask.repeatable()).await
+    print_response(&args.target, &ask.repeatable()).await
 }
 
 /// Runs `caucus top`.
-pub(crate) async fn top(asked: Top) -> Result<(), Fatal> {
-    let by = asked.by.to_possible_value();
+pub(crate) async fn top(args: Top) -> Result<(), Fatal> {
+    let by = args.by.to_possible_value();
     let by = by.as_ref().map_or("group", |by| by.get_name());
-    let path = format!("/v1/top?by={by}&limit={}", asked.limit);
+    let path = format!("/v1/top?by={by}&limit={}", args.limit);
     loop {
-        print_answer(&asked.target, &get(path.clone())).await?;
-        let Some(seconds) = asked.every else {
+        print_response(&args.target, &get(path.clone())).await?;
+        let Some(seconds) = args.every else {
             return Ok(());
         };
         tokio::time::sleep(Duration::from_secs(seconds)).await;
@@ -116,28 +116,28 @@ pub(crate) async fn top(asked: Top) -> Result<(), Fatal> {
     }
 }
 
-async fn apply(asked: &Rebalance) -> Result<(), Fatal> {
-    let target = &asked.target;
+async fn apply(args: &Rebalance) -> Result<(), Fatal> {
+    let target = &args.target;
     let mut wanted = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
-    if let Some(file) = &asked.plan {
+    if let Some(file) = &args.plan {
         let mut plan = read(file)?;
-        if asked.undo {
+        if args.undo {
             let now = ask(target, &get("/v1/rebalance".to_owned())).await?;
             let vnodes = ask(target, &get("/v1/vnodes".to_owned())).await?;
             reverse(&mut plan, &now["epoch"], &vnodes);
         }
         wanted = wanted.body(plan.to_string());
     }
-    let answer = ask(target, &wanted).await?;
-    let epoch = answer["epoch"].as_u64();
-    show(answer, target.output)?;
-    if let (Some(file), false, Form::Table) = (&asked.plan, asked.undo, target.output) {
+    let response = ask(target, &wanted).await?;
+    let epoch = response["epoch"].as_u64();
+    show(response, target.output)?;
+    if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
         eprintln!(
             "to revert the plan, run `caucus rebalance apply {} --undo`",
             file.display()
         );
     }
-    match asked.wait {
+    match args.wait {
         true => {
             // The responding node may not have learned of the plan yet.
             let left = |shown: &Value| match shown["epoch"].as_u64() < epoch {

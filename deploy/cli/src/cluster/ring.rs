@@ -4,8 +4,8 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{print, print_answer, wait_for};
-use crate::ask::AskArgs;
+use super::{print, print_response, wait_for};
+use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
@@ -20,7 +20,7 @@ pub enum Vnode {
         group: Option<u32>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Move vnodes and their data from one group to another.
     Move {
@@ -35,7 +35,7 @@ pub enum Vnode {
         wait: bool,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
     /// Show a vnode.
     Show {
@@ -43,7 +43,7 @@ pub enum Vnode {
         vnode: u32,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
 }
 
@@ -57,7 +57,7 @@ pub enum Ring {
         key: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: AskArgs,
+        target: ClientArgs,
     },
 }
 
@@ -80,7 +80,7 @@ pub(crate) async fn vnode(command: Vnode) -> Result<(), Fatal> {
         } => {
             let ask = Ask::new(Method::POST, "/v1/vnodes/move".to_owned());
             let ask = ask.body(json!({ "vnodes": vnodes, "to": to }).to_string());
-            print_answer(&target, &ask.repeatable()).await?;
+            print_response(&target, &ask.repeatable()).await?;
             match wait {
                 true => moved(&target, &vnodes, to).await,
                 false => Ok(()),
@@ -100,7 +100,7 @@ pub(crate) async fn ring(Ring::Show { key, target }: Ring) -> Result<(), Fatal> 
 }
 
 /// Waits until a group is removed, which happens shortly after its last vnode has moved.
-pub(super) async fn emptied(target: &AskArgs, group: u32) -> Result<(), Fatal> {
+pub(super) async fn emptied(target: &ClientArgs, group: u32) -> Result<(), Fatal> {
     let left = |groups: &Value| {
         let mut groups = groups.as_array().into_iter().flatten();
         let found = groups.find(|known| known["group"] == json!(group));
@@ -110,7 +110,7 @@ pub(super) async fn emptied(target: &AskArgs, group: u32) -> Result<(), Fatal> {
 }
 
 /// Waits until the group `to` owns all of these vnodes.
-async fn moved(target: &AskArgs, vnodes: &[u32], to: u32) -> Result<(), Fatal> {
+async fn moved(target: &ClientArgs, vnodes: &[u32], to: u32) -> Result<(), Fatal> {
     let left = |there: &Value| {
         let there = there.as_array().into_iter().flatten();
         let there: Vec<u64> = there.filter_map(|one| one["vnode"].as_u64()).collect();

@@ -4,8 +4,8 @@ use clap::{Subcommand, ValueEnum};
 use hyper::Method;
 use serde_json::json;
 
-use super::{print, print_answer};
-use crate::ask::AskArgs;
+use super::{print, print_response};
+use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
@@ -14,7 +14,7 @@ use crate::kv::encoded;
 #[derive(Debug, Subcommand)]
 pub enum Route {
     /// List the routing rules. A key without a rule is routed by the first two segments of its directory.
-    List(AskArgs),
+    List(ClientArgs),
     /// Set the routing rule of a prefix. The change must not alter the routing of any existing key.
     #[command(after_help = "Examples:
   caucus route set /jobs/ key             spread the keys of a busy directory over all groups
@@ -31,7 +31,7 @@ pub enum Route {
         segments: Option<u32>,
         /// The options of the change.
         #[command(flatten)]
-        change: Change,
+        change: RouteChangeArgs,
     },
     /// Remove the routing rule of a prefix. The change must not alter the routing of any existing key.
     Remove {
@@ -39,18 +39,18 @@ pub enum Route {
         prefix: String,
         /// The options of the change.
         #[command(flatten)]
-        change: Change,
+        change: RouteChangeArgs,
     },
 }
 
 /// The options that `set` and `remove` share.
 #[derive(Debug, clap::Args)]
-pub struct Change {
+pub struct RouteChangeArgs {
     /// The version that the rules must have for the change to apply, as `list` shows it.
     #[arg(long)]
     if_version: Option<u64>,
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// The part of a key that is hashed.
@@ -90,7 +90,7 @@ pub(crate) async fn run(command: Route) -> Result<(), Fatal> {
     }
 }
 
-impl Change {
+impl RouteChangeArgs {
     async fn make(&self, method: Method, prefix: &str, body: Option<String>) -> Result<(), Fatal> {
         let version = self.if_version;
         let version = version.map_or_else(String::new, |version| format!("&if_version={version}"));
@@ -102,6 +102,6 @@ impl Change {
             Some(body) => ask.body(body),
             None => ask,
         };
-        print_answer(&self.target, &ask.repeatable()).await
+        print_response(&self.target, &ask.repeatable()).await
     }
 }

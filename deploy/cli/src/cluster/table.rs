@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// Formats the cluster's status and a paragraph for each problem.
-pub(super) fn told(cluster: &Value) -> String {
+pub(super) fn status_text(cluster: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("unknown").to_owned();
     let problems = cluster["problems"].as_array();
     let problems = problems.into_iter().flatten().map(|problem| {
@@ -19,10 +19,10 @@ pub(super) fn told(cluster: &Value) -> String {
 
 /// Shortens a response for a table: replicas become their node IDs, and roles become a list of the enabled ones. Values
 /// of an unexpected shape are left unchanged.
-pub(super) fn shorten(answer: &mut Value) {
-    match answer {
+pub(super) fn shorten(response: &mut Value) {
+    match response {
         Value::Array(items) => items.iter_mut().for_each(shorten_item),
-        _ if answer.get("groups").or(answer.get("steps")).is_some() => shorten_cluster(answer),
+        _ if response.get("groups").or(response.get("steps")).is_some() => shorten_cluster(response),
         _ => {}
     }
 }
@@ -117,9 +117,9 @@ mod tests {
         let problem = json!({"problem": "node 3 has been silent", "advice": "start it again"});
         let cluster = json!({"status": "degraded", "problems": [problem]});
         let expected = "degraded\n\nnode 3 has been silent\n  start it again\n";
-        assert_eq!(told(&cluster), expected);
+        assert_eq!(status_text(&cluster), expected);
         assert_eq!(
-            told(&json!({"status": "healthy", "problems": []})),
+            status_text(&json!({"status": "healthy", "problems": []})),
             "healthy\n"
         );
     }

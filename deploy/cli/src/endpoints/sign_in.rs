@@ -32,12 +32,12 @@ struct SignInOptions {
 /// The values of `--user` and `--password`, with their sources.
 #[derive(Clone, Default)]
 pub struct SignIn {
-    user: Option<(String, Source)>,
-    password: Option<(String, Source)>,
+    user: Option<(String, CredentialSource)>,
+    password: Option<(String, CredentialSource)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum CredentialSource {
     Environment,
     Url,
     CommandLine,
@@ -57,8 +57,8 @@ impl SignIn {
         let user = self.user.as_ref().filter(|(user, _)| !user.is_empty());
         let (name, inline, source) = match (user, url) {
             (None, None) => return Ok(None),
-            (None | Some((_, Source::Environment)), Some((name, password))) => {
-                (name, password, Source::Url)
+            (None | Some((_, CredentialSource::Environment)), Some((name, password))) => {
+                (name, password, CredentialSource::Url)
             }
             (Some((user, source)), _) => match user.split_once(':') {
                 Some((name, password)) => (name, Some(password), *source),
@@ -66,12 +66,12 @@ impl SignIn {
             },
         };
         let password = match (inline, &self.password) {
-            (Some(_), Some((_, Source::CommandLine))) if source == Source::CommandLine => {
+            (Some(_), Some((_, CredentialSource::CommandLine))) if source == CredentialSource::CommandLine => {
                 return Err(Fatal::setup(
                     "the password is given twice: use --user NAME:PASSWORD, or --user NAME with --password",
                 ));
             }
-            (_, Some((password, Source::CommandLine))) | (None, Some((password, _))) => {
+            (_, Some((password, CredentialSource::CommandLine))) | (None, Some((password, _))) => {
                 password.as_str()
             }
             (Some(password), _) => password,
@@ -98,9 +98,9 @@ impl FromArgMatches for SignIn {
             Some(ValueSource::EnvVariable) => {
                 // A secret that comes from a file usually ends with a newline.
                 let value = value.trim_end_matches(['\r', '\n']);
-                (!value.is_empty()).then(|| (value.to_owned(), Source::Environment))
+                (!value.is_empty()).then(|| (value.to_owned(), CredentialSource::Environment))
             }
-            _ => Some((value, Source::CommandLine)),
+            _ => Some((value, CredentialSource::CommandLine)),
         };
         let SignInOptions { user, password } = SignInOptions::from_arg_matches(matches)?;
         Ok(SignIn {

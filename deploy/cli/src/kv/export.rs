@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::encoded;
-use super::lines::{self, Page};
+use super::lines::{self, ExportPage};
 use crate::endpoints::{Ask, Cluster, Endpoints};
 use crate::fatal::Fatal;
 use crate::output::print_bytes;
@@ -41,7 +41,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let (mut count, mut leased) = (0, 0);
     while let Some(body) = pages.next(&endpoints).await? {
         let body = std::str::from_utf8(&body).map_err(not_a_listing)?;
-        let mut page: Page<'_> = serde_json::from_str(body).map_err(not_a_listing)?;
+        let mut page: ExportPage<'_> = serde_json::from_str(body).map_err(not_a_listing)?;
         // A lock is released when its holder's lease expires. Without the lease, an imported lock would be held
         // forever.
         page.items
@@ -66,11 +66,11 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 pub(super) struct Pages {
     base: String,
     left: Option<u64>,
-    next: Next,
+    next: NextPage,
 }
 
 #[derive(Debug)]
-enum Next {
+enum NextPage {
     First,
     At(String),
     End,
@@ -78,7 +78,7 @@ enum Next {
 
 /// The fields of a page that pagination needs. Items and prefixes both count toward the limit.
 #[derive(Deserialize)]
-struct Head {
+struct PageInfo {
     items: Vec<IgnoredAny>,
     #[serde(default)]
     prefixes: Vec<IgnoredAny>,
@@ -90,8 +90,8 @@ impl Pages {
     /// Starts a listing. `base` is the path and query without `limit` and `cursor`.
     pub(super) fn new(base: String, limit: Option<u64>) -> Pages {
         let next = match limit {
-            Some(0) => Next::End,
-            Some(_) | None => Next::First,
+            Some(0) => NextPage::End,
+            Some(_) | None => NextPage::First,
         };
         Pages {
             base,
@@ -104,17 +104,17 @@ impl Pages {
     pub(super) async fn next(&mut self, endpoints: &Endpoints) -> Result<Option<Bytes>, Fatal> {
         let limit = self.left.map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS));
         let path = match &self.next {
-            Next::First => format!("{}&limit={limit}", self.base),
-            Next::At(cursor) => format!("{}&limit={limit}&cursor={}", self.base, encoded(cursor)),
-            Next::End => return Ok(None),
+            NextPage::First => format!("{}&limit={limit}", self.base),
+            NextPage::At(cursor) => format!("{}&limit={limit}&cursor={}", self.base, encoded(cursor)),
+            NextPage::End => return Ok(None),
         };
         let body = endpoints.send(&Ask::new(Method::GET, path)).await?;
-        let page: Head = serde_json::from_slice(&body).map_err(not_a_listing)?;
+        let page: PageInfo = serde_json::from_slice(&body).map_err(not_a_listing)?;
         let length = (page.items.len() + page.prefixes.len()) as u64;
         self.left = self.left.map(|left| left.saturating_sub(length));
         self.next = match page.cursor {
-            Some(cursor) if self.left != Some(0) => Next::At(cursor),
-            Some(_) | None => Next::End,
+            Some(cursor) if self.left != Some(0) => NextPage::At(cursor),
+            Some(_) | None => NextPage::End,
         };
         Ok(Some(body))
     }

@@ -23,12 +23,12 @@ use tokio::fs::File;
 use tokio::io::{AsyncRead, BufReader};
 use tokio::task::JoinSet;
 
-use super::lines::{self, Line, Shape};
+use super::lines::{self, ImportLine, KeyRules};
 use crate::endpoints::Cluster;
 use crate::fatal::Fatal;
-use crate::output::Form;
+use crate::output::OutputFormat;
 use crate::text;
-use sender::{Outcome, Sender};
+use sender::{ChunkOutcome, Sender};
 
 /// The maximum size of a chunk's operations, far below the request size limit.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -73,18 +73,18 @@ pub struct Args {
 
     /// The format in which to also print the counts of written keys and failed lines.
     #[arg(short, long, value_enum)]
-    output: Option<Form>,
+    output: Option<OutputFormat>,
 }
 
 /// Imports all lines. Fails if any line failed.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let patience = Duration::from_secs(args.patience);
     let sender = Arc::new(Sender::new(args.cluster.connect()?, patience));
-    let shape = Shape {
+    let shape = KeyRules {
         key_field: args.key_field.clone(),
         prefix: args.prefix.clone(),
     };
-    let limits = Limits {
+    let limits = ImportLimits {
         keys: args.batch.into(),
         parallel: args.parallel.into(),
     };
@@ -119,7 +119,7 @@ fn bar(bytes: Option<u64>) -> ProgressBar {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Limits {
+struct ImportLimits {
     keys: usize,
     parallel: usize,
 }
@@ -127,14 +127,14 @@ struct Limits {
 /// A running import.
 struct Import {
     sender: Arc<Sender>,
-    shape: Shape,
-    limits: Limits,
+    shape: KeyRules,
+    limits: ImportLimits,
     bar: ProgressBar,
-    chunk: Vec<Line>,
+    chunk: Vec<ImportLine>,
     chunk_keys: HashSet<String>,
     chunk_bytes: usize,
-    under_way: HashSet<String>,
-    tasks: JoinSet<Outcome>,
+    in_flight: HashSet<String>,
+    tasks: JoinSet<ChunkOutcome>,
     /// Whether a line that is not empty has been read.
     has_begun: bool,
     written: u64,
@@ -144,7 +144,7 @@ struct Import {
 }
 
 impl Import {
-    fn new(sender: Arc<Sender>, shape: Shape, limits: Limits, bar: ProgressBar) -> Import {
+    fn new(sender: Arc<Sender>, shape: KeyRules, limits: ImportLimits, bar: ProgressBar) -> Import {
         Import {
             sender,
             shape,
@@ -153,7 +153,7 @@ impl Import {
             chunk: Vec::new(),
             chunk_keys: HashSet::new(),
             chunk_bytes: 0,
-            under_way: HashSet::new(),
+            in_flight: HashSet::new(),
             tasks: JoinSet::new(),
             has_begun: false,
             written: 0,
@@ -202,7 +202,7 @@ impl Import {
         if full {
             self.dispatch().await;
         }
-        while self.under_way.contains(&line.key) && self.absorb().await {}
+        while self.in_flight.contains(&line.key) && self.absorb().await {}
         self.chunk_bytes += line.operation.len();
         self.chunk_keys.insert(line.key.clone());
         self.chunk.push(line);
@@ -212,7 +212,7 @@ impl Import {
     async fn dispatch(&mut self) {
         while self.tasks.len() >= self.limits.parallel && self.absorb().await {}
         let chunk = std::mem::take(&mut self.chunk);
-        self.under_way.extend(self.chunk_keys.drain());
+        self.in_flight.extend(self.chunk_keys.drain());
         self.chunk_bytes = 0;
         if !chunk.is_empty() && self.gave_up.is_none() {
             let sender = Arc::clone(&self.sender);
@@ -227,7 +227,7 @@ impl Import {
         };
         let outcome = outcome.expect("a chunk's task does not panic");
         for key in &outcome.keys {
-            self.under_way.remove(key);
+            self.in_flight.remove(key);
         }
         self.written += outcome.written;
         self.retries += outcome.retries;

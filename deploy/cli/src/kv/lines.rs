@@ -27,7 +27,7 @@ use crate::json::one_line;
 
 /// The fields that a line and a `put` of `/v1/batch` have in common.
 #[derive(Debug, Default, Deserialize, Serialize)]
-pub(super) struct Item<'a> {
+pub(super) struct LineFields<'a> {
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key: Option<Cow<'a, str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -45,7 +45,7 @@ pub(super) struct Item<'a> {
     lease: Option<IgnoredAny>,
 }
 
-impl Item<'_> {
+impl LineFields<'_> {
     /// Whether the key is attached to a lease.
     pub(super) fn is_leased(&self) -> bool {
         self.lease.is_some()
@@ -65,7 +65,7 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawVa
 
 /// The options that derive a key from a line.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Shape {
+pub(super) struct KeyRules {
     /// The field of the value that is the key; `None` if the line has separate key and value fields.
     pub(super) key_field: Option<String>,
     /// The prefix to prepend to every key.
@@ -74,7 +74,7 @@ pub(super) struct Shape {
 
 /// A parsed line that is ready to be sent.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Line {
+pub(super) struct ImportLine {
     /// The line number, starting at 1.
     pub(super) number: u64,
     /// The identity of the key, for detecting duplicates.
@@ -84,14 +84,14 @@ pub(super) struct Line {
 }
 
 /// Parses a line.
-pub(super) fn parse(number: u64, text: &str, shape: &Shape) -> Result<Line, String> {
+pub(super) fn parse(number: u64, text: &str, shape: &KeyRules) -> Result<ImportLine, String> {
     let fields: HashMap<Cow<'_, str>, &RawValue> =
         serde_json::from_str(text).map_err(|error| no_object(text, &error))?;
     let item = match &shape.key_field {
-        Some(field) => Item {
+        Some(field) => LineFields {
             key: Some(own_key(&fields, field)?.into()),
             value: Some(serde_json::from_str(text).map_err(|error| error.to_string())?),
-            ..Item::default()
+            ..LineFields::default()
         },
         None => {
             if let Some(field) = fields.keys().find(|field| !FIELDS.contains(&&***field)) {
@@ -129,7 +129,7 @@ fn own_key(fields: &HashMap<Cow<'_, str>, &RawValue>, field: &str) -> Result<Str
     key.ok_or_else(|| format!("the field `{field}` is missing or not a string"))
 }
 
-fn line(number: u64, mut item: Item<'_>, prefix: &str) -> Result<Line, String> {
+fn line(number: u64, mut item: LineFields<'_>, prefix: &str) -> Result<ImportLine, String> {
     keep_one(&mut item)?;
     let key = match (&mut item.key, &mut item.key64) {
         (Some(key), None) => {
@@ -149,7 +149,7 @@ fn line(number: u64, mut item: Item<'_>, prefix: &str) -> Result<Line, String> {
         }
     };
     let put = serde_json::to_string(&item).map_err(|error| error.to_string())?;
-    Ok(Line {
+    Ok(ImportLine {
         number,
         key,
         operation: format!("{{\"put\":{put}}}"),
@@ -158,13 +158,13 @@ fn line(number: u64, mut item: Item<'_>, prefix: &str) -> Result<Line, String> {
 
 /// The fields of a listing page that export needs.
 #[derive(Debug, Deserialize)]
-pub(super) struct Page<'a> {
+pub(super) struct ExportPage<'a> {
     #[serde(borrow)]
-    pub(super) items: Vec<Item<'a>>,
+    pub(super) items: Vec<LineFields<'a>>,
 }
 
 /// Formats one item of a listing as a line. `body` is the text of the page.
-pub(super) fn to_line(item: &mut Item<'_>, body: &str) -> String {
+pub(super) fn to_line(item: &mut LineFields<'_>, body: &str) -> String {
     if let Some(value) = item.value.map(RawValue::get) {
         let whole = with_edges(value, body);
         if whole.len() > value.len() || value.contains(['\n', '\r']) {
@@ -187,7 +187,7 @@ fn with_edges<'a>(value: &str, body: &'a str) -> &'a str {
 
 /// Chooses between `value` and `value64`. The bytes win if they are the same JSON in another layout; otherwise the JSON
 /// has been edited and wins.
-fn keep_one(item: &mut Item<'_>) -> Result<(), String> {
+fn keep_one(item: &mut LineFields<'_>) -> Result<(), String> {
     let (Some(value), Some(value64)) = (item.value, &item.value64) else {
         return match item.value.is_some() || item.value64.is_some() {
             true => Ok(()),
@@ -209,21 +209,21 @@ mod tests {
 
     #[test]
     fn line_with_key_and_value_is_parsed() {
-        let shape = Shape {
+        let shape = KeyRules {
             prefix: "/p".to_owned(),
-            ..Shape::default()
+            ..KeyRules::default()
         };
         let line = parse(3, "{\"value\": [1.50, 1e400], \"key\": \"/a\"}", &shape).unwrap();
         assert_eq!((line.number, line.key.as_str()), (3, "/p/a"));
         let operation = "{\"put\":{\"key\":\"/p/a\",\"value\":[1.50, 1e400]}}";
         assert_eq!(line.operation, operation);
-        let null = parse(1, "{\"key\":\"a\",\"value\":null}", &Shape::default()).unwrap();
+        let null = parse(1, "{\"key\":\"a\",\"value\":null}", &KeyRules::default()).unwrap();
         assert_eq!(null.operation, "{\"put\":{\"key\":\"a\",\"value\":null}}");
     }
 
     #[test]
     fn key_field_makes_the_line_the_value() {
-        let shape = Shape {
+        let shape = KeyRules {
             key_field: Some("id".to_owned()),
             prefix: "/x/".to_owned(),
         };
@@ -244,7 +244,7 @@ mod tests {
             ("{\"key\":\"a\"}", "`value64`"),
             ("{\"key\":\"a\",\"valeu\":1}", "`valeu`"),
         ] {
-            let error = parse(1, text, &Shape::default()).unwrap_err();
+            let error = parse(1, text, &KeyRules::default()).unwrap_err();
             assert!(error.contains(word), "{text}: {error}");
         }
     }
@@ -253,11 +253,11 @@ mod tests {
     fn import_reads_the_lines_that_export_writes() {
         let body = "{\"items\":[{\"key\":\"/a\",\"value\":\"t\",\"content_type\":\"text/plain\",\
                     \"revision\":9,\"version\":2}],\"prefixes\":[],\"revision\":9}";
-        let mut page: Page<'_> = serde_json::from_str(body).unwrap();
+        let mut page: ExportPage<'_> = serde_json::from_str(body).unwrap();
         let text = to_line(&mut page.items[0], body);
         let put = "{\"key\":\"/a\",\"value\":\"t\",\"content_type\":\"text/plain\"}";
         assert_eq!(text, format!("{put}\n"));
-        let line = parse(1, &text, &Shape::default()).unwrap();
+        let line = parse(1, &text, &KeyRules::default()).unwrap();
         assert_eq!(line.operation, format!("{{\"put\":{put}}}"));
     }
 
@@ -267,14 +267,14 @@ mod tests {
         let body = format!(
             "{{\"items\":[{{\"key\":\"a\",\"value\":{value},\"content_type\":\"application/json\"}}]}}"
         );
-        let mut page: Page<'_> = serde_json::from_str(&body).unwrap();
+        let mut page: ExportPage<'_> = serde_json::from_str(&body).unwrap();
         let text = to_line(&mut page.items[0], &body);
         let value64 = STANDARD.encode(value);
         let written = format!(
             "{{\"key\":\"a\",\"value\":{{ \"n\": 1.10 }},\"value64\":\"{value64}\",\"content_type\":\"application/json\"}}\n"
         );
         assert_eq!(text, written);
-        let sent = |text: &str| parse(1, text.trim(), &Shape::default()).unwrap().operation;
+        let sent = |text: &str| parse(1, text.trim(), &KeyRules::default()).unwrap().operation;
         let put = written.replace("\"value\":{ \"n\": 1.10 },", "");
         assert_eq!(sent(&text), format!("{{\"put\":{}}}", put.trim()));
         // The export has been edited.
@@ -285,9 +285,9 @@ mod tests {
 
     #[test]
     fn base64_keys_are_decoded_and_prefixed() {
-        let shape = Shape {
+        let shape = KeyRules {
             prefix: "/p".to_owned(),
-            ..Shape::default()
+            ..KeyRules::default()
         };
         let text = parse(1, "{\"key64\":\"L2E=\",\"value\":1}", &shape).unwrap();
         assert_eq!(text.key, "/p/a");

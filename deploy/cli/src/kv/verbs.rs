@@ -8,11 +8,11 @@ use hyper::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
 use serde_json::value::RawValue;
 
 use super::{encoded, key_path};
-use crate::ask::AskArgs;
+use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
-use crate::json::{Object, Shape};
-use crate::output::{Form, print_bytes};
+use crate::json::{Object, JsonShape};
+use crate::output::{OutputFormat, print_bytes};
 use crate::text::read_bytes;
 
 /// Options of `caucus kv put`.
@@ -45,7 +45,7 @@ pub struct PutArgs {
     if_absent: bool,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Sets a key.
@@ -93,7 +93,7 @@ pub struct GetArgs {
 
     /// The format in which to print the key, value, revisions and media type instead of the raw value.
     #[arg(short, long, value_enum)]
-    output: Option<Form>,
+    output: Option<OutputFormat>,
 }
 
 /// Prints the raw value or the whole response.
@@ -128,7 +128,7 @@ pub struct DelArgs {
     if_match: Option<u64>,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Deletes a key.
@@ -156,7 +156,7 @@ pub struct HistoryArgs {
     below: Option<u64>,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Prints the history of a key.
@@ -181,7 +181,7 @@ pub struct IncrementArgs {
     by: i64,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Increments an integer value.
@@ -203,7 +203,7 @@ pub struct AppendArgs {
     tail: String,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Appends to a value.
@@ -246,7 +246,7 @@ pub struct ListArgs {
     delimiter: Option<String>,
 
     #[command(flatten)]
-    target: AskArgs,
+    target: ClientArgs,
 }
 
 /// Reads all pages and prints them as one response.
@@ -265,7 +265,7 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
     if args.global {
         base.push_str("&consistency=global");
     }
-    let mut whole = Whole::default();
+    let mut whole = MergedPages::default();
     let mut pages = super::export::Pages::new(base, args.limit);
     while let Some(page) = pages.next(&endpoints).await? {
         whole.add(serde_json::from_slice(&page).map_err(Fatal::failed)?);
@@ -275,30 +275,30 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
 
 /// Merges pages into one response: lists are concatenated, and other fields keep their first value.
 #[derive(Default)]
-struct Whole(Vec<(String, Part)>);
+struct MergedPages(Vec<(String, MergedField)>);
 
-enum Part {
+enum MergedField {
     List(Vec<Box<RawValue>>),
     Plain(Box<RawValue>),
 }
 
-impl Whole {
+impl MergedPages {
     fn add(&mut self, page: &RawValue) {
-        let Shape::Object(fields) = Shape::of(page) else {
+        let JsonShape::Object(fields) = JsonShape::of(page) else {
             return;
         };
         for (name, value) in fields.into_iter().filter(|(name, _)| name != "cursor") {
             let there = self.0.iter_mut().find(|(other, _)| *other == name);
-            let mut part = match Shape::of(value) {
-                Shape::Array(items) => {
-                    Part::List(items.into_iter().map(RawValue::to_owned).collect())
+            let mut part = match JsonShape::of(value) {
+                JsonShape::Array(items) => {
+                    MergedField::List(items.into_iter().map(RawValue::to_owned).collect())
                 }
-                Shape::Object(_) | Shape::Text(_) | Shape::Plain(_) => {
-                    Part::Plain(value.to_owned())
+                JsonShape::Object(_) | JsonShape::Text(_) | JsonShape::Plain(_) => {
+                    MergedField::Plain(value.to_owned())
                 }
             };
             match (there, &mut part) {
-                (Some((_, Part::List(there))), Part::List(more)) => there.append(more),
+                (Some((_, MergedField::List(there))), MergedField::List(more)) => there.append(more),
                 (Some(_), _) => {}
                 (None, _) => self.0.push((name, part)),
             }
@@ -310,8 +310,8 @@ impl Whole {
             .0
             .iter()
             .fold(Object::default(), |object, (name, part)| match part {
-                Part::List(items) => object.with(name, items),
-                Part::Plain(value) => object.with(name, value),
+                MergedField::List(items) => object.with(name, items),
+                MergedField::Plain(value) => object.with(name, value),
             });
         (!self.0.is_empty()).then(|| object.end())
     }
@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn pages_are_merged() {
-        let mut whole = Whole::default();
+        let mut whole = MergedPages::default();
         for page in [
             r#"{"items":[{"v":1.10}],"prefixes":["a"],"revision":5,"cursor":"x"}"#,
             r#"{"items":[2,12e5],"prefixes":[],"revision":5}"#,

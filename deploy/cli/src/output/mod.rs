@@ -14,7 +14,7 @@ pub(crate) use table::cell;
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Form {
+pub enum OutputFormat {
     /// A human-readable table.
     Table,
     /// JSON, as the API returns it.
@@ -23,32 +23,32 @@ pub enum Form {
     Yaml,
 }
 
-impl Form {
+impl OutputFormat {
     /// Prints a response, or nothing if it is null.
-    pub fn print(self, answer: &(impl Serialize + ?Sized)) -> Result<(), Fatal> {
-        let answer = serde_json::value::to_raw_value(answer).map_err(Fatal::failed)?;
-        match answer.get() {
+    pub fn print(self, response: &(impl Serialize + ?Sized)) -> Result<(), Fatal> {
+        let response = serde_json::value::to_raw_value(response).map_err(Fatal::failed)?;
+        match response.get() {
             "null" => Ok(()),
-            _ => print_bytes(self.text(&answer).as_bytes()),
+            _ => print_bytes(self.text(&response).as_bytes()),
         }
     }
 
     /// Formats a response.
-    pub fn text(self, answer: &RawValue) -> String {
+    pub fn text(self, response: &RawValue) -> String {
         match self {
-            Form::Table => table::text(answer),
-            Form::Json => json::laid_out(answer) + "\n",
-            Form::Yaml => yaml::text(answer),
+            OutputFormat::Table => table::text(response),
+            OutputFormat::Json => json::laid_out(response) + "\n",
+            OutputFormat::Yaml => yaml::text(response),
         }
     }
 
     /// Formats one message of a stream with its separator: a line of JSON, a YAML document, or a table followed by an
     /// empty line.
-    pub(crate) fn message(self, answer: &RawValue) -> String {
+    pub(crate) fn message(self, response: &RawValue) -> String {
         match self {
-            Form::Table => table::text(answer) + "\n",
-            Form::Json => json::one_line(answer.get()).into_owned() + "\n",
-            Form::Yaml => format!("---\n{}", yaml::text(answer)),
+            OutputFormat::Table => table::text(response) + "\n",
+            OutputFormat::Json => json::one_line(response.get()).into_owned() + "\n",
+            OutputFormat::Yaml => format!("---\n{}", yaml::text(response)),
         }
     }
 }

@@ -4,24 +4,24 @@ use std::fmt::Write as _;
 
 use serde_json::value::RawValue;
 
-use crate::json::{Shape, field, one_line, visible};
+use crate::json::{JsonShape, field, one_line, visible};
 
 /// The fields of one object.
-type Fields<'a> = [(String, &'a RawValue)];
+type FieldSlice<'a> = [(String, &'a RawValue)];
 
 /// Formats a response: first the plain fields, one per line, and then each list of objects as a named table.
-pub(super) fn text(answer: &RawValue) -> String {
-    match Shape::of(answer) {
-        Shape::Object(mut fields) => {
+pub(super) fn text(response: &RawValue) -> String {
+    match JsonShape::of(response) {
+        JsonShape::Object(mut fields) => {
             fields.sort_by(|(a, _), (b, _)| a.cmp(b));
             object(&fields)
         }
-        Shape::Array(rows) => rows_of(&rows),
-        Shape::Text(_) | Shape::Plain(_) => format!("{}\n", cell(answer)),
+        JsonShape::Array(rows) => rows_of(&rows),
+        JsonShape::Text(_) | JsonShape::Plain(_) => format!("{}\n", cell(response)),
     }
 }
 
-fn object(fields: &Fields<'_>) -> String {
+fn object(fields: &FieldSlice<'_>) -> String {
     let (lists, plain): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| is_list(value));
     let width = plain.iter().map(|(name, _)| name.chars().count()).max();
     let width = width.unwrap_or(0);
@@ -30,7 +30,7 @@ fn object(fields: &Fields<'_>) -> String {
         let _ = writeln!(text, "{:width$}  {}", visible(name), cell(value));
     }
     for (name, value) in lists {
-        if let Shape::Array(rows) = Shape::of(value) {
+        if let JsonShape::Array(rows) = JsonShape::of(value) {
             let _ = write!(text, "\n{}\n{}", visible(name), rows_of(&rows));
         }
     }
@@ -39,16 +39,16 @@ fn object(fields: &Fields<'_>) -> String {
 
 fn is_list(value: &RawValue) -> bool {
     let is_object = |row: &&RawValue| row.get().starts_with('{');
-    match Shape::of(value) {
-        Shape::Array(rows) => !rows.is_empty() && rows.iter().all(is_object),
-        Shape::Object(_) | Shape::Text(_) | Shape::Plain(_) => false,
+    match JsonShape::of(value) {
+        JsonShape::Array(rows) => !rows.is_empty() && rows.iter().all(is_object),
+        JsonShape::Object(_) | JsonShape::Text(_) | JsonShape::Plain(_) => false,
     }
 }
 
 fn rows_of(rows: &[&RawValue]) -> String {
-    let objects = rows.iter().map(|row| match Shape::of(row) {
-        Shape::Object(fields) => Some(fields),
-        Shape::Array(_) | Shape::Text(_) | Shape::Plain(_) => None,
+    let objects = rows.iter().map(|row| match JsonShape::of(row) {
+        JsonShape::Object(fields) => Some(fields),
+        JsonShape::Array(_) | JsonShape::Text(_) | JsonShape::Plain(_) => None,
     });
     let objects = objects.collect::<Option<Vec<_>>>().unwrap_or_default();
     let mut names: Vec<&str> = Vec::new();
@@ -95,14 +95,14 @@ fn aligned(lines: &[Vec<String>]) -> String {
 
 /// Formats a value on one line. Control characters stay escaped, so that a value cannot move the terminal's cursor.
 pub(crate) fn cell(value: &RawValue) -> String {
-    match Shape::of(value) {
-        Shape::Plain("null") => String::new(),
-        Shape::Text(text) if !text.chars().any(char::is_control) => text,
-        Shape::Array(items) if items.iter().all(|item| !item.get().starts_with(['[', '{'])) => {
+    match JsonShape::of(value) {
+        JsonShape::Plain("null") => String::new(),
+        JsonShape::Text(text) if !text.chars().any(char::is_control) => text,
+        JsonShape::Array(items) if items.iter().all(|item| !item.get().starts_with(['[', '{'])) => {
             let cells: Vec<String> = items.iter().map(|item| cell(item)).collect();
             cells.join(",")
         }
-        Shape::Array(_) | Shape::Object(_) | Shape::Text(_) | Shape::Plain(_) => {
+        JsonShape::Array(_) | JsonShape::Object(_) | JsonShape::Text(_) | JsonShape::Plain(_) => {
             visible(&one_line(value.get())).into_owned()
         }
     }
@@ -119,10 +119,10 @@ mod tests {
 
     #[test]
     fn plain_fields_come_before_lists() {
-        let answer = r#"{"nodes":[{"id":1,"address":"a:1","roles":["router","shard"]},
+        let response = r#"{"nodes":[{"id":1,"address":"a:1","roles":["router","shard"]},
             {"id":12,"address":"b:1","lag":3}],"name":"dev","epoch":7}"#;
         assert_eq!(
-            table(answer),
+            table(response),
             "epoch  7\n\
              name   dev\n\
              \n\

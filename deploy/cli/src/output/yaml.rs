@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use crate::json::{LEVELS_MAX, Shape, one_line};
+use crate::json::{LEVELS_MAX, JsonShape, one_line};
 
 /// Formats a value as a YAML document.
-pub(super) fn text(answer: &RawValue) -> String {
+pub(super) fn text(response: &RawValue) -> String {
     let mut out = String::new();
-    block(&mut out, answer, 0, 0);
+    block(&mut out, response, 0, 0);
     out
 }
 
 /// Writes a value whose first line is already started at column `indent`.
 fn block(out: &mut String, value: &RawValue, indent: usize, level: usize) {
-    let shape = Shape::of(value);
+    let shape = JsonShape::of(value);
     if shape.is_leaf() || level == LEVELS_MAX {
         leaf(out, value, shape, indent);
         return;
     }
     let start = " ".repeat(indent);
     match shape {
-        Shape::Object(fields) => {
+        JsonShape::Object(fields) => {
             for (number, (name, value)) in fields.iter().enumerate() {
                 if number > 0 {
                     out.push_str(&start);
@@ -33,7 +33,7 @@ fn block(out: &mut String, value: &RawValue, indent: usize, level: usize) {
                 below(out, value, indent, level + 1);
             }
         }
-        Shape::Array(items) => {
+        JsonShape::Array(items) => {
             for (number, item) in items.iter().enumerate() {
                 if number > 0 {
                     out.push_str(&start);
@@ -43,13 +43,13 @@ fn block(out: &mut String, value: &RawValue, indent: usize, level: usize) {
             }
         }
         // Scalars were handled as leaves above.
-        Shape::Text(_) | Shape::Plain(_) => {}
+        JsonShape::Text(_) | JsonShape::Plain(_) => {}
     }
 }
 
 /// Writes the value of a field after its name.
 fn below(out: &mut String, value: &RawValue, indent: usize, level: usize) {
-    let shape = Shape::of(value);
+    let shape = JsonShape::of(value);
     if shape.is_leaf() || level == LEVELS_MAX {
         out.push(' ');
         leaf(out, value, shape, indent);
@@ -57,8 +57,8 @@ fn below(out: &mut String, value: &RawValue, indent: usize, level: usize) {
     }
     let indent = match shape {
         // The dashes of a list are aligned with the field name.
-        Shape::Array(_) => indent,
-        Shape::Object(_) | Shape::Text(_) | Shape::Plain(_) => indent + 2,
+        JsonShape::Array(_) => indent,
+        JsonShape::Object(_) | JsonShape::Text(_) | JsonShape::Plain(_) => indent + 2,
     };
     out.push('\n');
     out.push_str(&" ".repeat(indent));
@@ -66,8 +66,8 @@ fn below(out: &mut String, value: &RawValue, indent: usize, level: usize) {
 }
 
 /// Writes a leaf value, which ends the line. A multi-line string adds further lines.
-fn leaf(out: &mut String, value: &RawValue, shape: Shape<'_>, indent: usize) {
-    let Shape::Text(text) = shape else {
+fn leaf(out: &mut String, value: &RawValue, shape: JsonShape<'_>, indent: usize) {
+    let JsonShape::Text(text) = shape else {
         // Single-line JSON is valid YAML.
         out.push_str(&one_line(value.get()));
         out.push('\n');

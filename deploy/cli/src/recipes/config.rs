@@ -7,7 +7,7 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::value::RawValue;
 
-use super::request::{Query, Request, Target};
+use super::request::{Query, Request, RecipeArgs};
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::json::json_of;
@@ -26,7 +26,7 @@ pub enum Command {
         version: Option<u64>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Publish a value.
     #[command(after_help = "\
@@ -49,10 +49,10 @@ Examples:
         content_type: String,
         /// The author, comment and precondition.
         #[command(flatten)]
-        by: By,
+        by: ChangeAuthorArgs,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Delete a value. Its versions are retained.
     Delete {
@@ -60,10 +60,10 @@ Examples:
         path: String,
         /// The author, comment and precondition.
         #[command(flatten)]
-        by: By,
+        by: ChangeAuthorArgs,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// List all values below a path.
     List {
@@ -77,7 +77,7 @@ Examples:
         after: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Show the versions of a value, newest first.
     History {
@@ -88,7 +88,7 @@ Examples:
         limit: Option<u64>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Show the differences between two versions.
     #[command(after_help = "Example:\n  caucus config diff app/limits 3 4")]
@@ -101,7 +101,7 @@ Examples:
         to: u64,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Roll back a value by republishing an earlier version.
     #[command(
@@ -114,10 +114,10 @@ Examples:
         version: u64,
         /// The author, comment and precondition.
         #[command(flatten)]
-        by: By,
+        by: ChangeAuthorArgs,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Publish several changes atomically.
     #[command(after_help = "\
@@ -129,7 +129,7 @@ Example:
         file: PathBuf,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Show the result of merging layers. Later layers override earlier ones.
     #[command(after_help = "Example:\n  caucus config effective app/default app/europe app/host-7")]
@@ -139,7 +139,7 @@ Example:
         layers: Vec<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Watch a value, or all values below a path: print the current state and then each change.
     Watch {
@@ -147,13 +147,13 @@ Example:
         path: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
 }
 
 /// The author, comment and precondition of a change.
 #[derive(Debug, clap::Args)]
-pub struct By {
+pub struct ChangeAuthorArgs {
     /// The author of the change.
     #[arg(long, env = "USER", default_value = "")]
     author: String,
@@ -165,7 +165,7 @@ pub struct By {
     if_version: Option<u64>,
 }
 
-impl By {
+impl ChangeAuthorArgs {
     fn add(&self, query: Query) -> Query {
         let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         query
@@ -222,7 +222,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
             let request = Request::new(Method::POST, "/v1/config".to_owned());
             target.change(request.with(body)).await
         }
-        other => look(other).await,
+        other => run_read_only(other).await,
     }
 }
 
@@ -247,7 +247,7 @@ fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
 }
 
 /// Runs a read-only command.
-async fn look(command: Command) -> Result<(), Fatal> {
+async fn run_read_only(command: Command) -> Result<(), Fatal> {
     let (path, target) = match command {
         Command::Get {
             path,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use caucus_sdk::{Leadership, encoded};
 
-use super::held::{Ended, Held, acquire};
-use super::request::{Request, Target};
+use super::held::{HoldEnd, HeldResource, acquire};
+use super::request::{Request, RecipeArgs};
 use crate::fatal::Fatal;
 use crate::json::value_of;
 
@@ -44,7 +44,7 @@ pub struct Args {
     observe: bool,
 
     #[command(flatten)]
-    target: Target,
+    target: RecipeArgs,
 }
 
 /// Runs `caucus elect`. The exit code is that of the command, or 1 if leadership was lost.
@@ -64,7 +64,7 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
         .ttl(Duration::from_secs(args.ttl))
         .value_as_written(value_of(&args.value));
     let (leadership, signals) = acquire(campaign.lead(), Leadership::resign).await?;
-    let held = Held {
+    let held = HeldResource {
         name: "ELECTION",
         key: leadership.key(),
         token: leadership.token(),
@@ -72,8 +72,8 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     };
     let lost = leadership.lost();
     match held.run(&args.command, &args.target, signals, lost).await {
-        Ok(Ended::Lost) => Err(Fatal::failed("leadership is lost")),
-        Ok(Ended::Done(code)) => {
+        Ok(HoldEnd::Lost) => Err(Fatal::failed("leadership is lost")),
+        Ok(HoldEnd::Done(code)) => {
             leadership.resign().await?;
             Ok(code)
         }

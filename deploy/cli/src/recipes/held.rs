@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::request::Target;
+use super::request::RecipeArgs;
 use crate::endpoints::Error;
 use crate::fatal::Fatal;
 
@@ -25,7 +25,7 @@ const GRACE: Duration = Duration::from_secs(5);
 const ACQUIRE_GRACE: Duration = Duration::from_secs(1);
 
 /// The reason that a hold ended.
-pub(super) enum Ended {
+pub(super) enum HoldEnd {
     /// The command exited with this code, or this process received a stop signal.
     Done(u8),
     /// The lock or leadership was lost.
@@ -33,7 +33,7 @@ pub(super) enum Ended {
 }
 
 /// A held lock or leadership, as passed to the command's environment.
-pub(super) struct Held<'a> {
+pub(super) struct HeldResource<'a> {
     /// The infix of the environment variable names, `LOCK` or `ELECTION`.
     pub(super) name: &'static str,
     pub(super) key: &'a str,
@@ -41,16 +41,16 @@ pub(super) struct Held<'a> {
     pub(super) lease: &'a str,
 }
 
-impl Held<'_> {
+impl HeldResource<'_> {
     /// Runs the command. Without a command, prints the hold and waits for a stop signal.
     pub(super) async fn run(
         &self,
         command: &[String],
-        target: &Target,
+        target: &RecipeArgs,
         signals: Signals,
         lost: impl Future<Output = ()>,
-    ) -> Result<Ended, Fatal> {
-        let Held {
+    ) -> Result<HoldEnd, Fatal> {
+        let HeldResource {
             name,
             key,
             token,
@@ -110,12 +110,12 @@ async fn run(
     environment: &[(String, String)],
     mut signals: Signals,
     lost: impl Future<Output = ()>,
-) -> Result<Ended, Fatal> {
+) -> Result<HoldEnd, Fatal> {
     tokio::pin!(lost);
     let Some((program, arguments)) = command.split_first() else {
         return Ok(tokio::select! {
-            _ = signals.next() => Ended::Done(0),
-            () = &mut lost => Ended::Lost,
+            _ = signals.next() => HoldEnd::Done(0),
+            () = &mut lost => HoldEnd::Lost,
         });
     };
     let child = start(program, arguments, environment);
@@ -124,18 +124,18 @@ async fn run(
         tokio::select! {
             ended = child.wait() => {
                 let status = ended.map_err(|error| Fatal::failed(format!("{program}: {error}")))?;
-                return Ok(Ended::Done(code(status)));
+                return Ok(HoldEnd::Done(code(status)));
             }
             () = &mut lost => {
                 end(&mut child, Signal::TERM, &mut signals).await;
-                return Ok(Ended::Lost);
+                return Ok(HoldEnd::Lost);
             }
             signal = signals.next() => {
                 let typed = signal == Signal::INT || signal == Signal::QUIT;
                 // A signal from the terminal has already reached the command, which may choose to keep running, as a
                 // shell does.
                 if !(typed && is_in_foreground()) {
-                    return Ok(Ended::Done(end(&mut child, signal, &mut signals).await));
+                    return Ok(HoldEnd::Done(end(&mut child, signal, &mut signals).await));
                 }
             }
         }
@@ -221,15 +221,15 @@ impl Signals {
 
     async fn next(&mut self) -> Signal {
         tokio::select! {
-            () = heard(Some(&mut self.term)) => Signal::TERM,
-            () = heard(Some(&mut self.int)) => Signal::INT,
-            () = heard(self.hup.as_mut()) => Signal::HUP,
-            () = heard(self.quit.as_mut()) => Signal::QUIT,
+            () = recv_or_pend(Some(&mut self.term)) => Signal::TERM,
+            () = recv_or_pend(Some(&mut self.int)) => Signal::INT,
+            () = recv_or_pend(self.hup.as_mut()) => Signal::HUP,
+            () = recv_or_pend(self.quit.as_mut()) => Signal::QUIT,
         }
     }
 }
 
-async fn heard(signal: Option<&mut unix::Signal>) {
+async fn recv_or_pend(signal: Option<&mut unix::Signal>) {
     match signal {
         Some(signal) => _ = signal.recv().await,
         None => std::future::pending().await,

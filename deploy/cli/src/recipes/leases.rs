@@ -8,10 +8,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
-use super::request::{Query, Request, Target};
+use super::request::{Query, Request, RecipeArgs};
 use crate::fatal::Fatal;
 use crate::json::Object;
-use crate::output::{Form, print_bytes};
+use crate::output::{OutputFormat, print_bytes};
 
 /// The backoff after a keepalive has failed at all endpoints.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ pub enum Command {
         ttl: u64,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Keep a lease alive until this process is stopped, or renew it once.
     #[command(after_help = "Example:\n  caucus lease keep-alive 7 --once")]
@@ -38,7 +38,7 @@ pub enum Command {
         once: bool,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Show the remaining TTL and the keys of a lease.
     Show {
@@ -46,7 +46,7 @@ pub enum Command {
         lease: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// List all leases.
     List {
@@ -58,7 +58,7 @@ pub enum Command {
         after: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Revoke a lease and delete its keys.
     Revoke {
@@ -66,7 +66,7 @@ pub enum Command {
         lease: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
 }
 
@@ -107,12 +107,12 @@ fn at(lease: &str) -> String {
 
 /// The field of a keepalive response that determines when the next keepalive is due.
 #[derive(Deserialize)]
-struct Kept {
+struct KeepAliveTtl {
     #[serde(default)]
     ttl: u64,
 }
 
-async fn keep_alive(lease: &str, once: bool, target: &Target) -> Result<(), Fatal> {
+async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     // The TTL is unknown until the first response.
     let mut ttl = Duration::from_secs(1);
@@ -129,13 +129,13 @@ async fn keep_alive(lease: &str, once: bool, target: &Target) -> Result<(), Fata
         };
         let kept: Box<RawValue> = serde_json::from_slice(&kept).map_err(Fatal::failed)?;
         match (once, target.output) {
-            (false, Form::Yaml) => print_bytes(Form::Yaml.message(&kept).as_bytes())?,
+            (false, OutputFormat::Yaml) => print_bytes(OutputFormat::Yaml.message(&kept).as_bytes())?,
             (_, form) => form.print(&kept)?,
         }
         if once {
             return Ok(());
         }
-        let kept: Kept = serde_json::from_str(kept.get()).map_err(Fatal::failed)?;
+        let kept: KeepAliveTtl = serde_json::from_str(kept.get()).map_err(Fatal::failed)?;
         ttl = Duration::from_secs(kept.ttl.max(1));
         expiry = sent + ttl;
         sleep(ttl / 3).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use caucus_sdk::{Lock, encoded};
 use hyper::Method;
 
-use super::held::{Ended, Held, acquire};
-use super::request::{Request, Target};
+use super::held::{HoldEnd, HeldResource, acquire};
+use super::request::{Request, RecipeArgs};
 use crate::fatal::Fatal;
 
 /// Options of `caucus lock`.
@@ -61,7 +61,7 @@ pub struct Args {
     force: Option<String>,
 
     #[command(flatten)]
-    target: Target,
+    target: RecipeArgs,
 }
 
 /// Runs `caucus lock`. The exit code is that of the command, or 1 if the lock was lost.
@@ -91,7 +91,7 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
         (_, _, None) => request,
     };
     let (lock, signals) = acquire(request.acquire(), Lock::release).await?;
-    let held = Held {
+    let held = HeldResource {
         name: "LOCK",
         key: lock.key(),
         token: lock.token(),
@@ -99,8 +99,8 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     };
     let lost = lock.lost();
     match held.run(&args.command, &args.target, signals, lost).await {
-        Ok(Ended::Lost) => Err(Fatal::failed("the lock is lost")),
-        Ok(Ended::Done(code)) => {
+        Ok(HoldEnd::Lost) => Err(Fatal::failed("the lock is lost")),
+        Ok(HoldEnd::Done(code)) => {
             lock.release().await?;
             Ok(code)
         }

@@ -5,21 +5,21 @@ use serde_json::value::RawValue;
 
 use crate::endpoints::{Ask, Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
-use crate::output::{Form, print_bytes};
-use crate::stream::Messages;
+use crate::output::{OutputFormat, print_bytes};
+use crate::stream::MessageStream;
 
 /// The delay before a closed stream is reopened.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// The cluster to connect to and the output format.
 #[derive(Debug, clap::Args)]
-pub struct Target {
+pub struct RecipeArgs {
     #[command(flatten)]
     pub(super) cluster: Cluster,
 
     /// The output format.
     #[arg(short, long, value_enum, default_value = "json")]
-    pub(super) output: Form,
+    pub(super) output: OutputFormat,
 }
 
 /// A request built from the command line.
@@ -57,12 +57,12 @@ impl Request {
     }
 }
 
-impl Target {
+impl RecipeArgs {
     /// Sends one request and prints the response.
     pub(super) async fn ask(&self, request: Request) -> Result<(), Fatal> {
         let endpoints = self.cluster.connect()?;
-        let answer = endpoints.send_for_text(&request.ask()).await?;
-        self.output.print(&answer)
+        let response = endpoints.send_for_text(&request.ask()).await?;
+        self.output.print(&response)
     }
 
     /// Sends a write with a unique idempotency key, so that it can be retried safely.
@@ -71,8 +71,8 @@ impl Target {
     }
 
     pub(super) async fn change_by(&self, ask: Ask) -> Result<(), Fatal> {
-        let answer = self.cluster.client()?.once_for_text(ask).await?;
-        self.output.print(&answer)
+        let response = self.cluster.client()?.once_for_text(ask).await?;
+        self.output.print(&response)
     }
 
     /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. `id` names the message
@@ -100,7 +100,7 @@ impl Target {
         id: Option<&str>,
         last: &mut Option<u64>,
     ) -> Result<(), Error> {
-        let mut messages = Messages::open(endpoints, path, *last).await?;
+        let mut messages = MessageStream::open(endpoints, path, *last).await?;
         while let Some(message) = messages.next().await? {
             if print_bytes(self.output.message(&message.text).as_bytes()).is_err() {
                 // Standard output is closed.

@@ -4,7 +4,7 @@ use caucus_sdk::encoded;
 use hyper::Method;
 use serde_json::value::RawValue;
 
-use super::request::{Query, Request, Target};
+use super::request::{Query, Request, RecipeArgs};
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
 
@@ -24,7 +24,7 @@ pub enum Command {
         tag: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Register an instance.
     Register(Box<Register>),
@@ -45,7 +45,7 @@ Example:
         note: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Deregister an instance.
     Deregister {
@@ -55,7 +55,7 @@ Example:
         id: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Watch a service: print all instances now and after each change.
     #[command(after_help = "Example:\n  caucus service watch web")]
@@ -64,7 +64,7 @@ Example:
         service: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
 }
 
@@ -108,7 +108,7 @@ pub struct Register {
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     interval: u64,
     #[command(flatten)]
-    target: Target,
+    target: RecipeArgs,
 }
 
 impl Register {

@@ -6,7 +6,7 @@ use caucus_sdk::encoded;
 use hyper::Method;
 use serde_json::value::RawValue;
 
-use super::request::{Query, Request, Target};
+use super::request::{Query, Request, RecipeArgs};
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
 use crate::text;
@@ -23,7 +23,7 @@ pub enum Command {
         topic: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Publish messages.
     #[command(after_help = "\
@@ -44,7 +44,7 @@ Examples:
         key: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Subscribe to a topic and print its messages as they arrive.
     #[command(after_help = "\
@@ -65,7 +65,7 @@ Examples:
         key: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Set the retention limits of a topic.
     #[command(after_help = "Example:\n  caucus topic keep log --messages 100000 --age 86400")]
@@ -83,7 +83,7 @@ Examples:
         age: Option<u64>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Delete a topic and its consumers.
     Delete {
@@ -91,7 +91,7 @@ Examples:
         topic: String,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// List the durable consumers of a topic, or create one.
     #[command(after_help = "Example:\n  caucus topic consumer orders billing --shared")]
@@ -108,7 +108,7 @@ Examples:
         shared: bool,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Fetch messages as a member of a shared consumer.
     #[command(after_help = "\
@@ -132,7 +132,7 @@ Example:
         visible: f64,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
     /// Acknowledge messages.
     Ack {
@@ -147,7 +147,7 @@ Example:
         to: Option<u64>,
         /// The cluster and the output format.
         #[command(flatten)]
-        target: Target,
+        target: RecipeArgs,
     },
 }
 
@@ -216,7 +216,7 @@ async fn publish(
     messages: Vec<String>,
     lines: Option<PathBuf>,
     key: &str,
-    target: &Target,
+    target: &RecipeArgs,
 ) -> Result<(), Fatal> {
     let messages = match lines {
         None => messages,

@@ -5,16 +5,16 @@ use std::num::NonZeroU32;
 use std::ops::Deref;
 use std::time::Duration;
 
-use super::{Config, Role};
+use super::{Config, NodeRole};
 
 /// A configuration whose values are consistent. Only [`Config::validate`] creates one. It dereferences to a `Config`
 /// and provides the derived values.
 #[derive(Debug, Clone)]
-pub(crate) struct Checked(Config);
+pub(crate) struct ValidatedConfig(Config);
 
-impl Checked {
+impl ValidatedConfig {
     pub(super) fn new(config: Config) -> Self {
-        Checked(config)
+        ValidatedConfig(config)
     }
 
     /// Returns the configured node ID, or `None` if the cluster assigns it.
@@ -23,7 +23,7 @@ impl Checked {
     }
 
     /// Whether the process has the role.
-    pub(crate) fn has(&self, role: Role) -> bool {
+    pub(crate) fn has(&self, role: NodeRole) -> bool {
         self.node.roles.contains(&role)
     }
 
@@ -79,7 +79,7 @@ impl Checked {
     }
 }
 
-impl Deref for Checked {
+impl Deref for ValidatedConfig {
     type Target = Config;
 
     fn deref(&self) -> &Config {

@@ -8,7 +8,7 @@ use caucus_cli::text;
 use toml::{Table, Value};
 
 use self::environment::Meaning;
-use super::{Checked, Config, REFERENCE};
+use super::{ValidatedConfig, Config, REFERENCE};
 
 /// An error in a configuration. The message is always one line.
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +132,7 @@ impl Layers {
     }
 
     /// Returns the validated configuration, and warnings about inputs that have no effect or a surprising one.
-    pub(crate) fn check_with_warnings(mut self) -> Result<(Checked, Vec<String>), Error> {
+    pub(crate) fn check_with_warnings(mut self) -> Result<(ValidatedConfig, Vec<String>), Error> {
         let mut warnings = std::mem::take(&mut self.warnings);
         let checked = self.check()?;
         warnings.extend(checked.warnings());
@@ -166,7 +166,7 @@ impl Layers {
     }
 
     /// Returns the merged and validated configuration.
-    pub(crate) fn check(self) -> Result<Checked, Error> {
+    pub(crate) fn check(self) -> Result<ValidatedConfig, Error> {
         self.read()?.validate().map_err(Error::Invalid)
     }
 
@@ -227,7 +227,7 @@ impl Config {
 }
 
 /// Returns the defaults, overridden by the `--config` file, if any, and then by the environment.
-pub(crate) fn surroundings(file: Option<&Path>) -> Result<Layers, Error> {
+pub(crate) fn file_and_environment(file: Option<&Path>) -> Result<Layers, Error> {
     let layers = match file {
         Some(path) => Layers::reference().file(path)?,
         None => Layers::reference(),

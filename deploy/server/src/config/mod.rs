@@ -2,7 +2,7 @@
 //!
 //! `deploy/config/caucus.toml` is compiled in and is the only source of defaults. The file named by `--config`, the
 //! environment and the flags are merged over it, each as a TOML table. The result is deserialized into [`Config`], and
-//! [`Config::validate`] turns that into [`Checked`], which is the only form that a node uses.
+//! [`Config::validate`] turns that into [`ValidatedConfig`], which is the only form that a node uses.
 //!
 //! ```text
 //!   caucus.toml ◀── file ◀── CAUCUS_SECTION_FIELD ◀── --set, flags      load
@@ -24,11 +24,11 @@ use std::time::Duration;
 
 use caucus_frontend::recipes::services::Network;
 use caucus_placement::liveness;
-use caucus_placement::planner::Limits;
+use caucus_placement::planner::PlannerLimits;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use checked::Checked;
-pub(crate) use load::{Error, Layers, surroundings};
+pub(crate) use checked::ValidatedConfig;
+pub(crate) use load::{Error, Layers, file_and_environment};
 pub(crate) use memory::{MemoryPlan, memory_share};
 pub(crate) use tls::{PeerTls, Tls};
 
@@ -40,13 +40,13 @@ pub(crate) const REFERENCE: &str = include_str!("../../../config/caucus.toml");
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
     /// The node's identity and resources.
-    pub(crate) node: Node,
+    pub(crate) node: NodeConfig,
     /// The listen and advertise addresses.
     pub(crate) listen: Listen,
     /// TLS and client certificate authentication.
     pub(crate) tls: Tls,
     /// The cluster that the node belongs to.
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: ClusterConfig,
     /// Raft timing and limits.
     pub(crate) raft: Raft,
     /// The storage engine.
@@ -54,19 +54,19 @@ pub(crate) struct Config {
     /// The client port.
     pub(crate) http: Http,
     /// History retention.
-    pub(crate) history: History,
+    pub(crate) history: HistoryConfig,
     /// Failure detection and rebalancing.
     pub(crate) balance: Balance,
     /// Idempotency keys.
     pub(crate) idempotency: Idempotency,
     /// etcd's API.
-    pub(crate) etcd: Etcd,
+    pub(crate) etcd: EtcdConfig,
     /// ZooKeeper's protocol.
     pub(crate) zookeeper: Zookeeper,
     /// The service registry.
     pub(crate) services: Services,
     /// Logging.
-    pub(crate) log: Log,
+    pub(crate) log: LogConfig,
     /// Request tracing.
     pub(crate) traces: Traces,
     /// The audit log.
@@ -78,7 +78,7 @@ pub(crate) struct Config {
 /// The node's identity and resources.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Node {
+pub(crate) struct NodeConfig {
     /// The node ID, starting at 1; 0 if the cluster assigns it.
     pub(crate) id: u32,
     /// The display name; empty for none.
@@ -88,7 +88,7 @@ pub(crate) struct Node {
     /// The data directory.
     pub(crate) data_dir: PathBuf,
     /// The node's roles.
-    pub(crate) roles: Vec<Role>,
+    pub(crate) roles: Vec<NodeRole>,
     /// The number of runtime threads; 0 for one per core.
     pub(crate) threads: u32,
     /// A cap on the memory that the caches are sized for; 0 for no cap.
@@ -97,7 +97,7 @@ pub(crate) struct Node {
     pub(crate) huge_pages: bool,
 }
 
-impl Node {
+impl NodeConfig {
     /// Returns the effective number of runtime threads.
     pub(crate) fn threads_wanted(&self) -> usize {
         match self.threads {
@@ -110,7 +110,7 @@ impl Node {
 /// A role of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum NodeRole {
     /// Serves client requests.
     Router,
     /// Holds replicas of data groups.
@@ -143,14 +143,14 @@ const FEW_THREADS: usize = 4;
 /// The cluster that the node belongs to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterConfig {
     /// The cluster name. Nodes with different names reject each other.
     pub(crate) name: String,
     /// The initial members of the placement group.
     pub(crate) initial_placement: Vec<PlacementMember>,
     /// The number of shard nodes that must register before the data groups are created.
     pub(crate) initial_nodes: u32,
-    /// The initial number of data groups; 0 derives it from the thread count, see [`Cluster::groups_wanted`].
+    /// The initial number of data groups; 0 derives it from the thread count, see [`ClusterConfig::groups_wanted`].
     pub(crate) groups: u32,
     /// The number of vnodes on the ring.
     pub(crate) vnodes: u32,
@@ -162,7 +162,7 @@ pub(crate) struct Cluster {
     pub(crate) rejoin_after_data_loss: bool,
 }
 
-impl Cluster {
+impl ClusterConfig {
     /// Returns the number of data groups for a new cluster whose nodes have `threads` threads.
     ///
     /// A log entry costs as much as a dozen writes, and fewer groups produce fewer, larger entries. However, a group
@@ -259,7 +259,7 @@ pub(crate) struct Http {
 /// History retention.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct History {
+pub(crate) struct HistoryConfig {
     /// The number of revisions to retain; 0 disables this limit.
     pub(crate) keep_revisions: u64,
     /// The number of seconds to retain; 0 disables this limit.
@@ -286,8 +286,8 @@ pub(crate) struct Balance {
 
 impl Balance {
     /// Returns these settings as the planner's limits.
-    pub(crate) fn limits(&self) -> Limits {
-        Limits {
+    pub(crate) fn limits(&self) -> PlannerLimits {
+        PlannerLimits {
             is_auto: self.auto,
             moves: self.moves,
             replica_changes: self.replica_changes,
@@ -316,7 +316,7 @@ pub(crate) struct Idempotency {
 /// etcd's API.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Etcd {
+pub(crate) struct EtcdConfig {
     /// The maximum number of operations in one branch of a transaction.
     pub(crate) txn_operations_max: usize,
     /// The interval between progress notifications to an idle watch.
@@ -352,7 +352,7 @@ pub(crate) struct Services {
 /// Logging.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Log {
+pub(crate) struct LogConfig {
     /// The filter, in the syntax of `tracing_subscriber::EnvFilter`.
     pub(crate) filter: String,
     /// The format of a log line.

@@ -12,7 +12,7 @@ use caucus_ring::{VNODES_MAX, VNODES_MIN};
 use http::uri::Authority;
 
 use super::{
-    Backup, Balance, Checked, Cluster, Config, Http, Listen, Node, Raft, Role, Storage, Traces,
+    Backup, Balance, ValidatedConfig, ClusterConfig, Config, Http, Listen, NodeConfig, Raft, NodeRole, Storage, Traces,
     Zookeeper, memory,
 };
 
@@ -22,7 +22,7 @@ const THREADS_MAX: u32 = 1024;
 
 impl Config {
     /// Performs all checks that need no access to the machine. The error names the field.
-    pub(crate) fn validate(self) -> Result<Checked, String> {
+    pub(crate) fn validate(self) -> Result<ValidatedConfig, String> {
         self.node.validate()?;
         self.listen.validate()?;
         self.tls.validate()?;
@@ -30,7 +30,7 @@ impl Config {
         self.raft.validate()?;
         self.storage.validate()?;
         self.http.validate()?;
-        self.past()?;
+        self.validate_limits()?;
         let liveness = self.balance.liveness().validate();
         liveness.map_err(|error| format!("balance.dead_after_seconds: {error}"))?;
         self.balance.work()?;
@@ -38,7 +38,7 @@ impl Config {
         self.traces.validate()?;
         self.backup.validate()?;
         self.zookeeper.validate()?;
-        let checked = Checked::new(self);
+        let checked = ValidatedConfig::new(self);
         membership(&checked)?;
         Ok(checked)
     }
@@ -93,7 +93,7 @@ impl Zookeeper {
 impl Backup {
     fn validate(&self) -> Result<(), String> {
         if !self.to.is_empty() {
-            caucus_backup::Place::check(&self.to).map_err(|error| format!("backup.to: {error}"))?;
+            caucus_backup::Destination::check(&self.to).map_err(|error| format!("backup.to: {error}"))?;
         }
         within("backup.every_minutes", self.every_minutes, 1, 7 * 24 * 60)?;
         within("backup.full_every_hours", self.full_every_hours, 1, 90 * 24)?;
@@ -114,7 +114,7 @@ impl Balance {
 
 impl Config {
     /// Validates the history, idempotency and etcd settings.
-    fn past(&self) -> Result<(), String> {
+    fn validate_limits(&self) -> Result<(), String> {
         const YEARS: u64 = 10 * 365 * 24 * 3600;
         within("history.keep_seconds", self.history.keep_seconds, 0, YEARS)?;
         let idempotency = &self.idempotency;
@@ -141,7 +141,7 @@ impl Config {
 }
 
 /// Validates the node's membership settings.
-fn membership(config: &Checked) -> Result<(), String> {
+fn membership(config: &ValidatedConfig) -> Result<(), String> {
     let cluster = &config.cluster;
     let Some(id) = config.node_id() else {
         if cluster.seeds.is_empty() {
@@ -155,7 +155,7 @@ fn membership(config: &Checked) -> Result<(), String> {
     let mut members = cluster.initial_placement.iter();
     let member = members.find(|member| member.id == id.get());
     match member {
-        Some(member) if config.has(Role::Placement) => {
+        Some(member) if config.has(NodeRole::Placement) => {
             let advertised = config.advertise_peer();
             if member.peer != advertised {
                 return Err(format!(
@@ -179,7 +179,7 @@ fn membership(config: &Checked) -> Result<(), String> {
     }
 }
 
-impl Node {
+impl NodeConfig {
     fn validate(&self) -> Result<(), String> {
         if self.data_dir.as_os_str().is_empty() {
             return Err("node.data_dir: must not be empty".to_owned());
@@ -239,7 +239,7 @@ fn advertised(which: &str, listen: SocketAddr, advertise: &str) -> Result<(), St
     }
 }
 
-impl Cluster {
+impl ClusterConfig {
     fn validate(&self) -> Result<(), String> {
         if self.name.is_empty() {
             return Err("cluster.name: must not be empty".to_owned());

@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, watch};
 
-use super::layout::Place;
+use super::layout::DevNode;
 
 /// The stop command for all children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,14 +28,14 @@ pub(super) enum StopOrder {
 
 /// The exit of a child process.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct ChildExit {
     /// The node ID.
     pub(super) node: u32,
     status: Option<ExitStatus>,
     error: Option<String>,
 }
 
-impl Ended {
+impl ChildExit {
     /// Returns the exit code to propagate.
     pub(super) fn code(&self) -> u8 {
         let code = self.status.and_then(|status| status.code());
@@ -60,9 +60,9 @@ impl Ended {
 
 /// Starts a node and returns its process ID. `ended` receives the node's exit.
 pub(super) fn start(
-    place: &Place,
+    place: &DevNode,
     stop: watch::Receiver<StopOrder>,
-    ended: mpsc::Sender<Ended>,
+    ended: mpsc::Sender<ChildExit>,
 ) -> Result<u32, Fatal> {
     let program = std::env::current_exe().map_err(Fatal::failed)?;
     let mut command = Command::new(program);
@@ -87,7 +87,7 @@ pub(super) fn start(
     let node = place.id;
     tokio::spawn(async move {
         let (error, status) = tokio::join!(relay(node, errors), wait(&mut child, stop));
-        let end = Ended {
+        let end = ChildExit {
             node,
             status,
             error,

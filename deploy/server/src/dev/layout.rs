@@ -8,7 +8,7 @@ use caucus_cli::fatal::Fatal;
 
 use super::Args;
 use crate::cert;
-use crate::config::{Config, Layers, PlacementMember, Role, memory_share};
+use crate::config::{Config, Layers, PlacementMember, NodeRole, memory_share};
 
 const PORTS_BETWEEN_NODES: u16 = 10;
 /// The maximum number of nodes on one machine.
@@ -16,14 +16,14 @@ pub(super) const NODES_MAX: u32 = 100;
 
 /// One node of a development cluster.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct DevNode {
     /// The node ID, starting at 1.
     pub(super) id: u32,
     dir: PathBuf,
     config: Config,
 }
 
-impl Place {
+impl DevNode {
     /// Returns the path of the generated configuration file.
     pub(super) fn config_file(&self) -> PathBuf {
         self.dir.join("caucus.toml")
@@ -48,7 +48,7 @@ impl Place {
 }
 
 /// Returns the nodes that the options specify.
-pub(super) fn places(args: &Args) -> Result<Vec<Place>, Fatal> {
+pub(super) fn places(args: &Args) -> Result<Vec<DevNode>, Fatal> {
     let root = std::path::absolute(&args.data_dir).map_err(Fatal::failed)?;
     let nodes = nodes(args.nodes, &root)?;
     let ports = u32::from(PORTS_BETWEEN_NODES) * (nodes - 1) + 1;
@@ -89,7 +89,7 @@ fn made(root: &Path) -> u32 {
     named.max(begun.len() as u32)
 }
 
-fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<Place, Fatal> {
+fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<DevNode, Fatal> {
     let dir = root.join(node_dir(id));
     let mut config = Config::default();
     config.node.id = id;
@@ -110,7 +110,7 @@ fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<Place, Fatal> 
             peer: address(args.port, id, 1).to_string(),
         })
         .collect();
-    config.node.roles = vec![Role::Router, Role::Shard, Role::Placement];
+    config.node.roles = vec![NodeRole::Router, NodeRole::Shard, NodeRole::Placement];
     config.cluster.initial_nodes = nodes;
     config.cluster.replication = nodes.min(3);
     config.cluster.groups = args.groups.unwrap_or(0);
@@ -123,7 +123,7 @@ fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<Place, Fatal> 
         layers = layers.assignment(assignment)?;
     }
     let config = (*layers.check()?).clone();
-    Ok(Place { id, dir, config })
+    Ok(DevNode { id, dir, config })
 }
 
 /// Returns the address if it is free, and otherwise an empty string. A port that the user did not request is optional.

@@ -24,9 +24,9 @@ use tokio::sync::{mpsc, watch};
 
 use crate::cert;
 use crate::config::Engine;
-use crate::server::end_with;
-use child::{Ended, StopOrder};
-use layout::Place;
+use crate::server::exit_with_parent;
+use child::{ChildExit, StopOrder};
+use layout::DevNode;
 
 /// The interval between readiness probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -78,7 +78,7 @@ pub struct Args {
 /// Starts the cluster, and runs it until a signal arrives or all nodes have exited.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
-        end_with(parent)?;
+        exit_with_parent(parent)?;
     }
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Fatal::failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Fatal::failed)?;
@@ -109,8 +109,8 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 /// exited.
 async fn supervise(
     args: &Args,
-    places: &[Place],
-    ends: &mut mpsc::Receiver<Ended>,
+    places: &[DevNode],
+    ends: &mut mpsc::Receiver<ChildExit>,
 ) -> Result<(), Fatal> {
     let files = ClientFiles {
         ca: args.tls.then(|| args.data_dir.join("ca.crt")),
@@ -120,7 +120,7 @@ async fn supervise(
             key: args.data_dir.join("client.key"),
         }),
     };
-    let endpoints = endpoints::of_dev(places.iter().map(Place::url), &files)?;
+    let endpoints = endpoints::of_dev(places.iter().map(DevNode::url), &files)?;
     let mut ready = false;
     let mut left = places.len();
     while left > 0 {
@@ -153,7 +153,7 @@ async fn all_ready(endpoints: &Endpoints) {
 }
 
 /// Signals all nodes to stop, and kills those that exceed the timeout.
-async fn take_down(stop: watch::Sender<StopOrder>, mut ends: mpsc::Receiver<Ended>) {
+async fn take_down(stop: watch::Sender<StopOrder>, mut ends: mpsc::Receiver<ChildExit>) {
     let all_ended = async { while ends.recv().await.is_some() {} };
     tokio::pin!(all_ended);
     stop.send_replace(StopOrder::Interrupt);

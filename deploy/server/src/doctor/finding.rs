@@ -75,12 +75,12 @@ pub(super) fn worst(findings: &[Finding]) -> Severity {
 }
 
 /// Returns the findings as JSON.
-pub(super) fn answer(findings: &[Finding]) -> Value {
+pub(super) fn to_json(findings: &[Finding]) -> Value {
     json!({ "status": worst(findings), "findings": findings })
 }
 
 /// Formats the findings as text: one line each, with the remedy below it.
-pub(super) fn told(findings: &[Finding]) -> String {
+pub(super) fn to_text(findings: &[Finding]) -> String {
     let width = findings.iter().map(|finding| finding.what.chars().count());
     let width = width.max().unwrap_or(0);
     let mut text = String::new();
@@ -107,13 +107,13 @@ mod tests {
         ];
         assert_eq!(worst(&findings), Severity::Warning);
         assert_eq!(
-            told(&findings),
+            to_text(&findings),
             "warning   clocks  node 2 is ahead\n\
              \x20                 → set it\n\
              ok        disks   they are fast\n"
         );
-        let answer = answer(&findings);
-        assert_eq!(answer["status"], "warning");
-        assert_eq!(answer["findings"][1]["remedy"], Value::Null);
+        let to_json = to_json(&findings);
+        assert_eq!(to_json["status"], "warning");
+        assert_eq!(to_json["findings"][1]["remedy"], Value::Null);
     }
 }

@@ -32,19 +32,19 @@ const SYNCED_BYTES: usize = 4096;
 const SLOW: Duration = Duration::from_millis(50);
 /// The critical fsync latency: votes may be persisted too late, which can leave a group without a leader.
 const TOO_SLOW: Duration = Duration::from_secs(1);
-const ASK_S: u64 = 2;
+const SCRAPE_TIMEOUT_S: u64 = 2;
 
 /// The machine of a node.
-pub(super) struct Machine {
+pub(super) struct LocalMachine {
     config: Config,
 }
 
-impl Machine {
+impl LocalMachine {
     /// Returns an error if the data directory does not exist.
-    pub(super) fn of(config: Config) -> Result<Machine, Fatal> {
+    pub(super) fn of(config: Config) -> Result<LocalMachine, Fatal> {
         let dir = &config.node.data_dir;
         match std::fs::metadata(dir) {
-            Ok(found) if found.is_dir() => Ok(Machine { config }),
+            Ok(found) if found.is_dir() => Ok(LocalMachine { config }),
             Ok(_) => Err(Fatal::setup(format!("{}: not a directory", dir.display()))),
             Err(error) => Err(Fatal::setup(format!("{}: {error}", dir.display()))),
         }
@@ -131,14 +131,14 @@ impl Machine {
     async fn limit(&self, tls: TlsArgs) -> Option<u64> {
         let node = Cluster {
             endpoints: vec![self.endpoint()],
-            timeout: ASK_S,
+            timeout: SCRAPE_TIMEOUT_S,
             tls,
             // Metrics require no authentication.
             sign_in: SignIn::default(),
         };
         let ask = Ask::new(Method::GET, "/metrics".to_owned());
-        let answer = node.connect().ok()?.send(&ask).await.ok()?;
-        let samples = Samples::read(&String::from_utf8_lossy(&answer));
+        let response = node.connect().ok()?.send(&ask).await.ok()?;
+        let samples = Samples::read(&String::from_utf8_lossy(&response));
         samples.value("process_max_fds").map(|limit| limit as u64)
     }
 }
@@ -236,7 +236,7 @@ mod tests {
         ] {
             let mut config = Config::default();
             config.listen.client = listens.parse().expect("the address is valid");
-            assert_eq!(Machine { config }.endpoint(), asked);
+            assert_eq!(LocalMachine { config }.endpoint(), asked);
         }
     }
 }

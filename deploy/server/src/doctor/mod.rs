@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use caucus_cli::endpoints::{Cluster, SignIn, TlsArgs};
 use caucus_cli::fatal::Fatal;
-use caucus_cli::output::{Form, print_bytes};
+use caucus_cli::output::{OutputFormat, print_bytes};
 
-use self::finding::{Severity, answer, told, worst};
-use self::machine::Machine;
+use self::finding::{Severity, to_json, to_text, worst};
+use self::machine::LocalMachine;
 use crate::server::ConfigArgs;
 
 const ENDPOINT: &str = "http://127.0.0.1:7400";
@@ -56,7 +56,7 @@ pub struct Args {
 
     /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Form,
+    output: OutputFormat,
 
     /// The time for which the nodes' metrics are sampled, in seconds.
     #[arg(long, default_value_t = 3, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
@@ -70,7 +70,7 @@ pub struct Args {
 /// Runs all checks and prints the findings. The exit code is 1 if there is a problem.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let machine = match args.config.names_a_node() {
-        true => Some(Machine::of(args.config.read()?)?),
+        true => Some(LocalMachine::of(args.config.read()?)?),
         false => None,
     };
     let endpoints = match (&args.endpoints[..], &machine) {
@@ -92,8 +92,8 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
     match args.output {
-        Form::Table => print_bytes(told(&findings).as_bytes())?,
-        Form::Json | Form::Yaml => args.output.print(&answer(&findings))?,
+        OutputFormat::Table => print_bytes(to_text(&findings).as_bytes())?,
+        OutputFormat::Json | OutputFormat::Yaml => args.output.print(&to_json(&findings))?,
     }
     match worst(&findings) {
         Severity::Ok => Ok(()),

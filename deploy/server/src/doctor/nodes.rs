@@ -8,23 +8,23 @@ use hyper::Method;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::samples::{Samples, Span};
+use super::samples::{Samples, ScrapePair};
 
 /// The maximum timeout of a scrape, in seconds.
-const PATIENCE_S: u64 = 5;
+const SCRAPE_TIMEOUT_S: u64 = 5;
 
 /// A node that was scraped.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct ScrapedNode {
     pub(super) number: u64,
     /// The node's metrics, or the error of the scrape.
-    pub(super) told: Result<Told, String>,
+    pub(super) metrics: Result<NodeMetrics, String>,
 }
 
 /// The metrics of a node.
 #[derive(Debug, Default)]
-pub(super) struct Told {
-    pub(super) span: Span,
+pub(super) struct NodeMetrics {
+    pub(super) span: ScrapePair,
     /// The node's clock in seconds, relative to a reference that all nodes share.
     pub(super) clock: Option<f64>,
     /// The uncertainty of `clock`: half of the round-trip time.
@@ -32,7 +32,7 @@ pub(super) struct Told {
 }
 
 /// Scrapes each node in a `/v1/cluster` response twice, except for suspect nodes.
-pub(super) async fn watch(cluster: &Value, asked: &Cluster, watch: Duration) -> Vec<Node> {
+pub(super) async fn watch(cluster: &Value, options: &Cluster, watch: Duration) -> Vec<ScrapedNode> {
     let begun = Instant::now();
     let nodes = cluster["nodes"].as_array().into_iter().flatten();
     let nodes = nodes.filter(|node| node["suspect"] != true);
@@ -42,19 +42,19 @@ pub(super) async fn watch(cluster: &Value, asked: &Cluster, watch: Duration) -> 
         Some((node["node"].as_u64()?, address.to_owned()))
     });
     let nodes: Vec<(u64, String)> = nodes.collect();
-    let look_at_all = || {
+    let scrape_all = || {
         let addresses = nodes.iter().map(|(_, address)| address);
-        join_all(addresses.map(|address| look(address, asked, begun)))
+        join_all(addresses.map(|address| scrape(address, options, begun)))
     };
-    let before = look_at_all().await;
+    let before = scrape_all().await;
     tokio::time::sleep(watch).await;
-    let now = look_at_all().await;
-    let told = nodes.into_iter().zip(before.into_iter().zip(now));
-    let told = told.map(|((number, _), (before, now))| {
-        let told = before.and_then(|before| {
+    let now = scrape_all().await;
+    let metrics = nodes.into_iter().zip(before.into_iter().zip(now));
+    let metrics = metrics.map(|((number, _), (before, now))| {
+        let metrics = before.and_then(|before| {
             let now = now?;
-            Ok(Told {
-                span: Span {
+            Ok(NodeMetrics {
+                span: ScrapePair {
                     before: before.samples,
                     now: now.samples,
                 },
@@ -62,39 +62,39 @@ pub(super) async fn watch(cluster: &Value, asked: &Cluster, watch: Duration) -> 
                 uncertain: now.uncertain,
             })
         });
-        Node { number, told }
+        ScrapedNode { number, metrics }
     });
-    told.collect()
+    metrics.collect()
 }
 
-struct Look {
+struct Scrape {
     samples: Samples,
     clock: Option<f64>,
     uncertain: f64,
 }
 
 /// Scrapes one node. `begun` is the reference for comparing clocks. TLS is used if the configured endpoints use it.
-async fn look(address: &str, asked: &Cluster, begun: Instant) -> Result<Look, String> {
+async fn scrape(address: &str, options: &Cluster, begun: Instant) -> Result<Scrape, String> {
     let is_tls = |endpoint: &String| endpoint.starts_with("https:");
-    let scheme = match asked.endpoints.iter().any(is_tls) {
+    let scheme = match options.endpoints.iter().any(is_tls) {
         true => "https",
         false => "http",
     };
     let node = Cluster {
         endpoints: vec![format!("{scheme}://{address}")],
-        timeout: asked.timeout.min(PATIENCE_S),
-        tls: asked.tls.clone(),
-        sign_in: asked.sign_in.clone(),
+        timeout: options.timeout.min(SCRAPE_TIMEOUT_S),
+        tls: options.tls.clone(),
+        sign_in: options.sign_in.clone(),
     };
     let endpoints = node.connect().map_err(|fatal| fatal.message)?;
     let ask = Ask::new(Method::GET, "/metrics".to_owned());
     let sent = begun.elapsed().as_secs_f64();
-    let answer = endpoints.send(&ask).await;
+    let response = endpoints.send(&ask).await;
     let uncertain = (begun.elapsed().as_secs_f64() - sent) / 2.0;
-    let answer = answer.map_err(|error| error.to_string())?;
-    let samples = Samples::read(&String::from_utf8_lossy(&answer));
+    let response = response.map_err(|error| error.to_string())?;
+    let samples = Samples::read(&String::from_utf8_lossy(&response));
     let clock = samples.value("caucus_node_time_seconds");
-    Ok(Look {
+    Ok(Scrape {
         samples,
         clock: clock.map(|clock| clock - sent - uncertain),
         uncertain,

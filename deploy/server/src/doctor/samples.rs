@@ -44,12 +44,12 @@ impl Samples {
 
 /// Two scrapes of a node, some time apart.
 #[derive(Debug, Default)]
-pub(super) struct Span {
+pub(super) struct ScrapePair {
     pub(super) before: Samples,
     pub(super) now: Samples,
 }
 
-impl Span {
+impl ScrapePair {
     /// Returns the increase of a counter, allowing for a reset by a restart.
     pub(super) fn rise(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> f64 {
         let now = self.now.sum(name, &is_wanted);
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn increases_are_computed_between_two_scrapes() {
-        let span = Span {
+        let span = ScrapePair {
             before: Samples::read(BEFORE),
             now: Samples::read(NOW),
         };

@@ -1,7 +1,7 @@
 //! Checks of the nodes' metrics. The thresholds match the alerts in `deploy/prometheus`.
 
 use super::finding::{Finding, Severity};
-use super::nodes::{Node, Told};
+use super::nodes::{ScrapedNode, NodeMetrics};
 
 /// The maximum acceptable clock skew between nodes.
 const CLOCKS_APART_S: f64 = 1.0;
@@ -22,98 +22,98 @@ const EXPIRES_SOON_DAYS: f64 = 14.0;
 const DAY_S: f64 = 86_400.0;
 
 /// A problem: its severity, the observation and the remedy.
-type Trouble = (Severity, String, &'static str);
+type CheckProblem = (Severity, String, &'static str);
 
 /// A check that runs on each node.
-struct Check {
+struct NodeCheck {
     what: &'static str,
     /// The message if no node has a problem.
     well: &'static str,
-    trouble: fn(&Told) -> Option<Trouble>,
+    problem: fn(&NodeMetrics) -> Option<CheckProblem>,
     /// Whether the check is skipped while a node is down. Such a node is already reported, and would trigger this check
     /// on the others.
     needs_all: bool,
 }
 
-const CHECKS: [Check; 7] = [
-    Check {
+const CHECKS: [NodeCheck; 7] = [
+    NodeCheck {
         what: "disks",
         well: "all disks keep up with the writes",
-        trouble: disk,
+        problem: disk,
         needs_all: false,
     },
-    Check {
+    NodeCheck {
         what: "disk space",
         well: "all nodes have enough free space",
-        trouble: space,
+        problem: space,
         needs_all: false,
     },
-    Check {
+    NodeCheck {
         what: "open files",
         well: "no node is near its limit",
-        trouble: files,
+        problem: files,
         needs_all: false,
     },
-    Check {
+    NodeCheck {
         what: "certificates",
         well: "no node certificate expires soon",
-        trouble: certificates,
+        problem: certificates,
         needs_all: false,
     },
-    Check {
+    NodeCheck {
         what: "requests",
         well: "no requests failed or were slow during the check",
-        trouble: requests,
+        problem: requests,
         needs_all: false,
     },
-    Check {
+    NodeCheck {
         what: "leaders",
         well: "leaders were stable during the check",
-        trouble: leaders,
+        problem: leaders,
         needs_all: true,
     },
-    Check {
+    NodeCheck {
         what: "network",
         well: "all nodes respond and reach each other",
-        trouble: network,
+        problem: network,
         needs_all: true,
     },
 ];
 
 /// Runs all checks on all nodes. `is_whole` is true if no node is known to be unresponsive.
-pub(super) fn examine(nodes: &[Node], is_whole: bool) -> Vec<Finding> {
+pub(super) fn examine(nodes: &[ScrapedNode], is_whole: bool) -> Vec<Finding> {
     let mut found: Vec<Finding> = nodes.iter().filter_map(silent).collect();
     let is_whole = is_whole && found.is_empty();
-    let told = nodes.iter();
-    let told = told.filter_map(|node| Some((node.number, node.told.as_ref().ok()?)));
-    let told: Vec<(u64, &Told)> = told.collect();
-    if told.is_empty() {
+    let metrics = nodes.iter();
+    let metrics = metrics.filter_map(|node| Some((node.number, node.metrics.as_ref().ok()?)));
+    let metrics: Vec<(u64, &NodeMetrics)> = metrics.collect();
+    if metrics.is_empty() {
         return found;
     }
-    found.extend(clocks(&told));
-    let samples = told.iter().map(|(number, told)| (*number, &told.span.now));
+    found.extend(clocks(&metrics));
+    let samples = metrics.iter().map(|(number, metrics)| (*number, &metrics.span.now));
     found.extend(super::history::examine(samples));
-    let samples = told.iter().map(|(_, told)| &told.span.now);
+    let samples = metrics.iter().map(|(_, metrics)| &metrics.span.now);
     found.extend(super::conversion::examine(samples));
     for check in CHECKS.iter().filter(|check| is_whole || !check.needs_all) {
-        let troubles = told.iter().filter_map(|(number, told)| {
-            let (severity, why, remedy) = (check.trouble)(told)?;
+        let problems = metrics.iter().filter_map(|(number, metrics)| {
+            let (severity, why, remedy) = (check.problem)(metrics)?;
             Some(Finding {
                 severity,
                 ..Finding::warning(check.what, format!("node {number}: {why}"), remedy)
             })
         });
-        let troubles: Vec<Finding> = troubles.collect();
-        match troubles.is_empty() {
+        let problems: Vec<Finding> = problems.collect();
+        match problems.is_empty() {
             true => found.push(Finding::ok(check.what, check.well)),
-            false => found.extend(troubles),
+            false => found.extend(problems),
         }
     }
     found
 }
 
-fn silent(node: &Node) -> Option<Finding> {
-    let why = node.told.as_ref().err()?;
+fn silent(node: &ScrapedNode) -> Option<Finding> {
+    let why = node.metrics.as_ref().err()?;
     Some(Finding::warning(
         "network",
         format!(
@@ -125,9 +125,9 @@ fn silent(node: &Node) -> Option<Finding> {
 }
 
 /// Checks the largest clock skew between any two nodes.
-fn clocks(told: &[(u64, &Told)]) -> Option<Finding> {
-    let clocks = told.iter();
-    let clocks = clocks.filter_map(|(number, told)| Some((*number, told.clock?, told.uncertain)));
+fn clocks(metrics: &[(u64, &NodeMetrics)]) -> Option<Finding> {
+    let clocks = metrics.iter();
+    let clocks = clocks.filter_map(|(number, metrics)| Some((*number, metrics.clock?, metrics.uncertain)));
     let clocks: Vec<(u64, f64, f64)> = clocks.collect();
     let first = clocks.iter().min_by(|a, b| a.1.total_cmp(&b.1))?;
     let last = clocks.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
@@ -148,8 +148,8 @@ fn clocks(told: &[(u64, &Told)]) -> Option<Finding> {
     ))
 }
 
-fn disk(told: &Told) -> Option<Trouble> {
-    let value = |name| told.span.now.value(name).unwrap_or(0.0);
+fn disk(metrics: &NodeMetrics) -> Option<CheckProblem> {
+    let value = |name| metrics.span.now.value(name).unwrap_or(0.0);
     let remedy = "see docs/operate/storage.md, slow disks; or move the node's replicas away: caucus node drain";
     let warning = |why: String| Some((Severity::Warning, why, remedy));
     if value("caucus_engine_stopped_writes") > 0.0 {
@@ -163,21 +163,21 @@ fn disk(told: &Told) -> Option<Trouble> {
         return warning(format!("a sync has been running for {running:.1} s"));
     }
     let errors = "caucus_engine_background_errors_total";
-    let errors = told.span.rise(errors, |_| true);
+    let errors = metrics.span.rise(errors, |_| true);
     if errors > 0.0 {
         return warning(format!(
             "{errors} flushes or compactions failed during the check"
         ));
     }
-    let syncs = told
+    let syncs = metrics
         .span
         .above("caucus_raft_log_sync_seconds", SYNC_S, |_| true);
     let (slow, all) = many(syncs)?;
     warning(format!("{slow} of {all} syncs took longer than {SYNC_S} s"))
 }
 
-fn space(told: &Told) -> Option<Trouble> {
-    let value = |name| told.span.now.value(name);
+fn space(metrics: &NodeMetrics) -> Option<CheckProblem> {
+    let value = |name| metrics.span.now.value(name);
     let free = value("caucus_engine_free_bytes")?;
     let used = value("caucus_engine_disk_bytes")? + value("caucus_engine_wal_bytes")?;
     // The memory engine has no files and cannot fill a disk.
@@ -191,7 +191,7 @@ fn space(told: &Told) -> Option<Trouble> {
 }
 
 /// Returns a problem if `left` bytes of free space are too few for `used` bytes of data.
-pub(super) fn room(left: f64, used: f64) -> Option<Trouble> {
+pub(super) fn room(left: f64, used: f64) -> Option<CheckProblem> {
     let remedy =
         "discard history (`caucus compact --keep 1h`, history.keep_seconds), or enlarge the disk";
     if left <= 0.0 {
@@ -202,19 +202,19 @@ pub(super) fn room(left: f64, used: f64) -> Option<Trouble> {
     (left < ROOM_MIN.max(used / 10.0)).then_some((Severity::Warning, why, remedy))
 }
 
-fn files(told: &Told) -> Option<Trouble> {
-    let open = told.span.now.value("process_open_fds")?;
-    let most = told.span.now.value("process_max_fds")?;
+fn files(metrics: &NodeMetrics) -> Option<CheckProblem> {
+    let open = metrics.span.now.value("process_open_fds")?;
+    let most = metrics.span.now.value("process_max_fds")?;
     let why = format!("{open} of {most} files and connections are open");
     let remedy = "raise the limit of open files: LimitNOFILE= in systemd, or `ulimit -n`";
     (open > FILES_SHARE_MAX * most).then_some((Severity::Warning, why, remedy))
 }
 
-fn certificates(told: &Told) -> Option<Trouble> {
-    let now = told.span.now.value("caucus_node_time_seconds")?;
+fn certificates(metrics: &NodeMetrics) -> Option<CheckProblem> {
+    let now = metrics.span.now.value("caucus_node_time_seconds")?;
     let left = |port: &'static str| {
         let is_its = |labels: &str| labels.contains(port);
-        let at = told.span.now.sum(EXPIRES, is_its);
+        let at = metrics.span.now.sum(EXPIRES, is_its);
         (at > 0.0).then_some((port, (at - now) / DAY_S))
     };
     let left = ["client", "peer"].into_iter().filter_map(left);
@@ -229,13 +229,13 @@ fn certificates(told: &Told) -> Option<Trouble> {
     (days < EXPIRES_SOON_DAYS).then_some((Severity::Warning, why, remedy))
 }
 
-fn requests(told: &Told) -> Option<Trouble> {
+fn requests(metrics: &NodeMetrics) -> Option<CheckProblem> {
     const ALL: &str = "caucus_http_requests_total";
     // Readiness probes fail by design.
     let is_request = |labels: &str| !labels.contains("route=\"/readyz\"");
     let has_failed = |labels: &str| is_request(labels) && labels.contains("code=\"5");
-    let failed = told.span.rise(ALL, has_failed);
-    if let Some((failed, all)) = many((failed, told.span.rise(ALL, is_request))) {
+    let failed = metrics.span.rise(ALL, has_failed);
+    if let Some((failed, all)) = many((failed, metrics.span.rise(ALL, is_request))) {
         let why = format!("{failed} of {all} requests failed");
         let remedy = "see the other findings, and the node's caucus_http_requests_total by code";
         return Some((Severity::Critical, why, remedy));
@@ -246,7 +246,7 @@ fn requests(told: &Told) -> Option<Trouble> {
         routes.iter().any(|route| labels.contains(route))
     };
     let seconds = "caucus_http_request_duration_seconds";
-    let (slow, all) = many(told.span.above(seconds, REQUEST_S, of_keys))?;
+    let (slow, all) = many(metrics.span.above(seconds, REQUEST_S, of_keys))?;
     let why = format!("{slow} of {all} reads and writes took longer than {REQUEST_S} s");
     let remedy = "check for hot spots (`caucus top`) and slow disks";
     Some((Severity::Warning, why, remedy))
@@ -257,16 +257,16 @@ fn many((some, all): (f64, f64)) -> Option<(f64, f64)> {
     (some >= SEEN_MIN && some > SHARE_MAX * all).then_some((some, all))
 }
 
-fn leaders(told: &Told) -> Option<Trouble> {
-    let changes = told.span.rise("caucus_raft_leader_changes_total", |_| true);
+fn leaders(metrics: &NodeMetrics) -> Option<CheckProblem> {
+    let changes = metrics.span.rise("caucus_raft_leader_changes_total", |_| true);
     let why = format!("{changes} groups changed their leader during the check");
     let remedy = "if this persists, check the network and whether machines pause for long periods";
     (changes >= SEEN_MIN).then_some((Severity::Warning, why, remedy))
 }
 
-fn network(told: &Told) -> Option<Trouble> {
+fn network(metrics: &NodeMetrics) -> Option<CheckProblem> {
     let has_failed = |labels: &str| labels.contains("failed");
-    let failed = told
+    let failed = metrics
         .span
         .rise("caucus_peer_connect_seconds_count", has_failed);
     let why = format!("{failed} attempts to reach other nodes failed during the check");
@@ -276,35 +276,35 @@ fn network(told: &Told) -> Option<Trouble> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{Samples, Span};
+    use super::super::samples::{Samples, ScrapePair};
     use super::*;
 
-    fn told(before: &str, now: &str) -> Told {
-        Told {
-            span: Span {
+    fn metrics(before: &str, now: &str) -> NodeMetrics {
+        NodeMetrics {
+            span: ScrapePair {
                 before: Samples::read(before),
                 now: Samples::read(now),
             },
-            ..Told::default()
+            ..NodeMetrics::default()
         }
     }
 
-    fn node(number: u64, clock: f64) -> Node {
-        let told = Told {
+    fn node(number: u64, clock: f64) -> ScrapedNode {
+        let metrics = NodeMetrics {
             clock: Some(clock),
             uncertain: 0.01,
-            ..told("", "")
+            ..metrics("", "")
         };
-        Node {
+        ScrapedNode {
             number,
-            told: Ok(told),
+            metrics: Ok(metrics),
         }
     }
 
     #[test]
     fn clock_skew_is_reported_with_its_nodes() {
         let found = |clocks: [f64; 3]| {
-            let nodes: Vec<Node> = (1..).zip(clocks).map(|(n, clock)| node(n, clock)).collect();
+            let nodes: Vec<ScrapedNode> = (1..).zip(clocks).map(|(n, clock)| node(n, clock)).collect();
             let mut found = examine(&nodes, true).into_iter();
             found
                 .find(|finding| finding.what == "clocks")
@@ -324,11 +324,11 @@ mod tests {
 
     #[test]
     fn each_check_fires_only_on_its_problem() {
-        type Trouble = fn(&Told) -> Option<super::Trouble>;
+        type CheckProblem = fn(&NodeMetrics) -> Option<super::CheckProblem>;
         let engine = "caucus_engine_disk_bytes 1e9\ncaucus_engine_wal_bytes 1e6\ncaucus_engine_reserve_bytes 1e8\n";
-        for (trouble, well, ill) in [
+        for (problem, well, ill) in [
             (
-                disk as Trouble,
+                disk as CheckProblem,
                 "caucus_engine_stopped_writes 0",
                 "caucus_engine_stopped_writes 1",
             ),
@@ -373,10 +373,10 @@ mod tests {
                 "caucus_peer_connect_seconds_count{result=\"failed\"} 4",
             ),
         ] {
-            assert_eq!(trouble(&told("", well)), None, "{well}");
-            assert!(trouble(&told("", ill)).is_some(), "{ill}");
+            assert_eq!(problem(&metrics("", well)), None, "{well}");
+            assert!(problem(&metrics("", ill)).is_some(), "{ill}");
             // Without an increase between the scrapes, only gauges trigger a finding.
-            let passed = trouble(&told(ill, ill)).is_some();
+            let passed = problem(&metrics(ill, ill)).is_some();
             let lasts = ["engine", "process", "certificate"]
                 .iter()
                 .any(|lasts| ill.contains(lasts));

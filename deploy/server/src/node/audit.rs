@@ -19,22 +19,22 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 const REST_MAX: Duration = Duration::from_secs(2);
 
 /// The task that writes the audit log.
-pub(super) struct Log(JoinHandle<()>);
+pub(super) struct AuditWriter(JoinHandle<()>);
 
-impl Log {
+impl AuditWriter {
     /// Opens the audit log and starts its writer. Returns `None` if no file is configured.
     ///
     /// # Errors
     ///
     /// The file cannot be opened for writing.
-    pub(super) fn open(path: &Path) -> io::Result<Option<(Audit, Log)>> {
+    pub(super) fn open(path: &Path) -> io::Result<Option<(Audit, AuditWriter)>> {
         if path.as_os_str().is_empty() {
             return Ok(None);
         }
         let file = append_to(path)?;
         let (audit, lines) = Audit::new();
         let writing = tokio::spawn(write(path.to_owned(), file, lines));
-        Ok(Some((audit, Log(writing))))
+        Ok(Some((audit, AuditWriter(writing))))
     }
 
     /// Waits until the remaining lines are written.

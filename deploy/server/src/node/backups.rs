@@ -10,12 +10,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_backup::{Ask, Contents, Error, Inventory, Key, Kind, Place, Refused, Source, Wish};
+use caucus_backup::{Ask, Contents, Error, Inventory, Key, Kind, Destination, SourceError, BackupSource, BackupOptions};
 use caucus_cli::backup::{read_key, shown};
 use caucus_cli::clock::unix_ms;
 use caucus_frontend::Frontend;
 use caucus_frontend::access::ContentsError;
-use caucus_frontend::http::{Backups, Wanted};
+use caucus_frontend::http::{Backups, BackupSelection};
 use caucus_ring::{NodeId, Revision};
 use caucus_router::{Listing, Router};
 use futures::future::BoxFuture;
@@ -51,7 +51,7 @@ caucus_metrics::table! {
 
 /// The destination and the schedule of backups.
 #[derive(Clone)]
-pub(super) struct Schedule {
+pub(super) struct BackupSchedule {
     config: config::Backup,
     /// The ID of this cluster, once it is known.
     cluster: Arc<OnceLock<String>>,
@@ -67,18 +67,18 @@ struct Term {
     has_started: bool,
 }
 
-impl Schedule {
+impl BackupSchedule {
     /// Returns `None` if no destination is configured. Performs no I/O.
     ///
     /// # Errors
     ///
     /// The address is malformed.
-    pub(super) fn open(config: &config::Backup) -> Result<Option<Schedule>, String> {
+    pub(super) fn open(config: &config::Backup) -> Result<Option<BackupSchedule>, String> {
         if config.to.is_empty() {
             return Ok(None);
         }
-        Place::check(&config.to).map_err(|error| format!("backup.to: {error}"))?;
-        Ok(Some(Schedule {
+        Destination::check(&config.to).map_err(|error| format!("backup.to: {error}"))?;
+        Ok(Some(BackupSchedule {
             config: config.clone(),
             cluster: Arc::default(),
             failure: watch::Sender::new(None),
@@ -92,7 +92,7 @@ impl Schedule {
     }
 
     /// Returns the handler of `GET /v1/backups`, whose response the console shows.
-    pub(super) fn told(&self) -> Backups {
+    pub(super) fn listing_handler(&self) -> Backups {
         let this = self.clone();
         // Allow one listing at a time, even after its request has timed out, so that a hung file server cannot
         // accumulate blocked threads.
@@ -134,7 +134,7 @@ impl Schedule {
     ) {
         gauge!(INTERVAL).set(self.interval().as_secs_f64());
         counter!(FAILURES).increment(0);
-        let here = Here(frontend, router.clone());
+        let here = LocalCluster(frontend, router.clone());
         let work = async { tokio::join!(self.check_settings(), self.follow(&here, node)) };
         shutdown.run_until_cancelled(work).await;
     }
@@ -150,9 +150,9 @@ impl Schedule {
         }
     }
 
-    async fn place(&self) -> Result<Place, String> {
+    async fn place(&self) -> Result<Destination, String> {
         let to = self.config.to.clone();
-        detached(move || Place::open(&to).map_err(|error| format!("backup.to: {error}"))).await
+        detached(move || Destination::open(&to).map_err(|error| format!("backup.to: {error}"))).await
     }
 
     async fn key(&self) -> Result<Option<Arc<Key>>, String> {
@@ -165,7 +165,7 @@ impl Schedule {
             .map_err(|why| format!("backup.key_file: {why}"))
     }
 
-    async fn list(&self) -> Result<(Place, Inventory), String> {
+    async fn list(&self) -> Result<(Destination, Inventory), String> {
         let place = self.place().await?;
         let inventory = place.list().await.map_err(|error| error.to_string())?;
         Ok((place, inventory))
@@ -184,7 +184,7 @@ impl Schedule {
         }
     }
 
-    async fn follow(&self, source: &Here, node: NodeId) {
+    async fn follow(&self, source: &LocalCluster, node: NodeId) {
         loop {
             self.resign();
             self.until_leader(&source.1, node, true).await;
@@ -222,7 +222,7 @@ impl Schedule {
     }
 
     /// Creates a backup if one is due, and returns the time until the next attempt.
-    async fn attempt(&self, source: &Here, term: &mut Term) -> Duration {
+    async fn attempt(&self, source: &LocalCluster, term: &mut Term) -> Duration {
         let done = AssertUnwindSafe(self.back_up(source, term)).catch_unwind();
         let panicked = |_| Err("the backup panicked: see the log of the node".to_owned());
         match done.await.unwrap_or_else(panicked) {
@@ -251,7 +251,7 @@ impl Schedule {
     }
 
     /// Returns the time until the next backup is due; `None` while another writer holds the destination.
-    async fn back_up(&self, source: &Here, term: &mut Term) -> Result<Option<Duration>, String> {
+    async fn back_up(&self, source: &LocalCluster, term: &mut Term) -> Result<Option<Duration>, String> {
         let started = Instant::now();
         let key = self.monitored(self.key()).await?;
         let (place, inventory) = self.monitored(self.list()).await?;
@@ -281,14 +281,14 @@ impl Schedule {
         term.has_started = true;
         let full = own.iter().rfind(|backup| backup.kind == Kind::Full);
         let full_every = Duration::from_secs(self.config.full_every_hours * 3600);
-        let wish = Wish {
+        let backup_options = BackupOptions {
             full: full.is_none_or(|full| age(full.time_ms) >= full_every),
             key,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             now_ms: unix_ms,
         };
-        let made = match caucus_backup::create(&place, source, &wish).await {
-            Err(Error::UnderWay { .. }) => return Ok(None),
+        let made = match caucus_backup::create(&place, source, &backup_options).await {
+            Err(Error::InProgress { .. }) => return Ok(None),
             made => made.map_err(|error| error.to_string())?,
         };
         for warning in &made.warnings {
@@ -322,9 +322,9 @@ async fn detached<T: Send + 'static>(
 }
 
 /// This node's cluster as the source of a backup.
-struct Here(Frontend, Router);
+struct LocalCluster(Frontend, Router);
 
-impl Here {
+impl LocalCluster {
     async fn is_empty(&self) -> Result<bool, String> {
         let first = Listing {
             limit: 1,
@@ -337,18 +337,18 @@ impl Here {
     }
 }
 
-impl Source for Here {
-    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, Refused>> {
+impl BackupSource for LocalCluster {
+    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, SourceError>> {
         async move {
-            let wanted = Wanted {
+            let wanted = BackupSelection {
                 revision: ask.revision.map(Revision),
                 after: ask.after.map(Revision),
                 from: ask.from,
             };
             let deadline = Instant::now() + self.0.options().timeout;
             let refused = |problem: ContentsError| match problem.is_compacted() {
-                true => Refused::Compacted,
-                false => Refused::Other(problem.to_string()),
+                true => SourceError::Compacted,
+                false => SourceError::Other(problem.to_string()),
             };
             let map = self.1.map();
             let (revision, entries) = self.0.contents(wanted, deadline).await.map_err(refused)?;

@@ -5,10 +5,10 @@
 
 mod audit;
 mod backups;
-mod encrypted;
+mod peer_tls;
 mod facts;
-mod leaving;
-mod porter;
+mod drain;
+mod probe_server;
 mod probes;
 mod storage;
 pub(crate) mod supervisor;
@@ -25,38 +25,38 @@ use std::time::Duration;
 use caucus_cli::clock::unix_ms;
 use caucus_engine::Engine;
 use caucus_frontend::Frontend;
-use caucus_frontend::access::{Audit, Roster};
+use caucus_frontend::access::{Audit, AuthCache};
 use caucus_frontend::etcd::EtcdOptions;
-use caucus_frontend::http::{Here, HttpOptions, MetricsText, serve};
+use caucus_frontend::http::{ServingNode, HttpOptions, MetricsText, serve};
 use caucus_frontend::recipes::services;
-use caucus_node::{Node, Parts, Roles, Serving, Settings, Surroundings};
+use caucus_node::{Node, NodeParts, Roles, Serving, NodeSettings, NodeHooks};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
 use caucus_raft::Host;
 use caucus_ring::NodeId;
 use caucus_router::{Retention, RouterOptions};
-use caucus_tls::{Acceptor, Door};
+use caucus_tls::{Acceptor, ClientAcceptor};
 use futures::future::OptionFuture;
 use tokio::net::TcpListener;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::leaving::Stop;
+pub(crate) use self::drain::Stop;
 
-use self::backups::Schedule;
+use self::backups::BackupSchedule;
 use self::facts::Facts;
-use self::porter::{Closed, Porter};
+use self::probe_server::{ClosedReason, ProbeServer};
 use self::probes::ProbePort;
-use self::telemetry::{Telemetry, Watched};
-use crate::config::{Checked, PeerTls, Role};
+use self::telemetry::{Telemetry, MetricSources};
+use crate::config::{ValidatedConfig, PeerTls, NodeRole};
 use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
 
 /// The interval between checks for a storage failure.
-const FAILURE_LOOK_EVERY: Duration = Duration::from_secs(1);
+const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which clients wait for a starting node. After it, clients and probes receive an "unavailable" response.
-const START_PATIENCE: Duration = Duration::from_secs(3);
+const STARTUP_GRACE: Duration = Duration::from_secs(3);
 /// The retry delay after the format level could not be written to the data directory.
 const LEVEL_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// The shutdown timeout, after which the process exits without waiting for the node.
@@ -116,7 +116,7 @@ impl NodeError {
 }
 
 /// Runs the node until a stop is requested.
-pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
+pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeError> {
     let shutdown = stop.now.clone();
     // A node that is not serving yet has no leaderships to transfer.
     let unserved = stop.clone().stop_when_left();
@@ -136,15 +136,15 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
     ));
     let engine = storage::open(&config, &data_dir)?;
     let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
-    let node = Node::start(Parts {
+    let node = Node::start(NodeParts {
         settings: settings(&config, data_dir.node().or_else(|| config.node_id())),
         engine: engine.clone(),
         marks: storage::marks(&config),
         cluster_id: data_dir.cluster_id().map(Into::into),
         storage_id: data_dir.storage_id().into(),
-        net: encrypted::net(&config.tls, TcpNet { bind })?,
-        listener: encrypted::listener(&config.tls, peers_door, peer_port),
-        surroundings: surroundings(schedule.as_ref()),
+        net: peer_tls::net(&config.tls, TcpNet { bind })?,
+        listener: peer_tls::listener(&config.tls, peers_door, peer_port),
+        hooks: hooks(schedule.as_ref()),
         shutdown: shutdown.clone(),
     })
     .await?;
@@ -161,7 +161,7 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
         #[cfg(feature = "planted")]
         caucus_planted::arm_from_environment(number.0).map_err(NodeError::System)?;
         let roles = node.serve(number)?;
-        let watched = Watched {
+        let watched = MetricSources {
             host: node.host().clone(),
             engine,
         };
@@ -173,10 +173,10 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
         unserved.abort();
         let closing = shutdown.child_token();
         tokio::join!(
-            take_clients(&config, &roles, ports, here, &closing),
+            serve_clients(&config, &roles, ports, here, &closing),
             back_up(schedule, &roles, number, &closing),
-            stop.leave_in_order(&node, &roles.router, &closing),
-            supervisor::tell_when_ready(&roles.router, &closing),
+            stop.drain_when_requested(&node, &roles.router, &closing),
+            supervisor::notify_when_ready(&roles.router, &closing),
             keep_level(&mut data_dir, &roles, &closing),
         );
         serving = Some(roles);
@@ -201,7 +201,7 @@ async fn wait_for_stop(
 
 /// Runs the scheduled backups whenever this node is responsible for them.
 async fn back_up(
-    schedule: Option<Schedule>,
+    schedule: Option<BackupSchedule>,
     roles: &Serving,
     node: NodeId,
     shutdown: &CancellationToken,
@@ -215,13 +215,13 @@ async fn back_up(
 }
 
 /// Opens the acceptors for clients and for TLS peers, the audit log, the backup schedule and the ZooKeeper port.
-async fn doors(config: &Checked) -> Result<Doors, NodeError> {
-    let audit = audit::Log::open(&config.audit.file).map_err(|error| NodeError::Audit {
+async fn doors(config: &ValidatedConfig) -> Result<NodeResources, NodeError> {
+    let audit = audit::AuditWriter::open(&config.audit.file).map_err(|error| NodeError::Audit {
         file: config.audit.file.clone(),
         error,
     })?;
-    let schedule = Schedule::open(&config.backup).map_err(NodeError::Backup)?;
-    let peers = encrypted::acceptor(&config.tls)?;
+    let schedule = BackupSchedule::open(&config.backup).map_err(NodeError::Backup)?;
+    let peers = peer_tls::acceptor(&config.tls)?;
     let door = door(config)?;
     let zookeeper = zookeeper::Port::open(config, &door).await?;
     Ok((door, peers, audit, schedule, zookeeper))
@@ -230,40 +230,40 @@ async fn doors(config: &Checked) -> Result<Doors, NodeError> {
 /// The client listener with its acceptor, the audit log and the ZooKeeper port.
 type Ports = (
     TcpListener,
-    Door,
-    Option<(Audit, audit::Log)>,
+    ClientAcceptor,
+    Option<(Audit, audit::AuditWriter)>,
     Option<zookeeper::Port>,
 );
 
-type Doors = (
-    Door,
+type NodeResources = (
+    ClientAcceptor,
     Option<Arc<Acceptor>>,
-    Option<(Audit, audit::Log)>,
-    Option<Schedule>,
+    Option<(Audit, audit::AuditWriter)>,
+    Option<BackupSchedule>,
     Option<zookeeper::Port>,
 );
 
-fn door(config: &Checked) -> Result<Door, caucus_tls::Error> {
+fn door(config: &ValidatedConfig) -> Result<ClientAcceptor, caucus_tls::Error> {
     let address = config.listen.client;
     Ok(match config.tls.for_clients() {
-        Some(files) => Door::tls(Acceptor::open(files)?),
+        Some(files) => ClientAcceptor::tls(Acceptor::open(files)?),
         None => {
             if !address.ip().is_loopback() {
                 tracing::warn!(%address, "clients are served without TLS: any client that reaches this port can read and write all keys");
             }
-            Door::default()
+            ClientAcceptor::default()
         }
     })
 }
 
 /// Returns the node's context for the client port.
 fn here(
-    config: &Checked,
+    config: &ValidatedConfig,
     number: NodeId,
     telemetry: &Telemetry,
-    (watched, schedule): (Watched, &Option<Schedule>),
-) -> Here {
-    Here {
+    (watched, schedule): (MetricSources, &Option<BackupSchedule>),
+) -> ServingNode {
+    ServingNode {
         node: Arc::new(Facts::new(
             number,
             watched.engine.clone(),
@@ -271,7 +271,7 @@ fn here(
         )),
         metrics_text: telemetry.text(Some(watched)),
         traces: traces::traces(config, number),
-        backups: schedule.as_ref().map(Schedule::told),
+        backups: schedule.as_ref().map(BackupSchedule::listing_handler),
     }
 }
 
@@ -297,7 +297,7 @@ fn watch_for_failure(
     shutdown: CancellationToken,
 ) -> JoinHandle<Option<String>> {
     tokio::spawn(async move {
-        let mut tick = tokio::time::interval(FAILURE_LOOK_EVERY);
+        let mut tick = tokio::time::interval(FAILURE_CHECK_INTERVAL);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return None,
@@ -318,29 +318,29 @@ fn watch_for_failure(
 async fn hold_port(
     client_port: TcpListener,
     metrics_text: MetricsText,
-    door: Door,
+    door: ClientAcceptor,
     has_started: CancellationToken,
 ) -> TcpListener {
-    let patience = tokio::time::timeout(START_PATIENCE, has_started.cancelled());
-    if patience.await.is_ok() {
+    let grace = tokio::time::timeout(STARTUP_GRACE, has_started.cancelled());
+    if grace.await.is_ok() {
         return client_port;
     }
-    let porter = Porter {
-        closed: Closed::Starting,
+    let porter = ProbeServer {
+        closed: ClosedReason::Starting,
         metrics_text,
         door,
     };
-    porter.attend(client_port, has_started).await
+    porter.serve_until(client_port, has_started).await
 }
 
 /// Logs a warning if the port is reachable from other machines and authentication is disabled, as soon as that is
 /// known.
-async fn tell_of_strangers(address: SocketAddr, roster: Roster) {
+async fn warn_if_unauthenticated(address: SocketAddr, roster: AuthCache) {
     if address.ip().is_loopback() {
         return;
     }
-    while !roster.refresh(Instant::now() + FAILURE_LOOK_EVERY).await {
-        sleep(FAILURE_LOOK_EVERY).await;
+    while !roster.refresh(Instant::now() + FAILURE_CHECK_INTERVAL).await {
+        sleep(FAILURE_CHECK_INTERVAL).await;
     }
     let known = roster.now().clone();
     if !known.is_some_and(|known| known.accounts().is_on()) {
@@ -349,21 +349,21 @@ async fn tell_of_strangers(address: SocketAddr, roster: Roster) {
 }
 
 /// Serves the client port until shutdown: the API if the node is a router, and otherwise only probes and metrics.
-async fn take_clients(
-    config: &Checked,
+async fn serve_clients(
+    config: &ValidatedConfig,
     roles: &Serving,
     (client_port, door, audit, zookeeper): Ports,
-    here: Here,
+    here: ServingNode,
     shutdown: &CancellationToken,
 ) {
     let router = roles.router.clone();
-    if !config.has(Role::Router) {
-        let porter = Porter {
-            closed: Closed::NoRouter(router),
+    if !config.has(NodeRole::Router) {
+        let porter = ProbeServer {
+            closed: ClosedReason::NoRouter(router),
             metrics_text: here.metrics_text,
             door,
         };
-        porter.attend(client_port, shutdown.clone()).await;
+        porter.serve_until(client_port, shutdown.clone()).await;
         return;
     }
     let (audit, log) = audit.unzip();
@@ -374,8 +374,8 @@ async fn take_clients(
         &config.services.check_networks,
         shutdown.clone(),
     ));
-    let strangers = tell_of_strangers(config.listen.client, roles.roster.clone());
-    let strangers = tokio::spawn(strangers);
+    let auth_warning = warn_if_unauthenticated(config.listen.client, roles.roster.clone());
+    let auth_warning = tokio::spawn(auth_warning);
     let number = here.node.node();
     let trees = zookeeper.map(|port| port.serve(frontend.clone(), number, shutdown.clone()));
     let trees = tokio::spawn(OptionFuture::from(trees));
@@ -397,7 +397,7 @@ async fn take_clients(
         ..HttpOptions::default()
     };
     serve(client_port, frontend, options, here, shutdown.clone()).await;
-    strangers.abort();
+    auth_warning.abort();
     sampler.abort();
     for ended in [checks.await, trees.await.map(|_| ())] {
         if let Err(error) = ended {
@@ -409,21 +409,21 @@ async fn take_clients(
     }
 }
 
-fn settings(config: &Checked, node: Option<NonZeroU32>) -> Settings {
+fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings {
     let members = config.cluster.initial_placement.iter();
     let voter = |member: &crate::config::PlacementMember| Voter {
         replica: u64::from(member.id),
         node: member.id,
         peer_addr: member.peer.clone(),
     };
-    Settings {
+    NodeSettings {
         cluster_name: config.cluster.name.clone(),
         node,
         rejoin_after_data_loss: config.cluster.rejoin_after_data_loss,
         roles: Roles {
-            shard: config.has(Role::Shard),
-            router: config.has(Role::Router),
-            placement: config.has(Role::Placement),
+            shard: config.has(NodeRole::Shard),
+            router: config.has(NodeRole::Router),
+            placement: config.has(NodeRole::Placement),
         },
         peer_addr: config.advertise_peer(),
         client_addr: config.advertise_client(),
@@ -459,9 +459,9 @@ fn settings(config: &Checked, node: Option<NonZeroU32>) -> Settings {
     }
 }
 
-fn surroundings(schedule: Option<&Schedule>) -> Surroundings {
-    let failure = schedule.map(Schedule::failure);
-    Surroundings {
+fn hooks(schedule: Option<&BackupSchedule>) -> NodeHooks {
+    let failure = schedule.map(BackupSchedule::failure);
+    NodeHooks {
         random: Arc::new(fill_random),
         on_stats: Arc::new(telemetry::gauge),
         on_health: Arc::new(telemetry::health::record),

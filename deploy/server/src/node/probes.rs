@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use caucus_frontend::http::MetricsText;
 use caucus_router::Router;
-use caucus_tls::Door;
+use caucus_tls::ClientAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::porter::{Closed, Porter};
-use crate::config::Checked;
+use super::probe_server::{ClosedReason, ProbeServer};
+use crate::config::ValidatedConfig;
 use crate::listen::{self, listen};
 
 /// The state that the port serves once the node has started.
@@ -21,7 +21,7 @@ pub(super) struct ProbePort {
 impl ProbePort {
     /// Serves the port until shutdown, if one is configured. `starting` renders the metrics until the node has started.
     pub(super) async fn open(
-        config: &Checked,
+        config: &ValidatedConfig,
         starting: MetricsText,
         shutdown: &CancellationToken,
     ) -> Result<ProbePort, listen::Error> {
@@ -29,12 +29,12 @@ impl ProbePort {
         if let Some(address) = config.probes() {
             let listener = listen("listen.probes", address).await?;
             let started = port.metrics_text.clone();
-            let porter = Porter {
-                closed: Closed::ProbesOnly(port.router.clone()),
+            let porter = ProbeServer {
+                closed: ClosedReason::ProbesOnly(port.router.clone()),
                 metrics_text: Arc::new(move || started.get().unwrap_or(&starting)()),
-                door: Door::default(),
+                door: ClientAcceptor::default(),
             };
-            tokio::spawn(porter.attend(listener, shutdown.clone()));
+            tokio::spawn(porter.serve_until(listener, shutdown.clone()));
         }
         Ok(port)
     }

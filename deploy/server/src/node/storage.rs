@@ -9,7 +9,7 @@ use caucus_engine::rocks::{self, RocksEngine};
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::config::{self, Checked};
+use crate::config::{self, ValidatedConfig};
 use crate::identity::DataDir;
 
 /// The name of the sync marks file in the data directory.
@@ -23,7 +23,7 @@ const LOG_BYTES_MIN: u64 = 256 << 10;
 
 /// Opens the configured storage engine.
 pub(super) fn open(
-    config: &Checked,
+    config: &ValidatedConfig,
     data_dir: &DataDir,
 ) -> Result<Arc<dyn Engine>, caucus_engine::Error> {
     let storage = &config.storage;
@@ -46,7 +46,7 @@ pub(super) fn open(
 }
 
 /// Returns the maximum number of open data files: the descriptors that clients, peers and other uses do not need.
-fn files_max(config: &Checked) -> i32 {
+fn files_max(config: &ValidatedConfig) -> i32 {
     let all = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let spare = all.saturating_sub(config.http.connections_max as u64 + OTHER_FILES);
     let least = rocks::Options::default().open_files_max;
@@ -54,7 +54,7 @@ fn files_max(config: &Checked) -> i32 {
 }
 
 /// Returns the path of the sync marks file. The memory engine has none.
-pub(super) fn marks(config: &Checked) -> Option<PathBuf> {
+pub(super) fn marks(config: &ValidatedConfig) -> Option<PathBuf> {
     match config.storage.engine {
         config::Engine::Memory => None,
         config::Engine::RocksDb => Some(config.node.data_dir.join(MARKS)),
@@ -62,7 +62,7 @@ pub(super) fn marks(config: &Checked) -> Option<PathBuf> {
 }
 
 /// Returns the Raft options of all replicas. On a small disk, the logs are limited so that they cannot fill it.
-pub(super) fn raft_options(config: &Checked) -> caucus_raft::Options {
+pub(super) fn raft_options(config: &ValidatedConfig) -> caucus_raft::Options {
     let raft = &config.raft;
     let log_bytes_max = raft.log_bytes_max.min(log_share(config));
     caucus_raft::Options {
@@ -82,7 +82,7 @@ pub(super) fn raft_options(config: &Checked) -> caucus_raft::Options {
 }
 
 /// Returns the disk space that the log of one group may use.
-fn log_share(config: &Checked) -> u64 {
+fn log_share(config: &ValidatedConfig) -> u64 {
     let disk = match config.storage.engine {
         config::Engine::Memory => return u64::MAX,
         config::Engine::RocksDb => rustix::fs::statvfs(&config.node.data_dir),

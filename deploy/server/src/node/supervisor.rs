@@ -13,16 +13,16 @@ use tokio_util::sync::CancellationToken;
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The minimum interval of watchdog notifications, so that they cannot saturate the node.
-const SIGN_EVERY_MIN: Duration = Duration::from_millis(1);
+const WATCHDOG_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-fn is_heard() -> bool {
+fn has_notify_socket() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
 /// Sends a notification without blocking. A dedicated thread waits for systemd to read it.
-fn tell(state: NotifyState<'static>) {
+fn notify_systemd(state: NotifyState<'static>) {
     static STATES: OnceLock<Sender<NotifyState<'static>>> = OnceLock::new();
-    if !is_heard() {
+    if !has_notify_socket() {
         return;
     }
     let states = STATES.get_or_init(|| {
@@ -43,15 +43,15 @@ fn send(states: &Receiver<NotifyState<'static>>) {
 }
 
 /// Reports readiness to systemd as soon as `/readyz` would succeed.
-pub(super) async fn tell_when_ready(router: &Router, closing: &CancellationToken) {
-    if !is_heard() {
+pub(super) async fn notify_when_ready(router: &Router, closing: &CancellationToken) {
+    if !has_notify_socket() {
         return;
     }
     let ready = async {
         loop {
             let readiness = router.node_readiness(Instant::now() + READY_TIMEOUT).await;
             if readiness.missing().is_none() {
-                break tell(NotifyState::Ready);
+                break notify_systemd(NotifyState::Ready);
             }
             sleep(PAUSE).await;
         }
@@ -60,18 +60,18 @@ pub(super) async fn tell_when_ready(router: &Router, closing: &CancellationToken
 }
 
 /// Reports to systemd that the node is stopping.
-pub(crate) fn tell_stopping() {
-    tell(NotifyState::Stopping);
+pub(crate) fn notify_stopping() {
+    notify_systemd(NotifyState::Stopping);
 }
 
 /// Sends watchdog notifications twice per systemd watchdog timeout, to show that the runtime is responsive.
-pub(crate) async fn show_life() {
+pub(crate) async fn run_watchdog() {
     let Some(limit) = sd_notify::watchdog_enabled() else {
         return;
     };
-    let mut tick = tokio::time::interval((limit / 2).max(SIGN_EVERY_MIN));
+    let mut tick = tokio::time::interval((limit / 2).max(WATCHDOG_INTERVAL_MIN));
     loop {
         tick.tick().await;
-        tell(NotifyState::Watchdog);
+        notify_systemd(NotifyState::Watchdog);
     }
 }

@@ -30,7 +30,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::config::Checked;
+use crate::config::ValidatedConfig;
 
 /// The maximum number of queued traces. Further traces are dropped.
 const WAITING_MAX: usize = 1024;
@@ -44,11 +44,11 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
 /// A trace and its end time, in nanoseconds of Unix time.
-type Ended = (Traced, u64);
+type FinishedTrace = (Traced, u64);
 
 /// Returns the handling of finished requests: slow request logging and trace export. The export task ends with the
 /// node.
-pub(super) fn traces(config: &Checked, node: NodeId) -> Traces {
+pub(super) fn traces(config: &ValidatedConfig, node: NodeId) -> Traces {
     let slow = Duration::from_millis(config.log.slow_request_ms);
     let wanted = Traces {
         slow,
@@ -86,7 +86,7 @@ struct Collector {
 }
 
 impl Collector {
-    async fn run(mut self, mut ended: mpsc::Receiver<Ended>) {
+    async fn run(mut self, mut ended: mpsc::Receiver<FinishedTrace>) {
         while let Some(first) = ended.recv().await {
             let mut spans = spans(&first);
             let until = Instant::now() + GATHER_FOR;
@@ -113,7 +113,7 @@ impl Collector {
             spans,
             ..ScopeSpans::default()
         };
-        let told = ExportTraceServiceRequest {
+        let export = ExportTraceServiceRequest {
             resource_spans: vec![ResourceSpans {
                 resource: Some(self.resource.clone()),
                 scope_spans: vec![spans],
@@ -122,11 +122,11 @@ impl Collector {
         };
         let request = Request::post(&self.url)
             .header(CONTENT_TYPE, "application/x-protobuf")
-            .body(Full::new(Bytes::from(told.encode_to_vec())));
+            .body(Full::new(Bytes::from(export.encode_to_vec())));
         let request = request.map_err(|error| error.to_string())?;
         match timeout(SEND_TIMEOUT, self.client.request(request)).await {
-            Ok(Ok(answer)) if answer.status() == StatusCode::OK => Ok(()),
-            Ok(Ok(answer)) => Err(format!("the collector responded with {}", answer.status())),
+            Ok(Ok(response)) if response.status() == StatusCode::OK => Ok(()),
+            Ok(Ok(response)) => Err(format!("the collector responded with {}", response.status())),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the request timed out".to_owned()),
         }
@@ -158,7 +158,7 @@ fn resource(cluster: &str, node: NodeId) -> Resource {
 }
 
 /// Returns the spans of a request.
-fn spans((traced, ended): &Ended) -> Vec<Span> {
+fn spans((traced, ended): &FinishedTrace) -> Vec<Span> {
     let trace = traced.parent.map_or_else(random, |parent| parent.trace);
     let nanos = |time: Duration| time.as_nanos() as u64;
     let begun = ended.saturating_sub(nanos(traced.took));

@@ -20,15 +20,15 @@ caucus_metrics::table! {
 }
 
 /// A network, listener or socket whose bytes are counted.
-pub(super) struct Counted<T> {
+pub(super) struct ByteCounting<T> {
     inner: T,
     sent: Counter,
     received: Counter,
 }
 
-impl<T> Counted<T> {
-    pub(super) fn new(inner: T) -> Counted<T> {
-        Counted {
+impl<T> ByteCounting<T> {
+    pub(super) fn new(inner: T) -> ByteCounting<T> {
+        ByteCounting {
             inner,
             sent: counter!(SENT),
             received: counter!(RECEIVED),
@@ -36,7 +36,7 @@ impl<T> Counted<T> {
     }
 }
 
-impl<T: Net> Net for Counted<T> {
+impl<T: Net> Net for ByteCounting<T> {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
         let connected = self.inner.connect(addr);
         Box::pin(async move {
@@ -44,22 +44,22 @@ impl<T: Net> Net for Counted<T> {
             let connected = connected.await;
             let result = if connected.is_ok() { "done" } else { "failed" };
             histogram!(CONNECT, "result" => result).record(begun.elapsed().as_secs_f64());
-            Ok(Box::new(Counted::new(connected?)) as Box<dyn Socket>)
+            Ok(Box::new(ByteCounting::new(connected?)) as Box<dyn Socket>)
         })
     }
 }
 
-impl<T: Listener> Listener for Counted<T> {
+impl<T: Listener> Listener for ByteCounting<T> {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, String)>> {
         let accepted = self.inner.accept();
         Box::pin(async move {
             let (socket, from) = accepted.await?;
-            Ok((Box::new(Counted::new(socket)) as Box<dyn Socket>, from))
+            Ok((Box::new(ByteCounting::new(socket)) as Box<dyn Socket>, from))
         })
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for ByteCounting<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -75,7 +75,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> Counted<T> {
+impl<T: AsyncWrite + Unpin> ByteCounting<T> {
     fn written(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = &written {
             self.sent.increment(*bytes as u64);
@@ -84,7 +84,7 @@ impl<T: AsyncWrite + Unpin> Counted<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Counted<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for ByteCounting<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -5,11 +5,11 @@ use std::time::Duration;
 use caucus_frontend::Frontend;
 use caucus_frontend::zookeeper::{Options, serve};
 use caucus_ring::NodeId;
-use caucus_tls::Door;
+use caucus_tls::ClientAcceptor;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Checked, Role};
+use crate::config::{ValidatedConfig, NodeRole};
 use crate::listen::{self, listen};
 
 /// A port that is bound but not serving yet.
@@ -20,8 +20,8 @@ pub(super) struct Port {
 
 impl Port {
     /// Binds the port. Returns `None` if it is not configured or the node is not a router.
-    pub(super) async fn open(config: &Checked, door: &Door) -> Result<Option<Port>, listen::Error> {
-        let Some(address) = config.zookeeper().filter(|_| config.has(Role::Router)) else {
+    pub(super) async fn open(config: &ValidatedConfig, door: &ClientAcceptor) -> Result<Option<Port>, listen::Error> {
+        let Some(address) = config.zookeeper().filter(|_| config.has(NodeRole::Router)) else {
             return Ok(None);
         };
         if config.history.keep_seconds == 0 && config.history.keep_revisions == 0 {

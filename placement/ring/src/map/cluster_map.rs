@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::lease::parse_lease_key;
 use crate::{
     ClusterId, Epoch, Group, GroupId, MapContent, Node, NodeId, ReplicaId, Ring, RingError,
-    RoutingKey, Rules, UnderWay, Vnode, VnodeSet, route_range,
+    RoutingKey, Rules, PendingChanges, Vnode, VnodeSet, route_range,
 };
 
 /// A read-only extract of the catalog at one epoch.
@@ -124,7 +124,7 @@ impl ClusterMap {
     }
 
     /// Returns the changes in progress.
-    pub fn under_way(&self) -> &UnderWay {
+    pub fn under_way(&self) -> &PendingChanges {
         &self.content.under_way
     }
 

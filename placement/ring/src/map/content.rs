@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, Rules, UnderWay};
+use crate::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, Rules, PendingChanges};
 
 /// Everything that a [`ClusterMap`](crate::ClusterMap) is built from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct MapContent {
     /// The owner of each vnode, indexed by vnode. [`GroupId::PLACEMENT`] means that the vnode has no owner yet.
     pub owners: Vec<GroupId>,
     /// The changes in progress.
-    pub under_way: UnderWay,
+    pub under_way: PendingChanges,
 }
 
 /// A node's entry in the cluster map.

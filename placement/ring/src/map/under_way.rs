@@ -6,7 +6,7 @@ use crate::{FormatLevel, Group, GroupId, NodeId, ReplicaId, Revision, Rules, Vno
 
 /// The cluster changes that are planned or in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnderWay {
+pub struct PendingChanges {
     /// The cluster's format level, starting at 1.
     pub level: u32,
     /// The nodes that are being drained of their data group replicas.
@@ -32,7 +32,7 @@ pub struct UnderWay {
     pub next_group: GroupId,
 }
 
-impl UnderWay {
+impl PendingChanges {
     /// Whether the cluster's format level is `level` or higher.
     pub fn supports(&self, level: FormatLevel) -> bool {
         self.level >= level.number()
@@ -104,9 +104,9 @@ pub struct PlannedMove {
     pub vnodes: VnodeSet,
 }
 
-impl Default for UnderWay {
-    fn default() -> UnderWay {
-        UnderWay {
+impl Default for PendingChanges {
+    fn default() -> PendingChanges {
+        PendingChanges {
             level: FormatLevel::Initial.number(),
             draining: BTreeSet::new(),
             heirs: BTreeMap::new(),
@@ -122,7 +122,7 @@ impl Default for UnderWay {
     }
 }
 
-impl UnderWay {
+impl PendingChanges {
     /// Returns the number of the move that involves a group, if any. A group takes part in one move at a time.
     pub fn move_of(&self, group: GroupId) -> Option<u64> {
         let mut moves = self.moves.iter();

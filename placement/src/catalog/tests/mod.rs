@@ -23,7 +23,7 @@ pub(super) fn replica(id: u64, node: u32) -> Replica {
 
 pub(super) fn init() -> InitCluster {
     InitCluster {
-        settings: Settings {
+        settings: ClusterSettings {
             cluster_id: ClusterId([1; 16]),
             vnodes: 8,
             groups_wanted: 2,
@@ -94,7 +94,7 @@ pub(super) fn grouped() -> Catalog {
 }
 
 /// Applies a command and checks the properties that hold for every command.
-pub(super) fn apply(catalog: &mut Catalog, command: Command) -> Outcome {
+pub(super) fn apply(catalog: &mut Catalog, command: Command) -> CatalogOutcome {
     let before = catalog.clone();
     let decoded = Command::decode(&command.encode());
     assert_eq!(decoded.as_ref(), Ok(&command));

@@ -7,7 +7,7 @@ use super::*;
 const ONE: GroupId = GroupId(1);
 const TWO: GroupId = GroupId(2);
 
-fn done(catalog: &mut Catalog, command: Command) -> Answer {
+fn done(catalog: &mut Catalog, command: Command) -> CommandOutput {
     apply(catalog, command).answer.unwrap()
 }
 
@@ -38,18 +38,18 @@ fn active() -> Catalog {
 #[test]
 fn vnodes_belong_to_one_group_at_a_time() {
     let mut catalog = active();
-    assert_eq!(done(&mut catalog, begin(1..3)), Answer::Moving(1));
-    assert_eq!(done(&mut catalog, begin(1..3)), Answer::Moving(1), "again");
+    assert_eq!(done(&mut catalog, begin(1..3)), CommandOutput::Moving(1));
+    assert_eq!(done(&mut catalog, begin(1..3)), CommandOutput::Moving(1), "again");
     assert_eq!(refused(&mut catalog, begin(0..1)), Refusal::Moving(1));
     assert_eq!(catalog.owners()[1], ONE);
-    let begun = Answer::MoveIs(MoveState::Begun);
+    let begun = CommandOutput::MoveIs(MoveState::Begun);
     assert_eq!(done(&mut catalog, step(1, MoveStep::End)), begun);
     // A flip may be in flight. After the restart, that flip has no effect.
-    let over = Answer::MoveIs(MoveState::Over);
+    let over = CommandOutput::MoveIs(MoveState::Over);
     assert_eq!(done(&mut catalog, step(1, MoveStep::Again)), over);
     assert_eq!(done(&mut catalog, step(1, MoveStep::Flip)), over);
     assert_eq!(catalog.owners()[1], ONE);
-    let flipped = Answer::MoveIs(MoveState::Flipped);
+    let flipped = CommandOutput::MoveIs(MoveState::Flipped);
     assert_eq!(done(&mut catalog, step(2, MoveStep::Flip)), flipped);
     assert_eq!(catalog.owners()[..4], [ONE, TWO, TWO, ONE]);
     for late in [MoveStep::Flip, MoveStep::Abort, MoveStep::Again] {
@@ -58,7 +58,7 @@ fn vnodes_belong_to_one_group_at_a_time() {
     assert_eq!(done(&mut catalog, step(2, MoveStep::End)), over);
     assert_eq!(
         done(&mut catalog, begin(1..3)),
-        Answer::Done,
+        CommandOutput::Done,
         "the vnodes have already moved"
     );
     let vnode = caucus_ring::Vnode(1);
@@ -150,13 +150,13 @@ fn emptied_group_is_retired_only_at_the_current_epoch() {
     );
     let now = retire(&catalog);
     for _ in 0..2 {
-        assert_eq!(done(&mut catalog, now.clone()), Answer::Done);
+        assert_eq!(done(&mut catalog, now.clone()), CommandOutput::Done);
     }
     let map = catalog.cluster_map().unwrap();
     assert!(map.is_gone(ONE) && !map.is_gone(TWO) && !map.is_gone(GroupId(3)));
     assert_eq!(
         done(&mut catalog, Command::EmptyGroup(ONE, true)),
-        Answer::Done
+        CommandOutput::Done
     );
     let back = Command::EmptyGroup(ONE, false);
     assert_eq!(refused(&mut catalog, back), Refusal::UnknownGroup(ONE));

@@ -10,7 +10,7 @@ use crate::planner;
 
 /// A fixed command, or one that is built from the current catalog.
 #[derive(Clone, Debug)]
-enum Act {
+enum RandomCommand {
     Command(Command),
     /// The planner's next step.
     Plan,
@@ -22,7 +22,7 @@ enum Act {
     Grow(u32, u32),
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = RandomCommand> {
     let register = (0..6_u32, 1..7_u8, 0..3_u8).prop_map(|(id, storage, address)| {
         let mut node = register(id, storage);
         node.client_address = format!("at{address}");
@@ -61,11 +61,11 @@ fn act() -> impl Strategy<Value = Act> {
         4 => changes(),
     ];
     prop_oneof![
-        10 => command.prop_map(Act::Command),
-        1 => Just(Act::Plan),
-        1 => (0..4_u32).prop_map(Act::Retire),
-        2 => (1..4_u32, 1..4_u32, 0..8_u16).prop_map(|(from, to, first)| Act::Balance(from, to, first)),
-        1 => (1..6_u32, 0..3_u32).prop_map(|(node, past)| Act::Grow(node, past)),
+        10 => command.prop_map(RandomCommand::Command),
+        1 => Just(RandomCommand::Plan),
+        1 => (0..4_u32).prop_map(RandomCommand::Retire),
+        2 => (1..4_u32, 1..4_u32, 0..8_u16).prop_map(|(from, to, first)| RandomCommand::Balance(from, to, first)),
+        1 => (1..6_u32, 0..3_u32).prop_map(|(node, past)| RandomCommand::Grow(node, past)),
     ]
 }
 
@@ -124,10 +124,10 @@ fn changes() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn command(catalog: &Catalog, act: Act) -> Option<Command> {
+fn command(catalog: &Catalog, act: RandomCommand) -> Option<Command> {
     match act {
-        Act::Command(command) => Some(command),
-        Act::Plan => {
+        RandomCommand::Command(command) => Some(command),
+        RandomCommand::Plan => {
             let all: BTreeSet<NodeId> = catalog.nodes().map(|record| record.node.id).collect();
             Some(
                 planner::initial(catalog, &all)
@@ -137,11 +137,11 @@ fn command(catalog: &Catalog, act: Act) -> Option<Command> {
                     .command(),
             )
         }
-        Act::Retire(group) => Some(Command::RetireGroup(RetireGroup {
+        RandomCommand::Retire(group) => Some(Command::RetireGroup(RetireGroup {
             group: GroupId(group),
             epoch: catalog.epoch(),
         })),
-        Act::Balance(from, to, first) => {
+        RandomCommand::Balance(from, to, first) => {
             let moves = [first, first + 1].map(|first| PlannedMove {
                 from: GroupId(from),
                 to: GroupId(to),
@@ -152,7 +152,7 @@ fn command(catalog: &Catalog, act: Act) -> Option<Command> {
                 moves: moves.into(),
             }))
         }
-        Act::Grow(node, past) => {
+        RandomCommand::Grow(node, past) => {
             let replica = catalog.next_replica().0 + u64::from(past);
             let id = catalog.next_group().0 + past;
             Some(Command::CreateGroups(vec![record(

@@ -6,7 +6,7 @@ use super::*;
 
 const GROUP: GroupId = GroupId(1);
 
-fn done(catalog: &mut Catalog, command: Command) -> Answer {
+fn done(catalog: &mut Catalog, command: Command) -> CommandOutput {
     apply(catalog, command).answer.unwrap()
 }
 
@@ -47,10 +47,10 @@ fn places(catalog: &Catalog) -> Vec<(u32, bool)> {
 #[test]
 fn a_replica_moves_in_two_entries() {
     let mut catalog = spacious();
-    assert_eq!(done(&mut catalog, moves(2, 4)), Answer::Changing(1));
+    assert_eq!(done(&mut catalog, moves(2, 4)), CommandOutput::Changing(1));
     assert_eq!(
         done(&mut catalog, moves(2, 4)),
-        Answer::Changing(1),
+        CommandOutput::Changing(1),
         "again"
     );
     assert_eq!(
@@ -77,7 +77,7 @@ fn a_replica_moves_in_two_entries() {
     );
     assert_eq!(
         done(&mut catalog, moves(2, 4)),
-        Answer::Done,
+        CommandOutput::Done,
         "the replica has already moved"
     );
     assert!(catalog.under_way().replicas.is_empty());
@@ -92,15 +92,15 @@ fn rollback_is_a_new_membership_change() {
     done(&mut catalog, moves(2, 4));
     assert_eq!(
         done(&mut catalog, Command::UndoReplicas(id(1))),
-        Answer::Changing(2)
+        CommandOutput::Changing(2)
     );
     assert_eq!(
         done(&mut catalog, Command::UndoReplicas(id(1))),
-        Answer::Done
+        CommandOutput::Done
     );
     assert_eq!(
         done(&mut catalog, Command::UndoReplicas(id(2))),
-        Answer::Done
+        CommandOutput::Done
     );
     let change = catalog.under_way().replicas[&GROUP];
     assert_eq!(

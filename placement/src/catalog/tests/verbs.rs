@@ -62,7 +62,7 @@ fn init_happens_once() {
     let again = apply(&mut catalog, Command::InitCluster(init()));
     assert_eq!(
         again.answer,
-        Ok(Answer::Initialized {
+        Ok(CommandOutput::Initialized {
             cluster_id: init().settings.cluster_id
         })
     );
@@ -131,7 +131,7 @@ fn new_node_ids_exceed_all_existing_ids() {
         let answer = apply(&mut catalog, Command::RegisterNode(register(id, storage))).answer;
         assert_eq!(
             answer,
-            Ok(Answer::Registered {
+            Ok(CommandOutput::Registered {
                 node: NodeId(expected)
             }),
             "{id} {storage}"
@@ -335,7 +335,7 @@ fn groups_become_active_once() {
     let (epoch, first) = (catalog.epoch(), Command::ActivateGroup(GroupId(1)));
     assert_eq!(
         apply(&mut catalog, first).answer,
-        Ok(Answer::GroupActivated)
+        Ok(CommandOutput::GroupActivated)
     );
     assert_eq!(catalog.epoch(), epoch);
     assert!(
@@ -360,7 +360,7 @@ fn rules_apply_immediately_before_groups_exist() {
     };
     let mut catalog = registered();
     let answer = apply(&mut catalog, set(0, &["/a/"])).answer;
-    assert_eq!(answer, Ok(Answer::RulesSet { version: 1 }));
+    assert_eq!(answer, Ok(CommandOutput::RulesSet { version: 1 }));
     let stale = refusal(&mut catalog, set(0, &["/b/"]));
     assert_eq!(
         stale,
@@ -370,7 +370,7 @@ fn rules_apply_immediately_before_groups_exist() {
         }
     );
     let repeated = apply(&mut catalog, set(0, &["/a/"])).answer;
-    assert_eq!(repeated, Ok(Answer::RulesSet { version: 1 }));
+    assert_eq!(repeated, Ok(CommandOutput::RulesSet { version: 1 }));
     assert!(matches!(
         refusal(&mut catalog, set(1, &["/b"])),
         Refusal::Rules(_)
@@ -401,7 +401,7 @@ fn rules_take_effect_after_all_groups_freeze_and_rescan() {
         Refusal::Level { .. }
     ));
     apply(&mut catalog, Command::RaiseLevel(2));
-    let comes = Ok(Answer::RulesSet { version: 1 });
+    let comes = Ok(CommandOutput::RulesSet { version: 1 });
     assert_eq!(apply(&mut catalog, set(&["/b/"])).answer, comes);
     assert_eq!(apply(&mut catalog, set(&["/b/"])).answer, comes, "again");
     assert_eq!(refusal(&mut catalog, set(&["/c/"])), Refusal::OtherRules);
@@ -456,7 +456,7 @@ fn ceiling_never_decreases() {
         let outcome = apply(&mut catalog, Command::RaiseCeiling(Revision(to)));
         assert_eq!(
             outcome.answer,
-            Ok(Answer::Ceiling {
+            Ok(CommandOutput::Ceiling {
                 ceiling: Revision(expected)
             })
         );

@@ -1,6 +1,6 @@
 //! The encoding of commands.
 
-use caucus_accounts::Changing;
+use caucus_accounts::ChangeEnvelope;
 use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
 
@@ -8,11 +8,11 @@ use super::super::{
     ChangeId, ChangeReplicas, Command, GroupRecord, InitCluster, MoveStep, NodeChange, Plan,
     RegisterNode, RetireGroup, RulesStep, SetRules,
 };
-use super::{DecodeError, Settings, all, storage};
+use super::{DecodeError, ClusterSettings, all, storage};
 
 /// One entry of the log.
 #[derive(Clone, PartialEq, Message)]
-struct Entry {
+struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
         tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25"
@@ -41,20 +41,20 @@ enum Verb {
     #[prost(message, tag = "8")]
     ChangeNode(Leave),
     #[prost(message, tag = "9")]
-    ChangeReplicas(Change),
+    ChangeReplicas(ChangeReplicasArgs),
     #[prost(message, tag = "10")]
     BeginMove(wire::Move),
     #[prost(message, tag = "11")]
-    StepMove(Step),
+    StepMove(MoveStepArgs),
     #[prost(message, tag = "16")]
     StepRules(StepOfRules),
     /// The level.
     #[prost(uint32, tag = "18")]
     RaiseLevel(u32),
     #[prost(message, tag = "19")]
-    UndoReplicas(Id),
+    UndoReplicas(ChangeIdArgs),
     #[prost(message, tag = "20")]
-    EndReplicas(Id),
+    EndReplicas(ChangeIdArgs),
     #[prost(message, tag = "21")]
     EmptyGroup(Empty),
     #[prost(bool, tag = "22")]
@@ -64,7 +64,7 @@ enum Verb {
     #[prost(message, tag = "24")]
     Plan(Moves),
     #[prost(message, tag = "25")]
-    ChangeAccounts(Changing),
+    ChangeAccounts(ChangeEnvelope),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -76,7 +76,7 @@ struct Moves {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Step {
+struct MoveStepArgs {
     #[prost(uint64, tag = "1")]
     number: u64,
     /// 1 flip, 2 abort, 3 end, 4 again.
@@ -129,7 +129,7 @@ struct Leave {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Change {
+struct ChangeReplicasArgs {
     #[prost(uint32, tag = "1")]
     group: u32,
     /// The node that gets a replica, or 0 for none.
@@ -142,7 +142,7 @@ struct Change {
 
 /// Identifies a membership change.
 #[derive(Clone, PartialEq, Message)]
-struct Id {
+struct ChangeIdArgs {
     #[prost(uint32, tag = "1")]
     group: u32,
     #[prost(uint64, tag = "2")]
@@ -152,7 +152,7 @@ struct Id {
 #[derive(Clone, PartialEq, Message)]
 struct Init {
     #[prost(message, optional, tag = "1")]
-    settings: Option<Settings>,
+    settings: Option<ClusterSettings>,
     #[prost(message, repeated, tag = "2")]
     placement: Vec<wire::Replica>,
     #[prost(message, repeated, tag = "3")]
@@ -217,7 +217,7 @@ impl Command {
             }),
             Command::RaiseCeiling(to) => Verb::RaiseCeiling(to.0),
             Command::RaiseLevel(to) => Verb::RaiseLevel(*to),
-            Command::ChangeReplicas(change) => Verb::ChangeReplicas(Change {
+            Command::ChangeReplicas(change) => Verb::ChangeReplicas(ChangeReplicasArgs {
                 group: change.group.0,
                 to: change.to.map_or(0, |node| node.0),
                 from: change.from.map_or(0, |node| node.0),
@@ -229,10 +229,10 @@ impl Command {
                 epoch: plan.epoch.0,
                 moves: wire::planned(&plan.moves),
             }),
-            Command::ChangeAccounts(change) => Verb::ChangeAccounts(Changing {
+            Command::ChangeAccounts(change) => Verb::ChangeAccounts(ChangeEnvelope {
                 change: Some(change.clone()),
             }),
-            Command::StepMove(number, step) => Verb::StepMove(Step {
+            Command::StepMove(number, step) => Verb::StepMove(MoveStepArgs {
                 number: *number,
                 step: match step {
                     MoveStep::Flip => 1,
@@ -265,12 +265,12 @@ impl Command {
                 },
             }),
         };
-        Entry { verb: Some(verb) }.encode_to_vec()
+        CommandEnvelope { verb: Some(verb) }.encode_to_vec()
     }
 
     /// Decodes a command.
     pub fn decode(bytes: &[u8]) -> Result<Command, DecodeError> {
-        let verb = Entry::decode(bytes)?
+        let verb = CommandEnvelope::decode(bytes)?
             .verb
             .ok_or(DecodeError::Missing("the command"))?;
         Ok(match verb {
@@ -301,12 +301,12 @@ impl Command {
             Verb::BeginMove(begin) => Command::BeginMove(begin.try_into()?),
             Verb::Plan(Moves { epoch, moves }) => Command::Plan(Plan {
                 epoch: Epoch(epoch),
-                moves: wire::known_planned(moves)?,
+                moves: wire::decode_planned(moves)?,
             }),
-            Verb::ChangeAccounts(Changing { change }) => {
+            Verb::ChangeAccounts(ChangeEnvelope { change }) => {
                 Command::ChangeAccounts(change.ok_or(DecodeError::Missing("the accounts change"))?)
             }
-            Verb::StepMove(Step { number, step }) => {
+            Verb::StepMove(MoveStepArgs { number, step }) => {
                 let step = match step {
                     1 => MoveStep::Flip,
                     2 => MoveStep::Abort,
@@ -316,7 +316,7 @@ impl Command {
                 };
                 Command::StepMove(number, step)
             }
-            Verb::StepRules(told) => known_step_of_rules(told),
+            Verb::StepRules(encoded) => decode_rules_step(encoded),
             Verb::EmptyGroup(Empty { group, is_emptied }) => {
                 Command::EmptyGroup(GroupId(group), is_emptied)
             }
@@ -339,21 +339,21 @@ impl Command {
     }
 }
 
-fn known_step_of_rules(told: StepOfRules) -> Command {
-    let step = match (told.group, told.found.is_empty()) {
+fn decode_rules_step(encoded: StepOfRules) -> Command {
+    let step = match (encoded.group, encoded.found.is_empty()) {
         (0, true) => RulesStep::GiveUp,
-        (0, false) => RulesStep::Found(told.found),
+        (0, false) => RulesStep::Found(encoded.found),
         (group, _) => RulesStep::Done {
-            is_closed: told.is_closed,
+            is_closed: encoded.is_closed,
             group: GroupId(group),
-            highest: Revision(told.highest),
+            highest: Revision(encoded.highest),
         },
     };
-    Command::StepRules(told.version, step)
+    Command::StepRules(encoded.version, step)
 }
 
 fn step_of_rules(version: u64, step: &RulesStep) -> StepOfRules {
-    let told = StepOfRules {
+    let encoded = StepOfRules {
         version,
         ..StepOfRules::default()
     };
@@ -366,13 +366,13 @@ fn step_of_rules(version: u64, step: &RulesStep) -> StepOfRules {
             is_closed: *is_closed,
             group: group.0,
             highest: highest.0,
-            ..told
+            ..encoded
         },
         RulesStep::Found(key) => StepOfRules {
             found: key.clone(),
-            ..told
+            ..encoded
         },
-        RulesStep::GiveUp => told,
+        RulesStep::GiveUp => encoded,
     }
 }
 
@@ -380,17 +380,17 @@ fn named(node: u32) -> Option<NodeId> {
     Some(NodeId(node)).filter(|node| node.0 != 0)
 }
 
-impl From<&ChangeId> for Id {
-    fn from(id: &ChangeId) -> Id {
-        Id {
+impl From<&ChangeId> for ChangeIdArgs {
+    fn from(id: &ChangeId) -> ChangeIdArgs {
+        ChangeIdArgs {
             group: id.group.0,
             number: id.number,
         }
     }
 }
 
-impl From<Id> for ChangeId {
-    fn from(id: Id) -> ChangeId {
+impl From<ChangeIdArgs> for ChangeId {
+    fn from(id: ChangeIdArgs) -> ChangeId {
         ChangeId {
             group: GroupId(id.group),
             number: id.number,

@@ -31,9 +31,9 @@ pub enum DecodeError {
     Broken(#[from] Violation),
 }
 
-/// The encoding of [`super::Settings`].
+/// The encoding of [`super::ClusterSettings`].
 #[derive(Clone, PartialEq, prost::Message)]
-struct Settings {
+struct ClusterSettings {
     #[prost(bytes = "vec", tag = "1")]
     cluster_id: Vec<u8>,
     #[prost(uint32, tag = "2")]
@@ -46,9 +46,9 @@ struct Settings {
     created_at_ms: u64,
 }
 
-impl From<&super::Settings> for Settings {
-    fn from(settings: &super::Settings) -> Settings {
-        Settings {
+impl From<&super::ClusterSettings> for ClusterSettings {
+    fn from(settings: &super::ClusterSettings) -> ClusterSettings {
+        ClusterSettings {
             cluster_id: settings.cluster_id.0.to_vec(),
             vnodes: settings.vnodes,
             groups_wanted: settings.groups_wanted,
@@ -58,11 +58,11 @@ impl From<&super::Settings> for Settings {
     }
 }
 
-impl TryFrom<Settings> for super::Settings {
+impl TryFrom<ClusterSettings> for super::ClusterSettings {
     type Error = DecodeError;
 
-    fn try_from(settings: Settings) -> Result<super::Settings, DecodeError> {
-        Ok(super::Settings {
+    fn try_from(settings: ClusterSettings) -> Result<super::ClusterSettings, DecodeError> {
+        Ok(super::ClusterSettings {
             cluster_id: wire::cluster_id(&settings.cluster_id)?,
             vnodes: settings.vnodes,
             groups_wanted: settings.groups_wanted,

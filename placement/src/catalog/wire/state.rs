@@ -1,11 +1,11 @@
 //! The encoding of the whole catalog, for storage and snapshots. The ceiling is stored separately.
 
-use caucus_ring::{Epoch, Group, GroupId, Node, NodeId, ReplicaId, Revision, UnderWay, wire};
+use caucus_ring::{Epoch, Group, GroupId, Node, NodeId, ReplicaId, Revision, PendingChanges, wire};
 use prost::Message;
 
-use super::super::state::Cluster;
+use super::super::state::CatalogCluster;
 use super::super::{Catalog, NodeRecord};
-use super::{DecodeError, Settings, all, storage};
+use super::{DecodeError, ClusterSettings, all, storage};
 
 #[derive(Clone, PartialEq, Message)]
 struct State {
@@ -13,7 +13,7 @@ struct State {
     epoch: u64,
     /// Absent before the cluster is initialized, as are all the following fields.
     #[prost(message, optional, tag = "2")]
-    settings: Option<Settings>,
+    settings: Option<ClusterSettings>,
     #[prost(message, optional, tag = "3")]
     rules: Option<wire::Rules>,
     #[prost(message, repeated, tag = "4")]
@@ -37,7 +37,7 @@ struct State {
     #[prost(message, repeated, tag = "12")]
     moves: Vec<wire::Move>,
     #[prost(message, repeated, tag = "15")]
-    changes: Vec<wire::Change>,
+    changes: Vec<wire::WireReplicaChange>,
     #[prost(uint32, tag = "16")]
     level: u32,
     #[prost(uint32, repeated, packed = "true", tag = "17")]
@@ -48,7 +48,7 @@ struct State {
     #[prost(uint32, repeated, packed = "true", tag = "19")]
     removed: Vec<u32>,
     #[prost(message, repeated, tag = "22")]
-    heirs: Vec<wire::Heir>,
+    heirs: Vec<wire::NodeReplacement>,
     #[prost(uint32, repeated, packed = "true", tag = "20")]
     emptying: Vec<u32>,
     #[prost(bool, tag = "21")]
@@ -93,8 +93,8 @@ impl Catalog {
     }
 }
 
-impl From<&Cluster> for State {
-    fn from(cluster: &Cluster) -> State {
+impl From<&CatalogCluster> for State {
+    fn from(cluster: &CatalogCluster) -> State {
         State {
             epoch: 0,
             settings: Some((&cluster.settings).into()),
@@ -121,13 +121,13 @@ impl From<&Cluster> for State {
     }
 }
 
-impl TryFrom<State> for Cluster {
+impl TryFrom<State> for CatalogCluster {
     type Error = DecodeError;
 
-    fn try_from(state: State) -> Result<Cluster, DecodeError> {
+    fn try_from(state: State) -> Result<CatalogCluster, DecodeError> {
         let nodes: Vec<NodeRecord> = all(state.nodes)?;
         let groups: Vec<Group> = all(state.groups)?;
-        Ok(Cluster {
+        Ok(CatalogCluster {
             settings: state
                 .settings
                 .ok_or(DecodeError::Missing("the settings"))?
@@ -143,13 +143,13 @@ impl TryFrom<State> for Cluster {
             next_node: NodeId(state.next_node),
             next_group: GroupId(state.next_group),
             next_replica: ReplicaId(state.next_replica),
-            under_way: UnderWay {
-                heirs: wire::known_heirs(state.heirs),
-                moves: wire::known_moves(state.moves)?,
-                planned: wire::known_planned(state.planned)?,
+            under_way: PendingChanges {
+                heirs: wire::decode_heirs(state.heirs),
+                moves: wire::decode_moves(state.moves)?,
+                planned: wire::decode_planned(state.planned)?,
                 emptying: state.emptying.into_iter().map(GroupId).collect(),
                 is_paused: state.is_paused,
-                rules: wire::known_next_rules(state.next_rules)?,
+                rules: wire::decode_next_rules(state.next_rules)?,
                 ..wire::under_way(state.level, state.changes, state.draining)
             },
             next_change: state.last_change.saturating_add(1),

@@ -8,7 +8,7 @@ use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec};
 
 /// The options of a watch, as requested by the client.
-pub(super) struct Wanted {
+pub(super) struct EtcdWatchOptions {
     pub(super) spec: WatchSpec,
     no_put: bool,
     no_delete: bool,
@@ -17,9 +17,9 @@ pub(super) struct Wanted {
     pub(super) progress_notify: bool,
 }
 
-impl Wanted {
+impl EtcdWatchOptions {
     /// Parses a create request. `current` is the latest revision. `Err` holds the cancel reason.
-    pub(super) fn read(create: &WatchCreateRequest, current: Revision) -> Result<Wanted, String> {
+    pub(super) fn read(create: &WatchCreateRequest, current: Revision) -> Result<EtcdWatchOptions, String> {
         if create.start_revision < 0 {
             return Err(Refusal::Compacted.to_string());
         }
@@ -27,7 +27,7 @@ impl Wanted {
             return Err(CancelReason::EmptyRange.to_string());
         }
         let filters = |filter| create.filters().any(|other| other == filter);
-        Ok(Wanted {
+        Ok(EtcdWatchOptions {
             spec: spec(create, current),
             no_put: filters(FilterType::Noput),
             no_delete: filters(FilterType::Nodelete),
@@ -92,7 +92,7 @@ mod tests {
             start_revision,
             ..WatchCreateRequest::default()
         };
-        let wanted = Wanted::read(&create, Revision(9))?;
+        let wanted = EtcdWatchOptions::read(&create, Revision(9))?;
         Ok((
             wanted.spec.from.map_or(0, |from| from.0),
             wanted.spec.strict,

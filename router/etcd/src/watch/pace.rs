@@ -2,14 +2,14 @@
 
 /// The progress state of one watch with `progress_notify`. It is checked once per interval.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct WatchProgressState {
     /// Whether an event was sent since the last check.
     told: bool,
     /// Whether a progress notification is pending until the watch reaches its revision.
     due: bool,
 }
 
-impl Pace {
+impl WatchProgressState {
     /// Ends an interval, and returns whether the watch was idle and needs a progress notification.
     pub(super) fn look(&mut self) -> bool {
         !std::mem::take(&mut self.told) && !self.due
@@ -23,7 +23,7 @@ impl Pace {
 
     /// Records that the watch advanced, with or without events. Returns whether to send a separate progress
     /// notification.
-    pub(super) fn goes_on(&mut self, tells: bool) -> bool {
+    pub(super) fn advance(&mut self, tells: bool) -> bool {
         self.told |= tells;
         std::mem::take(&mut self.due) && !tells
     }
@@ -40,26 +40,26 @@ mod tests {
 
     #[test]
     fn idle_watch_reports_progress_every_interval() {
-        let mut pace = Pace::default();
+        let mut pace = WatchProgressState::default();
         for _ in 0..3 {
             assert!(pace.look() && pace.ask());
             assert!(!pace.look(), "a notification is already pending");
-            assert!(pace.goes_on(false));
-            assert!(!pace.goes_on(false), "the notification is sent once");
+            assert!(pace.advance(false));
+            assert!(!pace.advance(false), "the notification is sent once");
         }
     }
 
     #[test]
     fn progress_is_sent_only_without_events() {
-        let mut pace = Pace::default();
-        assert!(!pace.goes_on(true));
+        let mut pace = WatchProgressState::default();
+        assert!(!pace.advance(true));
         assert!(!pace.look(), "an event was sent in this interval");
         assert!(pace.look(), "the next interval was idle");
-        assert!(!pace.goes_on(true));
+        assert!(!pace.advance(true));
         assert!(!pace.ask(), "an event arrived first");
         assert!(!pace.look());
         assert!(pace.look() && pace.ask());
-        assert!(!pace.goes_on(true), "the event replaces the notification");
+        assert!(!pace.advance(true), "the event replaces the notification");
         pace.restart();
         assert!(!pace.look());
         assert!(pace.look() && pace.ask());

@@ -194,17 +194,17 @@ fn operations(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
 #[derive(Default)]
 struct Writes<'a> {
     puts: HashSet<&'a [u8]>,
-    deletes: Vec<Span<'a>>,
+    deletes: Vec<DeleteSpan<'a>>,
 }
 
 /// The key range of a delete. As in etcd, an end of one zero byte is taken literally here, so such a delete conflicts
 /// with nothing.
-struct Span<'a> {
+struct DeleteSpan<'a> {
     key: &'a [u8],
     end: &'a [u8],
 }
 
-impl Span<'_> {
+impl DeleteSpan<'_> {
     fn contains(&self, key: &[u8]) -> bool {
         if self.end.is_empty() {
             key == self.key
@@ -234,7 +234,7 @@ fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, Refusal> {
     let mut all = Writes::default();
     for operation in operations {
         if let Some(Request::RequestDeleteRange(request)) = &operation.request {
-            all.deletes.push(Span {
+            all.deletes.push(DeleteSpan {
                 key: &request.key,
                 end: &request.range_end,
             });

@@ -4,12 +4,12 @@ use crate::support;
 
 use caucus_api::Failure;
 use serde_json::{Value, json};
-use support::Door;
+use support::FrontendServer;
 
 #[tokio::test]
 async fn operations_return_independent_results_in_order() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let body = json!({"operations": [
         {"put": {"key": "/a/1/x", "value": "text"}},
         {"put": {"key": "/a/2/x", "value": {"n": [1]}}},
@@ -60,8 +60,8 @@ async fn operations_return_independent_results_in_order() {
 
 #[tokio::test]
 async fn operations_on_one_key_keep_their_order() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let body = json!({"operations": [
         {"put": {"key": "k", "value": "1"}},
         {"put": {"key": "other", "value": "1"}},
@@ -81,9 +81,9 @@ async fn operations_on_one_key_keep_their_order() {
 
 #[tokio::test]
 async fn transient_failures_are_retried_with_the_same_ids() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
-    door.groups.fail([
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    server.groups.fail([
         Some(Failure::NotLeader { leader: None }),
         Some(Failure::Unavailable {
             reason: "lost".to_owned(),
@@ -106,7 +106,7 @@ async fn transient_failures_are_retried_with_the_same_ids() {
     let put = |result: &&Value| result["put"]["version"] == 1;
     assert_eq!(results.iter().filter(put).count(), 19, "each applied once");
 
-    let mut sequences: Vec<u64> = door.groups.ids().iter().map(|id| id.sequence).collect();
+    let mut sequences: Vec<u64> = server.groups.ids().iter().map(|id| id.sequence).collect();
     assert_eq!(sequences.len(), 22);
     sequences.sort_unstable();
     sequences.dedup();
@@ -115,8 +115,8 @@ async fn transient_failures_are_retried_with_the_same_ids() {
 
 #[tokio::test]
 async fn invalid_batch_requests_are_rejected() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     for body in [
         "",
         "{",

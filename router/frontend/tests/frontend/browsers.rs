@@ -1,13 +1,13 @@
 //! Tests of cross-origin browser requests.
 
-use crate::support::Door;
+use crate::support::FrontendServer;
 
 const PAGE: &str = "origin: https://other.example.org";
 
 #[tokio::test]
 async fn cross_site_writes_are_rejected() {
-    let door = Door::open().await;
-    for mut client in [door.client().await, door.http2_client().await] {
+    let server = FrontendServer::open().await;
+    for mut client in [server.client().await, server.http2_client().await] {
         client.put("/v1/kv/a", "1").await;
         // Browsers send these requests without a preflight, like forms.
         let body = r#"{"then": [{"op": "delete", "key": "a"}]}"#;
@@ -26,5 +26,5 @@ async fn cross_site_writes_are_rejected() {
         let put = client.send("PUT", "/v1/kv/a", &own, "2").await;
         assert_eq!(put.status, 200);
     }
-    door.close().await;
+    server.close().await;
 }

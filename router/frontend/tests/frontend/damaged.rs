@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::support::Door;
+use crate::support::FrontendServer;
 
 /// The default seed, which makes runs reproducible.
 const SEED: u64 = 1;
@@ -228,8 +228,8 @@ fn of_backups(into: &mut Vec<Vec<u8>>) {
     into.push(http1("POST", "/v1/restore", MEDIA_TYPE, &entries));
 }
 
-async fn good_requests(door: &Door) -> Vec<Vec<u8>> {
-    let described = door.client().await.get("/v1/openapi.json").await.json();
+async fn good_requests(server: &FrontendServer) -> Vec<Vec<u8>> {
+    let described = server.client().await.get("/v1/openapi.json").await.json();
     let mut found = Vec::new();
     for (path, operations) in described["paths"].as_object().expect("paths") {
         for (method, operation) in operations.as_object().expect("operations") {
@@ -243,7 +243,7 @@ async fn good_requests(door: &Door) -> Vec<Vec<u8>> {
 }
 
 /// Applies a few random mutations.
-fn damage(bytes: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut Rng) {
+fn corrupt(bytes: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut Rng) {
     const NUMBERS: [&str; 6] = [
         "0",
         "-1",
@@ -285,8 +285,8 @@ fn damage(bytes: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut Rng) {
 }
 
 /// Sends the bytes, half-closes the connection and reads the response for a limited time, because a watch never ends.
-async fn send(door: &Door, bytes: &[u8]) {
-    let mut stream = TcpStream::connect(door.addr())
+async fn send(server: &FrontendServer, bytes: &[u8]) {
+    let mut stream = TcpStream::connect(server.addr())
         .await
         .expect("failed to connect to the server");
     // The server may reject the request and close the connection early.
@@ -309,23 +309,23 @@ fn number(variable: &str) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupted_requests_cause_no_panic_or_hang() {
     note_panics();
-    let door = Door::open().await;
-    let good = good_requests(&door).await;
+    let server = FrontendServer::open().await;
+    let good = good_requests(&server).await;
     let seconds = number("FUZZ_SECONDS");
     let first = number("FUZZ_SEED").unwrap_or(SEED);
     let (begun, mut seed) = (Instant::now(), first);
     loop {
-        let goes_on = match seconds {
+        let continues = match seconds {
             Some(seconds) => begun.elapsed().as_secs() < seconds,
             None => seed < first + CONNECTIONS,
         };
-        if !goes_on {
+        if !continues {
             break;
         }
         let mut rng = Rng::with_seed(seed);
         let mut bytes = good[rng.usize(..good.len())].clone();
-        damage(&mut bytes, &good, &mut rng);
-        let sent = tokio::time::timeout(ANSWER_MAX, send(&door, &bytes)).await;
+        corrupt(&mut bytes, &good, &mut rng);
+        let sent = tokio::time::timeout(ANSWER_MAX, send(&server, &bytes)).await;
         let panics = std::mem::take(&mut *PANICS.lock().expect("a list"));
         assert!(
             sent.is_ok() && panics.is_empty(),
@@ -335,14 +335,14 @@ async fn corrupted_requests_cause_no_panic_or_hang() {
         );
         seed += 1;
     }
-    assert_eq!(door.client().await.get("/healthz").await.status, 200);
-    door.close().await;
+    assert_eq!(server.client().await.get("/healthz").await.status, 200);
+    server.close().await;
 }
 
 /// An idle watch would otherwise wait forever.
 #[tokio::test]
 async fn a_truncated_body_ends_the_request() {
-    let door = Door::open().await;
+    let server = FrontendServer::open().await;
     for body in [
         "",
         "{\"create_request\"",
@@ -351,8 +351,8 @@ async fn a_truncated_body_ends_the_request() {
         let mut request = http1("POST", "/v3/watch", "application/json", &[b' '; 99]);
         request.truncate(request.len() - 99);
         request.extend(body.as_bytes());
-        let left = tokio::time::timeout(ANSWER_MAX, send(&door, &request)).await;
+        let left = tokio::time::timeout(ANSWER_MAX, send(&server, &request)).await;
         assert!(left.is_ok(), "{body}");
     }
-    door.close().await;
+    server.close().await;
 }

@@ -1,14 +1,14 @@
 //! Tests of range deletions that are too large for one transaction.
 
-use crate::support::Door;
+use crate::support::FrontendServer;
 use crate::support::groups::REMOVED_MAX;
 
 use serde_json::json;
 
 #[tokio::test]
 async fn a_large_range_is_deleted_in_chunks() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let keys = 2 * REMOVED_MAX + 17;
     for n in 0..keys {
         let path = format!("/v1/kv//one/place/{n:04}");

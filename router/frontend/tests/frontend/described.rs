@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::Door;
+use crate::support::FrontendServer;
 
 /// Fills each parameter of a path template with a value.
 fn filled(path: &str) -> String {
@@ -33,8 +33,8 @@ fn is_one(described: &str, path: &str) -> bool {
 
 #[tokio::test]
 async fn each_path_allows_the_described_methods() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let described = client.get("/v1/openapi.json").await.json();
     let paths = described["paths"]
         .as_object()
@@ -42,8 +42,8 @@ async fn each_path_allows_the_described_methods() {
     assert!(paths.len() > 60, "{} paths", paths.len());
     // A path below a key is also a key.
     for path in paths.keys().filter(|path| !path.contains("{key}/")) {
-        let asked = filled(path);
-        let answer = client.send("PATCH", &asked, &[], "").await;
+        let requested = filled(path);
+        let answer = client.send("PATCH", &requested, &[], "").await;
         answer.is_problem(405, "method_not_allowed");
         let allowed = answer
             .header("allow")
@@ -53,7 +53,7 @@ async fn each_path_allows_the_described_methods() {
         let allowed = allowed.filter(|method| *method != "HEAD");
         let allowed: BTreeSet<String> = allowed.map(str::to_lowercase).collect();
         // A literal segment can also match another route's name parameter.
-        let meant = paths.iter().filter(|(known, _)| is_one(known, &asked));
+        let meant = paths.iter().filter(|(known, _)| is_one(known, &requested));
         let meant: Vec<_> = meant.flat_map(|(_, methods)| methods.as_object()).collect();
         let methods: BTreeSet<String> = meant.iter().flat_map(|all| all.keys().cloned()).collect();
         assert!(allowed.is_subset(&methods), "{path}: {allowed:?}");
@@ -63,8 +63,8 @@ async fn each_path_allows_the_described_methods() {
 
 #[tokio::test]
 async fn undescribed_paths_return_404() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let described = client.get("/v1/openapi.json").await.json();
     let paths = described["paths"]
         .as_object()
@@ -90,8 +90,8 @@ async fn undescribed_paths_return_404() {
 
 #[tokio::test]
 async fn documentation_is_revalidated_by_etag() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     for path in ["/v1/openapi.json", "/v1/docs", "/v1/docs/docs.js"] {
         let first = client.get(path).await;
         assert_eq!(first.status, 200, "{path}");

@@ -8,20 +8,20 @@ use caucus_api::shard::{Put, RequestId, Write};
 use caucus_api::{Failure, WriteAction};
 use caucus_frontend::http::HttpOptions;
 use caucus_router::{Op, OpAnswer, Router, RouterOptions};
-use support::Door;
+use support::FrontendServer;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 #[tokio::test]
 async fn a_write_is_retried_with_the_same_id_and_applied_once() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let lost = || Failure::Unavailable {
         reason: "the leader stepped down".to_owned(),
         unknown: true,
     };
-    door.groups.fail([
+    server.groups.fail([
         Some(Failure::NotLeader { leader: None }),
         Some(Failure::NotLeader { leader: Some(1) }),
         Some(Failure::NotLeader { leader: Some(9) }),
@@ -33,7 +33,7 @@ async fn a_write_is_retried_with_the_same_id_and_applied_once() {
     let put = client.put("/v1/kv/k", "v").await;
     assert_eq!(put.status, 201);
     assert_eq!(put.json()["version"], 1, "applied once");
-    let ids = door.groups.ids();
+    let ids = server.groups.ids();
     assert_eq!(ids.len(), 8);
     assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
     assert_eq!((ids[0].session, ids[0].sequence), (42, 1));
@@ -41,8 +41,8 @@ async fn a_write_is_retried_with_the_same_id_and_applied_once() {
 
 #[tokio::test]
 async fn final_failures_are_told_with_their_outcome() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     for (failure, status, code) in [
         (Failure::NoSpace(Default::default()), 507, "no_space"),
         (Failure::Expired, 409, "expired"),
@@ -52,11 +52,11 @@ async fn final_failures_are_told_with_their_outcome() {
         (Failure::Invalid("x".to_owned()), 400, "invalid_request"),
         (Failure::Deadline { unknown: false }, 504, "deadline"),
     ] {
-        door.groups.fail([Some(failure.clone())]);
+        server.groups.fail([Some(failure.clone())]);
         let answer = client.put("/v1/kv/k", "v").await;
         let problem = answer.is_problem(status, code);
         assert_eq!(problem["outcome"], "not_applied", "{failure:?}");
-        door.groups.fail([Some(failure)]);
+        server.groups.fail([Some(failure)]);
         let problem = client.get("/v1/kv/k").await.is_problem(status, code);
         assert!(problem.get("outcome").is_none(), "{problem}");
     }
@@ -65,7 +65,7 @@ async fn final_failures_are_told_with_their_outcome() {
         reason: "lost".to_owned(),
         unknown: true,
     };
-    door.groups
+    server.groups
         .fail([Some(lost), Some(Failure::NoSpace(Default::default()))]);
     let problem = client
         .put("/v1/kv/k", "v")
@@ -76,20 +76,20 @@ async fn final_failures_are_told_with_their_outcome() {
 
 #[tokio::test]
 async fn unanswered_requests_fail_at_the_deadline() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
-    door.groups.fail([None]);
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    server.groups.fail([None]);
     let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
     let problem = answer.is_problem(504, "deadline");
     assert_eq!(problem["outcome"], "unknown");
     assert_eq!(problem["retryable"], true);
 
-    door.groups.fail([None]);
+    server.groups.fail([None]);
     let header = &["caucus-timeout: 0.05"];
     let answer = client.send("GET", "/v1/kv/k", header, "").await;
     answer.is_problem(504, "deadline");
 
-    door.groups
+    server.groups
         .fail(vec![Some(Failure::Busy("a queue".to_owned())); 1000]);
     let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
     assert_eq!(answer.is_problem(503, "busy")["outcome"], "not_applied");
@@ -98,9 +98,9 @@ async fn unanswered_requests_fail_at_the_deadline() {
 
 #[tokio::test]
 async fn a_group_without_a_leader_is_unavailable() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
-    door.groups
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    server.groups
         .fail(vec![Some(Failure::NotLeader { leader: None }); 1000]);
     let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
     let problem = answer.is_problem(503, "unavailable");
@@ -114,12 +114,12 @@ async fn an_unresponsive_replica_is_retried_before_the_deadline() {
         attempt_timeout: Duration::from_millis(20),
         ..RouterOptions::default()
     };
-    let door = Door::without_map(options, HttpOptions::default()).await;
-    door.maps.publish(support::map(1));
-    let mut client = door.client().await;
-    door.groups.fail([None, None]);
+    let server = FrontendServer::without_map(options, HttpOptions::default()).await;
+    server.maps.publish(support::map(1));
+    let mut client = server.client().await;
+    server.groups.fail([None, None]);
     assert_eq!(client.put("/v1/kv/k", "v").await.status, 201);
-    assert_eq!(door.groups.ids().len(), 3);
+    assert_eq!(server.groups.ids().len(), 3);
 }
 
 /// The group never responds to the first scan. A second attempt would succeed immediately.
@@ -129,20 +129,20 @@ async fn a_scan_is_repeated_only_if_its_node_fails_a_probe() {
         attempt_timeout: Duration::from_millis(1000),
         ..RouterOptions::default()
     };
-    let door = Door::without_map(options, HttpOptions::default()).await;
-    door.maps.publish(support::map(1));
-    let mut client = door.client().await;
-    door.groups.fail([None]);
+    let server = FrontendServer::without_map(options, HttpOptions::default()).await;
+    server.maps.publish(support::map(1));
+    let mut client = server.client().await;
+    server.groups.fail([None]);
     let slow = client.get("/v1/kv?prefix=/a/b/&timeout=1.6").await;
     assert_eq!(slow.status, 504);
-    door.groups.fail([None, None]);
+    server.groups.fail([None, None]);
     assert_eq!(client.get("/v1/kv?prefix=/a/b/").await.status, 200);
 }
 
 #[tokio::test]
 async fn without_a_map_requests_wait_for_one() {
-    let door = Door::without_map(RouterOptions::default(), HttpOptions::default()).await;
-    let mut client = door.client().await;
+    let server = FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
+    let mut client = server.client().await;
     let answer = client.put("/v1/kv/k?timeout=0.03", "v").await;
     let problem = answer.is_problem(503, "unavailable");
     assert_eq!(problem["outcome"], "not_applied");
@@ -157,34 +157,34 @@ async fn without_a_map_requests_wait_for_one() {
     assert_eq!(client.get("/readyz").await.status, 503);
     let (put, ()) = tokio::join!(client.put("/v1/kv/k", "v"), async {
         tokio::task::yield_now().await;
-        door.maps.publish(support::map(1));
+        server.maps.publish(support::map(1));
     });
     assert_eq!(put.status, 201);
 }
 
 #[tokio::test]
 async fn a_moved_key_waits_for_the_newer_map() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
-    door.groups.fail([Some(Failure::Moved { epoch: 2 })]);
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    server.groups.fail([Some(Failure::Moved { epoch: 2 })]);
     let (put, ()) = tokio::join!(client.put("/v1/kv/k", "v"), async {
         tokio::task::yield_now().await;
-        door.maps.publish(support::map(2));
+        server.maps.publish(support::map(2));
     });
     assert_eq!(put.status, 201);
 }
 
 #[tokio::test]
 async fn requests_carry_the_observed_revision_and_session_progress() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     for n in 0..200 {
         client.put(&format!("/v1/kv//d{n}/s/k"), "v").await;
     }
     client.get("/v1/kv/absent").await;
-    assert_eq!(door.groups.at_least(), 200);
-    assert_eq!(door.router.highest().0, 200);
-    let finished = door.groups.finished_below();
+    assert_eq!(server.groups.at_least(), 200);
+    assert_eq!(server.router.highest().0, 200);
+    let finished = server.groups.finished_below();
     assert!((100..=201).contains(&finished), "{finished}");
 }
 
@@ -195,32 +195,32 @@ async fn connections_are_bounded_and_idle_ones_are_closed() {
         header_read_timeout: Duration::from_millis(100),
         ..HttpOptions::default()
     };
-    let door = Door::without_map(RouterOptions::default(), http).await;
+    let server = FrontendServer::without_map(RouterOptions::default(), http).await;
     // A client that sends nothing, or an incomplete request, is disconnected and frees its slot.
     for beginning in [&b""[..], b"P", b"GET / HTTP/1.1\r\nho"] {
-        let mut silent = TcpStream::connect(door.addr()).await.unwrap();
+        let mut silent = TcpStream::connect(server.addr()).await.unwrap();
         tokio::io::AsyncWriteExt::write_all(&mut silent, beginning)
             .await
             .unwrap();
         let mut rest = Vec::new();
         let _ = silent.read_to_end(&mut rest).await;
     }
-    assert_eq!(door.client().await.get("/healthz").await.status, 200);
-    door.close().await;
+    assert_eq!(server.client().await.get("/healthz").await.status, 200);
+    server.close().await;
 }
 
 /// Returns a non-empty store and a fresh router whose first request ID will be rejected as expired.
-async fn stale() -> (Door, Router) {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+async fn stale() -> (FrontendServer, Router) {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     // The fresh router shares this session, so advance the sequence to keep their IDs from colliding.
     for count in 1..=2 {
         let put = client.put("/v1/kv/k", "v").await;
         assert_eq!(put.json()["version"], count);
     }
-    let fresh = door.fresh_router();
-    door.groups.fail([Some(Failure::Expired)]);
-    (door, fresh)
+    let fresh = server.fresh_router();
+    server.groups.fail([Some(Failure::Expired)]);
+    (server, fresh)
 }
 
 fn put() -> Write {
@@ -232,7 +232,7 @@ fn put() -> Write {
 }
 
 /// Asserts that the last two writes had distinct IDs, the second with a newer stamp.
-fn is_anew(ids: &[RequestId]) {
+fn assert_fresh_id(ids: &[RequestId]) {
     let [.., first, second] = ids else {
         panic!("{ids:?}");
     };
@@ -242,16 +242,16 @@ fn is_anew(ids: &[RequestId]) {
 
 #[tokio::test]
 async fn a_fresh_router_retries_an_expired_id_with_a_newer_one() {
-    let (door, fresh) = stale().await;
+    let (server, fresh) = stale().await;
     let deadline = Instant::now() + Duration::from_secs(20);
     fresh.write(put(), None, deadline).await.unwrap();
-    is_anew(&door.groups.ids());
+    assert_fresh_id(&server.groups.ids());
 
-    let (door, fresh) = stale().await;
+    let (server, fresh) = stale().await;
     let answers = fresh.batch(vec![Op::Write(put())], deadline).await;
     assert!(
         matches!(answers[..], [Ok(OpAnswer::Written(_))]),
         "{answers:?}"
     );
-    is_anew(&door.groups.ids());
+    assert_fresh_id(&server.groups.ids());
 }

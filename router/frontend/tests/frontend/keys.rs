@@ -4,12 +4,12 @@ use crate::support;
 
 use caucus_api::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use serde_json::json;
-use support::Door;
+use support::FrontendServer;
 
 #[tokio::test]
 async fn a_key_is_created_updated_read_and_deleted() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let created = client.put("/v1/kv/%2Fservice%2Fbatman", "robin").await;
     assert_eq!(created.status, 201);
     assert_eq!(created.header("etag"), Some("\"1\""));
@@ -51,13 +51,13 @@ async fn a_key_is_created_updated_read_and_deleted() {
     let problem = missing.is_problem(404, "key_not_found");
     assert!(problem.get("outcome").is_none(), "reads have no outcome");
     assert!(missing.header("caucus-revision").is_some());
-    door.close().await;
+    server.close().await;
 }
 
 #[tokio::test]
 async fn values_keep_their_media_type() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     for (content_type, value, expected) in [
         (
             "application/json",
@@ -117,8 +117,8 @@ async fn values_keep_their_media_type() {
 
 #[tokio::test]
 async fn conditional_requests_follow_http_semantics() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let mut put = async |headers: &[&str]| client.send("PUT", "/v1/kv/k", headers, "v").await;
     let problem = put(&["if-match: *"])
         .await
@@ -183,8 +183,8 @@ async fn conditional_requests_follow_http_semantics() {
 
 #[tokio::test]
 async fn invalid_requests_leave_the_connection_usable() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let long = "a".repeat(4097);
     for (path, status, code) in [
         ("/v1/kv/".to_owned(), 400, "key_empty"),
@@ -220,8 +220,8 @@ async fn invalid_requests_leave_the_connection_usable() {
 
 #[tokio::test]
 async fn binary_keys_work_through_key64() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let put = client.send("PUT", "/v1/kv?key64=_wA", &[], "v").await;
     assert_eq!(put.status, 201);
     assert_eq!(put.json()["key64"], "/wA=");
@@ -233,8 +233,8 @@ async fn binary_keys_work_through_key64() {
 
 #[tokio::test]
 async fn oversized_bodies_are_rejected_and_the_connection_stays_usable() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let largest = vec![b'x'; VALUE_BYTES_MAX];
     assert_eq!(
         client.send("PUT", "/v1/kv/k", &[], largest).await.status,
@@ -252,12 +252,12 @@ async fn oversized_bodies_are_rejected_and_the_connection_stays_usable() {
 
 #[tokio::test]
 async fn http2_behaves_like_http1() {
-    let door = Door::open().await;
-    let mut client = door.http2_client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.http2_client().await;
     assert_eq!(client.put("/v1/kv//a/b/c", "v").await.status, 201);
     let answer = client.send("PUT", "/v1/kv/%ff", &[], "unread").await;
     answer.is_problem(400, "bad_utf8_key");
     assert_eq!(client.get("/v1/kv//a/b/c").await.json()["value"], "v");
     drop(client);
-    door.close().await;
+    server.close().await;
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use caucus_ring::Revision;
 use caucus_router::Listing;
 use serde_json::Value;
-use support::Door;
+use support::FrontendServer;
 use support::client::Client;
 use tokio::time::Instant;
 
 /// Starts a server with keys in many directories, so that all groups hold some, and with several keys in one directory.
-async fn filled() -> (Door, Client, Vec<String>) {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+async fn filled() -> (FrontendServer, Client, Vec<String>) {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let mut keys: Vec<String> = (0..40).map(|n| format!("/dir{n:02}/sub/key")).collect();
     keys.extend((0..10).map(|n| format!("/one/place/key{n}")));
     keys.push("plain".to_owned());
@@ -22,8 +22,8 @@ async fn filled() -> (Door, Client, Vec<String>) {
         assert_eq!(client.put(&format!("/v1/kv/{key}"), key).await.status, 201);
     }
     keys.sort();
-    assert_eq!(door.groups.groups_in_use(), support::GROUPS as usize);
-    (door, client, keys)
+    assert_eq!(server.groups.groups_in_use(), support::GROUPS as usize);
+    (server, client, keys)
 }
 
 fn strings(page: &Value, list: &str, field: &str) -> Vec<String> {
@@ -129,8 +129,8 @@ async fn a_delimiter_groups_keys_across_all_groups() {
 #[tokio::test]
 async fn a_listing_retries_transient_group_failures() {
     use caucus_api::Failure;
-    let (door, mut client, keys) = filled().await;
-    door.groups.fail([
+    let (server, mut client, keys) = filled().await;
+    server.groups.fail([
         Some(Failure::NotLeader { leader: None }),
         Some(Failure::Moved { epoch: 1 }),
         Some(Failure::Rules),
@@ -143,30 +143,30 @@ async fn a_listing_retries_transient_group_failures() {
 /// 0.
 #[tokio::test]
 async fn a_listing_revision_covers_all_returned_records() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     let all = Listing {
         limit: 100,
         ..Listing::default()
     };
     let deadline = || Instant::now() + Duration::from_secs(30);
-    let page = door
+    let page = server
         .fresh_router()
         .list(&all, Revision(0), deadline())
         .await;
     assert_eq!(page.unwrap().revision, Revision(0), "the store is empty");
 
     client.put("/v1/kv/plain", "1").await;
-    assert_eq!(door.groups.groups_in_use(), 1);
-    let router = door.fresh_router();
+    assert_eq!(server.groups.groups_in_use(), 1);
+    let router = server.fresh_router();
     let page = router.list(&all, Revision(0), deadline()).await.unwrap();
     assert_eq!((page.items.len(), page.revision), (1, Revision(1)));
 
     for n in 0..40 {
         client.put(&format!("/v1/kv//dir{n:02}/sub/key"), "x").await;
     }
-    assert_eq!(door.groups.groups_in_use(), support::GROUPS as usize);
-    let router = door.fresh_router();
+    assert_eq!(server.groups.groups_in_use(), support::GROUPS as usize);
+    let router = server.fresh_router();
     let page = router.list(&all, Revision(0), deadline()).await.unwrap();
     let records = page.items.iter().filter_map(|item| item.record.as_ref());
     let newest = records.map(|record| record.mod_revision).max();
@@ -174,7 +174,7 @@ async fn a_listing_revision_covers_all_returned_records() {
     assert_eq!(page.revision, Revision(41));
 
     // The revision is also at least the requested minimum.
-    let page = door
+    let page = server
         .fresh_router()
         .list(&all, Revision(60), deadline())
         .await;
@@ -184,7 +184,7 @@ async fn a_listing_revision_covers_all_returned_records() {
 /// The stream has one line per key regardless of the page limit, followed by an end marker.
 #[tokio::test]
 async fn a_streamed_listing_has_all_keys_and_an_end_marker() {
-    let (door, mut client, keys) = filled().await;
+    let (server, mut client, keys) = filled().await;
     let ndjson = ["accept: application/x-ndjson"];
     let all = client.send("GET", "/v1/kv?revision=51", &ndjson, "").await;
     assert_eq!(all.header("content-type"), Some("application/x-ndjson"));
@@ -213,9 +213,9 @@ async fn a_streamed_listing_has_all_keys_and_an_end_marker() {
     let cursor = end["cursor"].as_str().unwrap();
     let rest = client.get(&format!("/v1/kv?cursor={cursor}")).await.json();
     assert_eq!(keys_of(&rest), keys[7..]);
-    drop(door);
+    drop(server);
 }
 
-fn text_of(answer: &support::client::Answer) -> String {
+fn text_of(answer: &support::client::ReceivedResponse) -> String {
     String::from_utf8(answer.body.to_vec()).unwrap()
 }

@@ -3,12 +3,12 @@
 use crate::support;
 
 use caucus_api::Failure;
-use support::Door;
+use support::FrontendServer;
 
 #[tokio::test]
 async fn the_cluster_is_described() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     client.put("/v1/kv//a/b/c", "v").await;
     let cluster = client.get("/v1/cluster").await.json();
     assert_eq!(cluster["cluster_id"], "07".repeat(16));
@@ -40,18 +40,18 @@ async fn the_cluster_is_described() {
 
 #[tokio::test]
 async fn probes_report_liveness_readiness_and_metrics() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     assert_eq!(client.get("/healthz").await.status, 200);
     assert_eq!(&client.get("/metrics").await.body[..], b"caucus_test 1\n");
     let groups = support::GROUPS as usize;
-    door.groups
+    server.groups
         .fail(vec![Some(Failure::NoSpace(Default::default())); groups]);
     let ready = client.get("/readyz").await;
     assert_eq!(ready.status, 503);
     assert_eq!(ready.json()["groups"].as_array().unwrap().len(), groups);
     // The outage of one group does not take the node out of service.
-    door.groups
+    server.groups
         .fail([Some(Failure::NoSpace(Default::default()))]);
     let ready = client.get("/readyz").await;
     assert_eq!(
@@ -62,8 +62,8 @@ async fn probes_report_liveness_readiness_and_metrics() {
 
 #[tokio::test]
 async fn unknown_routes_methods_and_values_are_rejected() {
-    let door = Door::open().await;
-    let mut client = door.client().await;
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
     for path in ["/", "/v1", "/v1/kvx", "/v2/kv/k", "/v1/batch/"] {
         let answer = client.send("POST", path, &[], "a body").await;
         answer.is_problem(404, "not_found");

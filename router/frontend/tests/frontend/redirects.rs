@@ -66,7 +66,7 @@ impl Handler for Replicas {
     }
 }
 
-struct Cluster {
+struct MockCluster {
     router: Router,
     groups: Arc<MemoryGroups>,
     leader: Arc<AtomicU32>,
@@ -74,7 +74,7 @@ struct Cluster {
     nodes: Vec<(CancellationToken, JoinHandle<()>)>,
 }
 
-async fn cluster() -> Cluster {
+async fn cluster() -> MockCluster {
     let groups = Arc::new(MemoryGroups::new(support::map(1)));
     let leader = Arc::new(AtomicU32::new(2));
     let deposed = Arc::new(AtomicU32::new(0));
@@ -117,7 +117,7 @@ async fn cluster() -> Cluster {
     let maps = Maps::default();
     maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
     let router = Router::new(RouterOptions::default(), links, placement, maps);
-    Cluster {
+    MockCluster {
         router,
         groups,
         leader,
@@ -126,7 +126,7 @@ async fn cluster() -> Cluster {
     }
 }
 
-impl Cluster {
+impl MockCluster {
     async fn put(&self, key: &'static str) {
         let write = Write {
             key: Bytes::from_static(key.as_bytes()),

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use bytes::Bytes;
-use caucus_access::{ContentsError, Frontend, Wanted};
+use caucus_access::{ContentsError, Frontend, BackupSelection};
 use caucus_api::backup::MEDIA_TYPE;
 use caucus_ring::Revision;
 use futures::StreamExt as _;
@@ -35,7 +35,7 @@ pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<B
         let number = params.number(name, 1..=usize::MAX >> 1)?;
         Ok::<_, Problem>(number.map(|number| Revision(number as u64)))
     };
-    let wanted = Wanted {
+    let wanted = BackupSelection {
         revision: revision("revision")?,
         after: revision("after")?,
         from: match params.get("from64") {

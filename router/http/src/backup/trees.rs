@@ -15,7 +15,7 @@ use crate::operator::no_map;
 use crate::problem::{Code, Problem};
 
 /// The maximum bytes per import transaction, not counting its first record.
-const TOGETHER_BYTES: usize = 512 << 10;
+const IMPORT_BYTES_MAX: usize = 512 << 10;
 
 /// The znode records to restore.
 #[derive(Default)]
@@ -77,7 +77,7 @@ impl Restored {
             let more = step.record.as_ref().map_or(0, |record| record.value.len());
             bytes += more + step.path.len() + 64;
             match units.last_mut() {
-                Some(unit) if unit.root == root && bytes < TOGETHER_BYTES => unit.steps.push(step),
+                Some(unit) if unit.root == root && bytes < IMPORT_BYTES_MAX => unit.steps.push(step),
                 _ => {
                     bytes = more;
                     units.push(Znodes {

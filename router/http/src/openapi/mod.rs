@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) use self::operation::{Operation, delete, get, post, put};
 pub(super) use self::page::{file, page};
 pub(crate) use self::schema::{
-    Fields, decimal, either, fields, integer, list, message, number, or_null, range, refer, text,
+    ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer, text,
     word,
 };
 use super::reply::{self, Answer};
@@ -39,19 +39,19 @@ const ABOUT: &str = "Every node serves every request. Unknown query parameters a
  `application/x-ndjson`, selected by `Accept`), the schema describes one event or line.";
 
 /// The serialized document and its ETag.
-struct Described {
+struct OpenapiDocument {
     json: Bytes,
     etag: HeaderValue,
 }
 
 /// Handles `GET /v1/openapi.json`.
 pub(super) async fn document(headers: HeaderMap) -> Answer {
-    static DESCRIBED: OnceLock<Described> = OnceLock::new();
-    let Described { json, etag } = DESCRIBED.get_or_init(|| {
+    static DESCRIBED: OnceLock<OpenapiDocument> = OnceLock::new();
+    let OpenapiDocument { json, etag } = DESCRIBED.get_or_init(|| {
         let json = describe().to_string();
         let etag = etag(json.as_bytes());
         let json = json.into();
-        Described { json, etag }
+        OpenapiDocument { json, etag }
     });
     tagged(&headers, etag, "application/json", json)
 }
@@ -213,11 +213,11 @@ fn lift(value: &mut Value, schemas: &mut Map<String, Value>) {
                 return;
             };
             // The description belongs to the field, not to the shared schema.
-            let said = fields.remove("description");
+            let description = fields.remove("description");
             let reference = schema::refer(&name);
             schemas.insert(name, std::mem::replace(value, reference));
-            if let Some(said) = said {
-                value["description"] = said;
+            if let Some(description) = description {
+                value["description"] = description;
             }
         }
         _ => {}

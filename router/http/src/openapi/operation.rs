@@ -25,7 +25,7 @@ const OF_WRITES: &[Code] = &[Code::Conflict, Code::Expired, Code::NoSpace];
 const OF_KEYS: &[Code] = &[Code::BadUtf8Key, Code::KeyEmpty, Code::KeyTooLong];
 
 /// The body of a request.
-enum Takes {
+enum BodySchema {
     Nothing,
     /// JSON with the schema of a Rust type.
     Json(fn(&mut SchemaGenerator) -> Schema),
@@ -41,7 +41,7 @@ pub(crate) struct Operation {
     summary: &'static str,
     more: &'static str,
     params: Vec<Value>,
-    takes: Takes,
+    takes: BodySchema,
     example: Value,
     answers: BTreeMap<String, Value>,
     codes: Vec<Code>,
@@ -79,7 +79,7 @@ impl Operation {
             summary,
             more: "",
             params: Vec::new(),
-            takes: Takes::Nothing,
+            takes: BodySchema::Nothing,
             example: Value::Null,
             answers: BTreeMap::new(),
             codes: OF_ALL.to_vec(),
@@ -87,13 +87,13 @@ impl Operation {
         };
         for name in path.split('{').skip(1) {
             let name = name.split('}').next().unwrap_or_default();
-            let (schema, said, example) = words::segment(name);
+            let (schema, description, example) = words::segment(name);
             operation.params.push(json!({
                 "name": name,
                 "in": "path",
                 "required": true,
                 "schema": schema,
-                "description": said,
+                "description": description,
                 "example": example,
             }));
             operation.codes.extend(match name {
@@ -117,9 +117,9 @@ impl Operation {
             if self.params.iter().any(|param| param["name"] == *name) {
                 continue;
             }
-            let (schema, said) = words::param(name).unwrap_or((json!({}), ""));
+            let (schema, description) = words::param(name).unwrap_or((json!({}), ""));
             let mut param =
-                json!({ "name": name, "in": "query", "schema": schema, "description": said });
+                json!({ "name": name, "in": "query", "schema": schema, "description": description });
             // A flag may appear without a value.
             if param["schema"]["type"] == "boolean" {
                 param["allowEmptyValue"] = true.into();
@@ -141,11 +141,11 @@ impl Operation {
     }
 
     /// Overrides the shared schema and description of a parameter.
-    pub(crate) fn param(mut self, name: &str, schema: Value, said: &str) -> Operation {
+    pub(crate) fn param(mut self, name: &str, schema: Value, description: &str) -> Operation {
         let found = self.params.iter_mut().find(|param| param["name"] == name);
         if let Some(param) = found {
             param["schema"] = schema;
-            param["description"] = said.into();
+            param["description"] = description.into();
         }
         self
     }
@@ -159,9 +159,9 @@ impl Operation {
         self
     }
 
-    fn header(mut self, name: &str, said: &str) -> Operation {
+    fn header(mut self, name: &str, description: &str) -> Operation {
         self.params
-            .push(json!({ "name": name, "in": "header", "schema": text(), "description": said }));
+            .push(json!({ "name": name, "in": "header", "schema": text(), "description": description }));
         self
     }
 
@@ -184,8 +184,8 @@ impl Operation {
 
     /// Adds the `Idempotency-Key` header.
     pub(crate) fn named(self) -> Operation {
-        let said = "a unique key for this request, so that retries are executed only once";
-        self.header("Idempotency-Key", said)
+        let description = "a unique key for this request, so that retries are executed only once";
+        self.header("Idempotency-Key", description)
             .fails(&[Code::IdempotencyKeyReused])
     }
 
@@ -196,7 +196,7 @@ impl Operation {
 
     /// Sets the type of the JSON request body.
     pub(crate) fn takes<T: JsonSchema>(mut self) -> Operation {
-        self.takes = Takes::Json(SchemaGenerator::subschema_for::<T>);
+        self.takes = BodySchema::Json(SchemaGenerator::subschema_for::<T>);
         self.fails(OF_BODIES).fails(&[Code::MalformedJson])
     }
 
@@ -208,7 +208,7 @@ impl Operation {
 
     /// Accepts a request body of any media type.
     pub(crate) fn takes_value(mut self) -> Operation {
-        self.takes = Takes::Value;
+        self.takes = BodySchema::Value;
         self.fails(OF_BODIES).fails(&[
             Code::BadContentType,
             Code::MalformedJson,
@@ -291,8 +291,8 @@ impl Operation {
             operation["description"] = self.more.into();
         }
         match self.takes {
-            Takes::Nothing => {}
-            Takes::Json(schema) => {
+            BodySchema::Nothing => {}
+            BodySchema::Json(schema) => {
                 let schema = schema(generator);
                 let is_needed = has_required(&schema, generator.definitions());
                 operation["requestBody"] = json!({
@@ -304,7 +304,7 @@ impl Operation {
                     body["example"] = self.example;
                 }
             }
-            Takes::Value => operation["requestBody"] = any_value(),
+            BodySchema::Value => operation["requestBody"] = any_value(),
         }
         operation
     }

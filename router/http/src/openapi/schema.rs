@@ -9,19 +9,19 @@ pub(super) const NAMED: &str = "x-named";
 
 /// The schema of a response object. Methods take field names separated by spaces; a `?` suffix marks an optional field.
 #[derive(Clone, Default)]
-pub(crate) struct Fields {
+pub(crate) struct ObjectSchema {
     properties: Map<String, Value>,
     required: Vec<Value>,
 }
 
 /// Starts an object schema without fields.
-pub(crate) fn fields() -> Fields {
-    Fields::default()
+pub(crate) fn fields() -> ObjectSchema {
+    ObjectSchema::default()
 }
 
-impl Fields {
+impl ObjectSchema {
     /// Adds fields with the given schema.
-    pub(crate) fn has(mut self, names: &str, schema: impl Into<Value>) -> Fields {
+    pub(crate) fn has(mut self, names: &str, schema: impl Into<Value>) -> ObjectSchema {
         let schema: Value = schema.into();
         for name in names.split(' ') {
             let mut schema = schema.clone();
@@ -36,41 +36,41 @@ impl Fields {
     }
 
     fn add(&mut self, name: &str, schema: &mut Value) {
-        if let (Some(said), Some(schema)) = (words::field(name), schema.as_object_mut()) {
-            schema.entry("description").or_insert_with(|| said.into());
+        if let (Some(description), Some(schema)) = (words::field(name), schema.as_object_mut()) {
+            schema.entry("description").or_insert_with(|| description.into());
         }
         self.properties.insert(name.to_owned(), schema.take());
     }
 
-    pub(crate) fn texts(self, names: &str) -> Fields {
+    pub(crate) fn texts(self, names: &str) -> ObjectSchema {
         self.has(names, text())
     }
 
-    pub(crate) fn numbers(self, names: &str) -> Fields {
+    pub(crate) fn numbers(self, names: &str) -> ObjectSchema {
         self.has(names, number())
     }
 
-    pub(crate) fn booleans(self, names: &str) -> Fields {
+    pub(crate) fn booleans(self, names: &str) -> ObjectSchema {
         self.has(names, json!({ "type": "boolean" }))
     }
 
-    pub(crate) fn list(self, name: &str, of: impl Into<Value>) -> Fields {
+    pub(crate) fn list(self, name: &str, of: impl Into<Value>) -> ObjectSchema {
         self.has(name, list(of))
     }
 
     /// Adds the fields of a key, as text or in base64.
-    pub(crate) fn key(self) -> Fields {
+    pub(crate) fn key(self) -> ObjectSchema {
         self.texts("key? key64?")
     }
 
     /// Adds the fields of a value and its media type.
-    pub(crate) fn value(self) -> Fields {
+    pub(crate) fn value(self) -> ObjectSchema {
         self.has("value?", json!({}))
             .texts("value64? content_type?")
     }
 
     /// Adds the revision and version fields of a record.
-    pub(crate) fn revisions(self) -> Fields {
+    pub(crate) fn revisions(self) -> ObjectSchema {
         self.numbers("revision create_revision version")
     }
 
@@ -82,8 +82,8 @@ impl Fields {
     }
 }
 
-impl From<Fields> for Value {
-    fn from(fields: Fields) -> Value {
+impl From<ObjectSchema> for Value {
+    fn from(fields: ObjectSchema) -> Value {
         json!({ "type": "object", "properties": fields.properties, "required": fields.required })
     }
 }
@@ -140,12 +140,12 @@ pub(crate) fn or_null(schema: impl Into<Value>) -> Value {
     }
 }
 
-/// Returns a reference to a schema that is [`named`](Fields::named) elsewhere.
+/// Returns a reference to a schema that is [`named`](ObjectSchema::named) elsewhere.
 pub(crate) fn refer(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
 /// Returns the schema of a stream message.
-pub(crate) fn message(event: &str, fields: Fields) -> Value {
+pub(crate) fn message(event: &str, fields: ObjectSchema) -> Value {
     fields.has("event", json!({ "const": event })).into()
 }

@@ -8,7 +8,7 @@ use crate::lease;
 /// Returns a parameter's schema and description. A route can override both.
 pub(super) fn param(name: &str) -> Option<(Value, &'static str)> {
     let found = PARAMS.iter().find(|(known, ..)| *known == name);
-    found.map(|(_, schema, said)| (schema(), *said))
+    found.map(|(_, schema, description)| (schema(), *description))
 }
 
 type Schema = fn() -> Value;
@@ -58,7 +58,7 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     ),
     ("group", number, "only this group"),
     ("healthy", flag, "exclude critical instances"),
-    ("history", asked, "list the versions, newest first"),
+    ("history", presence_flag, "list the versions, newest first"),
     (
         "if_version",
         number,
@@ -88,7 +88,7 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     ),
     (
         "policy",
-        asked,
+        presence_flag,
         "the version retention policy of the namespace",
     ),
     ("prefix", text, "the key prefix"),
@@ -116,7 +116,7 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     ("version", from_one, "read this version"),
     (
         "watch",
-        asked,
+        presence_flag,
         "stream the current state, then each publication",
     ),
 ];
@@ -130,7 +130,7 @@ fn flag() -> Value {
 }
 
 /// Returns the schema of a parameter whose presence alone enables it.
-fn asked() -> Value {
+fn presence_flag() -> Value {
     json!({ "type": "boolean", "enum": [true] })
 }
 

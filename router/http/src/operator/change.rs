@@ -15,8 +15,8 @@
 //! | `PUT`, `DELETE /v1/routes` | see `routes` |
 //! | `POST /v1/rebalance/apply` | applies a given plan, or a newly computed one |
 
-use caucus_access::{Asks, Frontend};
-use caucus_accounts::Duty;
+use caucus_access::{AuthAction, Frontend};
+use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
@@ -256,7 +256,7 @@ fn methods(words: &[&str]) -> Option<(Method, &'static str)> {
 }
 
 /// Whether this module handles the request: it is not a read, or it is a read of a `POST`-only route.
-pub(crate) fn is_asked_for(parts: &Parts) -> bool {
+pub(crate) fn is_requested(parts: &Parts) -> bool {
     let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
     !is_read || matches!(methods(&words), Some((_, "POST")))
@@ -269,8 +269,8 @@ pub(crate) async fn handle(
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     let until = Instant::now() + router.options().timeout;
-    let asks = Asks::Duty(Duty::Rebalance);
-    router.allow(asks, until).await?;
+    let auth_action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
+    router.allow(auth_action, until).await?;
     let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     if words == ["routes"] {
         return routes::change(router, parts, payload).await;
@@ -343,11 +343,11 @@ async fn operation(
         }
         ["groups"] => {
             let body = payload.read().await?;
-            let asked = match body.is_empty() {
+            let requested = match body.is_empty() {
                 true => Groups::default(),
                 false => body::parse(&body)?,
             };
-            Operation::AddGroups(asked.count.unwrap_or(1))
+            Operation::AddGroups(requested.count.unwrap_or(1))
         }
         ["groups", named] => {
             let undo = params.flag("undo")?;

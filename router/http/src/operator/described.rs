@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{RING_PARAMS, VNODES_PARAMS, change, routes, top};
 use crate::openapi::{
-    Fields, Operation, decimal, either, fields, get, list, number, or_null, range, text, word,
+    ObjectSchema, Operation, decimal, either, fields, get, list, number, or_null, range, text, word,
 };
 use crate::problem::Code;
 
@@ -106,7 +106,7 @@ fn cluster() -> Value {
         .named("Cluster")
 }
 
-fn of_node() -> Fields {
+fn of_node() -> ObjectSchema {
     let state = word("up leaving draining silent suspect unknown");
     fields()
         .numbers("node replicas leads")

@@ -9,9 +9,9 @@ use http::Uri;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::seen::Seen;
+use super::seen::ObservedCluster;
 use super::{answer, missing};
-use crate::front::Cold;
+use crate::front::ColdState;
 use crate::params::Params;
 use crate::problem::Code;
 use crate::reply::Answer;
@@ -23,7 +23,7 @@ const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the `status` and `problems` fields of `GET /v1/cluster`.
-pub(super) fn status_and_problems(seen: &Seen) -> (&'static str, Value) {
+pub(super) fn status_and_problems(seen: &ObservedCluster) -> (&'static str, Value) {
     let problems = seen.view().problems();
     let describe = |found: &Problem| {
         json!({
@@ -40,7 +40,7 @@ pub(super) fn status_and_problems(seen: &Seen) -> (&'static str, Value) {
 /// Handles `GET /v1/nodes/{n}/safe-to-stop`. Only reports that arrive after the request count, so a node that was just
 /// killed is never mistaken for a live voter.
 pub(crate) async fn safe_to_stop(
-    State(cold): State<Cold>,
+    State(cold): State<ColdState>,
     Path(node): Path<String>,
     uri: Uri,
 ) -> Answer {
@@ -49,7 +49,7 @@ pub(crate) async fn safe_to_stop(
         let begun = Instant::now();
         loop {
             let waited = begun.elapsed();
-            let seen = Seen::look(&cold.router).await?;
+            let seen = ObservedCluster::observe(&cold.router).await?;
             let id = node.parse().map(NodeId).ok();
             let id = id.filter(|id| seen.map.node(*id).is_some());
             let id = id.ok_or_else(|| missing(Code::NodeNotFound, "node", &node))?;

@@ -32,23 +32,23 @@ pub(super) async fn transfer(
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let body = payload.read().await?;
-    let asked = match body.is_empty() {
+    let requested = match body.is_empty() {
         true => Transfer::default(),
         false => body::parse(&body)?,
     };
-    let to = asked.to.unwrap_or(0);
-    if asked.to == Some(0) {
+    let to = requested.to.unwrap_or(0);
+    if requested.to == Some(0) {
         return Err(Problem::new(Code::InvalidRequest, "node ids start at 1"));
     }
     if group == GroupId::PLACEMENT.0 {
-        let asked = Operation::TransferLead(TransferPlacement { to });
-        let operated = change::done(router.operate(asked, deadline).await)?;
+        let requested = Operation::TransferLead(TransferPlacement { to });
+        let operated = change::done(router.operate(requested, deadline).await)?;
         return Ok(leads(group, operated.leader));
     }
     let request = RequestBody::TransferLead(TransferLead { to });
     let answered = router.ask_group(group, &request, deadline).await;
     match answered.map(|reply| reply.body) {
-        Ok(Some(ReplyBody::LeadTransfer(told))) => described(group, to, told),
+        Ok(Some(ReplyBody::LeadTransfer(reported))) => described(group, to, reported),
         // The leader does not recognize the request type.
         Ok(_) | Err(Failure::Invalid(_)) => Err(Problem::new(
             Code::Unavailable,
@@ -65,10 +65,10 @@ fn leads(group: u32, leader: u32) -> Answer {
     })
 }
 
-fn described(group: u32, to: u32, told: LeadTransfer) -> Result<Answer, Problem> {
-    let (code, detail) = match told.refusal() {
+fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Answer, Problem> {
+    let (code, detail) = match reported.refusal() {
         Refusal::None => {
-            return Ok(leads(group, told.leader));
+            return Ok(leads(group, reported.leader));
         }
         Refusal::NoVoter if to == 0 => (
             Code::BadTarget,

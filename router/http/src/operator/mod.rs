@@ -40,8 +40,8 @@ use http::{StatusCode, Uri};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use self::seen::Seen;
-use super::front::Cold;
+use self::seen::ObservedCluster;
+use super::front::ColdState;
 use super::params::Params;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
@@ -50,10 +50,10 @@ const VNODES_PARAMS: &[&str] = &["group"];
 const RING_PARAMS: &[&str] = &["key", "key64"];
 
 /// Handles `GET /v1/cluster`.
-pub(super) async fn cluster(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn cluster(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let seen = Seen::look(&cold.router).await?;
+        let seen = ObservedCluster::observe(&cold.router).await?;
         let (status, problems) = health::status_and_problems(&seen);
         let map = &seen.map;
         Ok(json!({
@@ -72,19 +72,19 @@ pub(super) async fn cluster(State(cold): State<Cold>, uri: Uri) -> Answer {
 }
 
 /// Handles `GET /v1/nodes`.
-pub(super) async fn nodes(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn nodes(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        Ok(Seen::look(&cold.router).await?.nodes().into())
+        Ok(ObservedCluster::observe(&cold.router).await?.nodes().into())
     })
     .await
 }
 
 /// Handles `GET /v1/nodes/{n}`.
-pub(super) async fn node(State(cold): State<Cold>, Path(node): Path<String>, uri: Uri) -> Answer {
+pub(super) async fn node(State(cold): State<ColdState>, Path(node): Path<String>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let seen = Seen::look(&cold.router).await?;
+        let seen = ObservedCluster::observe(&cold.router).await?;
         let found = node.parse().ok().and_then(|number| seen.node(number));
         found.ok_or_else(|| missing(Code::NodeNotFound, "node", &node))
     })
@@ -92,19 +92,19 @@ pub(super) async fn node(State(cold): State<Cold>, Path(node): Path<String>, uri
 }
 
 /// Handles `GET /v1/groups`.
-pub(super) async fn groups(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn groups(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        Ok(Seen::look(&cold.router).await?.groups().into())
+        Ok(ObservedCluster::observe(&cold.router).await?.groups().into())
     })
     .await
 }
 
 /// Handles `GET /v1/groups/{g}`.
-pub(super) async fn group(State(cold): State<Cold>, Path(group): Path<String>, uri: Uri) -> Answer {
+pub(super) async fn group(State(cold): State<ColdState>, Path(group): Path<String>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let seen = Seen::look(&cold.router).await?;
+        let seen = ObservedCluster::observe(&cold.router).await?;
         let found = group.parse().ok().and_then(|number| seen.group(number));
         found.ok_or_else(|| missing(Code::GroupNotFound, "group", &group))
     })
@@ -112,7 +112,7 @@ pub(super) async fn group(State(cold): State<Cold>, Path(group): Path<String>, u
 }
 
 /// Handles `GET /v1/vnodes?group=`.
-pub(super) async fn vnodes(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn vnodes(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), VNODES_PARAMS)?;
         let map = cold.router.map().ok_or_else(seen::no_map)?;
@@ -129,7 +129,7 @@ pub(super) async fn vnodes(State(cold): State<Cold>, uri: Uri) -> Answer {
 }
 
 /// Handles `GET /v1/vnodes/{v}`.
-pub(super) async fn vnode(State(cold): State<Cold>, Path(vnode): Path<String>, uri: Uri) -> Answer {
+pub(super) async fn vnode(State(cold): State<ColdState>, Path(vnode): Path<String>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let map = cold.router.map().ok_or_else(seen::no_map)?;
@@ -146,7 +146,7 @@ pub(super) async fn vnode(State(cold): State<Cold>, Path(vnode): Path<String>, u
 }
 
 /// Handles `GET /v1/ring?key=`.
-pub(super) async fn ring(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn ring(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), RING_PARAMS)?;
         match (params.get("key"), params.get("key64")) {
@@ -161,7 +161,7 @@ pub(super) async fn ring(State(cold): State<Cold>, uri: Uri) -> Answer {
 }
 
 /// Handles `GET /v1/rebalance`.
-pub(super) async fn rebalance(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn rebalance(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let map = cold.router.map().ok_or_else(seen::no_map)?;
@@ -171,13 +171,13 @@ pub(super) async fn rebalance(State(cold): State<Cold>, uri: Uri) -> Answer {
 }
 
 /// Handles `GET /v1/rebalance/plan`.
-pub(super) async fn plan(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn plan(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let router = &cold.router;
         let deadline = Instant::now() + router.options().timeout;
-        let asked = Operation::Forecast(Forecast {});
-        let forecast = change::done(router.operate(asked, deadline).await)?;
+        let requested = Operation::Forecast(Forecast {});
+        let forecast = change::done(router.operate(requested, deadline).await)?;
         let map = router.map().ok_or_else(seen::no_map)?;
         Ok(ring::plan(&map, &forecast))
     })
@@ -185,14 +185,14 @@ pub(super) async fn plan(State(cold): State<Cold>, uri: Uri) -> Answer {
 }
 
 /// Handles `GET /v1/rebalance/explain`.
-pub(super) async fn explain(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(super) async fn explain(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let router = &cold.router;
         let deadline = Instant::now() + router.options().timeout;
-        let asked = Operation::Explain(Explain {});
-        let told = change::done(router.operate(asked, deadline).await)?;
-        Ok(ring::explain(&told))
+        let requested = Operation::Explain(Explain {});
+        let reported = change::done(router.operate(requested, deadline).await)?;
+        Ok(ring::explain(&reported))
     })
     .await
 }

@@ -32,13 +32,13 @@ pub(super) fn vnodes(
     load: Option<&Load>,
     vnodes: impl Iterator<Item = Vnode>,
 ) -> Vec<Value> {
-    let told = load.map(|load| {
-        let told = load.vnodes.iter().map(|told| (told.vnode, *told));
-        told.collect::<HashMap<u32, VnodeLoad>>()
+    let reported = load.map(|load| {
+        let reported = load.vnodes.iter().map(|reported| (reported.vnode, *reported));
+        reported.collect::<HashMap<u32, VnodeLoad>>()
     });
     let described = vnodes.map(|vnode| {
-        let own = |told: &HashMap<u32, VnodeLoad>| told.get(&vnode.0.into()).copied();
-        let own = told.as_ref().map(|told| own(told).unwrap_or_default());
+        let own = |reported: &HashMap<u32, VnodeLoad>| reported.get(&vnode.0.into()).copied();
+        let own = reported.as_ref().map(|reported| own(reported).unwrap_or_default());
         json!({
             "vnode": vnode.0,
             "group": map.owner(vnode).0,
@@ -152,8 +152,8 @@ pub(super) fn plan(map: &ClusterMap, forecast: &Operated) -> Value {
 }
 
 /// Describes deviations from the desired placement, with their causes and remedies.
-pub(super) fn explain(told: &Operated) -> Value {
-    let held = told.held.iter().map(|held| {
+pub(super) fn explain(reported: &Operated) -> Value {
+    let held = reported.held.iter().map(|held| {
         let remedy = Some(&held.remedy).filter(|remedy| !remedy.is_empty());
         json!({ "what": held.what, "why": held.why, "remedy": remedy })
     });

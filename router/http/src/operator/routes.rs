@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::change::done;
 use super::{answer, key, seen};
 use crate::body;
-use crate::front::Cold;
+use crate::front::ColdState;
 use crate::openapi::{self, fields, number, word};
 use crate::params::Params;
 use crate::payload::Payload;
@@ -108,7 +108,7 @@ impl Wanted {
 }
 
 /// Handles `GET /v1/routes`.
-pub(crate) async fn routes(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(crate) async fn routes(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let map = cold.router.map().ok_or_else(seen::no_map)?;
@@ -141,14 +141,14 @@ pub(super) async fn change(
     };
     let checked = Rules::new(0, wanted.iter().cloned().collect());
     checked.map_err(|error| Problem::new(Code::InvalidRequest, error.to_string()))?;
-    let told = wanted.as_ref().map(wire::RuleEntry::from);
-    let asked = Operation::SetRoute(SetRoute {
+    let encoded = wanted.as_ref().map(wire::RuleEntry::from);
+    let requested = Operation::SetRoute(SetRoute {
         prefix: prefix.clone(),
-        kind: told.as_ref().map_or(0, |told| told.kind),
-        segments: told.as_ref().map_or(0, |told| told.segments),
+        kind: encoded.as_ref().map_or(0, |encoded| encoded.kind),
+        segments: encoded.as_ref().map_or(0, |encoded| encoded.segments),
         version: version.map(|version| version as u64),
     });
-    let operated = done(router.operate(asked, deadline).await)?;
+    let operated = done(router.operate(requested, deadline).await)?;
     let map = in_force(router, operated.change, deadline).await?;
     let mut rules = map.rules().entries().iter();
     let now = rules.find(|entry| entry.prefix == *prefix);

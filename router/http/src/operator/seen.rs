@@ -18,28 +18,28 @@ use crate::problem::{Code, Problem};
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The cluster map and the nodes' reports at one point in time.
-pub(super) struct Seen {
+pub(super) struct ObservedCluster {
     pub(super) map: Arc<ClusterMap>,
     /// The nodes' reports; `None` if no placement leader responded.
     pub(super) reported: Option<Reported>,
     /// The leader of each group as cached by this router, which may be stale.
-    asked: HashMap<GroupId, NodeId>,
+    cached_leaders: HashMap<GroupId, NodeId>,
     /// The groups without a quorum. They have no leader, whatever was last reported or cached.
     without_quorum: HashSet<GroupId>,
 }
 
-impl Seen {
-    pub(super) async fn look(router: &Frontend) -> Result<Seen, Problem> {
+impl ObservedCluster {
+    pub(super) async fn observe(router: &Frontend) -> Result<ObservedCluster, Problem> {
         let map = router.map().ok_or_else(no_map)?;
         let groups = map.groups().iter().map(|group| group.id);
-        let asked = groups.filter_map(|id| Some((id, router.leader(id)?)));
-        let mut asked: HashMap<GroupId, NodeId> = asked.collect();
+        let cached_leaders = groups.filter_map(|id| Some((id, router.leader(id)?)));
+        let mut cached_leaders: HashMap<GroupId, NodeId> = cached_leaders.collect();
         if let Ok(leader @ 1..) = u32::try_from(router.placement_facts().leader) {
-            asked.insert(GroupId::PLACEMENT, NodeId(leader));
+            cached_leaders.insert(GroupId::PLACEMENT, NodeId(leader));
         }
         let deadline = Instant::now() + REPORT_TIMEOUT;
-        let mut seen = Seen {
-            asked,
+        let mut seen = ObservedCluster {
+            cached_leaders,
             reported: router.placement_report(deadline).await,
             map,
             without_quorum: HashSet::from([GroupId::PLACEMENT]),
@@ -60,21 +60,21 @@ impl Seen {
     }
 
     /// Returns the placement leader's record of a node, or `None` if the release does not report it.
-    pub(super) fn heard(&self, node: NodeId) -> Option<&NodeSeen> {
+    pub(super) fn node_report(&self, node: NodeId) -> Option<&NodeSeen> {
         let nodes = &self.reported.as_ref()?.nodes;
         nodes.iter().find(|seen| seen.node == node.0)
     }
 
     fn about(&self, node: NodeId) -> Option<&About> {
-        self.heard(node)?.about.as_ref()
+        self.node_report(node)?.about.as_ref()
     }
 
     /// Returns a replica's status as its own node reported it.
-    pub(super) fn told(&self, group: GroupId, replica: &Replica) -> Option<&ReplicaAbout> {
+    pub(super) fn report(&self, group: GroupId, replica: &Replica) -> Option<&ReplicaAbout> {
         let replicas = &self.about(replica.node)?.replicas;
         replicas
             .iter()
-            .find(|told| (told.group, told.replica) == (group.0, replica.id.0))
+            .find(|report| (report.group, report.replica) == (group.0, replica.id.0))
     }
 
     /// Returns a group's leader, preferring the leader's own report to the router's cache.
@@ -82,7 +82,7 @@ impl Seen {
         if self.without_quorum.contains(&group.id) {
             return None;
         }
-        let reports = self.reported.as_ref().map_or(&[][..], |told| &told.leads);
+        let reports = self.reported.as_ref().map_or(&[][..], |report| &report.leads);
         let leads = reports.iter().find(|leads| leads.group == group.id.0);
         let replica = leads.and_then(|leads| {
             let mut replicas = group.replicas.iter();
@@ -90,7 +90,7 @@ impl Seen {
         });
         match replica {
             Some(replica) => Some(replica.node),
-            None => self.asked.get(&group.id).copied(),
+            None => self.cached_leaders.get(&group.id).copied(),
         }
     }
 
@@ -98,8 +98,8 @@ impl Seen {
     /// busy group rarely shows zero.
     pub(super) fn behind(&self, group: &Group, replica: &Replica) -> Option<u64> {
         let leader = group.replica_on(self.leader(group)?)?;
-        let last = self.told(group.id, leader)?.last;
-        Some(last.saturating_sub(self.told(group.id, replica)?.last))
+        let last = self.report(group.id, leader)?.last;
+        Some(last.saturating_sub(self.report(group.id, replica)?.last))
     }
 
     pub(super) fn nodes(&self) -> Vec<Value> {
@@ -113,13 +113,13 @@ impl Seen {
         let mut described = self.describe(node);
         let groups = self.map.groups().iter().filter_map(|group| {
             let replica = group.replica_on(node.id)?;
-            let told = self.told(group.id, replica);
+            let report = self.report(group.id, replica);
             Some(json!({
                 "group": group.id.0,
                 "replica": replica.id.0,
                 "leads": self.leader(group) == Some(node.id),
                 "behind": self.behind(group, replica),
-                "stopped": stopped(told),
+                "stopped": stopped(report),
             }))
         });
         described["groups"] = groups.collect();
@@ -127,7 +127,7 @@ impl Seen {
     }
 
     fn describe(&self, node: &Node) -> Value {
-        let (heard, about) = (self.heard(node.id), self.about(node.id));
+        let (node_report, about) = (self.node_report(node.id), self.about(node.id));
         let groups = self.map.groups();
         let leads = groups
             .iter()
@@ -141,13 +141,13 @@ impl Seen {
             "state": match is_suspect {
                 None => "unknown",
                 Some(true) => "suspect",
-                Some(false) if heard.map(Liveness::of) == Some(Liveness::Silent) => "silent",
+                Some(false) if node_report.map(Liveness::of) == Some(Liveness::Silent) => "silent",
                 Some(false) if self.map.under_way().draining.contains(&node.id) => "draining",
                 Some(false) if about.is_some_and(|about| about.leaving) => "leaving",
                 Some(false) => "up",
             },
             "suspect": is_suspect,
-            "silent_ms": heard.map(|heard| heard.silent_ms),
+            "silent_ms": node_report.map(|node_report| node_report.silent_ms),
             "release": about.map(|about| &about.release),
             // The first release does not report its level.
             "level": about.map(|about| about.level.max(1)),
@@ -204,15 +204,15 @@ impl Seen {
         let mut described = replicas(&self.map, group);
         for (value, replica) in described.iter_mut().zip(&group.replicas) {
             value["behind"] = json!(self.behind(group, replica));
-            value["stopped"] = json!(stopped(self.told(group.id, replica)));
+            value["stopped"] = json!(stopped(self.report(group.id, replica)));
         }
         described
     }
 }
 
 /// Returns the reason that a replica stopped, if it did.
-pub(super) fn stopped(told: Option<&ReplicaAbout>) -> Option<&str> {
-    told.map(|told| &*told.stopped)
+pub(super) fn stopped(report: Option<&ReplicaAbout>) -> Option<&str> {
+    report.map(|report| &*report.stopped)
         .filter(|why| !why.is_empty())
 }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{answer, ring, seen};
-use crate::front::Cold;
+use crate::front::ColdState;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
 use crate::reply::Answer;
@@ -24,7 +24,7 @@ pub(super) const PARAMS: &[&str] = &["by", "limit"];
 const WRITE_COST: f32 = 4.0;
 
 /// Handles `GET /v1/top?by=&limit=`.
-pub(crate) async fn top(State(cold): State<Cold>, uri: Uri) -> Answer {
+pub(crate) async fn top(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), PARAMS)?;
         let rows = params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
@@ -57,43 +57,43 @@ fn groups(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
     let mut groups: BTreeMap<u32, VnodeLoad> = all
         .map(|group| (group.id.0, VnodeLoad::default()))
         .collect();
-    for told in &load.vnodes {
-        let owner = vnode_of(map, told.vnode).map(|vnode| map.owner(vnode).0);
+    for reported in &load.vnodes {
+        let owner = vnode_of(map, reported.vnode).map(|vnode| map.owner(vnode).0);
         if let Some(group) = owner.and_then(|owner| groups.get_mut(&owner)) {
-            group.bytes += told.bytes;
-            group.reads += told.reads;
-            group.writes += told.writes;
+            group.bytes += reported.bytes;
+            group.reads += reported.reads;
+            group.writes += reported.writes;
         }
     }
     let mut groups: Vec<(u32, VnodeLoad)> = groups.into_iter().collect();
     groups.sort_by(|(_, one), (_, other)| cost(other).total_cmp(&cost(one)));
-    let rows = groups.iter().take(rows).map(|(group, told)| {
+    let rows = groups.iter().take(rows).map(|(group, reported)| {
         json!({
             "group": group,
-            "reads_per_s": rounded(told.reads),
-            "writes_per_s": rounded(told.writes),
-            "bytes": told.bytes,
+            "reads_per_s": rounded(reported.reads),
+            "writes_per_s": rounded(reported.writes),
+            "bytes": reported.bytes,
         })
     });
     rows.collect()
 }
 
 fn vnodes(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
-    let mut told: Vec<&VnodeLoad> = load.vnodes.iter().collect();
-    told.sort_by(|one, other| cost(other).total_cmp(&cost(one)));
-    let busiest = told
+    let mut reported: Vec<&VnodeLoad> = load.vnodes.iter().collect();
+    reported.sort_by(|one, other| cost(other).total_cmp(&cost(one)));
+    let busiest = reported
         .into_iter()
-        .filter_map(|told| vnode_of(map, told.vnode));
+        .filter_map(|reported| vnode_of(map, reported.vnode));
     ring::vnodes(map, Some(load), busiest.take(rows))
 }
 
 /// Ranks directories, counting only the busiest keys.
 fn directories(_map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
     let mut directories = BTreeMap::<&[u8], f32>::new();
-    for told in &load.keys {
-        let end = told.key.iter().rposition(|byte| *byte == b'/');
-        let directory = &told.key[..end.map_or(0, |end| end + 1)];
-        *directories.entry(directory).or_default() += told.requests;
+    for reported in &load.keys {
+        let end = reported.key.iter().rposition(|byte| *byte == b'/');
+        let directory = &reported.key[..end.map_or(0, |end| end + 1)];
+        *directories.entry(directory).or_default() += reported.requests;
     }
     let mut directories: Vec<(&[u8], f32)> = directories.into_iter().collect();
     directories.sort_by(|(_, one), (_, other)| other.total_cmp(one));
@@ -111,20 +111,20 @@ fn directories(_map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
 fn keys(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
     let mut keys: Vec<_> = load.keys.iter().collect();
     keys.sort_by(|one, other| other.requests.total_cmp(&one.requests));
-    let rows = keys.into_iter().take(rows).map(|told| {
+    let rows = keys.into_iter().take(rows).map(|reported| {
         let mut row = json!({
-            "vnode": told.vnode,
-            "group": vnode_of(map, told.vnode).map(|vnode| map.owner(vnode).0),
-            "requests_per_s": rounded(told.requests),
+            "vnode": reported.vnode,
+            "group": vnode_of(map, reported.vnode).map(|vnode| map.owner(vnode).0),
+            "requests_per_s": rounded(reported.requests),
         });
-        name(&mut row, "key", &told.key);
+        name(&mut row, "key", &reported.key);
         row
     });
     rows.collect()
 }
 
-fn cost(told: &VnodeLoad) -> f32 {
-    told.reads + WRITE_COST * told.writes
+fn cost(reported: &VnodeLoad) -> f32 {
+    reported.reads + WRITE_COST * reported.writes
 }
 
 fn vnode_of(map: &ClusterMap, number: u32) -> Option<Vnode> {

@@ -5,10 +5,10 @@ use caucus_api::range::prefix_end;
 use caucus_ring::Revision;
 use caucus_router::Listing;
 
-use crate::call::Call;
+use crate::call::RecipeCall;
 use crate::json;
 use crate::key::percent_decode;
-use crate::openapi::{self, Fields, Operation, fields, range, text};
+use crate::openapi::{self, ObjectSchema, Operation, fields, range, text};
 use crate::problem::Problem;
 use crate::reply::{self, Answer};
 
@@ -32,13 +32,13 @@ pub(super) fn operation(id: &'static str, path: &'static str, field: &str) -> Op
 }
 
 /// Returns the schema of the response of [`names`].
-pub(super) fn listed(field: &str) -> Fields {
+pub(super) fn listed(field: &str) -> ObjectSchema {
     fields().list(field, text()).booleans("more")
 }
 
 /// Handles `GET /v1/{kinds}`: one page of the names of objects that have keys, in key order, starting after the name
 /// `after`.
-pub(super) async fn names(call: Call<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
+pub(super) async fn names(call: RecipeCall<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     let deadline = call.deadline(&params)?;
     let limit = params.number("limit", 1..=NAMES_MAX)?;

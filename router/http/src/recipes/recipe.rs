@@ -3,7 +3,7 @@
 use http::Response;
 
 use super::{barriers, config, counters, elections, leases, locks, members, services, topics};
-use crate::call::Call;
+use crate::call::RecipeCall;
 use crate::openapi::Operation;
 use crate::problem::Problem;
 use crate::reply::Body;
@@ -35,7 +35,7 @@ macro_rules! recipes {
             }
 
             /// Handles a request.
-            pub(crate) async fn handle(self, call: Call<'_>) -> Result<Response<Body>, Problem> {
+            pub(crate) async fn handle(self, call: RecipeCall<'_>) -> Result<Response<Body>, Problem> {
                 match self { $(Recipe::$recipe => $folder::http::handle(call).await,)* }
             }
         }

@@ -7,13 +7,13 @@ use std::path::Path;
 use caucus_router::watch::Event;
 use globset::{GlobBuilder, GlobMatcher};
 
-use super::write::Show;
+use super::write::ChangeFields;
 use crate::params::impossible;
 use crate::problem::Problem;
 
 /// A kind of change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum KeyChangeKind {
     Put,
     Delete,
 }
@@ -22,7 +22,7 @@ pub(super) enum Kind {
 #[derive(Debug)]
 pub(super) struct Filter {
     /// Delivers only events of this kind.
-    pub(super) only: Option<Kind>,
+    pub(super) only: Option<KeyChangeKind>,
     pub(super) glob: Option<GlobMatcher>,
     /// The maximum number of key segments after the prefix.
     pub(super) depth: Option<usize>,
@@ -30,7 +30,7 @@ pub(super) struct Filter {
     pub(super) prefix: usize,
     /// Whether to skip puts that do not change the value.
     pub(super) changed: bool,
-    pub(super) show: Show,
+    pub(super) show: ChangeFields,
 }
 
 impl Filter {
@@ -41,8 +41,8 @@ impl Filter {
 
     pub(super) fn passes(&self, event: &Event) -> bool {
         let kind = match event.record {
-            Some(_) => Kind::Put,
-            None => Kind::Delete,
+            Some(_) => KeyChangeKind::Put,
+            None => KeyChangeKind::Delete,
         };
         if self.only.is_some_and(|only| only != kind) {
             return false;
@@ -98,7 +98,7 @@ mod tests {
             depth: None,
             prefix: 0,
             changed: false,
-            show: Show {
+            show: ChangeFields {
                 keys_only: false,
                 previous: false,
             },
@@ -128,12 +128,12 @@ mod tests {
         let delete = event(None, record("x"));
         assert!(all().passes(&same));
         let puts = Filter {
-            only: Some(Kind::Put),
+            only: Some(KeyChangeKind::Put),
             ..all()
         };
         assert!(puts.passes(&put) && !puts.passes(&delete));
         let deletes = Filter {
-            only: Some(Kind::Delete),
+            only: Some(KeyChangeKind::Delete),
             ..all()
         };
         assert!(!deletes.passes(&put) && deletes.passes(&delete));

@@ -18,7 +18,7 @@ mod write;
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::{Frontend, Lately, Watches};
+use caucus_access::{Frontend, PendingProgress, Watches};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
@@ -29,9 +29,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::filter::Filter;
-use self::request::Asked;
-use self::write::Writer;
-use super::frames::{self, ALIVE, Frames, Source};
+use self::request::HttpWatchRequest;
+use self::write::WatchMessageWriter;
+use super::frames::{self, KEEPALIVE_INTERVAL, Frames, MessageSource};
 use super::openapi::{self, Operation, fields, message, word};
 use super::problem::{Code, Problem};
 
@@ -81,17 +81,17 @@ pub(super) async fn begin(
     if parts.method != Method::GET {
         return Err(Problem::method_not_allowed("GET"));
     }
-    let asked = request::parse(parts, router.options())?;
-    let deadline = Instant::now() + asked.timeout;
-    let frames = Frames::new(asked.form);
-    let mut stream = Stream::new(router, asked);
+    let requested = request::parse(parts, router.options())?;
+    let deadline = Instant::now() + requested.timeout;
+    let frames = Frames::new(requested.form);
+    let mut stream = HttpWatch::new(router, requested);
     let revision = stream.open(deadline).await?;
     Ok(frames::respond(frames, Some(revision), shutdown, stream))
 }
 
-impl Source for Stream {
+impl MessageSource for HttpWatch {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
-        let mut writer = Writer::new(frames, &self.spec);
+        let mut writer = WatchMessageWriter::new(frames, &self.spec);
         match self.initial.take() {
             Some(initial) => self.state(initial, &mut writer).await?,
             None => self.changes(&mut writer).await,
@@ -105,7 +105,7 @@ impl Source for Stream {
 }
 
 /// The state of a watch response.
-struct Stream {
+struct HttpWatch {
     router: Frontend,
     watches: Watches,
     spec: WatchSpec,
@@ -115,7 +115,7 @@ struct Stream {
     /// The interval of progress notifications, if the client requested them.
     progress: Option<Duration>,
     next_progress: Instant,
-    lately: Lately,
+    pending_progress: PendingProgress,
     timeout: Duration,
 }
 
@@ -124,19 +124,19 @@ struct Initial {
     sent: usize,
 }
 
-impl Stream {
-    fn new(router: &Frontend, asked: Asked) -> Stream {
+impl HttpWatch {
+    fn new(router: &Frontend, requested: HttpWatchRequest) -> HttpWatch {
         let now = Instant::now();
-        Stream {
+        HttpWatch {
             router: router.clone(),
             watches: router.watches(),
-            spec: asked.spec,
-            filter: asked.filter,
-            initial: asked.initial.map(|listing| Initial { listing, sent: 0 }),
-            progress: asked.progress,
-            next_progress: asked.progress.map_or(now, |every| now + every),
-            lately: Lately::default(),
-            timeout: asked.timeout,
+            spec: requested.spec,
+            filter: requested.filter,
+            initial: requested.initial.map(|listing| Initial { listing, sent: 0 }),
+            progress: requested.progress,
+            next_progress: requested.progress.map_or(now, |every| now + every),
+            pending_progress: PendingProgress::default(),
+            timeout: requested.timeout,
         }
     }
 
@@ -158,7 +158,7 @@ impl Stream {
     }
 
     /// Writes one page of the initial snapshot, and opens the watch after the last page.
-    async fn state(&mut self, mut initial: Initial, writer: &mut Writer<'_>) -> Result<(), Error> {
+    async fn state(&mut self, mut initial: Initial, writer: &mut WatchMessageWriter<'_>) -> Result<(), Error> {
         let deadline = Instant::now() + self.timeout;
         initial.listing.limit = PAGE_KEYS_MAX;
         let page = self.router.list(&initial.listing, Revision(0), deadline);
@@ -180,7 +180,7 @@ impl Stream {
     }
 
     /// Waits until at least one message is written.
-    async fn changes(&mut self, writer: &mut Writer<'_>) {
+    async fn changes(&mut self, writer: &mut WatchMessageWriter<'_>) {
         while writer.len() == 0 {
             tokio::select! {
                 message = self.watches.next() => {
@@ -192,26 +192,26 @@ impl Stream {
                     }
                 }
                 () = sleep_until(self.next_progress), if self.progress.is_some() => {
-                    self.ask_progress();
+                    self.request_progress();
                 }
                 // If the oracle request failed, the watch keeps its previous target revision.
-                revision = self.lately.answer() => if let Some(revision) = revision {
+                revision = self.pending_progress.answer() => if let Some(revision) = revision {
                     self.watches.reach(WATCH, revision);
                 },
             }
         }
     }
 
-    fn take(&self, message: WatchMessage, writer: &mut Writer<'_>) {
+    fn take(&self, message: WatchMessage, writer: &mut WatchMessageWriter<'_>) {
         match message.update {
             WatchUpdate::Events { events, through } => {
-                let asked = events.is_empty();
+                let requested = events.is_empty();
                 for together in events.chunk_by(|a, b| a.revision == b.revision) {
                     let wanted = together.iter().filter(|event| self.filter.passes(event));
                     let group = self.spec.by_group.then_some(message.group);
                     writer.changes(together[0].revision, group, self.filter.show, wanted);
                 }
-                if asked && self.progress.is_some() && !self.spec.by_group {
+                if requested && self.progress.is_some() && !self.spec.by_group {
                     writer.progress(through);
                 }
             }
@@ -225,9 +225,9 @@ impl Stream {
     }
 
     /// Requests a progress notification, which is sent once the watch passes the latest granted revision.
-    fn ask_progress(&mut self) {
-        let every = self.progress.unwrap_or(ALIVE);
+    fn request_progress(&mut self) {
+        let every = self.progress.unwrap_or(KEEPALIVE_INTERVAL);
         self.next_progress = Instant::now() + every;
-        self.lately.ask(&self.router, every);
+        self.pending_progress.ask(&self.router, every);
     }
 }

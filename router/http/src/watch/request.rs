@@ -8,9 +8,9 @@ use caucus_router::watch::WatchSpec;
 use caucus_router::{Listing, RouterOptions};
 use http::request::Parts;
 
-use super::filter::{Filter, Kind};
-use super::write::Show;
-use crate::frames::{self, Form};
+use super::filter::{Filter, KeyChangeKind};
+use super::write::ChangeFields;
+use crate::frames::{self, Framing};
 use crate::key;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
@@ -41,10 +41,10 @@ const PROGRESS_MIN: usize = 1;
 const PROGRESS_MAX: usize = 3600;
 
 /// A validated watch request.
-pub(super) struct Asked {
+pub(super) struct HttpWatchRequest {
     pub(super) spec: WatchSpec,
     pub(super) filter: Filter,
-    pub(super) form: Form,
+    pub(super) form: Framing,
     /// The listing for the initial snapshot, if one was requested.
     pub(super) initial: Option<Listing>,
     pub(super) progress: Option<Duration>,
@@ -53,7 +53,7 @@ pub(super) struct Asked {
 }
 
 /// Parses and validates a request.
-pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<Asked, Problem> {
+pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchRequest, Problem> {
     let params = Params::parse(parts.uri.query(), PARAMS)?;
     let (start, end, prefix) = range(&params)?;
     let resumed = frames::last_event_id(parts)?;
@@ -75,7 +75,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<Asked, Pro
         Some(_) => return Err(impossible("order", "`revision` or `group`")),
     };
     let filter = filter(&params, &prefix)?;
-    let form = Form::asked(parts);
+    let form = Framing::requested(parts);
     let progress = params.number("progress", PROGRESS_MIN..=PROGRESS_MAX)?;
     let spec = WatchSpec {
         previous: filter.show.previous || filter.needs_previous(),
@@ -92,7 +92,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<Asked, Pro
         keys_only: filter.show.keys_only,
         ..Listing::default()
     });
-    Ok(Asked {
+    Ok(HttpWatchRequest {
         filter,
         spec,
         form,
@@ -150,8 +150,8 @@ fn listing_end(spec: &WatchSpec) -> Bytes {
 fn filter(params: &Params<'_>, prefix: &Bytes) -> Result<Filter, Problem> {
     let only = match params.get("only") {
         None => None,
-        Some(b"put") => Some(Kind::Put),
-        Some(b"delete") => Some(Kind::Delete),
+        Some(b"put") => Some(KeyChangeKind::Put),
+        Some(b"delete") => Some(KeyChangeKind::Delete),
         Some(_) => return Err(impossible("only", "`put` or `delete`")),
     };
     let glob = match params.get("glob") {
@@ -164,7 +164,7 @@ fn filter(params: &Params<'_>, prefix: &Bytes) -> Result<Filter, Problem> {
         depth: params.number("depth", 1..=4096)?,
         prefix: prefix.len(),
         changed: params.flag("changed")?,
-        show: Show {
+        show: ChangeFields {
             keys_only: params.flag("keys_only")?,
             previous: params.flag("previous")?,
         },

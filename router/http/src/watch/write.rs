@@ -7,11 +7,11 @@ use caucus_router::watch::{Event, WatchSpec};
 use caucus_router::{Denial, Error, Outcome, Reason};
 
 use crate::frames::Frames;
-use crate::json::{self, Object};
+use crate::json::{self, ObjectWriter};
 use crate::problem::{Code, Problem};
 
 /// Writes watch messages into the stream's buffer.
-pub(super) struct Writer<'a> {
+pub(super) struct WatchMessageWriter<'a> {
     frames: &'a mut Frames,
     /// Whether messages carry their revision as an ID. A watch ordered by group cannot be resumed from a single
     /// revision.
@@ -20,14 +20,14 @@ pub(super) struct Writer<'a> {
 
 /// Selects the fields of a change to include.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Show {
+pub(super) struct ChangeFields {
     pub(super) keys_only: bool,
     pub(super) previous: bool,
 }
 
-impl<'f> Writer<'f> {
-    pub(super) fn new(frames: &'f mut Frames, spec: &WatchSpec) -> Writer<'f> {
-        Writer {
+impl<'f> WatchMessageWriter<'f> {
+    pub(super) fn new(frames: &'f mut Frames, spec: &WatchSpec) -> WatchMessageWriter<'f> {
+        WatchMessageWriter {
             frames,
             has_ids: !spec.by_group,
         }
@@ -42,7 +42,7 @@ impl<'f> Writer<'f> {
     }
 
     /// Writes a message with an event name, an ID and the given fields.
-    fn message(&mut self, name: &str, id: Option<u64>, fields: impl FnOnce(&mut Object<'_>)) {
+    fn message(&mut self, name: &str, id: Option<u64>, fields: impl FnOnce(&mut ObjectWriter<'_>)) {
         let id = id.filter(|_| self.has_ids);
         self.frames.message(name, id, fields);
     }
@@ -79,7 +79,7 @@ impl<'f> Writer<'f> {
         &mut self,
         revision: u64,
         group: Option<u32>,
-        show: Show,
+        show: ChangeFields,
         changes: impl Iterator<Item = &'a Arc<Event>>,
     ) {
         let mut changes = changes.peekable();
@@ -133,13 +133,13 @@ impl<'f> Writer<'f> {
         self.end(&problem, |_| {});
     }
 
-    fn end(&mut self, problem: &Problem, more: impl FnOnce(&mut Object<'_>)) {
+    fn end(&mut self, problem: &Problem, more: impl FnOnce(&mut ObjectWriter<'_>)) {
         self.frames.end(problem, more);
     }
 }
 
-fn write_change(out: &mut Vec<u8>, event: &Event, show: Show) {
-    let mut object = Object::begin(out);
+fn write_change(out: &mut Vec<u8>, event: &Event, show: ChangeFields) {
+    let mut object = ObjectWriter::begin(out);
     match &event.record {
         Some(record) => {
             object.text("type", "put");
@@ -152,7 +152,7 @@ fn write_change(out: &mut Vec<u8>, event: &Event, show: Show) {
         }
     }
     if let Some(previous) = event.previous.as_ref().filter(|_| show.previous) {
-        let mut before = Object::begin(object.field("previous"));
+        let mut before = ObjectWriter::begin(object.field("previous"));
         if !show.keys_only {
             before.value(previous);
         }

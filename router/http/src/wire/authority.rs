@@ -20,14 +20,14 @@ struct Text {
 
 /// Replaces each invalid literal `:authority` in a block with a valid one of the same encoded and decoded length. Later
 /// requests refer to the resulting dynamic table entry.
-pub(super) fn mend(block: &mut [u8]) {
+pub(super) fn repair(block: &mut [u8]) {
     let mut at = 0;
     while let Some((end, authority)) = field(block, at) {
         if let Some(text) = authority.filter(|text| text.at.len() <= VALUE_BYTES_MAX) {
             let value = &mut block[text.at];
             match text.is_coded {
                 false if is_invalid(value) => value.fill(b'a'),
-                true => mend_coded(value),
+                true => repair_coded(value),
                 false => {}
             }
         }
@@ -35,7 +35,7 @@ pub(super) fn mend(block: &mut [u8]) {
     }
 }
 
-fn mend_coded(value: &mut [u8]) {
+fn repair_coded(value: &mut [u8]) {
     if let Some(text) = huffman::decode(value).filter(|text| is_invalid(text)) {
         huffman::fill(value, text.len());
     }
@@ -97,10 +97,10 @@ fn integer(block: &[u8], at: usize, bits: u32) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
 
-    fn mended(block: &[u8]) -> Vec<u8> {
-        let mut mended = block.to_vec();
-        mend(&mut mended);
-        mended
+    fn repaired(block: &[u8]) -> Vec<u8> {
+        let mut repaired = block.to_vec();
+        repair(&mut repaired);
+        repaired
     }
 
     fn plain(first: u8, value: &[u8]) -> Vec<u8> {
@@ -116,15 +116,15 @@ mod tests {
         let odd = b"#initially=[http://127.0.0.1:2379]";
         for first in [0x41, 0x01, 0x11] {
             let block = |value: &[u8]| [&before[..], &plain(first, value), &after].concat();
-            assert_eq!(mended(&block(odd)), block(&[b'a'; 34]));
+            assert_eq!(repaired(&block(odd)), block(&[b'a'; 34]));
             for fine in ["127.0.0.1:2379", "[::1]:2379", "etcd-0.etcd"] {
                 let block = block(fine.as_bytes());
-                assert_eq!(mended(&block), block);
+                assert_eq!(repaired(&block), block);
             }
         }
         // The same value in another field is unchanged.
         let path = plain(0x44, odd);
-        assert_eq!(mended(&path), path);
+        assert_eq!(repaired(&path), path);
     }
 
     #[test]
@@ -132,7 +132,7 @@ mod tests {
         // `https://www.example.com`, RFC 7541, C.6.1.
         let odd = b"\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
         let block = [&[0x41, 0x80 | odd.len() as u8], &odd[..], b"\x86"].concat();
-        let after = mended(&block);
+        let after = repaired(&block);
         assert_eq!(after.len(), block.len());
         assert_eq!((&after[..2], after.last()), (&block[..2], Some(&0x86)));
         let text = huffman::decode(&after[2..19]).expect("a code");
@@ -140,7 +140,7 @@ mod tests {
         assert!(!is_invalid(&text));
         // `www.example.com`, C.4.1.
         let fine = b"\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
-        assert_eq!(mended(fine), fine);
+        assert_eq!(repaired(fine), fine);
     }
 
     #[test]
@@ -148,14 +148,14 @@ mod tests {
         let length = 300;
         // The length is 127 + 173, with two continuation bytes.
         let block = |byte| [&b"\x41\x7f\xad\x01"[..], &vec![byte; length], b"\x86"].concat();
-        assert_eq!(mended(&block(b'/')), block(b'a'));
+        assert_eq!(repaired(&block(b'/')), block(b'a'));
     }
 
     #[test]
     fn malformed_header_blocks_are_unchanged() {
         let whole = plain(0x41, b"#initially=[]");
         for end in 0..whole.len() {
-            assert_eq!(mended(&whole[..end]), whole[..end]);
+            assert_eq!(repaired(&whole[..end]), whole[..end]);
         }
         for broken in [
             &b"\x41\x7f\xff\xff\xff\xff\xff\xff/"[..],
@@ -164,7 +164,7 @@ mod tests {
             b"\x41\x81\x00",
             b"\xff\xff\xff\xff\xff\xff\x41\x01/",
         ] {
-            assert_eq!(mended(broken), broken);
+            assert_eq!(repaired(broken), broken);
         }
     }
 }

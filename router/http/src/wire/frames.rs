@@ -22,7 +22,7 @@ const PRIORITY: u8 = 0x20;
 
 /// The state of the scanner for one client's input.
 #[derive(Debug)]
-pub(super) enum Frames {
+pub(super) enum FrameScanner {
     /// This many bytes of the preface have been received.
     Preface(usize),
     /// The next byte starts a frame.
@@ -33,7 +33,7 @@ pub(super) enum Frames {
     Other,
 }
 
-enum Found {
+enum ScannedFrame {
     /// A non-header frame of this length.
     Frame(usize),
     /// A complete header block.
@@ -52,10 +52,10 @@ struct Block {
     end: usize,
 }
 
-impl Frames {
+impl FrameScanner {
     /// Whether the input so far is HTTP/2.
     pub(super) fn are_followed(&self) -> bool {
-        matches!(self, Frames::Between | Frames::Inside(_))
+        matches!(self, FrameScanner::Between | FrameScanner::Inside(_))
     }
 
     /// Repairs the headers in `bytes`, which continue the input already consumed. Returns the number of bytes that may
@@ -65,32 +65,32 @@ impl Frames {
         while at < bytes.len() {
             let rest = &mut bytes[at..];
             let (taken, next) = match self {
-                Frames::Other => (rest.len(), Frames::Other),
-                Frames::Preface(seen) => {
+                FrameScanner::Other => (rest.len(), FrameScanner::Other),
+                FrameScanner::Preface(seen) => {
                     let expected = &PREFACE[*seen..];
                     let taken = rest.len().min(expected.len());
                     let next = match (rest[..taken] == expected[..taken], expected.len() - taken) {
-                        (false, _) => Frames::Other,
-                        (true, 0) => Frames::Between,
-                        (true, _) => Frames::Preface(*seen + taken),
+                        (false, _) => FrameScanner::Other,
+                        (true, 0) => FrameScanner::Between,
+                        (true, _) => FrameScanner::Preface(*seen + taken),
                     };
                     (taken, next)
                 }
-                Frames::Inside(left) => {
+                FrameScanner::Inside(left) => {
                     let taken = rest.len().min(*left);
-                    (taken, Frames::inside(*left - taken))
+                    (taken, FrameScanner::inside(*left - taken))
                 }
-                Frames::Between => match found(rest) {
-                    Found::Frame(length) => {
+                FrameScanner::Between => match found(rest) {
+                    ScannedFrame::Frame(length) => {
                         let taken = rest.len().min(length);
-                        (taken, Frames::inside(length - taken))
+                        (taken, FrameScanner::inside(length - taken))
                     }
-                    Found::Block(block) => {
-                        mend(rest, &block);
-                        (block.end, Frames::Between)
+                    ScannedFrame::Block(block) => {
+                        repair(rest, &block);
+                        (block.end, FrameScanner::Between)
                     }
-                    Found::Part => return at,
-                    Found::Broken => (0, Frames::Other),
+                    ScannedFrame::Part => return at,
+                    ScannedFrame::Broken => (0, FrameScanner::Other),
                 },
             };
             at += taken;
@@ -99,22 +99,22 @@ impl Frames {
         at
     }
 
-    fn inside(left: usize) -> Frames {
+    fn inside(left: usize) -> FrameScanner {
         match left {
-            0 => Frames::Between,
-            left => Frames::Inside(left),
+            0 => FrameScanner::Between,
+            left => FrameScanner::Inside(left),
         }
     }
 }
 
-fn mend(bytes: &mut [u8], block: &Block) {
+fn repair(bytes: &mut [u8], block: &Block) {
     if block.more.is_empty() {
-        return authority::mend(&mut bytes[block.first.clone()]);
+        return authority::repair(&mut bytes[block.first.clone()]);
     }
     let parts = || std::iter::once(&block.first).chain(&block.more);
     let mut whole: Vec<u8> = Vec::new();
     parts().for_each(|part| whole.extend_from_slice(&bytes[part.clone()]));
-    authority::mend(&mut whole);
+    authority::repair(&mut whole);
     let mut rest = &whole[..];
     for part in parts() {
         let (now, later) = rest.split_at(part.len());
@@ -124,29 +124,29 @@ fn mend(bytes: &mut [u8], block: &Block) {
 }
 
 /// Parses the frame at the start of `bytes`, with its CONTINUATION frames.
-fn found(bytes: &[u8]) -> Found {
+fn found(bytes: &[u8]) -> ScannedFrame {
     let (mut first, mut more) = (None, Vec::new());
     let mut begin = 0;
     loop {
         let Some(head) = bytes.get(begin..begin + HEAD_BYTES) else {
-            return Found::Part;
+            return ScannedFrame::Part;
         };
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
         let (kind, flags) = (head[3], head[4]);
         let payload = begin + HEAD_BYTES..begin + HEAD_BYTES + length;
         match (kind, &first) {
             (HEADERS, None) | (CONTINUATION, Some(_)) => {}
-            (_, None) => return Found::Frame(payload.end),
-            (_, Some(_)) => return Found::Broken,
+            (_, None) => return ScannedFrame::Frame(payload.end),
+            (_, Some(_)) => return ScannedFrame::Broken,
         }
         if length > FRAME_BYTES_MAX || payload.end > BLOCK_BYTES_MAX {
-            return Found::Broken;
+            return ScannedFrame::Broken;
         }
         let Some(content) = bytes.get(payload.clone()) else {
-            return Found::Part;
+            return ScannedFrame::Part;
         };
         let Some(cut) = fragment(kind, flags, content) else {
-            return Found::Broken;
+            return ScannedFrame::Broken;
         };
         let part = payload.start + cut.start..payload.start + cut.end;
         let end = payload.end;
@@ -155,8 +155,8 @@ fn found(bytes: &[u8]) -> Found {
             Some(_) => more.push(part),
         }
         if flags & END_HEADERS != 0 {
-            return first.map_or(Found::Broken, |first| {
-                Found::Block(Block { first, more, end })
+            return first.map_or(ScannedFrame::Broken, |first| {
+                ScannedFrame::Block(Block { first, more, end })
             });
         }
         begin = end;
@@ -213,7 +213,7 @@ mod tests {
 
     /// Returns the bytes that are forwarded when the input arrives in chunks that cycle through `lengths`.
     fn passed(bytes: &[u8], lengths: &[usize]) -> Vec<u8> {
-        let mut frames = Frames::Preface(0);
+        let mut frames = FrameScanner::Preface(0);
         let (mut rest, mut waiting, mut passed) = (bytes, Vec::new(), Vec::new());
         for length in lengths.iter().cycle() {
             if rest.is_empty() {
@@ -231,10 +231,10 @@ mod tests {
 
     #[test]
     fn authorities_are_repaired_at_any_chunk_boundary() {
-        let (odd, mended) = (sent(b"http://[x]"), sent(b"aaaaaaaaaa"));
+        let (odd, repaired) = (sent(b"http://[x]"), sent(b"aaaaaaaaaa"));
         for cut in 1..=odd.len() {
-            assert!(passed(&odd, &[cut, odd.len()]) == mended, "split at {cut}");
-            assert!(passed(&odd, &[cut]) == mended, "chunks of {cut}");
+            assert!(passed(&odd, &[cut, odd.len()]) == repaired, "split at {cut}");
+            assert!(passed(&odd, &[cut]) == repaired, "chunks of {cut}");
         }
         let fine = sent(b"[::1]:2379");
         assert!(passed(&fine, &[7]) == fine);
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn only_incomplete_header_blocks_are_buffered() {
-        let mut frames = Frames::Preface(0);
+        let mut frames = FrameScanner::Preface(0);
         let mut begun = [PREFACE, &frame(0, 0, &[7; 1000])[..500]].concat();
         assert_eq!(frames.follow(&mut begun), begun.len());
         assert!(frames.are_followed());
@@ -278,10 +278,10 @@ mod tests {
             [PREFACE, &too_long, &headers].concat(),
             [PREFACE, &endless, &more.repeat(5), &headers].concat(),
         ] {
-            let mut frames = Frames::Preface(0);
+            let mut frames = FrameScanner::Preface(0);
             let mut bytes = broken.clone();
             assert_eq!(frames.follow(&mut bytes), broken.len());
-            assert!(bytes == broken && matches!(frames, Frames::Other));
+            assert!(bytes == broken && matches!(frames, FrameScanner::Other));
         }
     }
 }

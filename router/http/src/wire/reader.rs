@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::frames::Frames;
+use super::frames::FrameScanner;
 
 /// The read size while a header block is incomplete.
 const CHUNK_BYTES: usize = 4 << 10;
@@ -14,7 +14,7 @@ const CHUNK_BYTES: usize = 4 << 10;
 /// The read side of one connection.
 #[derive(Debug)]
 pub(crate) struct Reader {
-    frames: Frames,
+    frames: FrameScanner,
     /// The bytes that were read but not yet forwarded. Usually empty.
     held: Vec<u8>,
     /// The number of bytes of `held` that may be forwarded.
@@ -24,7 +24,7 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new() -> Reader {
         Reader {
-            frames: Frames::Preface(0),
+            frames: FrameScanner::Preface(0),
             held: Vec::new(),
             ready: 0,
         }

@@ -174,7 +174,7 @@ pub async fn enter(
     let steps = TxnBuilder::new().read(&ready);
     let mut begun = router.execute(steps, None, deadline).await?;
     if begun.record(0).is_some() {
-        clear_up(router, barrier, deadline).await?;
+        reset_if_empty(router, barrier, deadline).await?;
     }
     let done = router.execute(go_in, name, deadline).await?;
     if !done.held {
@@ -198,7 +198,7 @@ pub async fn enter(
 }
 
 /// Resets the barrier for the next round if all parties have left. Returns whether they had.
-async fn clear_up(
+async fn reset_if_empty(
     router: &Frontend,
     barrier: &str,
     deadline: Instant,
@@ -318,6 +318,6 @@ pub async fn leave(
             Err(_) => return Err(Error::Late("other parties have not left yet")),
         }
     }
-    clear_up(router, barrier, deadline).await?;
+    reset_if_empty(router, barrier, deadline).await?;
     Ok(mirror.revision())
 }

@@ -14,13 +14,13 @@ use super::Error;
 use crate::Written;
 
 /// The maximum number of concurrent diffs. Diffing is CPU-bound and must not starve other requests.
-const AT_A_TIME: usize = 1;
+const CONCURRENCY_MAX: usize = 1;
 /// The time budget of a text diff. After it, the diff is still correct but may not be minimal.
-const THOROUGH_FOR: Duration = Duration::from_millis(500);
+const TEXT_DIFF_BUDGET: Duration = Duration::from_millis(500);
 /// The approximate maximum size of a JSON diff. Even a small value can repeat a long name in many pointers.
 const BYTES_MAX: usize = 4 << 20;
 
-static TURNS: Semaphore = Semaphore::const_new(AT_A_TIME);
+static TURNS: Semaphore = Semaphore::const_new(CONCURRENCY_MAX);
 
 /// The diff between two values.
 #[derive(Debug, Clone, PartialEq)]
@@ -72,7 +72,7 @@ fn difference(from: Option<&Record>, to: Option<&Record>) -> Difference {
     match (std::str::from_utf8(&from), std::str::from_utf8(&to)) {
         (Ok(from), Ok(to)) => {
             let mut diff = similar::TextDiff::configure();
-            let diff = diff.timeout(THOROUGH_FOR).diff_lines(from, to);
+            let diff = diff.timeout(TEXT_DIFF_BUDGET).diff_lines(from, to);
             Difference::Text(diff.unified_diff().to_string())
         }
         (_, _) => Difference::Bytes(from == to),
@@ -82,7 +82,7 @@ fn difference(from: Option<&Record>, to: Option<&Record>) -> Difference {
 /// Returns a JSON diff, or `None` if either value is not JSON.
 fn json_difference(from: Option<&Record>, to: Option<&Record>) -> Option<Difference> {
     let (from, to) = (read(from)?, read(to)?);
-    let mut found = Found::default();
+    let mut found = JsonDiffState::default();
     json(&mut String::new(), from, to, &mut found);
     Some(Difference::Json {
         changes: found.changes,
@@ -104,44 +104,44 @@ fn read(record: Option<&Record>) -> Option<Option<&RawValue>> {
 }
 
 #[derive(Default)]
-struct Found {
+struct JsonDiffState {
     changes: Vec<JsonChange>,
     bytes: usize,
 }
 
 /// One level of a JSON value.
-enum Parts<'a> {
+enum JsonParts<'a> {
     Object(BTreeMap<String, &'a RawValue>),
     List(Vec<&'a RawValue>),
     /// A scalar. Numbers are compared as written, so `1.10` differs from `1.1` and long numbers keep every digit.
     One(Cow<'a, str>),
 }
 
-impl Parts<'_> {
+impl JsonParts<'_> {
     /// Splits JSON that has already been validated, so parsing cannot fail.
-    fn of(json: &RawValue) -> Parts<'_> {
+    fn of(json: &RawValue) -> JsonParts<'_> {
         let text = json.get();
         match text.as_bytes().first() {
-            Some(b'{') => Parts::Object(serde_json::from_str(text).unwrap_or_default()),
-            Some(b'[') => Parts::List(serde_json::from_str(text).unwrap_or_default()),
+            Some(b'{') => JsonParts::Object(serde_json::from_str(text).unwrap_or_default()),
+            Some(b'[') => JsonParts::List(serde_json::from_str(text).unwrap_or_default()),
             // Keep the quotes, so that "1" differs from 1.
             Some(b'"') => {
                 let read: String = serde_json::from_str(text).unwrap_or_default();
-                Parts::One(format!("\"{read}\"").into())
+                JsonParts::One(format!("\"{read}\"").into())
             }
-            Some(_) | None => Parts::One(text.into()),
+            Some(_) | None => JsonParts::One(text.into()),
         }
     }
 }
 
 /// Compares two values recursively. `at` is their JSON pointer and is restored before returning.
-fn json(at: &mut String, from: Option<&RawValue>, to: Option<&RawValue>, found: &mut Found) {
+fn json(at: &mut String, from: Option<&RawValue>, to: Option<&RawValue>, found: &mut JsonDiffState) {
     if found.bytes > BYTES_MAX {
         return;
     }
     let length = at.len();
-    match (from.map(Parts::of), to.map(Parts::of)) {
-        (Some(Parts::Object(from)), Some(Parts::Object(to))) => {
+    match (from.map(JsonParts::of), to.map(JsonParts::of)) {
+        (Some(JsonParts::Object(from)), Some(JsonParts::Object(to))) => {
             let mut names: Vec<&String> = from.keys().chain(to.keys()).collect();
             names.sort_unstable();
             names.dedup();
@@ -153,7 +153,7 @@ fn json(at: &mut String, from: Option<&RawValue>, to: Option<&RawValue>, found: 
                 at.truncate(length);
             }
         }
-        (Some(Parts::List(from)), Some(Parts::List(to))) => {
+        (Some(JsonParts::List(from)), Some(JsonParts::List(to))) => {
             for index in 0..from.len().max(to.len()) {
                 at.push('/');
                 at.push_str(&index.to_string());
@@ -162,7 +162,7 @@ fn json(at: &mut String, from: Option<&RawValue>, to: Option<&RawValue>, found: 
                 at.truncate(length);
             }
         }
-        (Some(Parts::One(from)), Some(Parts::One(to))) if from == to => {}
+        (Some(JsonParts::One(from)), Some(JsonParts::One(to))) if from == to => {}
         (None, None) => {}
         (_, _) => {
             found.bytes += at.len() + 16;

@@ -26,10 +26,10 @@ mod watch;
 pub use self::diff::{Difference, JsonChange, compare};
 pub use self::path::Path;
 pub use self::publish::{Edit, Expect, Publication, Published, publish, set_policy};
-pub use self::read::{Entry, Listed, Version, effective, get, history, list, policy, version};
-pub use self::stored::{Meta, Policy};
-pub(crate) use self::turns::Turns;
-pub use self::watch::{Change, Watch};
+pub use self::read::{ConfigEntry, Listed, ConfigVersion, effective, get, history, list, policy, version};
+pub use self::stored::{Meta, VersionPolicy};
+pub(crate) use self::turns::PathLocks;
+pub use self::watch::{ConfigChange, ConfigWatch};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "config";

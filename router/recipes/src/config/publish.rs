@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{Done, Frontend};
+use caucus_access::{ExecutedTxn, Frontend};
 use caucus_api::shard::{Put, RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below, only};
 use caucus_ring::Revision;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::path::{self, Path};
-use super::stored::{Meta, Policy, Request};
+use super::stored::{Meta, VersionPolicy, Request};
 use super::{Error, read};
 use crate::State;
 
@@ -21,7 +21,7 @@ use crate::State;
 /// namespace. It exceeds the one version added, so a lowered limit is eventually reached.
 const TRIMMED_MAX: u64 = 4;
 /// The minimum retention of an idempotency key, the same as elsewhere in the store.
-const NAME_LIFE: Duration = Duration::from_secs(3600);
+const IDEMPOTENCY_KEY_TTL: Duration = Duration::from_secs(3600);
 /// The initial backoff after a conflict. It doubles with each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The maximum backoff.
@@ -84,7 +84,7 @@ pub struct Published {
 }
 
 /// The state of a path before the publication.
-struct Before {
+struct PathState {
     /// The latest version's metadata. `revision` is that record's revision, or 0 if there is none.
     newest: Option<Meta>,
     revision: u64,
@@ -96,15 +96,15 @@ struct Before {
     oldest: Vec<Meta>,
 }
 
-impl Before {
+impl PathState {
     fn version(&self) -> u64 {
         self.newest.as_ref().map_or(0, |meta| meta.version)
     }
 }
 
 /// The state of a namespace before the publication.
-struct Space {
-    policy: Policy,
+struct NamespaceState {
+    policy: VersionPolicy,
     /// The idempotency record for this request's key, if any.
     requested: Option<Record>,
     /// The time and key of the oldest idempotency records.
@@ -112,9 +112,9 @@ struct Space {
 }
 
 /// The state that a publication depends on, read at one revision.
-struct Known {
-    paths: Vec<Before>,
-    spaces: BTreeMap<String, Space>,
+struct PublishSnapshot {
+    paths: Vec<PathState>,
+    spaces: BTreeMap<String, NamespaceState>,
 }
 
 /// Returns the result of an earlier execution of this request. It uses the recipe's own records rather than the groups'
@@ -122,7 +122,7 @@ struct Known {
 fn published_before(
     publication: &Publication,
     name: Option<IdempotencyKey>,
-    known: &Known,
+    known: &PublishSnapshot,
 ) -> Result<Option<Published>, Error> {
     let Some(name) = name else { return Ok(None) };
     let mut published = None;
@@ -158,7 +158,7 @@ pub async fn publish(
     let _turn = turn.await.map_err(|_| Error::Contended)?;
     let mut pause = PAUSE_MIN;
     loop {
-        let known = look(router, publication, name, deadline).await?;
+        let known = read_state(router, publication, name, deadline).await?;
         if let Some(published) = published_before(publication, name, &known)? {
             return Ok(published);
         }
@@ -193,12 +193,12 @@ const READS_OF_PATH: usize = 5;
 /// The number of reads per namespace.
 const READS_OF_SPACE: usize = 3;
 
-async fn look(
+async fn read_state(
     router: &Frontend,
     publication: &Publication,
     name: Option<IdempotencyKey>,
     deadline: Instant,
-) -> Result<Known, Error> {
+) -> Result<PublishSnapshot, Error> {
     let mut steps = TxnBuilder::new();
     for (path, edit, _) in &publication.edits {
         let back = match edit {
@@ -221,12 +221,12 @@ async fn look(
                 ..RangeRead::default()
             });
     }
-    let asked = name.map(|name| name.hex()).unwrap_or_default();
+    let request_key = name.map(|name| name.hex()).unwrap_or_default();
     let spaces = publication.namespaces();
     for namespace in &spaces {
         steps = steps
             .read(&read::policy_key(namespace))
-            .read(&path::request(namespace, &asked))
+            .read(&path::request(namespace, &request_key))
             .range(RangeRead {
                 span: Some(below(&path::requests(namespace))),
                 limit: TRIMMED_MAX,
@@ -237,7 +237,7 @@ async fn look(
     }
     let mut done = router.execute(steps, None, deadline).await?;
     let count = publication.edits.len();
-    Ok(Known {
+    Ok(PublishSnapshot {
         paths: (0..count).map(|at| path_before(&mut done, at)).collect(),
         spaces: spaces
             .iter()
@@ -253,13 +253,13 @@ async fn look(
     })
 }
 
-fn path_before(done: &mut Done, at: usize) -> Before {
+fn path_before(done: &mut ExecutedTxn, at: usize) -> PathState {
     let at = at * READS_OF_PATH;
     let newest = done.record(at);
     let back = done.record(at + 2);
     let back_meta = done.record(at + 3).as_ref().and_then(Meta::read);
     let oldest = done.ranged(at + 4).items.into_iter();
-    Before {
+    PathState {
         revision: newest.as_ref().map_or(0, |record| record.mod_revision),
         newest: newest.as_ref().and_then(Meta::read),
         has_value: done.ranged(at + 1).count > 0,
@@ -270,12 +270,12 @@ fn path_before(done: &mut Done, at: usize) -> Before {
     }
 }
 
-fn space_before(done: &mut Done, namespace: &str, at: usize) -> Space {
+fn space_before(done: &mut ExecutedTxn, namespace: &str, at: usize) -> NamespaceState {
     let policy = done.record(at);
     let requested = done.record(at + 1);
     let requests = done.ranged(at + 2).items;
-    Space {
-        policy: Policy::read(policy.as_ref()),
+    NamespaceState {
+        policy: VersionPolicy::read(policy.as_ref()),
         requested,
         requests: requests
             .iter()
@@ -284,7 +284,7 @@ fn space_before(done: &mut Done, namespace: &str, at: usize) -> Space {
     }
 }
 
-fn check(path: &Path, edit: &Edit, expect: Option<&Expect>, before: &Before) -> Result<(), Error> {
+fn check(path: &Path, edit: &Edit, expect: Option<&Expect>, before: &PathState) -> Result<(), Error> {
     let found = if before.has_value {
         before.version()
     } else {
@@ -312,7 +312,7 @@ fn check(path: &Path, edit: &Edit, expect: Option<&Expect>, before: &Before) -> 
 fn write(
     publication: &Publication,
     name: Option<IdempotencyKey>,
-    known: &Known,
+    known: &PublishSnapshot,
     time_ms: u64,
 ) -> TxnBuilder {
     let mut steps = TxnBuilder::new();
@@ -323,7 +323,7 @@ fn write(
         let policy = known
             .spaces
             .get(path.namespace())
-            .map_or_else(Policy::default, |space| space.policy);
+            .map_or_else(VersionPolicy::default, |space| space.policy);
         steps = write_path(steps, path, edit, before, (publication, &policy, time_ms));
     }
     let Some(name) = name else { return steps };
@@ -337,7 +337,7 @@ fn write(
             &path::request_at(namespace, time_ms, &name.hex()),
             Put::default(),
         );
-        let old = |at: &u64| time_ms.saturating_sub(*at) > NAME_LIFE.as_millis() as u64;
+        let old = |at: &u64| time_ms.saturating_sub(*at) > IDEMPOTENCY_KEY_TTL.as_millis() as u64;
         for (at, old_name) in space.requests.iter().filter(|(at, _)| old(at)) {
             steps = steps
                 .remove(&path::request(namespace, old_name))
@@ -351,8 +351,8 @@ fn write(
 fn trim(
     mut steps: TxnBuilder,
     path: &Path,
-    before: &Before,
-    policy: &Policy,
+    before: &PathState,
+    policy: &VersionPolicy,
     time_ms: u64,
 ) -> (TxnBuilder, u64) {
     let version = before.version() + 1;
@@ -383,8 +383,8 @@ fn write_path(
     steps: TxnBuilder,
     path: &Path,
     edit: &Edit,
-    before: &Before,
-    (publication, policy, time_ms): (&Publication, &Policy, u64),
+    before: &PathState,
+    (publication, policy, time_ms): (&Publication, &VersionPolicy, u64),
 ) -> TxnBuilder {
     let version = before.version() + 1;
     let (mut steps, oldest) = trim(steps, path, before, policy, time_ms);
@@ -427,7 +427,7 @@ fn write_path(
 pub async fn set_policy(
     router: &Frontend,
     namespace: &str,
-    policy: &Policy,
+    policy: &VersionPolicy,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().put(&read::policy_key(namespace), policy.put());

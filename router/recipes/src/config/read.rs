@@ -12,7 +12,7 @@ use caucus_router::Listing;
 use tokio::time::Instant;
 
 use super::path::Path;
-use super::stored::{Meta, Policy};
+use super::stored::{Meta, VersionPolicy};
 use super::{Error, KIND};
 use crate::directory;
 
@@ -25,7 +25,7 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 
 /// A current value.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Entry {
+pub struct ConfigEntry {
     /// The path.
     pub path: Path,
     /// The value with its media type.
@@ -38,7 +38,7 @@ pub struct Entry {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Listed {
     /// The values, in path order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<ConfigEntry>,
     /// Whether more values follow.
     pub more: bool,
     /// The revision of the read.
@@ -47,7 +47,7 @@ pub struct Listed {
 
 /// A retained version.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Version {
+pub struct ConfigVersion {
     /// The version's metadata.
     pub meta: Meta,
     /// The value; `None` if the version is a deletion.
@@ -80,11 +80,11 @@ pub async fn get(
     router: &Frontend,
     path: &Path,
     deadline: Instant,
-) -> Result<(Entry, Revision), Error> {
+) -> Result<(ConfigEntry, Revision), Error> {
     let steps = TxnBuilder::new().read(&path.value()).read(&path.newest());
     let mut done = router.execute(steps, None, deadline).await?;
     let record = done.record(0);
-    let entry = Entry {
+    let entry = ConfigEntry {
         path: path.clone(),
         record: record.ok_or_else(|| Error::NotFound(path.to_string()))?,
         meta: done.record(1).as_ref().and_then(Meta::read),
@@ -98,7 +98,7 @@ pub async fn version(
     path: &Path,
     version: u64,
     deadline: Instant,
-) -> Result<(Version, Revision), Error> {
+) -> Result<(ConfigVersion, Revision), Error> {
     let steps = TxnBuilder::new()
         .read(&path.version("h/", version))
         .read(&path.version("m/", version))
@@ -106,7 +106,7 @@ pub async fn version(
     let mut done = router.execute(steps, None, deadline).await?;
     let meta = done.record(1).as_ref().and_then(Meta::read);
     let newest = done.record(2).as_ref().and_then(Meta::read);
-    let found = Version {
+    let found = ConfigVersion {
         meta: meta.ok_or_else(|| missing(path, version, newest.as_ref()))?,
         record: done.record(0),
     };
@@ -150,10 +150,10 @@ pub async fn policy(
     router: &Frontend,
     namespace: &str,
     deadline: Instant,
-) -> Result<Policy, Error> {
+) -> Result<VersionPolicy, Error> {
     let key = policy_key(namespace);
     let found = router.get(key, false, Revision(0), deadline).await?;
-    Ok(Policy::read(found.record.as_ref()))
+    Ok(VersionPolicy::read(found.record.as_ref()))
 }
 
 /// Lists the values under a prefix in ascending order, starting after `after`, or the single value of a path. A page
@@ -175,7 +175,7 @@ pub async fn list(
         revision,
         ..Listing::default()
     };
-    let mut entries: Vec<Entry> = Vec::new();
+    let mut entries: Vec<ConfigEntry> = Vec::new();
     let mut bytes = 0;
     loop {
         let page = router.list(&listing, Revision(0), deadline).await?;
@@ -185,7 +185,7 @@ pub async fn list(
             .filter_map(|i| Some((i.key, i.record?)))
         {
             bytes += record.value.len();
-            take_in(&mut entries, prefix.namespace(), &key, record);
+            push_record(&mut entries, prefix.namespace(), &key, record);
         }
         let (cut, next) = (entries.len() > limit, page.next);
         // Deleted paths still have metadata, so a page of keys may hold few values.
@@ -210,9 +210,9 @@ pub async fn list(
 }
 
 /// Adds a record to `entries`. Keys arrive in order: each value, then its metadata.
-fn take_in(entries: &mut Vec<Entry>, namespace: &str, key: &[u8], record: Record) {
+fn push_record(entries: &mut Vec<ConfigEntry>, namespace: &str, key: &[u8], record: Record) {
     match Path::of_key(namespace, key) {
-        Some((path, false)) => entries.push(Entry {
+        Some((path, false)) => entries.push(ConfigEntry {
             path,
             record,
             meta: None,
@@ -231,9 +231,9 @@ pub async fn effective(
     router: &Frontend,
     layers: &[Path],
     deadline: Instant,
-) -> Result<(BTreeMap<String, Entry>, Revision), Error> {
+) -> Result<(BTreeMap<String, ConfigEntry>, Revision), Error> {
     let revision = router.granted(deadline).await?;
-    let mut merged: BTreeMap<String, Entry> = BTreeMap::new();
+    let mut merged: BTreeMap<String, ConfigEntry> = BTreeMap::new();
     let mut bytes = 0;
     for layer in layers {
         let mut after: Option<Path> = None;

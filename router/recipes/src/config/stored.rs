@@ -47,7 +47,7 @@ impl Request {
 /// The version retention policy of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Policy {
+pub struct VersionPolicy {
     /// The maximum number of versions per path, including the latest.
     #[serde(default = "versions_default")]
     pub versions_max: u64,
@@ -60,9 +60,9 @@ fn versions_default() -> u64 {
     VERSIONS_DEFAULT
 }
 
-impl Default for Policy {
-    fn default() -> Policy {
-        Policy {
+impl Default for VersionPolicy {
+    fn default() -> VersionPolicy {
+        VersionPolicy {
             versions_max: VERSIONS_DEFAULT,
             age_seconds_max: None,
         }
@@ -79,8 +79,8 @@ impl Meta {
     }
 }
 
-impl Policy {
-    pub(super) fn read(record: Option<&Record>) -> Policy {
+impl VersionPolicy {
+    pub(super) fn read(record: Option<&Record>) -> VersionPolicy {
         let read = record.and_then(|record| serde_json::from_slice(&record.value).ok());
         read.unwrap_or_default()
     }

@@ -8,30 +8,30 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::path::Path;
 
-type Turn = Arc<tokio::sync::Mutex<()>>;
+type PathLock = Arc<tokio::sync::Mutex<()>>;
 
 /// One lock for each path that is being published.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
-    paths: Mutex<HashMap<Path, Turn>>,
+pub(crate) struct PathLocks {
+    paths: Mutex<HashMap<Path, PathLock>>,
 }
 
 /// Holds a publication's path locks until dropped.
 #[derive(Debug)]
-pub(super) struct Taken<'t> {
-    turns: &'t Turns,
+pub(super) struct PathGuard<'t> {
+    turns: &'t PathLocks,
     paths: Vec<&'t Path>,
     guards: Vec<OwnedMutexGuard<()>>,
 }
 
-impl Turns {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Path, Turn>> {
+impl PathLocks {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Path, PathLock>> {
         self.paths.lock().expect("the mutex is not poisoned")
     }
 
     /// Waits for the locks of all paths.
-    pub(super) async fn take<'t>(&'t self, paths: impl Iterator<Item = &'t Path>) -> Taken<'t> {
-        let mut taken = Taken {
+    pub(super) async fn take<'t>(&'t self, paths: impl Iterator<Item = &'t Path>) -> PathGuard<'t> {
+        let mut taken = PathGuard {
             turns: self,
             paths: paths.collect(),
             guards: Vec::new(),
@@ -46,7 +46,7 @@ impl Turns {
     }
 }
 
-impl Drop for Taken<'_> {
+impl Drop for PathGuard<'_> {
     fn drop(&mut self) {
         self.guards.clear();
         let mut paths = self.turns.lock();
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn publications_of_a_path_are_serialized_and_locks_are_freed() {
-        let turns = Turns::default();
+        let turns = PathLocks::default();
         let path = |text| Path::parse(text).expect("a path");
         let (a, b, c) = (path("ns/a"), path("ns/b"), path("ns/c"));
         let mut first = pin!(turns.take([&b, &a].into_iter()));

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::path::Path;
 use super::stored::Meta;
-use crate::Changes;
+use crate::RangeChanges;
 
 /// The change that a publication made to a path.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Change {
+pub struct ConfigChange {
     /// The new value; `None` if it was deleted.
     pub record: Option<Record>,
     /// The version's metadata; `None` if the key was written directly rather than published.
@@ -21,32 +21,32 @@ pub struct Change {
 }
 
 /// A watch on the publications of one value, or of all values under a prefix.
-pub struct Watch {
+pub struct ConfigWatch {
     namespace: String,
-    changes: Changes,
+    changes: RangeChanges,
 }
 
-impl Watch {
+impl ConfigWatch {
     /// Starts watching after a revision.
     pub async fn open(
         router: &Frontend,
         path: &Path,
         after: Revision,
         deadline: Instant,
-    ) -> Result<Watch, caucus_router::Error> {
+    ) -> Result<ConfigWatch, caucus_router::Error> {
         let from = Revision(after.0 + 1);
-        Ok(Watch {
+        Ok(ConfigWatch {
             namespace: path.namespace().to_owned(),
-            changes: Changes::open(router, path.span(), from, deadline).await?,
+            changes: RangeChanges::open(router, path.span(), from, deadline).await?,
         })
     }
 
     /// Returns the next publication's changes, in path order. Cancel safe.
     pub async fn next(
         &mut self,
-    ) -> Result<(BTreeMap<Path, Change>, Revision), caucus_router::Error> {
+    ) -> Result<(BTreeMap<Path, ConfigChange>, Revision), caucus_router::Error> {
         let (revision, events) = self.changes.next().await?;
-        let mut changes: BTreeMap<Path, Change> = BTreeMap::new();
+        let mut changes: BTreeMap<Path, ConfigChange> = BTreeMap::new();
         for event in events {
             let Some((path, is_newest)) = Path::of_key(&self.namespace, &event.key) else {
                 continue;

@@ -19,7 +19,7 @@ use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
 
 use super::directory;
-use super::queue::{Attempt, Ended, Entry, Held, Queue, Share, give_back};
+use super::queue::{QueueAttempt, AttemptFailure, QueueEntry, HeldEntry, WaitQueue, HoldMode, release_entry};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "election";
@@ -41,7 +41,7 @@ pub struct Candidacy {
 
 /// A leader.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Leader {
+pub struct ElectionCandidate {
     /// The candidate's key.
     pub key: Bytes,
     /// The candidate's record. Its create revision is the fencing token.
@@ -56,7 +56,7 @@ pub enum Error {
     Store(#[from] caucus_router::Error),
     /// The candidacy ended without leadership.
     #[error(transparent)]
-    Ended(Ended),
+    AttemptFailure(AttemptFailure),
     /// The key and token do not identify the leader or a candidate.
     #[error("no candidate has this key and token, or the candidate is not the leader")]
     NotLeader,
@@ -65,20 +65,20 @@ pub enum Error {
     NoLeader,
 }
 
-impl From<Ended> for Error {
-    fn from(ended: Ended) -> Error {
+impl From<AttemptFailure> for Error {
+    fn from(ended: AttemptFailure) -> Error {
         match ended {
-            Ended::Store(error) => Error::Store(error),
-            ended => Error::Ended(ended),
+            AttemptFailure::Store(error) => Error::Store(error),
+            ended => Error::AttemptFailure(ended),
         }
     }
 }
 
 /// Returns the queue of an election.
-pub fn queue(election: &str) -> Queue {
-    Queue {
+pub fn queue(election: &str) -> WaitQueue {
+    WaitQueue {
         prefix: directory(KIND, election),
-        share: |_| Share::Alone,
+        share: |_| HoldMode::Exclusive,
     }
 }
 
@@ -86,28 +86,28 @@ pub fn queue(election: &str) -> Queue {
 pub async fn campaign(
     router: &Frontend,
     election: &str,
-    ask: &Candidacy,
+    candidacy: &Candidacy,
     name: Option<IdempotencyKey>,
     deadline: Instant,
-) -> Result<Held, Error> {
-    let until = ask.wait.map(|wait| Instant::now() + wait);
+) -> Result<HeldEntry, Error> {
+    let until = candidacy.wait.map(|wait| Instant::now() + wait);
     let queue = queue(election);
-    let lease = match ask.lease {
+    let lease = match candidacy.lease {
         Some(lease) => lease,
         None => router.draw_beside(&queue.prefix, name, deadline).await?,
     };
-    let entry = Entry {
-        key: queue.key(lease, ask.lease.is_none()),
+    let entry = QueueEntry {
+        key: queue.key(lease, candidacy.lease.is_none()),
         put: Put {
-            value: ask.value.clone(),
-            content_type: ask.content_type.clone(),
+            value: candidacy.value.clone(),
+            content_type: candidacy.content_type.clone(),
             lease,
             ..Put::default()
         },
-        grant_s: ask.lease.is_none().then_some(ask.ttl_s),
+        grant_s: candidacy.lease.is_none().then_some(candidacy.ttl_s),
     };
     let at_once = until.is_some_and(|until| until <= Instant::now());
-    let entered = Attempt::enter(router, &queue, entry, at_once, name, deadline);
+    let entered = QueueAttempt::enter(router, &queue, entry, at_once, name, deadline);
     let (mut attempt, seen) = entered.await?;
     let revision = attempt.wait(&queue, seen, until).await?;
     Ok(attempt.keep(revision))
@@ -152,7 +152,7 @@ pub async fn resign(
 ) -> Result<Revision, Error> {
     let (lease, own) = queue(election).lease(key).ok_or(Error::NotLeader)?;
     let own = own.then_some(lease);
-    let given = give_back(router, key, token, own, name, deadline).await?;
+    let given = release_entry(router, key, token, own, name, deadline).await?;
     given.ok_or(Error::NotLeader)
 }
 
@@ -161,26 +161,26 @@ pub async fn show(
     router: &Frontend,
     election: &str,
     deadline: Instant,
-) -> Result<(Vec<Leader>, Revision), Error> {
+) -> Result<(Vec<ElectionCandidate>, Revision), Error> {
     Ok(first(router, &queue(election), 0, deadline).await?)
 }
 
 /// Returns the current leader, if any.
 pub async fn leader(
     router: &Frontend,
-    queue: &Queue,
+    queue: &WaitQueue,
     deadline: Instant,
-) -> Result<(Option<Leader>, Revision), caucus_router::Error> {
+) -> Result<(Option<ElectionCandidate>, Revision), caucus_router::Error> {
     let (first, revision) = first(router, queue, 1, deadline).await?;
     Ok((first.into_iter().next(), revision))
 }
 
 async fn first(
     router: &Frontend,
-    queue: &Queue,
+    queue: &WaitQueue,
     limit: u64,
     deadline: Instant,
-) -> Result<(Vec<Leader>, Revision), caucus_router::Error> {
+) -> Result<(Vec<ElectionCandidate>, Revision), caucus_router::Error> {
     let steps = TxnBuilder::new().range(RangeRead {
         span: Some(below(&queue.prefix)),
         limit,
@@ -192,7 +192,7 @@ async fn first(
     let items = done.ranged(0).items.into_iter();
     let leaders = items.filter_map(|item| {
         let record = item.record?;
-        Some(Leader {
+        Some(ElectionCandidate {
             key: item.key,
             record,
         })

@@ -7,14 +7,14 @@ use caucus_ring::Revision;
 use caucus_router::Error;
 use tokio::time::Instant;
 
-use super::{Leader, Queue};
+use super::{ElectionCandidate, WaitQueue};
 use crate::Mirror;
 
 /// Reports the current leader and its value, then every change in order.
 pub struct Observer {
     mirror: Mirror,
     /// The create and mod revisions of the last reported leader, or zeros for none.
-    told: (u64, u64),
+    reported: (u64, u64),
 }
 
 impl Observer {
@@ -30,27 +30,27 @@ impl Observer {
     /// Observes the election whose candidates are in a queue.
     pub async fn begin(
         router: &Frontend,
-        queue: &Queue,
+        queue: &WaitQueue,
         deadline: Instant,
     ) -> Result<Observer, Error> {
         Ok(Observer {
             mirror: Mirror::open(router, &queue.prefix, deadline).await?,
-            told: (0, 0),
+            reported: (0, 0),
         })
     }
 
     /// Whether the current leader or its value has not been reported yet.
-    pub fn has_news(&self) -> bool {
-        self.mark() != self.told
+    pub fn has_unreported_change(&self) -> bool {
+        self.mark() != self.reported
     }
 
     /// Returns the next change, with `None` if there is no leader. Cancel safe.
-    pub async fn next(&mut self) -> Result<(Revision, Option<Leader>), Error> {
-        while !self.has_news() {
+    pub async fn next(&mut self) -> Result<(Revision, Option<ElectionCandidate>), Error> {
+        while !self.has_unreported_change() {
             self.mirror.next().await?;
         }
-        self.told = self.mark();
-        let leader = self.first().map(|(key, record)| Leader {
+        self.reported = self.mark();
+        let leader = self.first().map(|(key, record)| ElectionCandidate {
             key: key.clone(),
             record: record.clone(),
         });

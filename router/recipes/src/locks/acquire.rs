@@ -5,50 +5,50 @@ use caucus_api::shard::Item;
 use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
 
-use super::entry::{self, Entry};
-use super::{Ask, Error, Held};
-use crate::queue::{self, Attempt};
+use super::entry::{self, QueueEntry};
+use super::{AcquireOptions, Error, HeldEntry};
+use crate::queue::{self, QueueAttempt};
 
 /// Acquires a lock, waiting if necessary. Retries with the same idempotency key acquire it only once.
 pub async fn acquire(
     router: &Frontend,
     lock: &str,
-    ask: &Ask,
+    acquire_options: &AcquireOptions,
     name: Option<IdempotencyKey>,
     deadline: Instant,
-) -> Result<Held, Error> {
-    let until = Instant::now() + ask.wait;
+) -> Result<HeldEntry, Error> {
+    let until = Instant::now() + acquire_options.wait;
     let queue = entry::queue(lock);
-    let lease = match ask.lease {
+    let lease = match acquire_options.lease {
         Some(lease) => lease,
         None => router.draw_beside(&queue.prefix, name, deadline).await?,
     };
-    let entry = queue::Entry {
-        key: queue.key(lease, ask.lease.is_none()),
-        put: Entry::of(ask).put(lease),
-        grant_s: match ask.lease {
-            None => Some(ask.ttl_s.saturating_add(ask.delay_s)),
+    let entry = queue::QueueEntry {
+        key: queue.key(lease, acquire_options.lease.is_none()),
+        put: QueueEntry::of(acquire_options).put(lease),
+        grant_s: match acquire_options.lease {
+            None => Some(acquire_options.ttl_s.saturating_add(acquire_options.delay_s)),
             Some(_) => None,
         },
     };
-    let at_once = ask.wait.is_zero();
-    let entered = Attempt::enter(router, &queue, entry, at_once, name, deadline);
+    let at_once = acquire_options.wait.is_zero();
+    let entered = QueueAttempt::enter(router, &queue, entry, at_once, name, deadline);
     let (mut attempt, seen) = entered.await?;
-    check_kinds(&attempt.value, &seen.items, ask)?;
+    check_kinds(&attempt.value, &seen.items, acquire_options)?;
     let revision = attempt.wait(&queue, seen, Some(until)).await?;
     Ok(attempt.keep(revision))
 }
 
 /// Checks that the requested kind is compatible with the queue. `mine` is the value of the attempt's own entry: a lease
 /// has one entry per lock and cannot reacquire it as another kind.
-fn check_kinds(mine: &[u8], items: &[Item], ask: &Ask) -> Result<(), Error> {
-    let mine = Entry::parse(mine).map(|entry| entry.kind);
-    let other = mine.filter(|kind| *kind != ask.kind).or_else(|| {
+fn check_kinds(mine: &[u8], items: &[Item], acquire_options: &AcquireOptions) -> Result<(), Error> {
+    let mine = QueueEntry::parse(mine).map(|entry| entry.kind);
+    let other = mine.filter(|kind| *kind != acquire_options.kind).or_else(|| {
         let mut kinds = items.iter().filter_map(|item| {
             let record = item.record.as_ref()?;
-            Some(Entry::read(record)?.kind)
+            Some(QueueEntry::read(record)?.kind)
         });
-        kinds.find(|kind| !kind.agrees(ask.kind))
+        kinds.find(|kind| !kind.agrees(acquire_options.kind))
     });
     match other {
         Some(kind) => Err(Error::OtherKind { used: kind.name() }),

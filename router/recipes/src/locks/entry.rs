@@ -3,9 +3,9 @@
 use caucus_api::shard::{Put, Record};
 use serde::{Deserialize, Serialize};
 
-use super::{Ask, KIND};
+use super::{AcquireOptions, KIND};
 use crate::directory;
-use crate::queue::{Queue, Share};
+use crate::queue::{WaitQueue, HoldMode};
 
 /// The maximum number of permits of a semaphore.
 pub const PERMITS_MAX: u32 = 1_000_000;
@@ -13,7 +13,7 @@ pub const PERMITS_MAX: u32 = 1_000_000;
 /// A kind of lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-pub enum Kind {
+pub enum LockKind {
     /// One holder at a time.
     Mutex,
     /// Any number of readers, and no writer.
@@ -27,11 +27,11 @@ pub enum Kind {
     },
 }
 
-impl Kind {
+impl LockKind {
     /// Whether the two kinds may be in the same lock's queue.
-    pub(super) fn agrees(self, other: Kind) -> bool {
+    pub(super) fn agrees(self, other: LockKind) -> bool {
         match (self, other) {
-            (Kind::Read | Kind::Write, Kind::Read | Kind::Write) => true,
+            (LockKind::Read | LockKind::Write, LockKind::Read | LockKind::Write) => true,
             (one, other) => one == other,
         }
     }
@@ -39,19 +39,19 @@ impl Kind {
     /// Returns the kind's name for error messages.
     pub(super) fn name(self) -> String {
         match self {
-            Kind::Mutex => "mutex".to_owned(),
-            Kind::Read => "read".to_owned(),
-            Kind::Write => "write".to_owned(),
-            Kind::Semaphore { permits } => format!("semaphore of {permits}"),
+            LockKind::Mutex => "mutex".to_owned(),
+            LockKind::Read => "read".to_owned(),
+            LockKind::Write => "write".to_owned(),
+            LockKind::Semaphore { permits } => format!("semaphore of {permits}"),
         }
     }
 }
 
 /// The value of an attempt's key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct QueueEntry {
     #[serde(flatten)]
-    pub(super) kind: Kind,
+    pub(super) kind: LockKind,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) owner: String,
     /// The TTL in seconds.
@@ -60,22 +60,22 @@ pub(super) struct Entry {
     pub(super) delay: u64,
 }
 
-impl Entry {
-    pub(super) fn of(ask: &Ask) -> Entry {
-        Entry {
-            kind: ask.kind,
-            owner: ask.owner.clone(),
-            ttl: ask.ttl_s,
-            delay: ask.delay_s,
+impl QueueEntry {
+    pub(super) fn of(acquire_options: &AcquireOptions) -> QueueEntry {
+        QueueEntry {
+            kind: acquire_options.kind,
+            owner: acquire_options.owner.clone(),
+            ttl: acquire_options.ttl_s,
+            delay: acquire_options.delay_s,
         }
     }
 
     /// Decodes a record. Returns `None` if the key was not written by this recipe.
-    pub(super) fn read(record: &Record) -> Option<Entry> {
-        Entry::parse(&record.value)
+    pub(super) fn read(record: &Record) -> Option<QueueEntry> {
+        QueueEntry::parse(&record.value)
     }
 
-    pub(super) fn parse(value: &[u8]) -> Option<Entry> {
+    pub(super) fn parse(value: &[u8]) -> Option<QueueEntry> {
         serde_json::from_slice(value).ok()
     }
 
@@ -91,17 +91,17 @@ impl Entry {
 }
 
 /// Returns an entry's sharing mode. An entry that cannot be decoded is exclusive.
-fn share(record: &Record) -> Share {
-    match Entry::read(record).map(|entry| entry.kind) {
-        Some(Kind::Read) => Share::Together,
-        Some(Kind::Semaphore { permits }) => Share::Place { of: permits },
-        Some(Kind::Mutex | Kind::Write) | None => Share::Alone,
+fn share(record: &Record) -> HoldMode {
+    match QueueEntry::read(record).map(|entry| entry.kind) {
+        Some(LockKind::Read) => HoldMode::Concurrent,
+        Some(LockKind::Semaphore { permits }) => HoldMode::Permit { of: permits },
+        Some(LockKind::Mutex | LockKind::Write) | None => HoldMode::Exclusive,
     }
 }
 
 /// Returns the queue of a lock.
-pub(super) fn queue(name: &str) -> Queue {
-    Queue {
+pub(super) fn queue(name: &str) -> WaitQueue {
+    WaitQueue {
         prefix: directory(KIND, name),
         share,
     }

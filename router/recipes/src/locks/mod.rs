@@ -16,24 +16,24 @@ mod release;
 mod show;
 
 pub use self::acquire::acquire;
-pub use self::entry::{Kind, PERMITS_MAX};
+pub use self::entry::{LockKind, PERMITS_MAX};
 pub use self::release::{check, force, release};
-pub use self::show::{Attempt, show};
+pub use self::show::{LockAttempt, show};
 
 use std::time::Duration;
 
-pub use super::queue::Held;
+pub use super::queue::HeldEntry;
 
-use super::queue::Ended;
+use super::queue::AttemptFailure;
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "lock";
 
 /// The parameters for acquiring a lock.
 #[derive(Debug, Clone)]
-pub struct Ask {
+pub struct AcquireOptions {
     /// The kind of lock.
-    pub kind: Kind,
+    pub kind: LockKind,
     /// The TTL in seconds. With `lease`, that lease's TTL applies instead.
     pub ttl_s: u64,
     /// The lock delay: the seconds after the TTL expires before the next waiter gets the lock.
@@ -75,13 +75,13 @@ pub enum Error {
     NotHeld,
 }
 
-impl From<Ended> for Error {
-    fn from(ended: Ended) -> Error {
+impl From<AttemptFailure> for Error {
+    fn from(ended: AttemptFailure) -> Error {
         match ended {
-            Ended::Store(error) => Error::Store(error),
-            Ended::LeaseNotFound => Error::LeaseNotFound,
-            Ended::Lost => Error::Lost,
-            Ended::Late { ahead } => Error::NotAcquired { ahead },
+            AttemptFailure::Store(error) => Error::Store(error),
+            AttemptFailure::LeaseNotFound => Error::LeaseNotFound,
+            AttemptFailure::Lost => Error::Lost,
+            AttemptFailure::Late { ahead } => Error::NotAcquired { ahead },
         }
     }
 }

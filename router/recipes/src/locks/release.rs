@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Error;
 use super::entry;
-use crate::queue::give_back;
+use crate::queue::release_entry;
 
 /// Releases a lock or leaves its queue. A lease that was granted with the attempt is revoked, which deletes any other
 /// keys attached to it.
@@ -22,7 +22,7 @@ pub async fn release(
 ) -> Result<Revision, Error> {
     let (lease, own) = entry::queue(lock).lease(key).ok_or(Error::NotHeld)?;
     let own = own.then_some(lease);
-    let given = give_back(router, key, token, own, name, deadline).await?;
+    let given = release_entry(router, key, token, own, name, deadline).await?;
     given.ok_or(Error::NotHeld)
 }
 

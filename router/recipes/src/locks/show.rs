@@ -9,12 +9,12 @@ use caucus_ring::Revision;
 use tokio::time::Instant;
 
 use super::Error;
-use super::entry::{self, Entry, Kind};
-use crate::queue::Line;
+use super::entry::{self, QueueEntry, LockKind};
+use crate::queue::QueueOrder;
 
 /// An attempt in a lock's queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attempt {
+pub struct LockAttempt {
     /// The attempt's key.
     pub key: Bytes,
     /// The key's create revision, which is the fencing token.
@@ -22,7 +22,7 @@ pub struct Attempt {
     /// The lease that the key is attached to.
     pub lease: u64,
     /// The requested kind; `None` if the key was not written by this recipe.
-    pub kind: Option<Kind>,
+    pub kind: Option<LockKind>,
     /// The description of the holder.
     pub owner: String,
     /// Whether the attempt holds the lock.
@@ -34,7 +34,7 @@ pub async fn show(
     router: &Frontend,
     lock: &str,
     deadline: Instant,
-) -> Result<(Vec<Attempt>, Revision), Error> {
+) -> Result<(Vec<LockAttempt>, Revision), Error> {
     let queue = entry::queue(lock);
     let steps = TxnBuilder::new().range(RangeRead {
         span: Some(below(&queue.prefix)),
@@ -44,11 +44,11 @@ pub async fn show(
     });
     let mut done = router.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items;
-    let line = Line::of(queue.share, &items);
+    let line = QueueOrder::of(queue.share, &items);
     let attempts = items.into_iter().filter_map(|item| {
         let record = item.record?;
-        let entry = Entry::read(&record);
-        Some(Attempt {
+        let entry = QueueEntry::read(&record);
+        Some(LockAttempt {
             key: item.key,
             token: record.create_revision,
             lease: record.lease,

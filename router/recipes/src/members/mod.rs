@@ -15,7 +15,7 @@ use caucus_router::IdempotencyKey;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::queue::give_back;
+use super::queue::release_entry;
 use super::{Mirror, Written, directory};
 
 /// The `kind` segment of the recipe's directory.
@@ -36,7 +36,7 @@ pub struct Joining {
 
 /// A member.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Member {
+pub struct GroupMember {
     /// The member ID.
     pub id: String,
     /// The metadata, visible to other clients.
@@ -68,7 +68,7 @@ pub enum Error {
 
 /// The value of a member's key.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct MemberRecord {
     metadata: Written,
     /// Whether the lease is revoked when the member leaves.
     own_lease: bool,
@@ -81,7 +81,7 @@ fn key(group: &str, id: &str) -> Bytes {
 }
 
 fn put(metadata: &Written, own_lease: bool, lease: u64) -> Put {
-    let stored = Stored {
+    let stored = MemberRecord {
         metadata: metadata.clone(),
         own_lease,
     };
@@ -94,10 +94,10 @@ fn put(metadata: &Written, own_lease: bool, lease: u64) -> Put {
     }
 }
 
-fn read(group: &str, key: &[u8], record: &Record) -> Option<Member> {
+fn read(group: &str, key: &[u8], record: &Record) -> Option<GroupMember> {
     let id = key.strip_prefix(&directory(KIND, group)[..])?;
-    let stored: Stored = serde_json::from_slice(&record.value).ok()?;
-    Some(Member {
+    let stored: MemberRecord = serde_json::from_slice(&record.value).ok()?;
+    Some(GroupMember {
         id: String::from_utf8(id.to_vec()).ok()?,
         metadata: stored.metadata,
         lease: record.lease,
@@ -113,7 +113,7 @@ pub async fn join(
     joining: &Joining,
     name: Option<IdempotencyKey>,
     deadline: Instant,
-) -> Result<(Member, Revision), Error> {
+) -> Result<(GroupMember, Revision), Error> {
     let own = joining.lease.is_none();
     let lease = match joining.lease {
         Some(lease) => lease,
@@ -142,7 +142,7 @@ pub async fn join(
         }
         None | Some(_) => return Err(Error::Exists),
     }
-    let member = Member {
+    let member = GroupMember {
         id,
         metadata: joining.metadata.clone(),
         lease,
@@ -190,7 +190,7 @@ pub async fn leave(
         return executed_before(router, &key, joined, name, deadline).await;
     };
     let (created, own) = (record.create_revision, own.then_some(record.lease));
-    let given = give_back(router, &key, created, own, name, deadline).await?;
+    let given = release_entry(router, &key, created, own, name, deadline).await?;
     given.ok_or(Error::NotFound)
 }
 
@@ -232,7 +232,7 @@ async fn find(
     let Some(record) = found.record.filter(is_meant) else {
         return Ok(None);
     };
-    let stored: Result<Stored, _> = serde_json::from_slice(&record.value);
+    let stored: Result<MemberRecord, _> = serde_json::from_slice(&record.value);
     let own = stored.is_ok_and(|stored| stored.own_lease);
     Ok(Some((record, own)))
 }
@@ -242,7 +242,7 @@ pub async fn list(
     router: &Frontend,
     group: &str,
     deadline: Instant,
-) -> Result<(Vec<Member>, Revision), Error> {
+) -> Result<(Vec<GroupMember>, Revision), Error> {
     let steps = TxnBuilder::new().range(RangeRead {
         span: Some(below(&directory(KIND, group))),
         order: Order::Ascend as i32,
@@ -256,40 +256,40 @@ pub async fn list(
 }
 
 /// A watch on the members of a group.
-pub struct Watch {
+pub struct MemberWatch {
     group: String,
     mirror: Mirror,
 }
 
 /// A membership change.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Event {
+pub enum MemberEvent {
     /// The member joined.
-    Joined(Member),
+    Joined(GroupMember),
     /// The member's metadata changed.
-    Changed(Member),
+    Changed(GroupMember),
     /// The member left, or its lease ended.
-    Left(Member),
+    Left(GroupMember),
 }
 
-impl Watch {
+impl MemberWatch {
     /// Loads the current members and starts watching.
     pub async fn open(
         router: &Frontend,
         group: &str,
         deadline: Instant,
-    ) -> Result<Watch, caucus_router::Error> {
-        Ok(Watch {
+    ) -> Result<MemberWatch, caucus_router::Error> {
+        Ok(MemberWatch {
             group: group.to_owned(),
             mirror: Mirror::open(router, &directory(KIND, group), deadline).await?,
         })
     }
 
     /// Returns the members in join order.
-    pub fn members(&self) -> Vec<Member> {
+    pub fn members(&self) -> Vec<GroupMember> {
         let keys = self.mirror.keys().iter();
         let members = keys.filter_map(|(key, record)| read(&self.group, key, record));
-        let mut members: Vec<Member> = members.collect();
+        let mut members: Vec<GroupMember> = members.collect();
         members.sort_by_key(|member| member.joined);
         members
     }
@@ -300,22 +300,22 @@ impl Watch {
     }
 
     /// Returns the changes of the next revision. Cancel safe.
-    pub async fn next(&mut self) -> Result<Vec<Event>, caucus_router::Error> {
+    pub async fn next(&mut self) -> Result<Vec<MemberEvent>, caucus_router::Error> {
         let events = self.mirror.next().await?;
         let read = |key: &[u8], record: &Option<Record>| read(&self.group, key, record.as_ref()?);
-        let told = events.into_iter().flat_map(|(event, before)| {
+        let changes = events.into_iter().flat_map(|(event, before)| {
             let before = read(&event.key, &before);
             let now = read(&event.key, &event.record);
             match (before, now) {
-                (None, Some(now)) => vec![Event::Joined(now)],
-                (Some(before), None) => vec![Event::Left(before)],
+                (None, Some(now)) => vec![MemberEvent::Joined(now)],
+                (Some(before), None) => vec![MemberEvent::Left(before)],
                 (Some(before), Some(now)) if before.joined == now.joined => {
-                    vec![Event::Changed(now)]
+                    vec![MemberEvent::Changed(now)]
                 }
-                (Some(before), Some(now)) => vec![Event::Left(before), Event::Joined(now)],
+                (Some(before), Some(now)) => vec![MemberEvent::Left(before), MemberEvent::Joined(now)],
                 (None, None) => Vec::new(),
             }
         });
-        Ok(told.collect())
+        Ok(changes.collect())
     }
 }

@@ -11,7 +11,7 @@ use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LeaseError};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Line, Queue, Seen, Turn};
+use super::{QueueOrder, WaitQueue, QueueSnapshot, QueueWaitResult};
 
 /// The minimum interval between a waiter's lease keepalives.
 const KEEP_ALIVE_MIN: Duration = Duration::from_millis(300);
@@ -25,7 +25,7 @@ const SAMPLE: u64 = 2;
 
 /// An entry of a queue.
 #[derive(Debug)]
-pub struct Entry {
+pub struct QueueEntry {
     /// The key of the entry.
     pub key: Bytes,
     /// The value to write, which names the lease.
@@ -39,7 +39,7 @@ pub struct Entry {
 /// Dropping it removes the entry, unless another request has since adopted it. A pre-existing entry is never removed,
 /// because the request that created it may already have reported it as held.
 #[derive(Debug)]
-pub struct Attempt {
+pub struct QueueAttempt {
     router: Frontend,
     /// The key of its entry.
     pub key: Bytes,
@@ -61,7 +61,7 @@ pub struct Attempt {
 
 /// A held lock or leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldEntry {
     /// The key of the entry.
     pub key: Bytes,
     /// The key's create revision, which is the fencing token.
@@ -74,7 +74,7 @@ pub struct Held {
 
 /// The reason that an attempt did not become a holder.
 #[derive(Debug, thiserror::Error)]
-pub enum Ended {
+pub enum AttemptFailure {
     /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
@@ -92,7 +92,7 @@ pub enum Ended {
     },
 }
 
-impl Drop for Attempt {
+impl Drop for QueueAttempt {
     fn drop(&mut self) {
         if self.done {
             return;
@@ -110,19 +110,19 @@ impl Drop for Attempt {
     }
 }
 
-impl Attempt {
+impl QueueAttempt {
     /// Adds an entry to a queue unless it exists, and returns it with a snapshot of the queue.
     ///
     /// If this router already follows the queue, a waiter reads only a sample, because a full read per waiter would be
     /// quadratic. `at_once` means that the caller will not wait, which requires the full read.
     pub async fn enter(
         router: &Frontend,
-        queue: &Queue,
-        entry: Entry,
+        queue: &WaitQueue,
+        entry: QueueEntry,
         at_once: bool,
         name: Option<IdempotencyKey>,
         deadline: Instant,
-    ) -> Result<(Attempt, Seen), Ended> {
+    ) -> Result<(QueueAttempt, QueueSnapshot), AttemptFailure> {
         let whole = at_once || !super::follows(router, queue);
         let some = RangeRead {
             span: Some(below(&queue.prefix)),
@@ -133,7 +133,7 @@ impl Attempt {
                 .is_some_and(|map| map.under_way().level >= ASIDE_LEVEL),
             ..RangeRead::default()
         };
-        let Entry { key, put, grant_s } = entry;
+        let QueueEntry { key, put, grant_s } = entry;
         let lease = put.lease;
         let mut steps = TxnBuilder::new().if_created(&key, 0);
         if let Some(ttl_s) = grant_s {
@@ -147,21 +147,21 @@ impl Attempt {
         match done.problem.map(|problem| problem.kind()) {
             None => {}
             Some(ProblemKind::LeaseNotFound | ProblemKind::LeaseNotOpen) => {
-                return Err(Ended::LeaseNotFound);
+                return Err(AttemptFailure::LeaseNotFound);
             }
             // An earlier try of this request created the attempt, which has since ended.
-            Some(_) => return Err(Ended::Lost),
+            Some(_) => return Err(AttemptFailure::Lost),
         }
         let at = 1 + usize::from(done.held && grant_s.is_some());
-        let mine = done.record(at).ok_or(Ended::Lost)?;
+        let mine = done.record(at).ok_or(AttemptFailure::Lost)?;
         let others = done.ranged(at + 1);
-        let seen = Seen {
+        let seen = QueueSnapshot {
             revision: done.revision,
             // The result may have been truncated.
             whole: whole && !others.more,
             items: others.items,
         };
-        let mut attempt = Attempt {
+        let mut attempt = QueueAttempt {
             router: router.clone(),
             key,
             created: mine.create_revision,
@@ -181,7 +181,7 @@ impl Attempt {
 
     /// Adopts the entry of an earlier request with the same idempotency key. That request may still be open on a frozen
     /// node, and would remove the entry on noticing that its client has left, even if the entry is a holder by then.
-    async fn take_over(&mut self, deadline: Instant) -> Result<(), Ended> {
+    async fn take_over(&mut self, deadline: Instant) -> Result<(), AttemptFailure> {
         // A failure here must not remove the entry: the earlier request may have returned it as held.
         self.done = true;
         let steps = TxnBuilder::new().if_created(&self.key, self.created);
@@ -190,7 +190,7 @@ impl Attempt {
             .execute(steps.touch(&self.key), None, deadline)
             .await?;
         if !touched.held || touched.problem.is_some() {
-            return Err(Ended::Lost);
+            return Err(AttemptFailure::Lost);
         }
         (self.modified, self.done) = (touched.revision.0, false);
         Ok(())
@@ -200,15 +200,15 @@ impl Attempt {
     /// the lease was alive at or after the time that the attempt became a holder.
     pub async fn wait(
         &mut self,
-        queue: &Queue,
-        seen: Seen,
+        queue: &WaitQueue,
+        seen: QueueSnapshot,
         until: Option<Instant>,
-    ) -> Result<Revision, Ended> {
+    ) -> Result<Revision, AttemptFailure> {
         let revision = seen.revision;
         let seen = Some(seen).filter(|seen| seen.whole);
         let ahead = seen.as_ref().map(|seen| ahead(&seen.items, self.created));
         if let Some(seen) = &seen {
-            if Line::of(queue.share, &seen.items).holds(self.created) {
+            if QueueOrder::of(queue.share, &seen.items).holds(self.created) {
                 // The entry may come from an earlier request, and its lease may have ended since.
                 if self.named || self.found {
                     self.alive().await?;
@@ -232,13 +232,13 @@ impl Attempt {
         loop {
             tokio::select! {
                 turn = waiting.turn() => return match turn {
-                    Some(Turn::Holds) => {
+                    Some(QueueWaitResult::Holds) => {
                         self.alive().await?;
                         Ok(self.router.highest())
                     }
-                    Some(Turn::Gone) => {
+                    Some(QueueWaitResult::Gone) => {
                         self.done = !self.own_lease;
-                        Err(Ended::Lost)
+                        Err(AttemptFailure::Lost)
                     }
                     None => Err(self.late(queue, ahead).await),
                 },
@@ -251,23 +251,23 @@ impl Attempt {
     }
 
     /// Builds the timeout error. If the number of earlier attempts is unknown, reads the queue to count them.
-    async fn late(&self, queue: &Queue, ahead: Option<usize>) -> Ended {
+    async fn late(&self, queue: &WaitQueue, ahead: Option<usize>) -> AttemptFailure {
         if let Some(ahead) = ahead {
-            return Ended::Late { ahead };
+            return AttemptFailure::Late { ahead };
         }
         let deadline = Instant::now() + self.router.options().timeout;
         match read(&self.router, queue, deadline).await {
-            Ok(seen) => Ended::Late {
+            Ok(seen) => AttemptFailure::Late {
                 ahead: self::ahead(&seen.items, self.created),
             },
-            Err(error) => Ended::Store(error),
+            Err(error) => AttemptFailure::Store(error),
         }
     }
 
     /// Transfers ownership of the entry to the caller, reporting it as held at `revision`.
-    pub fn keep(mut self, revision: Revision) -> Held {
+    pub fn keep(mut self, revision: Revision) -> HeldEntry {
         self.done = true;
-        Held {
+        HeldEntry {
             key: self.key.clone(),
             token: self.created,
             lease: self.lease,
@@ -276,22 +276,22 @@ impl Attempt {
     }
 
     /// Verifies and renews the attempt's lease, and returns its TTL.
-    async fn alive(&mut self) -> Result<Duration, Ended> {
+    async fn alive(&mut self) -> Result<Duration, AttemptFailure> {
         let deadline = Instant::now() + self.router.options().timeout;
         match self.router.keep_alive(self.lease, deadline).await {
             Ok(ttl) => Ok(ttl),
             Err(LeaseError::NotFound | LeaseError::Exists) => {
                 self.done = true;
-                Err(Ended::Lost)
+                Err(AttemptFailure::Lost)
             }
-            Err(LeaseError::Store(error)) => Err(Ended::Store(error)),
+            Err(LeaseError::Store(error)) => Err(AttemptFailure::Store(error)),
         }
     }
 }
 
 /// Releases a held entry or leaves the queue. Returns `None` if the entry does not exist. A lease that was granted with
 /// the entry is revoked, which deletes any other keys attached to it.
-pub(crate) async fn give_back(
+pub(crate) async fn release_entry(
     router: &Frontend,
     key: &Bytes,
     created: u64,
@@ -332,9 +332,9 @@ async fn leave(
 /// Reads the whole queue.
 async fn read(
     router: &Frontend,
-    queue: &Queue,
+    queue: &WaitQueue,
     deadline: Instant,
-) -> Result<Seen, caucus_router::Error> {
+) -> Result<QueueSnapshot, caucus_router::Error> {
     let all = RangeRead {
         span: Some(below(&queue.prefix)),
         uncounted: true,
@@ -343,17 +343,17 @@ async fn read(
     let mut done = router
         .execute(TxnBuilder::new().range(all), None, deadline)
         .await?;
-    Ok(Seen {
+    Ok(QueueSnapshot {
         revision: done.revision,
         items: done.ranged(0).items,
         whole: true,
     })
 }
 
-fn no_lease(error: caucus_router::Error) -> Ended {
+fn no_lease(error: caucus_router::Error) -> AttemptFailure {
     match error.reason {
-        caucus_router::Reason::LeaseNotFound => Ended::LeaseNotFound,
-        _ => Ended::Store(error),
+        caucus_router::Reason::LeaseNotFound => AttemptFailure::LeaseNotFound,
+        _ => AttemptFailure::Store(error),
     }
 }
 

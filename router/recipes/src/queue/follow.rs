@@ -12,14 +12,14 @@ use caucus_router::{Error, Listing};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::line::Line;
-use super::{Queue, Seen, Turn};
+use super::line::QueueOrder;
+use super::{WaitQueue, QueueSnapshot, QueueWaitResult};
 use crate::State;
 
 /// The ID of a follower's only watch.
 const WATCH: u64 = 0;
 /// The delay before a failed read or watch is retried.
-const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_millis(100);
+const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// A message to a follower.
 #[derive(Debug)]
@@ -27,37 +27,37 @@ pub(super) enum Command {
     /// Registers a waiter for an entry.
     Wait {
         created: u64,
-        tell: oneshot::Sender<Turn>,
+        notify: oneshot::Sender<QueueWaitResult>,
     },
     /// Deregisters the cancelled waiters of an entry.
     Leave(u64),
 }
 
-pub(super) struct Follower {
+pub(super) struct QueueFollower {
     router: Frontend,
-    queue: Queue,
+    queue: WaitQueue,
     commands: mpsc::UnboundedReceiver<Command>,
-    line: Line,
+    line: QueueOrder,
     /// The revision of `line`, or 0 if it has not been read.
     position: u64,
     /// The waiters of each entry. The same lease may wait more than once.
-    waiting: HashMap<u64, Vec<oneshot::Sender<Turn>>>,
+    waiting: HashMap<u64, Vec<oneshot::Sender<QueueWaitResult>>>,
 }
 
-impl Follower {
+impl QueueFollower {
     pub(super) fn new(
         router: Frontend,
-        queue: Queue,
-        seen: Option<Seen>,
+        queue: WaitQueue,
+        seen: Option<QueueSnapshot>,
         commands: mpsc::UnboundedReceiver<Command>,
-    ) -> Follower {
-        Follower {
+    ) -> QueueFollower {
+        QueueFollower {
             router,
             commands,
             position: seen.as_ref().map_or(0, |seen| seen.revision.0),
             line: seen.map_or_else(
-                || Line::new(queue.share),
-                |seen| Line::of(queue.share, &seen.items),
+                || QueueOrder::new(queue.share),
+                |seen| QueueOrder::of(queue.share, &seen.items),
             ),
             waiting: HashMap::new(),
             queue,
@@ -67,8 +67,8 @@ impl Follower {
     /// Runs until there are no more waiters.
     pub(super) async fn run(mut self) {
         loop {
-            while self.position == 0 && self.read_anew().await.is_err() {
-                sleep(AGAIN_AFTER).await;
+            while self.position == 0 && self.reload().await.is_err() {
+                sleep(RETRY_DELAY).await;
                 self.take_commands();
                 if self.waiting.is_empty() && self.ends() {
                     return;
@@ -78,7 +78,7 @@ impl Follower {
                 return;
             }
             self.position = 0;
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -97,7 +97,7 @@ impl Follower {
         }
         loop {
             self.take_commands();
-            self.tell_holders();
+            self.notify_holders();
             if self.waiting.is_empty() && self.ends() {
                 return true;
             }
@@ -112,7 +112,7 @@ impl Follower {
                         for event in events {
                             let gone = self.line.set(&event.key, event.record.as_ref());
                             let waits = gone.and_then(|gone| self.waiting.remove(&gone));
-                            tell(waits.unwrap_or_default(), Turn::Gone);
+                            notify(waits.unwrap_or_default(), QueueWaitResult::Gone);
                         }
                         self.position = self.position.max(through);
                     }
@@ -123,7 +123,7 @@ impl Follower {
     }
 
     /// Reloads the queue at the latest revision, and notifies the waiters whose entries are gone.
-    async fn read_anew(&mut self) -> Result<(), Error> {
+    async fn reload(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
         let revision = self.router.granted(deadline).await?;
         let mut listing = Listing {
@@ -133,7 +133,7 @@ impl Follower {
             revision: Some(revision),
             ..Listing::default()
         };
-        let mut line = Line::new(self.queue.share);
+        let mut line = QueueOrder::new(self.queue.share);
         loop {
             let page = self.router.list(&listing, Revision(0), deadline).await?;
             for item in &page.items {
@@ -150,7 +150,7 @@ impl Follower {
             .waiting
             .extract_if(|created, _| *created <= position && !line.has(*created));
         for (_, waits) in gone {
-            tell(waits, Turn::Gone);
+            notify(waits, QueueWaitResult::Gone);
         }
         Ok(())
     }
@@ -163,16 +163,16 @@ impl Follower {
 
     fn take(&mut self, command: Command) {
         match command {
-            Command::Wait { created, tell } => {
+            Command::Wait { created, notify } => {
                 if created <= self.position && !self.line.has(created) {
-                    _ = tell.send(Turn::Gone);
+                    _ = notify.send(QueueWaitResult::Gone);
                 } else {
-                    self.waiting.entry(created).or_default().push(tell);
+                    self.waiting.entry(created).or_default().push(notify);
                 }
             }
             Command::Leave(created) => {
                 if let Some(waits) = self.waiting.get_mut(&created) {
-                    waits.retain(|tell| !tell.is_closed());
+                    waits.retain(|notify| !notify.is_closed());
                     if waits.is_empty() {
                         self.waiting.remove(&created);
                     }
@@ -181,10 +181,10 @@ impl Follower {
         }
     }
 
-    fn tell_holders(&mut self) {
+    fn notify_holders(&mut self) {
         for holder in self.line.holders() {
             let waits = self.waiting.remove(&holder);
-            tell(waits.unwrap_or_default(), Turn::Holds);
+            notify(waits.unwrap_or_default(), QueueWaitResult::Holds);
         }
     }
 
@@ -208,8 +208,8 @@ impl Follower {
 }
 
 /// Notifies the waiters that are still listening.
-fn tell(waits: Vec<oneshot::Sender<Turn>>, turn: Turn) {
-    for tell in waits {
-        _ = tell.send(turn);
+fn notify(waits: Vec<oneshot::Sender<QueueWaitResult>>, turn: QueueWaitResult) {
+    for notify in waits {
+        _ = notify.send(turn);
     }
 }

@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use caucus_api::shard::{Item, Record};
 
-use super::Share;
+use super::HoldMode;
 
 /// A queue's entries, ordered by create revision.
 #[derive(Debug)]
-pub(crate) struct Line {
-    share: fn(&Record) -> Share,
-    entries: BTreeMap<u64, Share>,
+pub(crate) struct QueueOrder {
+    share: fn(&Record) -> HoldMode,
+    entries: BTreeMap<u64, HoldMode>,
     /// The create revision of each key.
     created: HashMap<Bytes, u64>,
 }
 
-impl Line {
+impl QueueOrder {
     /// Creates an empty queue.
-    pub(crate) fn new(share: fn(&Record) -> Share) -> Line {
-        Line {
+    pub(crate) fn new(share: fn(&Record) -> HoldMode) -> QueueOrder {
+        QueueOrder {
             share,
             entries: BTreeMap::new(),
             created: HashMap::new(),
@@ -27,8 +27,8 @@ impl Line {
     }
 
     /// Creates a queue with these entries.
-    pub(crate) fn of(share: fn(&Record) -> Share, items: &[Item]) -> Line {
-        let mut line = Line::new(share);
+    pub(crate) fn of(share: fn(&Record) -> HoldMode, items: &[Item]) -> QueueOrder {
+        let mut line = QueueOrder::new(share);
         for item in items {
             line.set(&item.key, item.record.as_ref());
         }
@@ -64,14 +64,14 @@ impl Line {
         let mut places = u32::MAX;
         let first = self.entries.values().next().copied();
         let holders = self.entries.iter().take_while(move |(_, share)| {
-            if let Share::Place { of } = share {
+            if let HoldMode::Permit { of } = share {
                 places = places.min(*of);
             }
             let fits = match (first, share) {
                 // The first entry always holds.
                 _ if before == 0 => true,
-                (Some(Share::Together), Share::Together) => true,
-                (Some(Share::Place { .. }), Share::Place { .. }) => before < places,
+                (Some(HoldMode::Concurrent), HoldMode::Concurrent) => true,
+                (Some(HoldMode::Permit { .. }), HoldMode::Permit { .. }) => before < places,
                 (_, _) => false,
             };
             before += 1;
@@ -93,11 +93,11 @@ mod tests {
     use super::*;
 
     /// Decodes `w` as exclusive, `r` as shared, and a digit as a semaphore's number of permits.
-    fn share(record: &Record) -> Share {
+    fn share(record: &Record) -> HoldMode {
         match record.value[0] {
-            b'w' => Share::Alone,
-            b'r' => Share::Together,
-            digit => Share::Place {
+            b'w' => HoldMode::Exclusive,
+            b'r' => HoldMode::Concurrent,
+            digit => HoldMode::Permit {
                 of: u32::from(digit - b'0'),
             },
         }
@@ -111,8 +111,8 @@ mod tests {
         }
     }
 
-    fn line(text: &str) -> Line {
-        let mut line = Line::new(share);
+    fn line(text: &str) -> QueueOrder {
+        let mut line = QueueOrder::new(share);
         for (at, letter) in text.bytes().enumerate() {
             let key = Bytes::from(format!("k{at}"));
             line.set(&key, Some(&record(at as u64 + 1, letter)));

@@ -24,21 +24,21 @@ use caucus_api::shard::{Item, Record};
 use caucus_ring::Revision;
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use self::attempt::give_back;
-pub use self::attempt::{Attempt, Ended, Entry, Held};
-use self::follow::{Command, Follower};
-pub(crate) use self::line::Line;
+pub(crate) use self::attempt::release_entry;
+pub use self::attempt::{QueueAttempt, AttemptFailure, QueueEntry, HeldEntry};
+use self::follow::{Command, QueueFollower};
+pub(crate) use self::line::QueueOrder;
 use crate::State;
 
 /// The sharing mode of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Share {
+pub enum HoldMode {
     /// The entry must be the only holder.
-    Alone,
+    Exclusive,
     /// The entry can hold together with other shared entries.
-    Together,
+    Concurrent,
     /// The entry takes one permit of a semaphore.
-    Place {
+    Permit {
         /// The total number of permits.
         of: u32,
     },
@@ -46,7 +46,7 @@ pub enum Share {
 
 /// The result of a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum QueueWaitResult {
     /// The entry is a holder.
     Holds,
     /// The entry no longer exists.
@@ -55,14 +55,14 @@ pub(crate) enum Turn {
 
 /// A queue's key prefix and the decoder of its entries.
 #[derive(Debug, Clone)]
-pub struct Queue {
+pub struct WaitQueue {
     /// Every key with this prefix is an entry.
     pub prefix: Bytes,
     /// Returns the sharing mode of an entry.
-    pub share: fn(&Record) -> Share,
+    pub share: fn(&Record) -> HoldMode,
 }
 
-impl Queue {
+impl WaitQueue {
     /// Returns the key of a lease's entry. `own` means that the lease ends with the entry, rather than belonging to the
     /// caller.
     pub(crate) fn key(&self, lease: u64, own: bool) -> Bytes {
@@ -90,7 +90,7 @@ const SHARED: &str = ".";
 
 /// Some or all entries of a queue at one revision.
 #[derive(Debug)]
-pub struct Seen {
+pub struct QueueSnapshot {
     pub(crate) revision: Revision,
     pub(crate) items: Vec<Item>,
     /// Whether `items` is the complete queue.
@@ -110,50 +110,50 @@ impl Queues {
 }
 
 /// A registered waiter. Dropping it cancels the wait.
-pub(crate) struct Waiting {
-    told: oneshot::Receiver<Turn>,
+pub(crate) struct QueueWaiter {
+    receiver: oneshot::Receiver<QueueWaitResult>,
     created: u64,
     commands: mpsc::UnboundedSender<Command>,
 }
 
-impl Waiting {
+impl QueueWaiter {
     /// Returns the result of the wait, or `None` if the router is shutting down. Cancel safe.
-    pub(crate) async fn turn(&mut self) -> Option<Turn> {
-        (&mut self.told).await.ok()
+    pub(crate) async fn turn(&mut self) -> Option<QueueWaitResult> {
+        (&mut self.receiver).await.ok()
     }
 }
 
-impl Drop for Waiting {
+impl Drop for QueueWaiter {
     fn drop(&mut self) {
-        self.told.close();
+        self.receiver.close();
         // If the follower has stopped, there is nothing to deregister.
         _ = self.commands.send(Command::Leave(self.created));
     }
 }
 
 /// Whether this router already follows the queue.
-fn follows(router: &Frontend, queue: &Queue) -> bool {
+fn follows(router: &Frontend, queue: &WaitQueue) -> bool {
     State::of(router).queues.lock().contains_key(&queue.prefix)
 }
 
 /// Registers a waiter for the entry with this create revision. `seen` is an optional snapshot of the whole queue at or
 /// after that revision.
-fn wait_in(router: &Frontend, queue: &Queue, created: u64, seen: Option<Seen>) -> Waiting {
-    let (tell, told) = oneshot::channel();
+fn wait_in(router: &Frontend, queue: &WaitQueue, created: u64, seen: Option<QueueSnapshot>) -> QueueWaiter {
+    let (notify, receiver) = oneshot::channel();
     let mut followed = State::of(router).queues.lock();
     let known = followed.get(&queue.prefix).cloned();
     let commands = known.unwrap_or_else(|| {
         let (sender, commands) = mpsc::unbounded_channel();
         followed.insert(queue.prefix.clone(), sender.clone());
         // The follower is shared by all waiters, each of which was authorized to write to the queue.
-        let follower = Follower::new(router.as_system(), queue.clone(), seen, commands);
+        let follower = QueueFollower::new(router.as_system(), queue.clone(), seen, commands);
         tokio::spawn(follower.run());
         sender
     });
     // Send under the lock, because a follower checks for commands under the same lock before it stops.
-    _ = commands.send(Command::Wait { created, tell });
-    Waiting {
-        told,
+    _ = commands.send(Command::Wait { created, notify });
+    QueueWaiter {
+        receiver,
         created,
         commands,
     }

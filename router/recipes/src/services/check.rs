@@ -17,7 +17,7 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::networks::{Network, connect};
-use super::{Check, Error, Health, Instance, Probe, Status, heartbeat, instance_key};
+use super::{InstanceCheck, Error, Health, Instance, Probe, Status, heartbeat, instance_key};
 use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
 use crate::{Mirror, directory};
@@ -29,7 +29,7 @@ const NAME: &str = "all";
 /// The TTL of the checker's lease, in seconds.
 const LEASE_S: u64 = 10;
 /// The retry delay after a failure.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The read limit for the status line of a response.
 const ANSWER_BYTES_MAX: usize = 1024;
 
@@ -64,7 +64,7 @@ async fn check_all(router: Frontend, allowed: Arc<[Network]>, shutdown: Cancella
             if let Err(error) = turn(&router, &allowed).await {
                 tracing::debug!(%error, "health checker failed; restarting");
             }
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_DELAY).await;
         }
     };
     shutdown.run_until_cancelled(work).await;
@@ -76,7 +76,7 @@ async fn turn(router: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_
     while index.keys().is_empty() {
         index.next().await?;
     }
-    let ask = Candidacy {
+    let candidacy = Candidacy {
         ttl_s: LEASE_S,
         wait: None,
         value: Bytes::new(),
@@ -84,7 +84,7 @@ async fn turn(router: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_
         lease: None,
     };
     let name = format!("{KIND}-{NAME}");
-    let elected = match elections::campaign(router, &name, &ask, None, deadline()).await {
+    let elected = match elections::campaign(router, &name, &candidacy, None, deadline()).await {
         Ok(elected) => elected,
         Err(elections::Error::Store(error)) => return Err(error),
         Err(_) => return Ok(()),
@@ -126,7 +126,7 @@ async fn lead(
                 let allowed = allowed.clone();
                 checks.spawn(async move {
                     let _ended = ended;
-                    let work = watch_over(&router, &allowed, &service, &id);
+                    let work = check_periodically(&router, &allowed, &service, &id);
                     stopped.run_until_cancelled(work).await;
                 });
                 stop
@@ -152,13 +152,13 @@ async fn lead(
 }
 
 /// Checks an instance periodically until it is removed or no longer has a check.
-async fn watch_over(router: &Frontend, allowed: &[Network], service: &str, id: &str) {
+async fn check_periodically(router: &Frontend, allowed: &[Network], service: &str, id: &str) {
     loop {
         let deadline = Instant::now() + router.options().timeout;
         let key = instance_key(service, id);
         let found = router.get(key, false, caucus_ring::Revision(0), deadline);
         let Ok(found) = found.await else {
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_DELAY).await;
             continue;
         };
         let instance = found.record.as_ref().and_then(Instance::read);
@@ -179,9 +179,9 @@ async fn watch_over(router: &Frontend, allowed: &[Network], service: &str, id: &
 }
 
 /// Probes an instance and returns its health as seen from this node.
-async fn probe(allowed: &[Network], instance: &Instance, check: &Check) -> Health {
+async fn probe(allowed: &[Network], instance: &Instance, check: &InstanceCheck) -> Health {
     let limit = Duration::from_secs(check.timeout);
-    let asked = timeout(limit, async {
+    let requested = timeout(limit, async {
         match &check.probe {
             Probe::Tcp(port) => {
                 let connected = connect(allowed, host(&instance.address), *port).await;
@@ -190,7 +190,7 @@ async fn probe(allowed: &[Network], instance: &Instance, check: &Check) -> Healt
             Probe::Http(path) => get(allowed, &instance.address, instance.port, path).await,
         }
     });
-    let (status, note) = match asked.await {
+    let (status, note) = match requested.await {
         Ok(Ok(found)) => found,
         Ok(Err(error)) => (Status::Critical, error.to_string()),
         Err(_) => (Status::Critical, format!("no answer within {limit:?}")),
@@ -211,7 +211,7 @@ fn is_ipv6(host: &str) -> bool {
 }
 
 /// Whether an address can be checked: it must be a bare host name or IP address.
-pub fn can_be_asked(address: &str) -> bool {
+pub fn is_checkable(address: &str) -> bool {
     let letters = |letter: u8| letter.is_ascii_alphanumeric() || b"-_.".contains(&letter);
     is_ipv6(host(address)) || (!address.is_empty() && address.bytes().all(letters))
 }
@@ -294,7 +294,7 @@ mod tests {
             "[::1]",
             "fe80::1%eth0",
         ] {
-            assert!(can_be_asked(address), "{address}");
+            assert!(is_checkable(address), "{address}");
         }
         for address in [
             "",
@@ -305,7 +305,7 @@ mod tests {
             "web/health",
             "[web]",
         ] {
-            assert!(!can_be_asked(address), "{address}");
+            assert!(!is_checkable(address), "{address}");
         }
     }
 }

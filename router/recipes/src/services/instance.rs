@@ -27,13 +27,13 @@ pub struct Instance {
     pub critical_after: Option<u64>,
     /// The health check that the nodes run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub check: Option<Check>,
+    pub check: Option<InstanceCheck>,
 }
 
 /// An active health check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Check {
+pub struct InstanceCheck {
     /// The probe to run.
     #[serde(flatten)]
     pub probe: Probe,

@@ -17,10 +17,10 @@ mod networks;
 mod register;
 mod show;
 
-pub use self::instance::{Check, Health, Instance, Probe, Status};
+pub use self::instance::{InstanceCheck, Health, Instance, Probe, Status};
 pub use self::networks::Network;
 pub use self::register::{deregister, heartbeat, register};
-pub use self::show::{Registered, Watch, show};
+pub use self::show::{Registered, ServiceWatch, show};
 
 use bytes::Bytes;
 

@@ -15,15 +15,15 @@ use super::{Error, Health, Instance, Status, health_key, instance_key, why_key};
 const ATTEMPTS_MAX: usize = 8;
 
 /// The keys of an instance.
-struct Keys {
+struct InstanceKeys {
     instance: Bytes,
     health: Bytes,
     why: Bytes,
 }
 
-impl Keys {
-    fn of(service: &str, id: &str) -> Keys {
-        Keys {
+impl InstanceKeys {
+    fn of(service: &str, id: &str) -> InstanceKeys {
+        InstanceKeys {
             instance: instance_key(service, id),
             health: health_key(service, id),
             why: why_key(service, id),
@@ -32,14 +32,14 @@ impl Keys {
 }
 
 /// The current records of an instance.
-struct Found {
+struct InstanceRecords {
     instance: Option<Record>,
     health: Option<Record>,
     /// The reason that the instance is critical.
     why: Option<Record>,
 }
 
-impl Found {
+impl InstanceRecords {
     fn created(&self) -> u64 {
         self.instance.as_ref().map_or(0, |found| found.mod_revision)
     }
@@ -59,13 +59,13 @@ impl Found {
 
 async fn find(
     router: &Frontend,
-    keys: &Keys,
+    keys: &InstanceKeys,
     deadline: Instant,
-) -> Result<Found, caucus_router::Error> {
+) -> Result<InstanceRecords, caucus_router::Error> {
     let steps = TxnBuilder::new().read(&keys.instance);
     let steps = steps.read(&keys.health).read(&keys.why);
     let mut done = router.execute(steps, None, deadline).await?;
-    Ok(Found {
+    Ok(InstanceRecords {
         instance: done.record(0),
         health: done.record(1),
         why: done.record(2),
@@ -81,7 +81,7 @@ pub async fn register(
     health: &Health,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let keys = Keys::of(service, id);
+    let keys = InstanceKeys::of(service, id);
     for _ in 0..ATTEMPTS_MAX {
         let found = find(router, &keys, deadline).await?;
         let mut steps = TxnBuilder::new().if_changed(&keys.instance, found.created());
@@ -147,7 +147,7 @@ pub async fn heartbeat(
     health: &Health,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let keys = Keys::of(service, id);
+    let keys = InstanceKeys::of(service, id);
     for _ in 0..ATTEMPTS_MAX {
         let found = find(router, &keys, deadline).await?;
         let record = found.instance.as_ref().ok_or(Error::NotFound)?;
@@ -199,7 +199,7 @@ pub async fn deregister(
     id: &str,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let keys = Keys::of(service, id);
+    let keys = InstanceKeys::of(service, id);
     let found = find(router, &keys, deadline).await?;
     let steps = TxnBuilder::new()
         .if_changed(&keys.instance, found.created())

@@ -65,19 +65,19 @@ fn read(service: &str, keys: &BTreeMap<Bytes, Record>) -> Vec<Registered> {
 }
 
 /// A watch on the instances of a service.
-pub struct Watch {
+pub struct ServiceWatch {
     service: String,
     mirror: Mirror,
 }
 
-impl Watch {
+impl ServiceWatch {
     /// Loads the current instances and starts watching.
     pub async fn open(
         router: &Frontend,
         service: &str,
         deadline: Instant,
-    ) -> Result<Watch, caucus_router::Error> {
-        Ok(Watch {
+    ) -> Result<ServiceWatch, caucus_router::Error> {
+        Ok(ServiceWatch {
             service: service.to_owned(),
             mirror: Mirror::open(router, &directory(KIND, service), deadline).await?,
         })

@@ -34,7 +34,7 @@ pub(super) struct Batch {
 
 /// A stored message, with its offset and time.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Stored {
+pub struct StoredMessage {
     /// The message's offset.
     pub offset: u64,
     /// The Unix time of the publication in milliseconds, by a node's clock.
@@ -50,12 +50,12 @@ impl Batch {
     }
 
     /// Returns the messages at or after `offset`, in a batch that starts at `first`.
-    pub(super) fn from(self, first: u64, offset: u64) -> impl Iterator<Item = Stored> {
+    pub(super) fn from(self, first: u64, offset: u64) -> impl Iterator<Item = StoredMessage> {
         let time_ms = self.time_ms;
         let numbered = (first..).zip(self.messages);
         numbered
             .filter(move |(at, _)| *at >= offset)
-            .map(move |(offset, message)| Stored {
+            .map(move |(offset, message)| StoredMessage {
                 offset,
                 time_ms,
                 message,

@@ -5,9 +5,9 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use tokio::time::{Instant, sleep_until};
 
-use super::batch::Stored;
-use super::consumer::{ATTEMPTS_MAX, Consumer, Taken, look, write};
-use super::{Begin, Error, inside, page};
+use super::batch::StoredMessage;
+use super::consumer::{ATTEMPTS_MAX, Consumer, FetchedRange, read_state, write};
+use super::{StartOffset, Error, inside, page};
 use crate::Mirror;
 
 /// The size limit of a fetch. Claimed messages beyond it are redelivered after the visibility timeout.
@@ -19,7 +19,7 @@ const RANGES_MAX: usize = 1000;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fetched {
     /// The messages.
-    pub messages: Vec<Stored>,
+    pub messages: Vec<StoredMessage>,
     /// The number of deliveries, including this one.
     pub times: u32,
 }
@@ -45,7 +45,7 @@ impl Consumer {
                 ranges.push(taken);
                 continue;
             }
-            let part = |from, to, done| Taken {
+            let part = |from, to, done| FetchedRange {
                 from,
                 to,
                 done,
@@ -82,8 +82,8 @@ impl Consumer {
         until_ms: u64,
         now_ms: u64,
         next: u64,
-    ) -> Result<Option<Taken>, Error> {
-        let late = |taken: &Taken| !taken.done && taken.until_ms <= now_ms;
+    ) -> Result<Option<FetchedRange>, Error> {
+        let late = |taken: &FetchedRange| !taken.done && taken.until_ms <= now_ms;
         if let Some(at) = self.ranges.iter().position(late) {
             let taken = &mut self.ranges[at];
             taken.times = taken.times.saturating_add(1);
@@ -98,7 +98,7 @@ impl Consumer {
         if self.ranges.len() >= RANGES_MAX {
             return Err(Error::Full);
         }
-        let taken = Taken {
+        let taken = FetchedRange {
             from,
             to,
             done: false,
@@ -127,7 +127,7 @@ pub async fn ack(
     deadline: Instant,
 ) -> Result<Consumer, Error> {
     for _ in 0..ATTEMPTS_MAX {
-        let (mut consumer, revision, (_, next)) = look(router, topic, name, deadline).await?;
+        let (mut consumer, revision, (_, next)) = read_state(router, topic, name, deadline).await?;
         consumer.acknowledge(from, to, next)?;
         if write(router, topic, name, &consumer, revision, deadline).await? {
             return Ok(consumer);
@@ -149,7 +149,7 @@ pub async fn fetch(
     let mut mirror: Option<Mirror> = None;
     let mut attempts = 0;
     loop {
-        let looked = look(router, topic, name, deadline()).await?;
+        let looked = read_state(router, topic, name, deadline()).await?;
         let (mut consumer, revision, (_, next)) = looked;
         if !consumer.shared {
             let why = "only shared consumers support fetch; read this consumer's `messages` or `subscribe` instead";
@@ -160,7 +160,7 @@ pub async fn fetch(
         if let Some(taken) = consumer.take(member, count, until_ms, now_ms, next)? {
             if write(router, topic, name, &consumer, revision, deadline()).await? {
                 let limit = (taken.to - taken.from) as usize;
-                let from = Begin::Offset(taken.from);
+                let from = StartOffset::Offset(taken.from);
                 let (messages, ..) =
                     page(router, topic, from, (limit, FETCHED_BYTES_MAX), deadline()).await?;
                 return Ok(Fetched {

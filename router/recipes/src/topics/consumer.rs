@@ -7,9 +7,9 @@ use caucus_api::txn::{TxnBuilder, below};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::retain::{self, Removed, json};
+use super::retain::{self, RetentionState, json};
 use super::subscribe::begin;
-use super::{Begin, Error, inside};
+use super::{StartOffset, Error, inside};
 
 /// The maximum number of attempts under concurrent updates of a consumer.
 pub(super) const ATTEMPTS_MAX: usize = 64;
@@ -26,12 +26,12 @@ pub struct Consumer {
     pub(super) next: u64,
     /// For a shared consumer, the in-flight and acknowledged ranges from `acked` onward, in order and without gaps.
     #[serde(default)]
-    pub(super) ranges: Vec<Taken>,
+    pub(super) ranges: Vec<FetchedRange>,
 }
 
 /// A range of messages that a member of a shared consumer has fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Taken {
+pub(super) struct FetchedRange {
     pub(super) from: u64,
     /// The exclusive end offset.
     pub(super) to: u64,
@@ -65,7 +65,7 @@ pub(super) fn key(topic: &str, name: &str) -> Bytes {
 }
 
 /// Returns a consumer, its record's revision, and the topic's first and next offsets.
-pub(super) async fn look(
+pub(super) async fn read_state(
     router: &Frontend,
     topic: &str,
     name: &str,
@@ -78,7 +78,7 @@ pub(super) async fn look(
     let mut done = router.execute(steps, None, deadline).await?;
     let record = done.record(0).ok_or(Error::NoConsumer)?;
     let next = done.record(1).as_ref().and_then(retain::number);
-    let removed = Removed::read(done.record(2).as_ref());
+    let removed = RetentionState::read(done.record(2).as_ref());
     let mut consumer = Consumer::read(&record).ok_or(Error::NoConsumer)?;
     // Skip the messages that retention has removed.
     consumer.skip_to(removed.first);
@@ -120,7 +120,7 @@ pub async fn create_consumer(
     router: &Frontend,
     topic: &str,
     name: &str,
-    from: Begin,
+    from: StartOffset,
     shared: bool,
     deadline: Instant,
 ) -> Result<(Consumer, u64), Error> {
@@ -144,7 +144,7 @@ pub async fn consumer(
     name: &str,
     deadline: Instant,
 ) -> Result<(Consumer, u64), Error> {
-    let (consumer, _, (_, next)) = look(router, topic, name, deadline).await?;
+    let (consumer, _, (_, next)) = read_state(router, topic, name, deadline).await?;
     Ok((consumer, next))
 }
 
@@ -179,7 +179,7 @@ pub async fn remove_consumer(
     name: &str,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let (_, revision, _) = look(router, topic, name, deadline).await?;
+    let (_, revision, _) = read_state(router, topic, name, deadline).await?;
     let key = key(topic, name);
     let steps = TxnBuilder::new().if_changed(&key, revision).remove(&key);
     match router.execute(steps, None, deadline).await?.held {
@@ -197,7 +197,7 @@ pub async fn seek(
     deadline: Instant,
 ) -> Result<Consumer, Error> {
     for _ in 0..ATTEMPTS_MAX {
-        let (before, revision, (first, next)) = look(router, topic, name, deadline).await?;
+        let (before, revision, (first, next)) = read_state(router, topic, name, deadline).await?;
         if offset < first {
             return Err(Error::Gone { offset, first });
         }

@@ -22,11 +22,11 @@ mod publish;
 mod retain;
 mod subscribe;
 
-pub use self::batch::{MESSAGES_MAX, Message, Stored};
+pub use self::batch::{MESSAGES_MAX, Message, StoredMessage};
 pub use self::consume::{Fetched, ack, fetch};
 pub use self::consumer::{Consumer, consumer, consumers, create_consumer, remove_consumer, seek};
 pub use self::publish::{Published, publish};
-pub(crate) use self::retain::LettingGo;
+pub(crate) use self::retain::TrimmingTopics;
 pub use self::retain::{Policy, TopicStatus, remove, set_policy, show};
 pub use self::subscribe::{Subscription, page};
 
@@ -39,7 +39,7 @@ const KIND: &str = "topic";
 
 /// The position at which to start reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Begin {
+pub enum StartOffset {
     /// At the first retained message.
     First,
     /// After the latest message.

@@ -9,7 +9,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::batch::{Batch, CONTENT_TYPE, Message};
-use super::retain::{self, Policy, Removed};
+use super::retain::{self, Policy, RetentionState};
 use super::{Error, inside};
 
 /// The result of a publication.
@@ -59,17 +59,17 @@ pub async fn publish(
     let total = done.changed(1).record;
     let total = total.and_then(|record| retain::number(&record));
     if let Some(policy) = done.record(2).as_ref().and_then(Policy::read) {
-        let removed = Removed::read(done.record(3).as_ref());
+        let removed = RetentionState::read(done.record(3).as_ref());
         let (next, bytes) = (published.last + 1, total.unwrap_or(0));
         if policy.is_exceeded(next, bytes, time_ms, &removed)
-            && let Some(turn) = retain::Turn::take(router, topic)
+            && let Some(turn) = retain::TrimGuard::take(router, topic)
         {
             // Retention runs as the system principal, regardless of the publisher's permissions.
             let (router, topic) = (router.as_system(), topic.to_owned());
             tokio::spawn(async move {
                 let _turn = turn;
                 let deadline = Instant::now() + router.options().timeout;
-                if let Err(error) = retain::let_go(&router, &topic, deadline).await {
+                if let Err(error) = retain::trim(&router, &topic, deadline).await {
                     tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
                 }
             });

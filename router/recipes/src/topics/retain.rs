@@ -44,7 +44,7 @@ pub struct Policy {
 
 /// The retention state of a topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Removed {
+pub(super) struct RetentionState {
     /// The first retained offset.
     pub(super) first: u64,
     /// The total bytes removed.
@@ -77,7 +77,7 @@ impl Policy {
         next: u64,
         bytes: u64,
         now_ms: u64,
-        removed: &Removed,
+        removed: &RetentionState,
     ) -> bool {
         let over = |limit: Option<u64>, is: u64| limit.is_some_and(|limit| is > limit);
         over(self.messages_max, next.saturating_sub(removed.first))
@@ -92,8 +92,8 @@ impl Policy {
     }
 }
 
-impl Removed {
-    pub(super) fn read(record: Option<&Record>) -> Removed {
+impl RetentionState {
+    pub(super) fn read(record: Option<&Record>) -> RetentionState {
         let read = record.and_then(|record| serde_json::from_slice(&record.value).ok());
         read.unwrap_or_default()
     }
@@ -114,35 +114,35 @@ pub(super) fn number(record: &Record) -> Option<u64> {
 
 /// The topics that this router is currently trimming.
 #[derive(Debug, Default)]
-pub(crate) struct LettingGo(Mutex<HashSet<String>>);
+pub(crate) struct TrimmingTopics(Mutex<HashSet<String>>);
 
 /// Reserves the trimming of a topic until dropped. Concurrent runs would only duplicate work.
-pub(super) struct Turn {
+pub(super) struct TrimGuard {
     router: Frontend,
     topic: String,
 }
 
-impl Turn {
+impl TrimGuard {
     /// Returns `None` if the topic is already being trimmed.
-    pub(super) fn take(router: &Frontend, topic: &str) -> Option<Turn> {
-        let is_first = State::of(router).letting_go.lock().insert(topic.to_owned());
-        is_first.then(|| Turn {
+    pub(super) fn take(router: &Frontend, topic: &str) -> Option<TrimGuard> {
+        let is_first = State::of(router).trimming.lock().insert(topic.to_owned());
+        is_first.then(|| TrimGuard {
             router: router.clone(),
             topic: topic.to_owned(),
         })
     }
 }
 
-impl Drop for Turn {
+impl Drop for TrimGuard {
     fn drop(&mut self) {
         State::of(&self.router)
-            .letting_go
+            .trimming
             .lock()
             .remove(&self.topic);
     }
 }
 
-impl LettingGo {
+impl TrimmingTopics {
     fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
@@ -150,8 +150,8 @@ impl LettingGo {
 
 /// Removes a bounded number of the batches that exceed the retention policy. Concurrent runs are safe, because only one
 /// commits.
-pub(super) async fn let_go(router: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
-    let (status, removed, revision) = look(router, topic, deadline).await?;
+pub(super) async fn trim(router: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
+    let (status, removed, revision) = read_state(router, topic, deadline).await?;
     let now_ms = (router.options().unix_ms)();
     // Read one extra batch to prove that the last candidate is not the newest.
     let page = oldest(router, topic, REMOVED_MAX + 1, deadline).await?;
@@ -206,11 +206,11 @@ fn batch(item: &Item) -> Batch {
 }
 
 /// Returns the topic's status, its retention state and that record's revision.
-pub(super) async fn look(
+pub(super) async fn read_state(
     router: &Frontend,
     topic: &str,
     deadline: Instant,
-) -> Result<(TopicStatus, Removed, u64), Error> {
+) -> Result<(TopicStatus, RetentionState, u64), Error> {
     let steps = TxnBuilder::new()
         .read(&inside(topic, "n"))
         .read(&inside(topic, "b"))
@@ -221,7 +221,7 @@ pub(super) async fn look(
     let bytes = done.record(1).as_ref().and_then(number).unwrap_or(0);
     let policy = done.record(2).as_ref().and_then(Policy::read);
     let record = done.record(3);
-    let removed = Removed::read(record.as_ref());
+    let removed = RetentionState::read(record.as_ref());
     let status = TopicStatus {
         first: removed.first,
         next,
@@ -237,7 +237,7 @@ pub(super) async fn look(
 
 /// Returns the status of a topic.
 pub async fn show(router: &Frontend, topic: &str, deadline: Instant) -> Result<TopicStatus, Error> {
-    Ok(look(router, topic, deadline).await?.0)
+    Ok(read_state(router, topic, deadline).await?.0)
 }
 
 /// Sets the retention policy.
@@ -249,7 +249,7 @@ pub async fn set_policy(
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().put(&inside(topic, "p"), json(policy));
     let done = router.execute(steps, None, deadline).await?;
-    let_go(router, topic, deadline).await?;
+    trim(router, topic, deadline).await?;
     Ok(done.revision)
 }
 

@@ -9,8 +9,8 @@ use caucus_router::Listing;
 use caucus_router::watch::{End, WatchSpec, WatchUpdate};
 use tokio::time::Instant;
 
-use super::batch::{Batch, MESSAGES_MAX, Stored};
-use super::{Begin, Error, inside, messages_at, offset_of, retain};
+use super::batch::{Batch, MESSAGES_MAX, StoredMessage};
+use super::{StartOffset, Error, inside, messages_at, offset_of, retain};
 
 /// The ID of the only watch.
 const WATCH: u64 = 0;
@@ -22,10 +22,10 @@ const PAGE: usize = 64;
 pub async fn page(
     router: &Frontend,
     topic: &str,
-    from: Begin,
+    from: StartOffset,
     (limit, bytes_max): (usize, usize),
     deadline: Instant,
-) -> Result<(Vec<Stored>, u64, u64), Error> {
+) -> Result<(Vec<StoredMessage>, u64, u64), Error> {
     let (offset, next) = begin(router, topic, from, deadline).await?;
     let mut offset = offset;
     let mut messages = Vec::new();
@@ -49,17 +49,17 @@ pub async fn page(
 pub(super) async fn begin(
     router: &Frontend,
     topic: &str,
-    from: Begin,
+    from: StartOffset,
     deadline: Instant,
 ) -> Result<(u64, u64), Error> {
     let status = retain::show(router, topic, deadline).await?;
     let (first, next) = (status.first, status.next);
     match from {
-        Begin::First => Ok((first, next)),
-        Begin::Last => Ok((next, next)),
-        Begin::Offset(offset) if offset < first => Err(Error::Gone { offset, first }),
-        Begin::Offset(offset) if offset > next => Err(Error::Beyond { offset, next }),
-        Begin::Offset(offset) => Ok((offset, next)),
+        StartOffset::First => Ok((first, next)),
+        StartOffset::Last => Ok((next, next)),
+        StartOffset::Offset(offset) if offset < first => Err(Error::Gone { offset, first }),
+        StartOffset::Offset(offset) if offset > next => Err(Error::Beyond { offset, next }),
+        StartOffset::Offset(offset) => Ok((offset, next)),
     }
 }
 
@@ -71,7 +71,7 @@ async fn read(
     offset: u64,
     at: Option<Revision>,
     deadline: Instant,
-) -> Result<(Vec<Stored>, bool, Revision), Error> {
+) -> Result<(Vec<StoredMessage>, bool, Revision), Error> {
     // The batch that contains the offset starts fewer than `MESSAGES_MAX` offsets earlier.
     let begins = (offset + 1).saturating_sub(MESSAGES_MAX as u64);
     let mut listing = Listing {
@@ -106,12 +106,12 @@ pub struct Subscription {
     /// The next offset to deliver.
     offset: u64,
     stage: Stage,
-    ahead: VecDeque<Stored>,
+    ahead: VecDeque<StoredMessage>,
 }
 
 enum Stage {
     /// Reading the existing messages at a revision.
-    Past(Revision),
+    CatchUp(Revision),
     /// Watching for later publications.
     Follow(Watches),
 }
@@ -121,7 +121,7 @@ impl Subscription {
     pub async fn open(
         router: &Frontend,
         topic: &str,
-        from: Begin,
+        from: StartOffset,
         deadline: Instant,
     ) -> Result<Subscription, Error> {
         let (offset, _) = begin(router, topic, from, deadline).await?;
@@ -130,7 +130,7 @@ impl Subscription {
             router: router.clone(),
             topic: topic.to_owned(),
             offset,
-            stage: Stage::Past(revision),
+            stage: Stage::CatchUp(revision),
             ahead: VecDeque::new(),
         })
     }
@@ -142,16 +142,16 @@ impl Subscription {
 
     /// Returns the next available messages. Fails with [`Error::Gone`] if retention removed them before delivery; the
     /// subscription then continues at the first retained message.
-    pub async fn next(&mut self) -> Result<Vec<Stored>, Error> {
+    pub async fn next(&mut self) -> Result<Vec<StoredMessage>, Error> {
         loop {
             if !self.ahead.is_empty() {
                 return Ok(self.take());
             }
             let deadline = Instant::now() + self.router.options().timeout;
             match &mut self.stage {
-                Stage::Past(revision) => {
+                Stage::CatchUp(revision) => {
                     let revision = *revision;
-                    self.past(revision, deadline).await?;
+                    self.catch_up(revision, deadline).await?;
                 }
                 Stage::Follow(watches) => match watches.next().await.update {
                     WatchUpdate::Events { events, .. } => {
@@ -165,7 +165,7 @@ impl Subscription {
                                 // The topic was removed and recreated, so read it from the start.
                                 let offset = std::mem::take(&mut self.offset);
                                 self.ahead.clear();
-                                self.stage = Stage::Past(Revision(event.revision));
+                                self.stage = Stage::CatchUp(Revision(event.revision));
                                 return Err(Error::Gone { offset, first });
                             }
                             let batch = Batch::read(&record.value);
@@ -175,7 +175,7 @@ impl Subscription {
                     // Messages outlive the store's history, so read the missed ones again.
                     WatchUpdate::Ended(End::Compacted { .. } | End::Lagging { .. }) => {
                         let revision = self.router.granted(deadline).await?;
-                        self.stage = Stage::Past(revision);
+                        self.stage = Stage::CatchUp(revision);
                     }
                     WatchUpdate::Ended(End::Denied(denial)) => {
                         return Err(Error::Store(caucus_router::Error {
@@ -194,7 +194,7 @@ impl Subscription {
         }
     }
 
-    async fn past(&mut self, revision: Revision, deadline: Instant) -> Result<(), Error> {
+    async fn catch_up(&mut self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         let at = Some(revision);
         let found = read(&self.router, &self.topic, self.offset, at, deadline).await;
         let (messages, more, _) = match found {
@@ -203,7 +203,7 @@ impl Subscription {
                 if matches!(error.reason, caucus_router::Reason::Compacted { .. }) =>
             {
                 let revision = self.router.granted(deadline).await?;
-                self.stage = Stage::Past(revision);
+                self.stage = Stage::CatchUp(revision);
                 return Ok(());
             }
             found => found?,
@@ -230,8 +230,8 @@ impl Subscription {
         Ok(())
     }
 
-    fn take(&mut self) -> Vec<Stored> {
-        let messages: Vec<Stored> = self.ahead.drain(..).collect();
+    fn take(&mut self) -> Vec<StoredMessage> {
+        let messages: Vec<StoredMessage> = self.ahead.drain(..).collect();
         if let Some(last) = messages.last() {
             self.offset = last.offset + 1;
         }

@@ -14,7 +14,7 @@ use super::{Ask, Endpoints, Error};
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The result of sending a request to one endpoint.
-enum Attempt {
+enum FailoverAttempt {
     /// The endpoint responded, or the connection failed.
     Ended(Result<Bytes, Error>),
     /// The client stopped waiting.
@@ -36,9 +36,9 @@ impl Endpoints {
         loop {
             let index = self.in_use();
             let (error, is_abandoned) = match self.monitored_attempt(index, &ask).await {
-                Attempt::Ended(Err(error @ Error::NoAnswer { .. })) => (error, false),
-                Attempt::Ended(outcome) => return outcome,
-                Attempt::Abandoned(error) => (error, true),
+                FailoverAttempt::Ended(Err(error @ Error::NoAnswer { .. })) => (error, false),
+                FailoverAttempt::Ended(outcome) => return outcome,
+                FailoverAttempt::Abandoned(error) => (error, true),
             };
             self.leave(index);
             // A long wait can outlast more failovers than there are endpoints.
@@ -56,7 +56,7 @@ impl Endpoints {
     }
 
     /// Sends a request to one endpoint, and gives up early if that endpoint is unresponsive.
-    async fn monitored_attempt(&self, index: usize, ask: &Ask) -> Attempt {
+    async fn monitored_attempt(&self, index: usize, ask: &Ask) -> FailoverAttempt {
         let limit = self.timeout + ask.wait;
         let timed_out = |limit: Duration, unsent| {
             self.no_answer(index, format!("no response within {limit:?}"), unsent)
@@ -66,17 +66,17 @@ impl Endpoints {
         if ask.method != Method::GET {
             match timeout(self.timeout, self.liveness.is_unresponsive(index)).await {
                 Ok(false) => {}
-                Ok(true) => return Attempt::Abandoned(self.unresponsive(index, true)),
-                Err(_) => return Attempt::Ended(Err(timed_out(self.timeout, true))),
+                Ok(true) => return FailoverAttempt::Abandoned(self.unresponsive(index, true)),
+                Err(_) => return FailoverAttempt::Ended(Err(timed_out(self.timeout, true))),
             }
         }
         tokio::select! {
             biased;
-            outcome = self.exchange(index, ask) => Attempt::Ended(outcome),
-            () = sleep(limit.saturating_sub(started.elapsed())) => Attempt::Abandoned(timed_out(limit, false)),
+            outcome = self.exchange(index, ask) => FailoverAttempt::Ended(outcome),
+            () = sleep(limit.saturating_sub(started.elapsed())) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             () = self.liveness.failure(index), if ask.is_repeatable() => {
-                Attempt::Abandoned(self.unresponsive(index, false))
+                FailoverAttempt::Abandoned(self.unresponsive(index, false))
             }
         }
     }

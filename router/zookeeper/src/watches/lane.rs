@@ -14,17 +14,17 @@ use caucus_zookeeper::EventType;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::table::{Happened, Kind, Reader, Table, Told};
+use super::table::{ZnodeChange, ZkWatchKind, WatchSubscriber, ZkWatchTable, Notification};
 
 /// The id of the single underlying watch.
 const WATCH: u64 = 0;
 
 /// The watch of a tree, with the table of client watches.
-pub(in super::super) struct Lane {
+pub(in super::super) struct TreeWatch {
     frontend: Frontend,
     root: Bytes,
-    table: Mutex<Table>,
-    stands: AtomicBool,
+    table: Mutex<ZkWatchTable>,
+    is_running: AtomicBool,
     opening: tokio::sync::Mutex<()>,
     /// The revision up to which all events have been dispatched.
     through: watch::Sender<u64>,
@@ -32,33 +32,33 @@ pub(in super::super) struct Lane {
     wanted: watch::Sender<u64>,
 }
 
-impl Lane {
-    pub(in super::super) fn new(frontend: &Frontend, root: Bytes) -> Lane {
-        Lane {
+impl TreeWatch {
+    pub(in super::super) fn new(frontend: &Frontend, root: Bytes) -> TreeWatch {
+        TreeWatch {
             frontend: frontend.as_system(),
             root,
-            table: Mutex::new(Table::new()),
-            stands: AtomicBool::new(false),
+            table: Mutex::new(ZkWatchTable::new()),
+            is_running: AtomicBool::new(false),
             opening: tokio::sync::Mutex::default(),
             through: watch::channel(0).0,
             wanted: watch::channel(0).0,
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, ZkWatchTable> {
         self.table.lock().expect("the mutex is not poisoned")
     }
 
     /// Starts the tree watch unless it is running. No change after a subsequent read is missed.
-    pub(in super::super) async fn stand(
-        self: &Arc<Lane>,
+    pub(in super::super) async fn ensure_started(
+        self: &Arc<TreeWatch>,
         deadline: Instant,
     ) -> Result<(), caucus_router::Error> {
-        if self.stands.load(Ordering::Acquire) {
+        if self.is_running.load(Ordering::Acquire) {
             return Ok(());
         }
         let _opening = self.opening.lock().await;
-        if self.stands.load(Ordering::Acquire) {
+        if self.is_running.load(Ordering::Acquire) {
             return Ok(());
         }
         let mut watches = self.frontend.watches();
@@ -72,7 +72,7 @@ impl Lane {
         self.through.send_replace(from.0.saturating_sub(1));
         let mut wants = self.wanted.subscribe();
         wants.mark_changed();
-        self.stands.store(true, Ordering::Release);
+        self.is_running.store(true, Ordering::Release);
         let this = self.clone();
         tokio::spawn(async move { this.follow(watches, wants).await });
         Ok(())
@@ -90,7 +90,7 @@ impl Lane {
             };
             match message.update {
                 WatchUpdate::Events { events, through } => {
-                    self.tell(&events);
+                    self.deliver(&events);
                     self.through.send_if_modified(|known| {
                         let is_new = through > *known;
                         *known = through.max(*known);
@@ -104,11 +104,11 @@ impl Lane {
             }
         }
         // Events may have been lost. Disconnect the watchers, so that they reconnect and restore their watches.
-        self.stands.store(false, Ordering::Release);
+        self.is_running.store(false, Ordering::Release);
         self.lock().cut_all();
     }
 
-    fn tell(&self, events: &[Arc<Event>]) {
+    fn deliver(&self, events: &[Arc<Event>]) {
         let mut table = self.lock();
         if table.len() == 0 {
             return;
@@ -118,14 +118,14 @@ impl Lane {
             for is_directory in [false, true] {
                 for event in together {
                     if event.key.ends_with(b"/") == is_directory {
-                        self.tell_of(event, &mut table);
+                        self.deliver_event(event, &mut table);
                     }
                 }
             }
         }
     }
 
-    fn tell_of(&self, event: &Event, table: &mut Table) {
+    fn deliver_event(&self, event: &Event, table: &mut ZkWatchTable) {
         let path = znode::path(&self.root, &event.key);
         let Some(path) = path.and_then(|path| Some(Arc::from(std::str::from_utf8(&path).ok()?)))
         else {
@@ -138,7 +138,7 @@ impl Lane {
             (None, Some(directory)) => &directory.acl,
             (None, None) => return,
         };
-        let mut happened = Happened {
+        let mut happened = ZnodeChange {
             key: &event.key,
             path,
             what: EventType::NodeDeleted,
@@ -168,7 +168,7 @@ impl Lane {
         };
         for what in whats {
             happened.what = *what;
-            table.tell(&happened);
+            table.deliver(&happened);
         }
     }
 
@@ -189,12 +189,12 @@ impl Lane {
     }
 
     /// Registers a pending watch before the read that sets it.
-    pub(in super::super) fn expect(&self, reader: &Reader, path: &str, kind: Kind) {
+    pub(in super::super) fn expect(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) {
         self.lock().add(reader, path, kind, 0, true);
     }
 
     /// Removes a pending watch whose read did not set it.
-    pub(in super::super) fn give_up(&self, reader: &Reader, path: &str, kind: Kind) {
+    pub(in super::super) fn give_up(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) {
         self.lock().take_kept(reader, path, kind);
     }
 
@@ -202,31 +202,31 @@ impl Lane {
     /// already buffered, returns that event instead.
     pub(in super::super) fn settle(
         &self,
-        reader: &Reader,
+        reader: &WatchSubscriber,
         path: &str,
-        kind: Kind,
+        kind: ZkWatchKind,
         seen: u64,
-    ) -> Option<Told> {
+    ) -> Option<Notification> {
         let mut table = self.lock();
         let kept = table.take_kept(reader, path, kind).into_iter();
-        let mut since = kept.filter(|told| told.revision > seen);
-        if let Some(told) = since.next() {
-            return Some(told);
+        let mut since = kept.filter(|notification| notification.revision > seen);
+        if let Some(notification) = since.next() {
+            return Some(notification);
         }
         table.add(reader, path, kind, seen, false);
         None
     }
 
     /// Adds an active watch for events above revision `seen`.
-    pub(in super::super) fn add(&self, reader: &Reader, path: &str, kind: Kind, seen: u64) {
+    pub(in super::super) fn add(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind, seen: u64) {
         self.lock().add(reader, path, kind, seen, false);
     }
 
     pub(in super::super) fn has(
         &self,
-        reader: &Reader,
+        reader: &WatchSubscriber,
         path: &str,
-        kinds: &[Kind],
+        kinds: &[ZkWatchKind],
         removes: bool,
     ) -> bool {
         self.lock().has(reader, path, kinds, removes)
@@ -239,7 +239,7 @@ impl Lane {
     /// Updates a connection's identity after it has authenticated.
     pub(in super::super) fn identify(
         &self,
-        reader: &mut Reader,
+        reader: &mut WatchSubscriber,
         frontend: &Frontend,
         ids: &[ZnodeId],
     ) {

@@ -9,9 +9,9 @@
 //! Invariant: an event is sent before any response that reflects its revision or a later one. Lock recipes depend on
 //! this.
 
-mod again;
+mod restore;
 mod lane;
 mod table;
 
-pub(super) use lane::Lane;
-pub(super) use table::{Kind, Reader, Told};
+pub(super) use lane::TreeWatch;
+pub(super) use table::{ZkWatchKind, WatchSubscriber, Notification};

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use caucus_access::{Asks, Frontend};
+use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::Access;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
@@ -21,7 +21,7 @@ const KEPT_MAX: usize = 1000;
 
 /// The type of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(in super::super) enum Kind {
+pub(in super::super) enum ZkWatchKind {
     /// A one-time watch on a znode's existence and data.
     Data,
     /// A one-time watch on a znode's children.
@@ -32,29 +32,29 @@ pub(in super::super) enum Kind {
     Recursive,
 }
 
-impl Kind {
-    fn hears(self, what: EventType) -> bool {
+impl ZkWatchKind {
+    fn is_triggered_by(self, what: EventType) -> bool {
         match self {
-            Kind::Data => what != EventType::NodeChildrenChanged,
-            Kind::Child => {
+            ZkWatchKind::Data => what != EventType::NodeChildrenChanged,
+            ZkWatchKind::Child => {
                 matches!(
                     what,
                     EventType::NodeChildrenChanged | EventType::NodeDeleted
                 )
             }
-            Kind::Persistent => true,
-            Kind::Recursive => what != EventType::NodeChildrenChanged,
+            ZkWatchKind::Persistent => true,
+            ZkWatchKind::Recursive => what != EventType::NodeChildrenChanged,
         }
     }
 
     fn is_once(self) -> bool {
-        matches!(self, Kind::Data | Kind::Child)
+        matches!(self, ZkWatchKind::Data | ZkWatchKind::Child)
     }
 }
 
 /// A watch event to send to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Told {
+pub(in super::super) struct Notification {
     pub(in super::super) revision: u64,
     pub(in super::super) what: EventType,
     pub(in super::super) path: Arc<str>,
@@ -62,9 +62,9 @@ pub(in super::super) struct Told {
 
 /// A connection that can set watches.
 #[derive(Clone)]
-pub(in super::super) struct Reader {
+pub(in super::super) struct WatchSubscriber {
     pub(super) number: u64,
-    events: mpsc::Sender<Told>,
+    events: mpsc::Sender<Notification>,
     /// Closes the connection. The client then reconnects and restores its watches.
     pub(super) cut: CancellationToken,
     frontend: Frontend,
@@ -73,15 +73,15 @@ pub(in super::super) struct Reader {
     watches: Arc<AtomicUsize>,
 }
 
-impl Reader {
+impl WatchSubscriber {
     pub(in super::super) fn new(
         number: u64,
-        events: mpsc::Sender<Told>,
+        events: mpsc::Sender<Notification>,
         cut: CancellationToken,
         frontend: &Frontend,
         ids: &[ZnodeId],
-    ) -> Reader {
-        Reader {
+    ) -> WatchSubscriber {
+        WatchSubscriber {
             number,
             events,
             cut,
@@ -102,61 +102,61 @@ impl Reader {
     }
 
     /// Whether the client has read permission on a znode.
-    fn may_hear(&self, key: &[u8], acl: &[ZnodeAcl]) -> bool {
+    fn may_see(&self, key: &[u8], acl: &[ZnodeAcl]) -> bool {
         (is_super(&self.ids) || znode::allows(acl, &self.ids, permission::READ))
             && !matches!(
-                self.frontend.judge(&Asks::Key(Access::Read, key)),
+                self.frontend.judge(&AuthAction::Key(Access::Read, key)),
                 Some(Err(_))
             )
     }
 
-    fn tell(&self, told: Told) {
-        if self.events.try_send(told).is_err() {
+    fn deliver(&self, notification: Notification) {
+        if self.events.try_send(notification).is_err() {
             self.cut.cancel();
         }
     }
 
     /// Delivers an event to a watch, unless another watch of the connection has received it. Returns whether the watch
     /// remains.
-    fn stays(&self, watch: &mut Watch, happened: &Happened<'_>, heard: &mut HashSet<u64>) -> bool {
-        let told = Told {
+    fn stays(&self, watch: &mut ZkWatch, happened: &ZnodeChange<'_>, heard: &mut HashSet<u64>) -> bool {
+        let notification = Notification {
             revision: happened.revision,
             what: happened.what,
             path: happened.path.clone(),
         };
         // A one-time watch is consumed even if the client lacks permission to see the event.
-        let may_hear = self.may_hear(happened.key, happened.acl);
+        let may_see = self.may_see(happened.key, happened.acl);
         if let Some(kept) = &mut watch.kept {
             match kept.len() < KEPT_MAX {
-                true => kept.extend(may_hear.then_some(told)),
+                true => kept.extend(may_see.then_some(notification)),
                 false => self.cut.cancel(),
             }
             return true;
         }
-        if may_hear && heard.insert(self.number) {
-            self.tell(told);
+        if may_see && heard.insert(self.number) {
+            self.deliver(notification);
         }
         !watch.kind.is_once()
     }
 }
 
 /// A watch.
-struct Watch {
-    kind: Kind,
+struct ZkWatch {
+    kind: ZkWatchKind,
     /// The events buffered since the watch's read began, or `None` once the response is written.
-    kept: Option<Vec<Told>>,
+    kept: Option<Vec<Notification>>,
     /// Events at or below this revision are ignored.
     seen: u64,
 }
 
 /// A connection with its watches.
-struct Known {
-    reader: Reader,
-    watches: HashMap<Arc<str>, Vec<Watch>>,
+struct ConnectionWatches {
+    reader: WatchSubscriber,
+    watches: HashMap<Arc<str>, Vec<ZkWatch>>,
 }
 
 /// A change to a znode.
-pub(super) struct Happened<'a> {
+pub(super) struct ZnodeChange<'a> {
     pub(super) key: &'a [u8],
     pub(super) path: Arc<str>,
     pub(super) what: EventType,
@@ -167,8 +167,8 @@ pub(super) struct Happened<'a> {
 /// The watches of all clients of a node.
 ///
 /// A znode may have many watchers and a connection many watches, so an operation on a single watch scans neither.
-pub(super) struct Table {
-    known: HashMap<u64, Known>,
+pub(super) struct ZkWatchTable {
+    known: HashMap<u64, ConnectionWatches>,
     /// The connections that watch each path.
     paths: HashMap<Arc<str>, HashSet<u64>>,
     count: usize,
@@ -177,9 +177,9 @@ pub(super) struct Table {
     shown: Gauge,
 }
 
-impl Table {
-    pub(super) fn new() -> Table {
-        Table {
+impl ZkWatchTable {
+    pub(super) fn new() -> ZkWatchTable {
+        ZkWatchTable {
             known: HashMap::new(),
             paths: HashMap::new(),
             count: 0,
@@ -198,23 +198,23 @@ impl Table {
     }
 
     /// Adds a watch. `kept` marks it as pending, with its read still in flight.
-    pub(super) fn add(&mut self, reader: &Reader, path: &str, kind: Kind, seen: u64, kept: bool) {
+    pub(super) fn add(&mut self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind, seen: u64, kept: bool) {
         let path = match self.paths.get_key_value(path) {
             Some((path, _)) => path.clone(),
             None => Arc::from(path),
         };
-        let known = self.known.entry(reader.number).or_insert_with(|| Known {
+        let known = self.known.entry(reader.number).or_insert_with(|| ConnectionWatches {
             reader: reader.clone(),
             watches: HashMap::new(),
         });
         let watches = known.watches.entry(path.clone()).or_default();
-        let is_same = |watch: &Watch| watch.kind == kind && watch.kept.is_none();
+        let is_same = |watch: &ZkWatch| watch.kind == kind && watch.kept.is_none();
         if !kept && watches.iter().any(is_same) {
             return;
         }
         // Most paths have a single watch per connection, and there are many paths.
         watches.reserve_exact(1);
-        watches.push(Watch {
+        watches.push(ZkWatch {
             kind,
             kept: kept.then(Vec::new),
             seen,
@@ -222,13 +222,13 @@ impl Table {
         self.paths.entry(path).or_default().insert(reader.number);
         reader.watches.fetch_add(1, Ordering::Release);
         self.count += 1;
-        self.recursive += usize::from(kind == Kind::Recursive);
+        self.recursive += usize::from(kind == ZkWatchKind::Recursive);
         self.shown.set(self.count as f64);
     }
 
     /// Removes the oldest pending watch and returns its buffered events.
-    pub(super) fn take_kept(&mut self, reader: &Reader, path: &str, kind: Kind) -> Vec<Told> {
-        let is_it = |watch: &Watch| watch.kind == kind && watch.kept.is_some();
+    pub(super) fn take_kept(&mut self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) -> Vec<Notification> {
+        let is_it = |watch: &ZkWatch| watch.kind == kind && watch.kept.is_some();
         let watch = self.remove(reader, path, is_it);
         watch.and_then(|watch| watch.kept).unwrap_or_default()
     }
@@ -236,10 +236,10 @@ impl Table {
     /// Removes the oldest matching watch on a path.
     fn remove(
         &mut self,
-        reader: &Reader,
+        reader: &WatchSubscriber,
         path: &str,
-        is_it: impl Fn(&Watch) -> bool,
-    ) -> Option<Watch> {
+        is_it: impl Fn(&ZkWatch) -> bool,
+    ) -> Option<ZkWatch> {
         let known = self.known.get_mut(&reader.number)?;
         let watches = known.watches.get_mut(path)?;
         let watch = watches.remove(watches.iter().position(is_it)?);
@@ -248,7 +248,7 @@ impl Table {
             self.forget(reader.number, path);
         }
         reader.watches.fetch_sub(1, Ordering::Release);
-        self.count_out(1, usize::from(watch.kind == Kind::Recursive));
+        self.count_out(1, usize::from(watch.kind == ZkWatchKind::Recursive));
         Some(watch)
     }
 
@@ -271,12 +271,12 @@ impl Table {
     /// Whether a connection has a watch of one of the given kinds. With `removes`, all such watches are removed.
     pub(super) fn has(
         &mut self,
-        reader: &Reader,
+        reader: &WatchSubscriber,
         path: &str,
-        kinds: &[Kind],
+        kinds: &[ZkWatchKind],
         removes: bool,
     ) -> bool {
-        let is_one = |watch: &Watch| watch.kept.is_none() && kinds.contains(&watch.kind);
+        let is_one = |watch: &ZkWatch| watch.kept.is_none() && kinds.contains(&watch.kind);
         if !removes {
             let known = self.known.get(&reader.number);
             let watches = known.and_then(|known| known.watches.get(path));
@@ -296,7 +296,7 @@ impl Table {
         };
         let (mut gone, mut recursive) = (0, 0);
         for (path, watches) in known.watches {
-            let of_all = watches.iter().filter(|watch| watch.kind == Kind::Recursive);
+            let of_all = watches.iter().filter(|watch| watch.kind == ZkWatchKind::Recursive);
             recursive += of_all.count();
             gone += watches.len();
             self.forget(reader, &path);
@@ -304,7 +304,7 @@ impl Table {
         self.count_out(gone, recursive);
     }
 
-    pub(super) fn identify(&mut self, reader: &Reader) {
+    pub(super) fn identify(&mut self, reader: &WatchSubscriber) {
         if let Some(known) = self.known.get_mut(&reader.number) {
             known.reader = reader.clone();
         }
@@ -318,9 +318,9 @@ impl Table {
     }
 
     /// Delivers an event to all matching watches, once per connection.
-    pub(super) fn tell(&mut self, happened: &Happened<'_>) {
+    pub(super) fn deliver(&mut self, happened: &ZnodeChange<'_>) {
         let mut heard = HashSet::new();
-        self.tell_at(&happened.path, happened, false, &mut heard);
+        self.deliver_at(&happened.path, happened, false, &mut heard);
         if self.recursive == 0 || happened.what == EventType::NodeChildrenChanged {
             return;
         }
@@ -330,14 +330,14 @@ impl Table {
                 None | Some(0) => "/",
                 Some(slash) => &above[..slash],
             };
-            self.tell_at(above, happened, true, &mut heard);
+            self.deliver_at(above, happened, true, &mut heard);
         }
     }
 
-    fn tell_at(
+    fn deliver_at(
         &mut self,
         path: &str,
-        happened: &Happened<'_>,
+        happened: &ZnodeChange<'_>,
         is_above: bool,
         heard: &mut HashSet<u64>,
     ) {
@@ -354,10 +354,10 @@ impl Table {
             };
             let before = watches.len();
             watches.retain_mut(|watch| {
-                let hears = watch.kind.hears(happened.what)
-                    && (!is_above || watch.kind == Kind::Recursive)
+                let is_triggered_by = watch.kind.is_triggered_by(happened.what)
+                    && (!is_above || watch.kind == ZkWatchKind::Recursive)
                     && happened.revision > watch.seen;
-                !hears || known.reader.stays(watch, happened, heard)
+                !is_triggered_by || known.reader.stays(watch, happened, heard)
             });
             let (stays, less) = (!watches.is_empty(), before - watches.len());
             if !stays {

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::jute::{Input, Jute, Malformed, frame};
 use crate::messages::{ConnectRequest, ConnectResponse, ReplyHeader, WatcherEvent};
-use crate::request::{Answer, Request};
+use crate::request::{ZkResponse, Request};
 use crate::{Code, FRAME_BYTES_MAX, xid};
 
 /// A session on one connection. Responses must be read in request order.
@@ -28,11 +28,11 @@ pub struct Client {
 
 /// The server's response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reply {
+pub struct ZkReply {
     /// The zxid in the response header.
     pub zxid: i64,
     /// The response body, or the error code.
-    pub answer: Result<Answer, Code>,
+    pub answer: Result<ZkResponse, Code>,
 }
 
 fn malformed(_: Malformed) -> io::Error {
@@ -140,7 +140,7 @@ impl Client {
     /// # Errors
     ///
     /// The connection is closed, or the server sent an unexpected message.
-    pub async fn answer(&mut self) -> io::Result<Reply> {
+    pub async fn answer(&mut self) -> io::Result<ZkReply> {
         loop {
             let mut input = Input::new(self.receive().await?);
             let header = ReplyHeader::read(&mut input).map_err(malformed)?;
@@ -155,10 +155,10 @@ impl Client {
             }
             self.zxid = self.zxid.max(header.zxid);
             let answer = match header.error {
-                0 => Ok(Answer::read(&request, &mut input).map_err(malformed)?),
+                0 => Ok(ZkResponse::read(&request, &mut input).map_err(malformed)?),
                 error => Err(Code::of(error).unwrap_or(Code::SystemError)),
             };
-            return Ok(Reply {
+            return Ok(ZkReply {
                 zxid: header.zxid,
                 answer,
             });
@@ -170,7 +170,7 @@ impl Client {
     /// # Errors
     ///
     /// The same as for [`answer`](Self::answer).
-    pub async fn call(&mut self, request: Request) -> io::Result<Reply> {
+    pub async fn call(&mut self, request: Request) -> io::Result<ZkReply> {
         self.ask(request);
         self.flush().await?;
         self.answer().await

@@ -188,7 +188,7 @@ impl Request {
 
 /// The body of a successful response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ZkResponse {
     /// An empty body.
     Empty,
     /// The response to `create` and `sync`.
@@ -210,52 +210,52 @@ pub enum Answer {
     /// The response to `whoAmI`.
     Who(Vec<ClientInfo>),
     /// The response to `multi` and `multiRead`.
-    Multi(Vec<Done>),
+    Multi(Vec<MultiStepResult>),
 }
 
 /// The result of one step of a `multi`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Done {
+pub enum MultiStepResult {
     /// The step succeeded, with its operation code and its response.
-    Answer(i32, Answer),
+    ZkResponse(i32, ZkResponse),
     /// The step was not applied. The steps before the failing one have [`Code::Ok`].
     Refused(Code),
 }
 
-impl Answer {
+impl ZkResponse {
     /// Encodes the response body.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Answer::Empty => {}
-            Answer::Path(path) => path.write(out),
-            Answer::Created(path, stat) => {
+            ZkResponse::Empty => {}
+            ZkResponse::Path(path) => path.write(out),
+            ZkResponse::Created(path, stat) => {
                 path.write(out);
                 stat.write(out);
             }
-            Answer::Stat(stat) => stat.write(out),
-            Answer::Data(data, stat) => {
+            ZkResponse::Stat(stat) => stat.write(out),
+            ZkResponse::Data(data, stat) => {
                 data.write(out);
                 stat.write(out);
             }
-            Answer::Acl(acl, stat) => {
+            ZkResponse::Acl(acl, stat) => {
                 acl.write(out);
                 stat.write(out);
             }
-            Answer::Names(names) => names.write(out),
-            Answer::Children(names, stat) => {
+            ZkResponse::Names(names) => names.write(out),
+            ZkResponse::Children(names, stat) => {
                 names.write(out);
                 stat.write(out);
             }
-            Answer::Number(number) => number.write(out),
-            Answer::Who(who) => who.write(out),
-            Answer::Multi(done) => {
+            ZkResponse::Number(number) => number.write(out),
+            ZkResponse::Who(who) => who.write(out),
+            ZkResponse::Multi(done) => {
                 for done in done {
                     match done {
-                        Done::Answer(kind, answer) => {
+                        MultiStepResult::ZkResponse(kind, answer) => {
                             header(*kind, 0).write(out);
                             answer.write(out);
                         }
-                        Done::Refused(code) => {
+                        MultiStepResult::Refused(code) => {
                             header(operation::ERROR, code.number()).write(out);
                             code.number().write(out);
                         }
@@ -271,27 +271,27 @@ impl Answer {
     /// # Errors
     ///
     /// The body is malformed.
-    pub fn read(asked: &Request, input: &mut Input) -> Result<Answer, Malformed> {
+    pub fn read(asked: &Request, input: &mut Input) -> Result<ZkResponse, Malformed> {
         Ok(match asked {
-            Request::Create(_) | Request::Sync(_) => Answer::Path(Jute::read(input)?),
+            Request::Create(_) | Request::Sync(_) => ZkResponse::Path(Jute::read(input)?),
             Request::Create2(_) | Request::CreateContainer(_) | Request::CreateTtl(_) => {
-                Answer::Created(Jute::read(input)?, Jute::read(input)?)
+                ZkResponse::Created(Jute::read(input)?, Jute::read(input)?)
             }
             Request::Exists(_) | Request::SetData(_) | Request::SetAcl(_) => {
-                Answer::Stat(Jute::read(input)?)
+                ZkResponse::Stat(Jute::read(input)?)
             }
-            Request::GetData(_) => Answer::Data(Jute::read(input)?, Jute::read(input)?),
-            Request::GetAcl(_) => Answer::Acl(Jute::read(input)?, Jute::read(input)?),
+            Request::GetData(_) => ZkResponse::Data(Jute::read(input)?, Jute::read(input)?),
+            Request::GetAcl(_) => ZkResponse::Acl(Jute::read(input)?, Jute::read(input)?),
             Request::GetChildren(_) | Request::GetEphemerals(_) => {
-                Answer::Names(Jute::read(input)?)
+                ZkResponse::Names(Jute::read(input)?)
             }
-            Request::GetChildren2(_) => Answer::Children(Jute::read(input)?, Jute::read(input)?),
+            Request::GetChildren2(_) => ZkResponse::Children(Jute::read(input)?, Jute::read(input)?),
             Request::GetAllChildrenNumber(_) | Request::AddWatch(_) => {
-                Answer::Number(Jute::read(input)?)
+                ZkResponse::Number(Jute::read(input)?)
             }
-            Request::WhoAmI => Answer::Who(Jute::read(input)?),
+            Request::WhoAmI => ZkResponse::Who(Jute::read(input)?),
             Request::Multi(steps) | Request::MultiRead(steps) => {
-                Answer::Multi(read_steps(steps, input)?)
+                ZkResponse::Multi(read_steps(steps, input)?)
             }
             Request::Delete(_)
             | Request::Check(_)
@@ -301,12 +301,12 @@ impl Answer {
             | Request::SetWatches(_)
             | Request::SetWatches2(_)
             | Request::Ping
-            | Request::Close => Answer::Empty,
+            | Request::Close => ZkResponse::Empty,
         })
     }
 }
 
-fn read_steps(steps: &[Request], input: &mut Input) -> Result<Vec<Done>, Malformed> {
+fn read_steps(steps: &[Request], input: &mut Input) -> Result<Vec<MultiStepResult>, Malformed> {
     let mut done = Vec::new();
     loop {
         let header = MultiHeader::read(input)?;
@@ -315,11 +315,11 @@ fn read_steps(steps: &[Request], input: &mut Input) -> Result<Vec<Done>, Malform
         }
         if header.kind == operation::ERROR {
             let code = Code::of(i32::read(input)?).ok_or(Malformed)?;
-            done.push(Done::Refused(code));
+            done.push(MultiStepResult::Refused(code));
             continue;
         }
         let step = steps.get(done.len()).ok_or(Malformed)?;
-        done.push(Done::Answer(header.kind, Answer::read(step, input)?));
+        done.push(MultiStepResult::ZkResponse(header.kind, ZkResponse::read(step, input)?));
     }
 }
 
@@ -378,16 +378,16 @@ mod tests {
         ]);
         let answers = [
             vec![
-                Done::Answer(15, Answer::Created(path(), stat)),
-                Done::Answer(2, Answer::Empty),
+                MultiStepResult::ZkResponse(15, ZkResponse::Created(path(), stat)),
+                MultiStepResult::ZkResponse(2, ZkResponse::Empty),
             ],
-            vec![Done::Refused(Code::Ok), Done::Refused(Code::NoNode)],
+            vec![MultiStepResult::Refused(Code::Ok), MultiStepResult::Refused(Code::NoNode)],
         ];
-        for answer in answers.map(Answer::Multi) {
+        for answer in answers.map(ZkResponse::Multi) {
             let mut out = Vec::new();
             answer.write(&mut out);
             assert_eq!(
-                Answer::read(&asked, &mut Input::new(out.into())),
+                ZkResponse::read(&asked, &mut Input::new(out.into())),
                 Ok(answer)
             );
         }

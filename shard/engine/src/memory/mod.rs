@@ -26,11 +26,11 @@ use versions::VersionedMap;
 /// The in-memory engine. Clones are handles to the same engine.
 #[derive(Clone, Default)]
 pub struct MemoryEngine {
-    shared: Arc<Shared>,
+    shared: Arc<MemoryShared>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct MemoryShared {
     inner: RwLock<Inner>,
 }
 
@@ -134,7 +134,7 @@ impl Inner {
     }
 }
 
-impl Shared {
+impl MemoryShared {
     fn read(&self) -> RwLockReadGuard<'_, Inner> {
         self.inner.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -171,7 +171,7 @@ impl MemoryEngine {
         // Dropping a callback may drop handles of this engine, so the lock must be released first.
         drop(waiting);
         MemoryEngine {
-            shared: Arc::new(Shared {
+            shared: Arc::new(MemoryShared {
                 inner: RwLock::new(Inner {
                     map,
                     unflushed_bytes_max,

@@ -1,6 +1,6 @@
 //! Reads from the memory engine: pinned views and scans over them.
 
-use super::Shared;
+use super::MemoryShared;
 use super::versions::Bounds;
 use crate::error::Result;
 use crate::{Direction, Reader, Scan, Snapshot, Space};
@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 /// Keeps the versions of a view from being freed.
 pub(super) struct Pin {
-    shared: Arc<Shared>,
+    shared: Arc<MemoryShared>,
     view: u64,
 }
 
 impl Pin {
     /// Pins the latest view.
-    pub(super) fn latest(shared: &Arc<Shared>) -> Self {
+    pub(super) fn latest(shared: &Arc<MemoryShared>) -> Self {
         let mut inner = shared.write();
         let view = inner.map.last();
         inner.map.pin(view);
@@ -74,11 +74,11 @@ pub(super) struct MemoryScan {
     /// The exclusive end, where empty means unbounded.
     end: Bytes,
     direction: Direction,
-    position: Position,
+    position: ScanCursor,
 }
 
 /// The position from which the next pair is looked up.
-enum Position {
+enum ScanCursor {
     /// At the first bound in scan order.
     Start,
     /// After this key.
@@ -103,7 +103,7 @@ impl MemoryScan {
             start: Bytes::copy_from_slice(start),
             end: Bytes::copy_from_slice(end),
             direction,
-            position: Position::Start,
+            position: ScanCursor::Start,
         }
     }
 
@@ -118,17 +118,17 @@ impl MemoryScan {
         let within_start = |key: &Bytes| *key >= self.start;
         let within_end = |key: &Bytes| self.end.is_empty() || *key < self.end;
         Some(match (&self.position, self.direction) {
-            (Position::Start, _) => (start, end),
-            (Position::Past(key), Direction::Forward) => (Bound::Excluded(key), end),
-            (Position::Past(key), Direction::Reverse) => (start, Bound::Excluded(key)),
-            (Position::From(key), Direction::Forward) if within_start(key) => {
+            (ScanCursor::Start, _) => (start, end),
+            (ScanCursor::Past(key), Direction::Forward) => (Bound::Excluded(key), end),
+            (ScanCursor::Past(key), Direction::Reverse) => (start, Bound::Excluded(key)),
+            (ScanCursor::From(key), Direction::Forward) if within_start(key) => {
                 (Bound::Included(key), end)
             }
-            (Position::From(key), Direction::Reverse) if within_end(key) => {
+            (ScanCursor::From(key), Direction::Reverse) if within_end(key) => {
                 (start, Bound::Included(key))
             }
-            (Position::From(_), _) => (start, end),
-            (Position::Exhausted, _) => return None,
+            (ScanCursor::From(_), _) => (start, end),
+            (ScanCursor::Exhausted, _) => return None,
         })
     }
 }
@@ -144,13 +144,13 @@ impl Scan for MemoryScan {
             None => None,
         };
         self.position = match &pair {
-            Some((key, _)) => Position::Past(key.clone()),
-            None => Position::Exhausted,
+            Some((key, _)) => ScanCursor::Past(key.clone()),
+            None => ScanCursor::Exhausted,
         };
         Ok(pair)
     }
 
     fn seek(&mut self, key: &[u8]) {
-        self.position = Position::From(Bytes::copy_from_slice(key));
+        self.position = ScanCursor::From(Bytes::copy_from_slice(key));
     }
 }

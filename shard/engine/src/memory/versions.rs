@@ -34,7 +34,7 @@ pub(super) struct VersionedMap {
     /// The total size of the stored keys and values.
     bytes: u64,
     /// The keys whose reads fail with a corruption error.
-    spoilt: BTreeSet<(Space, Bytes)>,
+    corrupt_keys: BTreeSet<(Space, Bytes)>,
 }
 
 impl VersionedMap {
@@ -103,8 +103,8 @@ impl VersionedMap {
     }
 
     fn set(&mut self, space: Space, key: &Bytes, value: Option<Bytes>) {
-        if !self.spoilt.is_empty() {
-            self.spoilt.remove(&(space, key.clone()));
+        if !self.corrupt_keys.is_empty() {
+            self.corrupt_keys.remove(&(space, key.clone()));
         }
         let last = self.last;
         let value_len = value.as_ref().map_or(0, Bytes::len) as u64;
@@ -189,13 +189,13 @@ impl VersionedMap {
             .get(key)
             .is_some_and(|versions| at(versions, self.last).is_some());
         if is_stored {
-            self.spoilt.insert((space, Bytes::copy_from_slice(key)));
+            self.corrupt_keys.insert((space, Bytes::copy_from_slice(key)));
         }
         is_stored
     }
 
     fn check(&self, space: Space, key: &[u8]) -> Result<()> {
-        if !self.spoilt.is_empty() && self.spoilt.contains(&(space, Bytes::copy_from_slice(key))) {
+        if !self.corrupt_keys.is_empty() && self.corrupt_keys.contains(&(space, Bytes::copy_from_slice(key))) {
             return Err(Error::Corruption {
                 context: "simulated".to_owned(),
             });
@@ -259,7 +259,7 @@ impl VersionedMap {
                 }
             }
         }
-        copy.spoilt = self.spoilt.clone();
+        copy.corrupt_keys = self.corrupt_keys.clone();
         copy
     }
 }

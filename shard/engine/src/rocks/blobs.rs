@@ -6,7 +6,7 @@
 //! off, except during a step that `reclaim` has planned and during a full compaction.
 
 use super::failure;
-use super::store::Store;
+use super::store::RocksStore;
 use crate::Space;
 use crate::error::{Error, Result};
 use rocksdb::properties;
@@ -48,11 +48,11 @@ pub(super) struct BlobFile {
 
 /// Garbage collection is on until this guard is dropped.
 pub(super) struct Collection<'a> {
-    store: &'a Store,
+    store: &'a RocksStore,
     _exclusive: MutexGuard<'a, ()>,
 }
 
-impl Store {
+impl RocksStore {
     /// Requests blob files. Returns whether this is the first request.
     pub(super) fn request_blob_files(&self) -> bool {
         let is_requested = &self.blobs.is_requested;

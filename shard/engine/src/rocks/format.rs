@@ -59,7 +59,7 @@ pub(super) fn prepare(path: &Path) -> Result<Opening> {
             ),
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            only_ours(path)?;
+            check_no_foreign_files(path)?;
             Ok(Opening::New)
         }
         Err(error) => Err(error.into()),
@@ -67,7 +67,7 @@ pub(super) fn prepare(path: &Path) -> Result<Opening> {
 }
 
 /// Fails if the directory contains unrelated files.
-fn only_ours(path: &Path) -> Result<()> {
+fn check_no_foreign_files(path: &Path) -> Result<()> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
         // These entries come from a new file system or from an interrupted first open.

@@ -3,7 +3,7 @@
 //! Its records may lag, so that no sync has to wait for them.
 
 use super::resume::WriteProbe;
-use super::store::Store;
+use super::store::RocksStore;
 use super::verify::Verifier;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -24,7 +24,7 @@ struct Signals {
 }
 
 impl Keeper {
-    pub(super) fn start(store: Arc<Store>) -> std::io::Result<Self> {
+    pub(super) fn start(store: Arc<RocksStore>) -> std::io::Result<Self> {
         let signals = Arc::new((Mutex::default(), Condvar::new()));
         let thread = std::thread::Builder::new()
             .name("engine-keeper".to_owned())
@@ -32,7 +32,7 @@ impl Keeper {
                 let signals = Arc::clone(&signals);
                 move || {
                     let (mut probe, mut verifier) = (WriteProbe::default(), Verifier::new());
-                    while !rest(&signals) {
+                    while !wait_for_next_round(&signals) {
                         store.apply_blob_request();
                         store.refresh_space();
                         store.note_manifest();
@@ -71,7 +71,7 @@ impl Drop for Keeper {
 }
 
 /// Waits for the next round, and returns whether the engine is closing.
-fn rest((signals, wake): &(Mutex<Signals>, Condvar)) -> bool {
+fn wait_for_next_round((signals, wake): &(Mutex<Signals>, Condvar)) -> bool {
     let signals = signals.lock().unwrap_or_else(PoisonError::into_inner);
     let waited = wake.wait_timeout_while(signals, EVERY, |s| !s.is_closing && !s.is_woken);
     let mut signals = waited.unwrap_or_else(PoisonError::into_inner).0;

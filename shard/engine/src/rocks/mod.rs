@@ -80,7 +80,7 @@ use reclaim::Reclaim;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use store::Store;
+use store::RocksStore;
 use syncer::Syncer;
 
 /// The RocksDB engine.
@@ -92,14 +92,14 @@ pub struct RocksEngine {
     syncer: Syncer,
     reclaim: Reclaim,
     keeper: Keeper,
-    store: Arc<Store>,
+    store: Arc<RocksStore>,
 }
 
 impl RocksEngine {
     /// Opens the engine in `path`, or creates it if the directory is empty or missing. Blocks while the WAL is
     /// replayed.
     pub fn open(path: impl AsRef<Path>, options: Options) -> Result<Self> {
-        let store = Arc::new(Store::open(path.as_ref(), &options)?);
+        let store = Arc::new(RocksStore::open(path.as_ref(), &options)?);
         let syncer = Syncer::start(Arc::clone(&store))?;
         let reclaim = Reclaim::start(Arc::clone(&store))?;
         let keeper = Keeper::start(Arc::clone(&store))?;

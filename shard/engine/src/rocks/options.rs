@@ -106,7 +106,7 @@ impl Options {
 
     /// Returns options with which each WAL file records the end of its predecessor. If the predecessor loses its
     /// unsynced tail, the newer file is not replayed over the gap. The binding has no setter for this option.
-    fn that_link_logs() -> rocksdb::Options {
+    fn with_linked_wals() -> rocksdb::Options {
         let linked =
             rocksdb::Options::default().get_options_from_string("track_and_verify_wals=true");
         linked.expect("RocksDB supports this option")
@@ -114,7 +114,7 @@ impl Options {
 
     /// Returns the database-wide options.
     pub(super) fn database(&self) -> rocksdb::Options {
-        let mut db = Self::that_link_logs();
+        let mut db = Self::with_linked_wals();
         db.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         // The manifest records which WAL files must exist, and the length of each when the next was started. Otherwise
         // a missing file, or one truncated at a record boundary, would leave a gap, and the next file would still be

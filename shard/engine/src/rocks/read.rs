@@ -1,6 +1,6 @@
 //! Reads: gets, scans, and snapshots that keep the database open.
 
-use super::store::Store;
+use super::store::RocksStore;
 use crate::error::Result;
 use crate::{Direction, Reader, Scan, Snapshot, Space, Visitor};
 use bytes::{Bytes, BytesMut};
@@ -8,7 +8,7 @@ use rocksdb::{DB, DBPinnableSlice, DBRawIterator, ReadOptions};
 use std::ops::Range;
 use std::sync::Arc;
 
-impl Reader for Store {
+impl Reader for RocksStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         let family = self.family(space)?;
         self.owned(self.db().get_pinned_cf_opt(family, key, &self.reads))
@@ -36,7 +36,7 @@ impl Reader for Store {
     }
 }
 
-impl Store {
+impl RocksStore {
     fn owned(
         &self,
         value: Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>,
@@ -61,11 +61,11 @@ impl Store {
 pub(super) struct RocksSnapshot {
     /// Declared, and so dropped, before `store`. The field is private and never exposed with its `'static` lifetime.
     snapshot: rocksdb::Snapshot<'static>,
-    store: Arc<Store>,
+    store: Arc<RocksStore>,
 }
 
 impl RocksSnapshot {
-    pub(super) fn new(store: Arc<Store>) -> Self {
+    pub(super) fn new(store: Arc<RocksStore>) -> Self {
         let db: *const DB = store.db();
         // SAFETY: the reference is valid for as long as `snapshot` uses it. The `DB` lies inside the allocation of the
         // `Arc`, which never moves and is only accessed through shared references. This struct holds a strong count in
@@ -116,14 +116,14 @@ impl Reader for RocksSnapshot {
     ) -> Result<Box<dyn Scan + Send + 'a>> {
         let iterator = self.iterator(space, bounds(start, end))?;
         let (from, to) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-        let go_on = move || {
+        let uncached_iterator = move || {
             let mut options = bounds(&from, &to);
             options.fill_cache(false);
             self.iterator(space, options)
         };
-        let long = Long {
+        let long = LongScanSwitch {
             left: SHORT_SCAN_BYTES,
-            go_on: Box::new(go_on),
+            uncached_iterator: Box::new(uncached_iterator),
         };
         Ok(RocksScan::boxed(
             &self.store,
@@ -150,43 +150,43 @@ fn bounds(start: &[u8], end: &[u8]) -> ReadOptions {
 const SHORT_SCAN_BYTES: usize = 256 << 10;
 
 /// The state for switching a scan to bypass the cache once it becomes long.
-struct Long<'a> {
+struct LongScanSwitch<'a> {
     /// The bytes remaining until the switch.
     left: usize,
     /// Creates an iterator over the same view that does not fill the cache.
-    go_on: Box<dyn Fn() -> Result<DBRawIterator<'a>> + Send + 'a>,
+    uncached_iterator: Box<dyn Fn() -> Result<DBRawIterator<'a>> + Send + 'a>,
 }
 
 /// A scan over a raw iterator whose bounds are already set.
 struct RocksScan<'a> {
-    store: &'a Store,
+    store: &'a RocksStore,
     iterator: DBRawIterator<'a>,
     copies: Copies,
-    long: Option<Long<'a>>,
+    long: Option<LongScanSwitch<'a>>,
     end: Box<[u8]>,
     direction: Direction,
-    position: Position,
+    position: IteratorPosition,
 }
 
 /// The allocation strategy for the pairs that a scan returns.
 enum Copies {
     /// One allocation for each key and value.
-    Apart,
+    Separate,
     /// One shared allocation for many pairs, which is freed when the last of them is dropped.
-    Together(BytesMut),
+    Pooled(BytesMut),
 }
 
 /// The size of a shared allocation.
-const TOGETHER_BYTES: usize = 16 << 10;
+const POOL_BYTES: usize = 16 << 10;
 
 impl Copies {
     fn take(&mut self, key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
-        let Copies::Together(room) = self else {
+        let Copies::Pooled(room) = self else {
             return (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         };
         let size = key.len() + value.len();
         if room.capacity() < size {
-            *room = BytesMut::with_capacity(size.max(TOGETHER_BYTES));
+            *room = BytesMut::with_capacity(size.max(POOL_BYTES));
         }
         room.extend_from_slice(key);
         let key = room.split().freeze();
@@ -197,7 +197,7 @@ impl Copies {
 
 /// The position of the iterator. It advances lazily, when the next pair is requested, because the step after the last
 /// needed pair may cross many tombstones.
-enum Position {
+enum IteratorPosition {
     Start,
     /// On the pair that was returned last.
     Returned,
@@ -207,17 +207,17 @@ enum Position {
 
 impl<'a> RocksScan<'a> {
     fn boxed(
-        store: &'a Store,
+        store: &'a RocksStore,
         iterator: DBRawIterator<'a>,
         end: &[u8],
         direction: Direction,
-        long: Option<Long<'a>>,
+        long: Option<LongScanSwitch<'a>>,
     ) -> Box<dyn Scan + Send + 'a> {
         // Snapshot reads are short-lived (responses and transfers), while pairs read from the engine itself may be
         // retained for a long time.
         let copies = match long {
-            Some(_) => Copies::Together(BytesMut::new()),
-            None => Copies::Apart,
+            Some(_) => Copies::Pooled(BytesMut::new()),
+            None => Copies::Separate,
         };
         Box::new(Self {
             store,
@@ -226,7 +226,7 @@ impl<'a> RocksScan<'a> {
             long,
             end: end.into(),
             direction,
-            position: Position::Start,
+            position: IteratorPosition::Start,
         })
     }
 
@@ -239,7 +239,7 @@ impl<'a> RocksScan<'a> {
         if long.left > 0 {
             return Ok(());
         }
-        self.iterator = (long.go_on)()?;
+        self.iterator = (long.uncached_iterator)()?;
         self.long = None;
         match self.direction {
             Direction::Forward => self.iterator.seek(key),
@@ -253,17 +253,17 @@ impl RocksScan<'_> {
     /// Moves the iterator to the next pair to return.
     fn advance(&mut self) {
         match (&self.position, self.direction) {
-            (Position::Start, Direction::Forward) => self.iterator.seek_to_first(),
-            (Position::Start, Direction::Reverse) => self.iterator.seek_to_last(),
-            (Position::Returned, Direction::Forward) if self.iterator.valid() => {
+            (IteratorPosition::Start, Direction::Forward) => self.iterator.seek_to_first(),
+            (IteratorPosition::Start, Direction::Reverse) => self.iterator.seek_to_last(),
+            (IteratorPosition::Returned, Direction::Forward) if self.iterator.valid() => {
                 self.iterator.next();
             }
-            (Position::Returned, Direction::Reverse) if self.iterator.valid() => {
+            (IteratorPosition::Returned, Direction::Reverse) if self.iterator.valid() => {
                 self.iterator.prev();
             }
-            (Position::Returned | Position::Sought, _) => {}
+            (IteratorPosition::Returned | IteratorPosition::Sought, _) => {}
         }
-        self.position = Position::Returned;
+        self.position = IteratorPosition::Returned;
     }
 
     /// Distinguishes the end of the range from an error: both invalidate the iterator.
@@ -299,7 +299,7 @@ impl Scan for RocksScan<'_> {
     }
 
     fn seek(&mut self, key: &[u8]) {
-        self.position = Position::Sought;
+        self.position = IteratorPosition::Sought;
         match self.direction {
             Direction::Forward => self.iterator.seek(key),
             Direction::Reverse if !self.end.is_empty() && key >= &*self.end => {

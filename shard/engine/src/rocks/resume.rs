@@ -7,7 +7,7 @@
 //! RocksDB never retries some failures, such as one of the write-ahead log. If writes still fail although the disk has had
 //! room for a while, the engine is poisoned, which makes the node exit and reopen it.
 
-use super::store::Store;
+use super::store::RocksStore;
 use crate::error::Error;
 
 /// The number of consecutive probes, one per second, that may fail while the disk has free space.
@@ -24,7 +24,7 @@ pub(super) struct WriteProbe {
 
 impl WriteProbe {
     /// Probes if writes are blocked, or if a flush or compaction has failed since the last probe.
-    pub(super) fn step(&mut self, store: &Store) {
+    pub(super) fn step(&mut self, store: &RocksStore) {
         let errors = store.background_errors();
         let has_new_errors = std::mem::replace(&mut self.errors_seen, errors) != errors;
         if store.is_poisoned() || !(has_new_errors || store.is_blocked()) {

@@ -43,7 +43,7 @@ impl SpaceGuard {
             written_bytes: AtomicU64::new(0),
             low: AtomicBool::new(false),
         };
-        guard.look(0);
+        guard.refresh(0);
         Ok(guard)
     }
 
@@ -71,7 +71,7 @@ impl SpaceGuard {
         let old = now_ms.saturating_sub(self.checked_ms.load(Relaxed)) >= REFRESH_MS;
         let busy = self.written_bytes.load(Relaxed) > self.reserve_bytes / 4;
         if old || busy {
-            self.look(now_ms);
+            self.refresh(now_ms);
         }
         match self.low.load(Relaxed) {
             true if self.free_bytes.load(Relaxed) < self.reserve_bytes / FULL_DIVISOR => {
@@ -82,7 +82,7 @@ impl SpaceGuard {
         }
     }
 
-    fn look(&self, now_ms: u64) {
+    fn refresh(&self, now_ms: u64) {
         self.checked_ms.store(now_ms, Relaxed);
         self.written_bytes.store(0, Relaxed);
         match file_system(&self.path) {

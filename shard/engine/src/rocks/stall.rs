@@ -23,12 +23,12 @@ pub(super) fn write(
     }
     options.set_no_slowdown(false);
     let batch = encode()?;
-    aside(|| db.write_opt(batch, &options)).map_err(failure)
+    run_blocking(|| db.write_opt(batch, &options)).map_err(failure)
 }
 
 /// Runs blocking work while the runtime moves its other tasks to another worker. A current-thread runtime runs the work
 /// inline.
-pub(super) fn aside<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         Ok(_) | Err(_) => work(),
@@ -80,11 +80,11 @@ mod tests {
                 writes.store(false, SeqCst);
             }
         });
-        let is_held_back = || {
+        let is_stalled = || {
             let stopped = db.property_int_value(rocksdb::properties::IS_WRITE_STOPPED);
             stopped.expect("a number") == Some(1)
         };
-        while !is_held_back() {
+        while !is_stalled() {
             assert!(!writer.is_finished(), "no write was stalled");
             std::thread::yield_now();
         }

@@ -26,11 +26,11 @@ const DEFAULT: &str = "default";
 /// The maximum number of memtables in all column families, including those waiting to be flushed.
 const MEMTABLES_MAX: u64 = 8;
 /// The delay between attempts of a stalled write.
-const HELD_BACK_PAUSE: Duration = Duration::from_millis(2);
+const STALL_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The database and its free-space guard. The engine, snapshots and the sync thread share it, and the last owner closes
 /// it.
-pub(super) struct Store {
+pub(super) struct RocksStore {
     db: DB,
     cache: Cache,
     /// Shared options for point reads. Creating them per read would add a tenth to its cost.
@@ -49,7 +49,7 @@ pub(super) struct Store {
     /// The bytes that flushes may have to write before writes are stalled.
     memtables_bytes: u64,
     /// The number of background errors after which a write has already succeeded.
-    errors_past: AtomicU64,
+    errors_recovered: AtomicU64,
     /// Whether RocksDB rejects all writes after a failure for lack of space; see `resume`.
     blocked: AtomicBool,
     /// The free space that RocksDB waits for before it resumes: the size of the largest memtable.
@@ -58,7 +58,7 @@ pub(super) struct Store {
     pub(super) blobs: BlobSettings,
 }
 
-impl Store {
+impl RocksStore {
     pub(super) fn open(path: &Path, options: &Options) -> Result<Self> {
         let opening = format::prepare(path)?;
         let (_, total) = file_system(path)?;
@@ -76,7 +76,7 @@ impl Store {
         if !opening.is_new() {
             manifest::check(path, &directory)?;
         }
-        wal::mend(&directory)?;
+        wal::repair(&directory)?;
         let db = DB::open_cf_descriptors(&database, &directory, families).map_err(failure)?;
         let store = Self {
             db,
@@ -87,7 +87,7 @@ impl Store {
             is_small: options.compaction_bytes_max.is_some(),
             table_bytes: options.table_bytes,
             memtables_bytes: MEMTABLES_MAX * options.write_buffer_bytes as u64,
-            errors_past: AtomicU64::new(0),
+            errors_recovered: AtomicU64::new(0),
             blocked: AtomicBool::new(false),
             resume_bytes: 2 * options.write_buffer_bytes as u64,
             corruption: CorruptionRecord::open(path, &directory)?,
@@ -151,7 +151,7 @@ impl Store {
         let mut options = WriteOptions::default();
         options.disable_wal(!batch.is_logged());
         let written = if self.space.free_bytes() < self.memtables_bytes {
-            stall::aside(|| self.write_or_refuse(batch, options))
+            stall::run_blocking(|| self.write_or_refuse(batch, options))
         } else {
             stall::write(&self.db, options, || self.encode(batch))
         };
@@ -177,7 +177,7 @@ impl Store {
         options.set_no_slowdown(true);
         let probed = self.db.write_opt(rocksdb::WriteBatch::default(), &options);
         probed.map_err(|error| self.write_failed(failure(error)))?;
-        self.errors_past.store(self.background_errors(), Relaxed);
+        self.errors_recovered.store(self.background_errors(), Relaxed);
         if self.blocked.swap(false, Relaxed) {
             tracing::info!("storage accepts writes again");
         }
@@ -204,17 +204,17 @@ impl Store {
         loop {
             match self.db.write_opt(self.encode(batch)?, &options) {
                 Ok(()) => {
-                    self.errors_past.store(self.background_errors(), Relaxed);
+                    self.errors_recovered.store(self.background_errors(), Relaxed);
                     return Ok(());
                 }
                 Err(error) if error.kind() != ErrorKind::Incomplete => return Err(failure(error)),
-                Err(_) if self.background_errors() > self.errors_past.load(Relaxed) => {
+                Err(_) if self.background_errors() > self.errors_recovered.load(Relaxed) => {
                     return Err(self.no_space("a flush has failed"));
                 }
                 // Real time is intentional: a flush is running on a real disk, and RocksDB has no call that waits for
                 // the flush without also waiting for space.
                 #[allow(clippy::disallowed_methods)]
-                Err(_) => std::thread::sleep(HELD_BACK_PAUSE),
+                Err(_) => std::thread::sleep(STALL_RETRY_INTERVAL),
             }
         }
     }

@@ -3,7 +3,7 @@
 //! Requests queue up while a sync runs, and the next sync serves all of them. A thousand groups that append
 //! concurrently therefore cost one fsync, and a single request is not delayed.
 
-use super::store::Store;
+use super::store::RocksStore;
 use crate::error::{Error, Result};
 use crate::{Stats, SyncDone};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,17 +13,17 @@ use std::time::{Duration, Instant};
 
 /// A handle to the sync thread. Dropping it serves the pending requests and joins the thread.
 pub(super) struct Syncer {
-    shared: Arc<Shared>,
+    shared: Arc<SyncerShared>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Shared {
-    queue: Mutex<Queue>,
+struct SyncerShared {
+    queue: Mutex<SyncQueue>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct Queue {
+struct SyncQueue {
     /// The pending callbacks in request order. The queue is bounded, because each caller waits for its own sync.
     waiting: Vec<SyncDone>,
     closing: bool,
@@ -35,16 +35,16 @@ struct Queue {
     begun: Option<Instant>,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+impl SyncerShared {
+    fn lock(&self) -> MutexGuard<'_, SyncQueue> {
         // No code that can panic runs under this lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Syncer {
-    pub(super) fn start(store: Arc<Store>) -> Result<Self> {
-        let shared = Arc::new(Shared {
+    pub(super) fn start(store: Arc<RocksStore>) -> Result<Self> {
+        let shared = Arc::new(SyncerShared {
             queue: Mutex::default(),
             wake: Condvar::new(),
         });
@@ -93,7 +93,7 @@ impl Drop for Syncer {
     }
 }
 
-fn run(shared: &Shared, store: &Store) {
+fn run(shared: &SyncerShared, store: &RocksStore) {
     while let Some(batch) = next(shared) {
         // Real time is intentional: it measures a real device, and no decision depends on it.
         #[allow(clippy::disallowed_methods)]
@@ -125,7 +125,7 @@ fn run(shared: &Shared, store: &Store) {
 }
 
 /// Waits for and returns all pending callbacks, or `None` if the engine is closing and none are pending.
-fn next(shared: &Shared) -> Option<Vec<SyncDone>> {
+fn next(shared: &SyncerShared) -> Option<Vec<SyncDone>> {
     let mut queue = shared.lock();
     loop {
         if !queue.waiting.is_empty() {
@@ -141,7 +141,7 @@ fn next(shared: &Shared) -> Option<Vec<SyncDone>> {
     }
 }
 
-fn sync(store: &Store) -> Result<()> {
+fn sync(store: &RocksStore) -> Result<()> {
     let outcome = store.sync();
     if let Err(error) = &outcome
         && !matches!(error, Error::Closed)

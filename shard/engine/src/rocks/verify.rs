@@ -8,7 +8,7 @@
 //! each step, until it can name one.
 
 use super::blobs;
-use super::store::Store;
+use super::store::RocksStore;
 use crate::Space;
 use crate::error::Result;
 use rocksdb::ReadOptions;
@@ -37,7 +37,7 @@ impl Verifier {
     }
 
     /// Verifies the next part of the store. The store itself records corruption.
-    pub(super) fn step(self, store: &Store) -> Self {
+    pub(super) fn step(self, store: &RocksStore) -> Self {
         if store.corruption.lacks_file() {
             return Verifier::Locating(match self {
                 Verifier::Locating(from) => locate(store, from),
@@ -66,7 +66,7 @@ impl Verifier {
 }
 
 /// Checks the first blob file whose number is at least `from`. Returns the number for the next step.
-fn locate(store: &Store, from: u64) -> u64 {
+fn locate(store: &RocksStore, from: u64) -> u64 {
     const DONE: u64 = u64::MAX;
     if from == DONE {
         return DONE;
@@ -84,7 +84,7 @@ fn locate(store: &Store, from: u64) -> u64 {
 }
 
 /// Reads one step's bytes, starting at `from`. Returns the next key, or `None` at the end of the space.
-fn read(store: &Store, space: Space, from: &[u8]) -> Result<Option<Vec<u8>>> {
+fn read(store: &RocksStore, space: Space, from: &[u8]) -> Result<Option<Vec<u8>>> {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     let family = store.family(space)?;
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn a_pass_reads_a_limited_amount_in_each_step_and_then_pauses() {
         let directory = tempfile::tempdir().expect("directory");
-        let store = Store::open(directory.path(), &Options::default()).expect("open");
+        let store = RocksStore::open(directory.path(), &Options::default()).expect("open");
         for key in 0..10_u8 {
             let mut batch = WriteBatch::new();
             batch.put(Space::State, vec![key], vec![key; STEP_BYTES / 4]);

@@ -32,12 +32,12 @@ const LINK: u8 = 130;
 struct Hole<'a> {
     log: &'a Path,
     at: usize,
-    goes_on: bool,
+    has_later_data: bool,
 }
 
 /// Repairs the WAL before RocksDB opens: truncates the newest file at its first gap, and fails on a gap in an older
 /// file. A database without any WAL file gets an empty one.
-pub(super) fn mend(database: &Path) -> Result<()> {
+pub(super) fn repair(database: &Path) -> Result<()> {
     let logs = match logs(database) {
         Ok(logs) => logs,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -55,16 +55,16 @@ pub(super) fn mend(database: &Path) -> Result<()> {
         let zeros = zeros(&bytes);
         // The last write may have ended within a header.
         let rest = zeros.map_or(link(&bytes), |at| at + HEADER_BYTES);
-        let goes_on = bytes[rest..].iter().any(|byte| *byte != 0);
-        if let Some(hole) = first.as_ref().filter(|_| goes_on) {
+        let has_later_data = bytes[rest..].iter().any(|byte| *byte != 0);
+        if let Some(hole) = first.as_ref().filter(|_| has_later_data) {
             return Err(Error::Corruption {
                 context: format!("{}: zero-filled gap in the WAL", hole.log.display()),
             });
         }
-        first = first.or(zeros.map(|at| Hole { log, at, goes_on }));
+        first = first.or(zeros.map(|at| Hole { log, at, has_later_data }));
     }
     match first {
-        Some(hole) if hole.goes_on => cut(&hole),
+        Some(hole) if hole.has_later_data => cut(&hole),
         _ => Ok(()),
     }
 }
@@ -133,14 +133,14 @@ mod tests {
     }
 
     /// Returns the contents of the files after repair, oldest first, or `None` if they are rejected and left unchanged.
-    fn mended(logs: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
+    fn repaired(logs: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
         let directory = tempfile::tempdir().unwrap();
         // The numbers have different lengths, so the names do not sort in numeric order.
         let path = |at: usize| directory.path().join(format!("{}.log", at + 9));
         for (at, bytes) in logs.iter().enumerate() {
             fs::write(path(at), bytes).unwrap();
         }
-        let outcome = mend(directory.path());
+        let outcome = repair(directory.path());
         let left: Vec<_> = (0..logs.len())
             .map(|at| fs::read(path(at)).unwrap())
             .collect();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn stays(logs: &[&[u8]]) -> bool {
-        mended(logs).is_some_and(|left| left == logs)
+        repaired(logs).is_some_and(|left| left == logs)
     }
 
     #[test]
@@ -176,13 +176,13 @@ mod tests {
     fn newest_wal_is_truncated_at_a_gap() {
         let two = [record(100), record(200)].concat();
         let hole = [&two[..], &[0; 600], &record(3)].concat();
-        assert_eq!(mended(&[&hole]), Some(vec![two.clone()]));
+        assert_eq!(repaired(&[&hole]), Some(vec![two.clone()]));
         assert_eq!(
-            mended(&[&two, &hole, &[]]),
+            repaired(&[&two, &hole, &[]]),
             Some(vec![two.clone(), two.clone(), vec![]])
         );
-        assert_eq!(mended(&[&hole, &two]), None, "a newer file follows the gap");
-        assert_eq!(mended(&[&[0; 600], &two]), None);
+        assert_eq!(repaired(&[&hole, &two]), None, "a newer file follows the gap");
+        assert_eq!(repaired(&[&[0; 600], &two]), None);
     }
 
     /// The first record of a new file is written before any batch.
@@ -192,18 +192,18 @@ mod tests {
         link[6] = LINK;
         let hole = [&batch[..], &[0; 600], &batch].concat();
         let cut = vec![batch.clone(), link.clone()];
-        assert_eq!(mended(&[&hole, &link]), Some(cut));
-        assert_eq!(mended(&[&hole, &[link, batch].concat()]), None);
+        assert_eq!(repaired(&[&hole, &link]), Some(cut));
+        assert_eq!(repaired(&[&hole, &[link, batch].concat()]), None);
     }
 
     #[test]
     fn database_without_a_wal_gets_an_empty_one() {
         let directory = tempfile::tempdir().unwrap();
         let logs = || logs(directory.path()).unwrap().len();
-        mend(directory.path()).unwrap();
+        repair(directory.path()).unwrap();
         assert_eq!(logs(), 0, "there is no database");
         fs::write(directory.path().join("CURRENT"), "MANIFEST-000004\n").unwrap();
-        mend(directory.path()).unwrap();
+        repair(directory.path()).unwrap();
         assert_eq!(logs(), 1);
     }
 
@@ -213,7 +213,7 @@ mod tests {
         let table = directory.path().join("000005.sst");
         let bytes = [&[0; 600][..], &record(3)].concat();
         fs::write(&table, &bytes).unwrap();
-        mend(directory.path()).unwrap();
+        repair(directory.path()).unwrap();
         assert_eq!(fs::read(&table).unwrap(), bytes);
     }
 

@@ -71,7 +71,7 @@ pub(crate) fn a_batch_applies_in_order(bench: Bench) {
     assert_eq!(get(engine, State, "a").as_deref(), Some(&b"4"[..]));
 }
 
-pub(crate) fn spaces_are_apart(bench: Bench) {
+pub(crate) fn spaces_are_isolated(bench: Bench) {
     let engine = bench.engine();
     let mut batch = WriteBatch::new();
     batch.put(Log, "k", "log");
@@ -85,7 +85,7 @@ pub(crate) fn spaces_are_apart(bench: Bench) {
     assert_eq!(get(engine, State, "k").as_deref(), Some(&b"state"[..]));
 }
 
-pub(crate) fn appended_batches_are_one(bench: Bench) {
+pub(crate) fn appended_batches_apply_as_one(bench: Bench) {
     let engine = bench.engine();
     let mut first = WriteBatch::new();
     first.put(Log, "a", "1");
@@ -146,7 +146,7 @@ impl FromStaticStr for Bytes {
     }
 }
 
-pub(crate) fn scans_go_both_ways(bench: Bench) {
+pub(crate) fn scans_run_in_both_directions(bench: Bench) {
     let engine = bench.engine();
     letters(engine);
     let table: [(&str, &str, &[&str]); 8] = [
@@ -297,7 +297,7 @@ pub(crate) fn a_crash_keeps_what_was_synced(bench: Bench) {
 }
 
 /// An unlogged batch is lost unless it was flushed, while a later logged batch survives.
-pub(crate) fn an_unlogged_batch_lives_from_its_flush_on(bench: Bench) {
+pub(crate) fn unlogged_batch_is_durable_after_a_flush(bench: Bench) {
     let write = |engine: &dyn Engine, value: &'static str| {
         let mut batch = WriteBatch::new();
         batch.put(State, "k", value);
@@ -326,7 +326,7 @@ pub(crate) fn an_unlogged_batch_lives_from_its_flush_on(bench: Bench) {
 }
 
 /// Unlogged batches are replayed from the Raft log, so writes to the log never bypass the WAL.
-pub(crate) fn a_batch_of_the_log_is_logged_in_any_case(bench: Bench) {
+pub(crate) fn log_space_batch_is_always_logged(bench: Bench) {
     let mut batch = WriteBatch::new();
     batch.put(Log, "k", "1");
     assert!(batch.is_logged());

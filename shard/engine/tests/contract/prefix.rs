@@ -6,55 +6,55 @@ use caucus_engine::{Direction, Engine, Space, WriteBatch};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-type Model = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
+type ExpectedContents = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
 
 #[derive(Clone, Debug)]
-enum Action {
+enum BatchAction {
     Put(Space, u8, Vec<u8>),
     Delete(Space, u8),
     DeleteRange(Space, u8, u8),
 }
 
 #[derive(Clone, Debug)]
-struct Step {
-    actions: Vec<Action>,
+struct BatchStep {
+    actions: Vec<BatchAction>,
     then_sync: bool,
 }
 
-fn actions() -> impl Strategy<Value = Action> {
+fn actions() -> impl Strategy<Value = BatchAction> {
     let space = prop_oneof![Just(Space::Log), Just(Space::State)];
     let key = 0u8..12;
     prop_oneof![
         4 => (space.clone(), key.clone(), prop::collection::vec(any::<u8>(), 0..20))
-            .prop_map(|(space, key, value)| Action::Put(space, key, value)),
-        1 => (space.clone(), key.clone()).prop_map(|(space, key)| Action::Delete(space, key)),
+            .prop_map(|(space, key, value)| BatchAction::Put(space, key, value)),
+        1 => (space.clone(), key.clone()).prop_map(|(space, key)| BatchAction::Delete(space, key)),
         1 => (space, key.clone(), key)
-            .prop_map(|(space, start, end)| Action::DeleteRange(space, start, end)),
+            .prop_map(|(space, start, end)| BatchAction::DeleteRange(space, start, end)),
     ]
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<BatchStep>> {
     let step = (
         prop::collection::vec(actions(), 0..8),
         prop::bool::weighted(0.2),
     )
-        .prop_map(|(actions, then_sync)| Step { actions, then_sync });
+        .prop_map(|(actions, then_sync)| BatchStep { actions, then_sync });
     prop::collection::vec(step, 1..25)
 }
 
-fn apply(model: &mut Model, actions: &[Action]) -> WriteBatch {
+fn apply(model: &mut ExpectedContents, actions: &[BatchAction]) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for action in actions.iter().cloned() {
         match action {
-            Action::Put(space, key, value) => {
+            BatchAction::Put(space, key, value) => {
                 batch.put(space, vec![key], value.clone());
                 model.insert((space, vec![key]), value);
             }
-            Action::Delete(space, key) => {
+            BatchAction::Delete(space, key) => {
                 batch.delete(space, vec![key]);
                 model.remove(&(space, vec![key]));
             }
-            Action::DeleteRange(space, start, end) => {
+            BatchAction::DeleteRange(space, start, end) => {
                 batch.delete_range(space, vec![start]..vec![end]);
                 model.retain(|(s, key), _| *s != space || key[0] < start || key[0] >= end);
             }
@@ -63,7 +63,7 @@ fn apply(model: &mut Model, actions: &[Action]) -> WriteBatch {
     batch
 }
 
-fn dump(engine: &dyn Engine) -> Model {
+fn dump(engine: &dyn Engine) -> ExpectedContents {
     Space::ALL
         .into_iter()
         .flat_map(|space| {
@@ -75,8 +75,8 @@ fn dump(engine: &dyn Engine) -> Model {
 }
 
 /// Runs the steps. Returns the state after each, and the number of steps that a crash must preserve.
-fn run(engine: &dyn Engine, steps: &[Step]) -> (Vec<Model>, usize) {
-    let mut states = vec![Model::new()];
+fn run(engine: &dyn Engine, steps: &[BatchStep]) -> (Vec<ExpectedContents>, usize) {
+    let mut states = vec![ExpectedContents::new()];
     let mut synced = 0;
     for step in steps {
         let mut model = states[states.len() - 1].clone();

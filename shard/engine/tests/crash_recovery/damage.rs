@@ -4,7 +4,7 @@
 //! shorter prefix of the batches, because it cannot distinguish that from a torn tail. The replicas can, because they
 //! know how far their logs were synced (`caucus-raft`, `tests/damage.rs`). Any other result is a failure.
 
-use crate::model::{self, Contents, Model, Told};
+use crate::model::{self, Contents, RecoveryModel, ReportedProgress};
 use crate::rocks::copy_directory;
 use caucus_engine::Engine;
 use caucus_engine::rocks::{Options, RocksEngine};
@@ -23,7 +23,7 @@ const BLOCK_BYTES: usize = 32 << 10;
 
 /// A kind of file corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Damage {
+enum FileCorruption {
     Flip,
     Zero512,
     Zero4096,
@@ -32,18 +32,18 @@ enum Damage {
     Remove,
 }
 
-const ALL: [Damage; 6] = [
-    Damage::Flip,
-    Damage::Zero512,
-    Damage::Zero4096,
-    Damage::Cut,
-    Damage::CutAtRecord,
-    Damage::Remove,
+const ALL: [FileCorruption; 6] = [
+    FileCorruption::Flip,
+    FileCorruption::Zero512,
+    FileCorruption::Zero4096,
+    FileCorruption::Cut,
+    FileCorruption::CutAtRecord,
+    FileCorruption::Remove,
 ];
 
 /// The engine's behavior after a corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum CorruptionResult {
     RefusedToOpen,
     RefusedToRead,
     Whole,
@@ -53,7 +53,7 @@ enum Verdict {
 /// An engine directory with many synced batches, spread over tables and several WAL files.
 struct Template {
     directory: TempDir,
-    model: Model,
+    model: RecoveryModel,
 }
 
 /// Returns options that flush the log space often and the state space rarely, so that old WAL files stay live.
@@ -91,7 +91,7 @@ impl Template {
         if seed == 1 {
             engine.enable_blob_files();
         }
-        let mut model = Model::new(seed);
+        let mut model = RecoveryModel::new(seed);
         for number in 0..BATCHES {
             engine.write(model::batch(seed, number, 0)).expect("write");
             if number % 10 == 0 {
@@ -106,14 +106,14 @@ impl Template {
         // Inspect a copy, because opening flushes the WAL into tables.
         let copy = in_memory();
         copy_directory(directory.path(), copy.path());
-        let found = look(copy.path()).expect("the template is not corrupt");
-        let told = Told {
+        let found = inspect(copy.path()).expect("the template is not corrupt");
+        let reported = ReportedProgress {
             synced: BATCHES,
             written: BATCHES,
             flushed: 0,
         };
         model
-            .go_on(told, &found)
+            .advance_to(reported, &found)
             .expect("the template matches the model");
         Template { directory, model }
     }
@@ -148,32 +148,32 @@ impl Template {
     fn judge(
         &self,
         file: &Path,
-        damage: Damage,
+        damage: FileCorruption,
         random: &mut Random,
-    ) -> Option<Result<Verdict, String>> {
+    ) -> Option<Result<CorruptionResult, String>> {
         let copy = in_memory();
         copy_directory(self.directory.path(), copy.path());
-        let hurt_file = copy.path().join(file);
+        let corrupted_file = copy.path().join(file);
         // Truncation after the last mark is undetectable.
-        if !hurt(&hurt_file, damage, random)
+        if !corrupt_file(&corrupted_file, damage, random)
             || self
                 .marks(file)
-                .is_some_and(|marked| marked <= length(&hurt_file))
+                .is_some_and(|marked| marked <= length(&corrupted_file))
         {
             return None;
         }
-        Some(match look(copy.path()) {
-            Err(Refusal::Open) => Ok(Verdict::RefusedToOpen),
-            Err(Refusal::Read) => Ok(Verdict::RefusedToRead),
-            Ok(found) if found == self.model.contents => Ok(Verdict::Whole),
+        Some(match inspect(copy.path()) {
+            Err(InspectError::Open) => Ok(CorruptionResult::RefusedToOpen),
+            Err(InspectError::Read) => Ok(CorruptionResult::RefusedToRead),
+            Ok(found) if found == self.model.contents => Ok(CorruptionResult::Whole),
             Ok(found) => {
-                let told = Told {
+                let reported = ReportedProgress {
                     synced: 0,
                     written: BATCHES,
                     flushed: 0,
                 };
-                let prefix = Model::new(self.model.seed).go_on(told, &found);
-                prefix.map(|()| Verdict::Shorter)
+                let prefix = RecoveryModel::new(self.model.seed).advance_to(reported, &found);
+                prefix.map(|()| CorruptionResult::Shorter)
             }
         })
     }
@@ -184,18 +184,18 @@ fn length(file: &Path) -> u64 {
 }
 
 #[derive(Debug)]
-enum Refusal {
+enum InspectError {
     Open,
     Read,
 }
 
-fn look(path: &Path) -> Result<Contents, Refusal> {
-    let engine = RocksEngine::open(path, options()).map_err(|_| Refusal::Open)?;
-    model::contents(&engine).map_err(|_| Refusal::Read)
+fn inspect(path: &Path) -> Result<Contents, InspectError> {
+    let engine = RocksEngine::open(path, options()).map_err(|_| InspectError::Open)?;
+    model::contents(&engine).map_err(|_| InspectError::Read)
 }
 
 /// Corrupts a file, and returns whether it changed.
-fn hurt(path: &Path, damage: Damage, random: &mut Random) -> bool {
+fn corrupt_file(path: &Path, damage: FileCorruption, random: &mut Random) -> bool {
     let mut bytes = fs::read(path).expect("read");
     let whole = bytes.clone();
     let at = |random: &mut Random, unit: usize| {
@@ -203,19 +203,19 @@ fn hurt(path: &Path, damage: Damage, random: &mut Random) -> bool {
         random.below(units.max(1)) as usize * unit
     };
     match damage {
-        Damage::Flip if whole.is_empty() => {}
-        Damage::Flip => bytes[at(random, 1)] ^= 1 << random.below(8),
-        Damage::Zero512 => zero(&mut bytes, at(random, 512), 512),
-        Damage::Zero4096 => zero(&mut bytes, at(random, 4096), 4096),
-        Damage::Cut => bytes.truncate(at(random, 1)),
-        Damage::CutAtRecord => {
+        FileCorruption::Flip if whole.is_empty() => {}
+        FileCorruption::Flip => bytes[at(random, 1)] ^= 1 << random.below(8),
+        FileCorruption::Zero512 => zero(&mut bytes, at(random, 512), 512),
+        FileCorruption::Zero4096 => zero(&mut bytes, at(random, 4096), 4096),
+        FileCorruption::Cut => bytes.truncate(at(random, 1)),
+        FileCorruption::CutAtRecord => {
             let ends = record_ends(&bytes);
             bytes.truncate(
                 ends.get(random.below(ends.len().max(1) as u64) as usize)
                     .map_or(whole.len(), |end| *end),
             );
         }
-        Damage::Remove => {
+        FileCorruption::Remove => {
             fs::remove_file(path).expect("remove");
             return true;
         }
@@ -262,7 +262,7 @@ fn kind(file: &Path) -> String {
 
 #[test]
 fn no_corruption_goes_undetected() {
-    let mut seen: BTreeMap<(String, Damage, Verdict), u64> = BTreeMap::new();
+    let mut seen: BTreeMap<(String, FileCorruption, CorruptionResult), u64> = BTreeMap::new();
     let mut wrong = Vec::new();
     for seed in 1..=2 {
         let template = Template::new(seed);
@@ -273,7 +273,7 @@ fn no_corruption_goes_undetected() {
                     let kind = kind(&file);
                     match template.judge(&file, damage, &mut random) {
                         None => break,
-                        Some(Ok(verdict)) if verdict != Verdict::Shorter || kind == "log" => {
+                        Some(Ok(verdict)) if verdict != CorruptionResult::Shorter || kind == "log" => {
                             *seen.entry((kind, damage, verdict)).or_default() += 1;
                         }
                         Some(Ok(verdict)) => {
@@ -287,19 +287,19 @@ fn no_corruption_goes_undetected() {
             }
         }
     }
-    let verdicts = |kind: &str, verdict: Verdict| {
+    let verdicts = |kind: &str, verdict: CorruptionResult| {
         let counts = seen
             .iter()
             .filter(|((of, _, said), _)| of == kind && *said == verdict);
         counts.map(|(_, count)| count).sum::<u64>()
     };
     // Check that each expected result occurred at least once.
-    assert!(verdicts("log", Verdict::Shorter) > 0, "{seen:?}");
-    assert!(verdicts("log", Verdict::RefusedToOpen) > 0, "{seen:?}");
-    assert!(verdicts("sst", Verdict::RefusedToRead) > 0, "{seen:?}");
-    assert!(verdicts("blob", Verdict::RefusedToRead) > 0, "{seen:?}");
+    assert!(verdicts("log", CorruptionResult::Shorter) > 0, "{seen:?}");
+    assert!(verdicts("log", CorruptionResult::RefusedToOpen) > 0, "{seen:?}");
+    assert!(verdicts("sst", CorruptionResult::RefusedToRead) > 0, "{seen:?}");
+    assert!(verdicts("blob", CorruptionResult::RefusedToRead) > 0, "{seen:?}");
     for kind in ["blob", "MANIFEST", "CURRENT", "FORMAT"] {
-        assert!(verdicts(kind, Verdict::RefusedToOpen) > 0, "{seen:?}");
+        assert!(verdicts(kind, CorruptionResult::RefusedToOpen) > 0, "{seen:?}");
     }
     assert!(
         wrong.is_empty(),

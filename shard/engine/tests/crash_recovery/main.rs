@@ -16,19 +16,19 @@ mod model;
 mod rocks;
 
 use caucus_power::Loss;
-use life::{Coverage, live};
+use life::{Coverage, run_crash_cycles};
 use memory::Memory;
 use rocks::Rocks;
 
-/// The number of power losses per RocksDB seed. Multiplied by [`ROCKS_LIVES`], it gives the crash points that CI
+/// The number of power losses per RocksDB seed. Multiplied by [`ROCKS_SEEDS`], it gives the crash points that CI
 /// covers.
-const ROCKS_DEATHS: u64 = 6;
-const ROCKS_LIVES: u64 = 12;
-const MEMORY_DEATHS: u64 = 12;
-const MEMORY_LIVES: u64 = 60;
+const ROCKS_CRASHES: u64 = 6;
+const ROCKS_SEEDS: u64 = 12;
+const MEMORY_CRASHES: u64 = 12;
+const MEMORY_SEEDS: u64 = 60;
 
 /// The maximum number of seeds to try until each kind of loss has occurred.
-const ZEROS_LIVES_MAX: u64 = 100;
+const ZEROS_SEEDS_MAX: u64 = 100;
 
 fn all(lives: u64, mut one: impl FnMut(u64, &mut Coverage) -> Result<(), String>) -> Coverage {
     let mut all = Coverage::default();
@@ -41,7 +41,7 @@ fn all(lives: u64, mut one: impl FnMut(u64, &mut Coverage) -> Result<(), String>
 }
 
 /// Returns the number of seeds that detect a violation, and their messages.
-fn found_out(
+fn count_detected(
     lives: u64,
     mut one: impl FnMut(u64, &mut Coverage) -> Result<(), String>,
 ) -> (u64, String) {
@@ -54,24 +54,24 @@ fn found_out(
 
 #[test]
 fn memory_engine_meets_its_durability_guarantees() {
-    let coverage = all(MEMORY_LIVES, |seed, seen| {
-        live(&mut Memory::new(), seed, MEMORY_DEATHS, seen)
+    let coverage = all(MEMORY_SEEDS, |seed, seen| {
+        run_crash_cycles(&mut Memory::new(), seed, MEMORY_CRASHES, seen)
     });
-    coverage.must_be_wide();
+    coverage.assert_sufficient();
 }
 
 #[test]
 fn skipped_sync_in_the_memory_engine_is_detected() {
-    let (found, said) = found_out(10, |seed, seen| {
-        live(&mut Memory::forgetful(), seed, MEMORY_DEATHS, seen)
+    let (found, said) = count_detected(10, |seed, seen| {
+        run_crash_cycles(&mut Memory::forgetful(), seed, MEMORY_CRASHES, seen)
     });
     assert_eq!(found, 10, "{said}");
 }
 
 #[test]
 fn log_that_relies_on_unflushed_state_is_detected() {
-    let (found, said) = found_out(10, |seed, seen| {
-        live(&mut Memory::relying_on_all(), seed, MEMORY_DEATHS, seen)
+    let (found, said) = count_detected(10, |seed, seen| {
+        run_crash_cycles(&mut Memory::relying_on_all(), seed, MEMORY_CRASHES, seen)
     });
     assert_eq!(found, 10, "{said}");
     assert!(said.contains("unlogged batches were flushed"), "{said}");
@@ -79,13 +79,13 @@ fn log_that_relies_on_unflushed_state_is_detected() {
 
 #[test]
 fn rocksdb_meets_its_durability_guarantees() {
-    let coverage = all(ROCKS_LIVES, |seed, seen| {
-        live(&mut Rocks::new(None), seed, ROCKS_DEATHS, seen)
+    let coverage = all(ROCKS_SEEDS, |seed, seen| {
+        run_crash_cycles(&mut Rocks::new(None), seed, ROCKS_CRASHES, seen)
     });
-    coverage.must_be_wide();
+    coverage.assert_sufficient();
     assert!(coverage.names_lost > 0, "no directory entry was lost");
     assert!(
-        coverage.deaths_in_recovery > 0,
+        coverage.crashes_in_recovery > 0,
         "no crash occurred during recovery"
     );
 }
@@ -93,8 +93,8 @@ fn rocksdb_meets_its_durability_guarantees() {
 /// Planted bug: the WAL is never synced.
 #[test]
 fn skipped_wal_sync_is_detected() {
-    let (found, said) = found_out(3, |seed, seen| {
-        live(&mut Rocks::new(Some(".log")), seed, ROCKS_DEATHS, seen)
+    let (found, said) = count_detected(3, |seed, seen| {
+        run_crash_cycles(&mut Rocks::new(Some(".log")), seed, ROCKS_CRASHES, seen)
     });
     assert_eq!(found, 3, "{said}");
     assert!(said.contains("synced"), "{said}");
@@ -103,8 +103,8 @@ fn skipped_wal_sync_is_detected() {
 /// Planted bug: tables are never synced, so data that was flushed from the WAL into them is lost.
 #[test]
 fn skipped_table_sync_is_detected() {
-    let (found, said) = found_out(3, |seed, seen| {
-        live(&mut Rocks::new(Some(".sst")), seed, ROCKS_DEATHS, seen)
+    let (found, said) = count_detected(3, |seed, seen| {
+        run_crash_cycles(&mut Rocks::new(Some(".sst")), seed, ROCKS_CRASHES, seen)
     });
     assert_eq!(found, 3, "{said}");
 }
@@ -112,8 +112,8 @@ fn skipped_table_sync_is_detected() {
 /// Planted bug: blob files are never synced. Only the first and third seeds write any.
 #[test]
 fn skipped_blob_file_sync_is_detected() {
-    let (found, said) = found_out(3, |seed, seen| {
-        live(&mut Rocks::new(Some(".blob")), seed, ROCKS_DEATHS, seen)
+    let (found, said) = count_detected(3, |seed, seen| {
+        run_crash_cycles(&mut Rocks::new(Some(".blob")), seed, ROCKS_CRASHES, seen)
     });
     assert_eq!(found, 2, "{said}");
 }
@@ -125,13 +125,13 @@ fn zeroed_data_yields_a_shorter_prefix_or_fails_the_open() {
     let mut coverage = Coverage::default();
     let wide = |seen: &Coverage| seen.lost > 0 && seen.kept > 0;
     // How far a run gets before an open fails depends on RocksDB's threads, so the number of seeds is not fixed.
-    for seed in 1..=ZEROS_LIVES_MAX {
+    for seed in 1..=ZEROS_SEEDS_MAX {
         let mut subject = Rocks::losing(Loss::Zeros);
-        if let Err(why) = live(&mut subject, seed, ROCKS_DEATHS, &mut coverage) {
+        if let Err(why) = run_crash_cycles(&mut subject, seed, ROCKS_CRASHES, &mut coverage) {
             let refused = why.contains("open: storage is corrupt");
             assert!(refused, "seed {seed}: {why}");
         }
-        if seed >= ROCKS_LIVES / 2 && wide(&coverage) {
+        if seed >= ROCKS_SEEDS / 2 && wide(&coverage) {
             break;
         }
     }

@@ -1,7 +1,7 @@
 //! Simulated power loss for the memory engine.
 
-use crate::life::{Coverage, Plan, Subject, Then};
-use crate::model::{self, Contents, Model, Told};
+use crate::life::{Coverage, CrashPlan, Subject, Then};
+use crate::model::{self, Contents, RecoveryModel, ReportedProgress};
 use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
 use caucus_power::random::Random;
@@ -56,7 +56,7 @@ impl Memory {
 }
 
 impl Subject for Memory {
-    fn run(&mut self, model: &Model, plan: &Plan, _: &mut Coverage) -> Told {
+    fn run(&mut self, model: &RecoveryModel, plan: &CrashPlan, _: &mut Coverage) -> ReportedProgress {
         let synced = Arc::new(AtomicU64::new(0));
         let (mut number, mut flushed) = (model.count, model.made);
         self.engine.hold_syncs();
@@ -91,7 +91,7 @@ impl Subject for Memory {
             _ => random.below(self.engine.unsynced_batches() + 1),
         };
         self.engine = self.engine.crash_with(kept);
-        Told {
+        ReportedProgress {
             synced: synced.load(Ordering::Relaxed),
             written: number,
             flushed,

@@ -25,7 +25,7 @@ const MADE_KEY: &str = "made ";
 
 /// The expected state after the batches written so far.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Model {
+pub(crate) struct RecoveryModel {
     pub(crate) seed: u64,
     pub(crate) count: u64,
     pub(crate) contents: Contents,
@@ -35,7 +35,7 @@ pub(crate) struct Model {
 
 /// The progress that the engine reported before it crashed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct ReportedProgress {
     /// The number of batches covered by a completed sync.
     pub(crate) synced: u64,
     /// The number of batches that may have been written.
@@ -44,7 +44,7 @@ pub(crate) struct Told {
     pub(crate) flushed: u64,
 }
 
-enum Action {
+enum ModelOp {
     Put(Space, Vec<u8>, Vec<u8>),
     Delete(Space, Vec<u8>),
     DeleteRange(Space, Vec<u8>, Vec<u8>),
@@ -55,30 +55,30 @@ fn key(number: u64) -> Vec<u8> {
 }
 
 /// Returns the operations of batch `number` for a seed.
-fn actions(seed: u64, number: u64) -> Vec<Action> {
+fn actions(seed: u64, number: u64) -> Vec<ModelOp> {
     let mut random = Random::nth(seed, number);
     let ops = random.below(OPS_MAX);
-    let mut actions: Vec<Action> = (0..ops).map(|_| action(&mut random)).collect();
+    let mut actions: Vec<ModelOp> = (0..ops).map(|_| action(&mut random)).collect();
     for space in Space::ALL {
         let count = (number + 1).to_be_bytes();
-        actions.push(Action::Put(space, COUNT.to_vec(), count.to_vec()));
+        actions.push(ModelOp::Put(space, COUNT.to_vec(), count.to_vec()));
     }
     actions
 }
 
-fn action(random: &mut Random) -> Action {
+fn action(random: &mut Random) -> ModelOp {
     let space = Space::ALL[random.below(2) as usize];
     let first = random.below(KEYS);
     match random.below(10) {
-        0 => Action::Delete(space, key(first)),
-        1 => Action::DeleteRange(space, key(first), key(first + random.below(20))),
+        0 => ModelOp::Delete(space, key(first)),
+        1 => ModelOp::DeleteRange(space, key(first), key(first + random.below(20))),
         _ => {
             // Half of the value is incompressible, and half is highly compressible.
             let length = random.below(VALUE_BYTES_MAX);
             let noise = (0..length / 2).map(|_| random.below(256) as u8);
             let mut value: Vec<u8> = noise.collect();
             value.resize(length as usize, 7);
-            Action::Put(space, key(first), value)
+            ModelOp::Put(space, key(first), value)
         }
     }
 }
@@ -118,9 +118,9 @@ pub(crate) fn batch(seed: u64, number: u64, relied: u64) -> WriteBatch {
     batch.put(Space::Log, RELIED, relied.to_be_bytes().to_vec());
     for action in actions(seed, number) {
         match action {
-            Action::Put(space, key, value) => batch.put(space, key, value),
-            Action::Delete(space, key) => batch.delete(space, key),
-            Action::DeleteRange(space, start, end) => batch.delete_range(space, start..end),
+            ModelOp::Put(space, key, value) => batch.put(space, key, value),
+            ModelOp::Delete(space, key) => batch.delete(space, key),
+            ModelOp::DeleteRange(space, start, end) => batch.delete_range(space, start..end),
         }
     }
     batch
@@ -149,9 +149,9 @@ pub(crate) fn stored(contents: &Contents, space: Space, key: &[u8]) -> u64 {
     stored.map_or(0, |bytes| number(bytes))
 }
 
-impl Model {
-    pub(crate) fn new(seed: u64) -> Model {
-        Model {
+impl RecoveryModel {
+    pub(crate) fn new(seed: u64) -> RecoveryModel {
+        RecoveryModel {
             seed,
             count: 0,
             contents: Contents::new(),
@@ -162,13 +162,13 @@ impl Model {
     fn next(&mut self) {
         for action in actions(self.seed, self.count) {
             match action {
-                Action::Put(space, key, value) => {
+                ModelOp::Put(space, key, value) => {
                     self.contents.insert((space, key), value);
                 }
-                Action::Delete(space, key) => {
+                ModelOp::Delete(space, key) => {
                     self.contents.remove(&(space, key));
                 }
-                Action::DeleteRange(space, start, end) => {
+                ModelOp::DeleteRange(space, start, end) => {
                     let is_in =
                         |of: &Space, key: &Vec<u8>| *of == space && *key >= start && *key < end;
                     self.contents.retain(|(of, key), _| !is_in(of, key));
@@ -179,27 +179,27 @@ impl Model {
     }
 
     /// Advances the model to the state recovered after a crash, or describes the violation.
-    pub(crate) fn go_on(&mut self, told: Told, found: &Contents) -> Result<(), String> {
+    pub(crate) fn advance_to(&mut self, reported: ReportedProgress, found: &Contents) -> Result<(), String> {
         let [log, state] = Space::ALL.map(|space| count(found, space));
         if log != state {
             return Err(format!("{log} batches in the log, {state} in the state"));
         }
-        let least = told.synced.max(self.count);
+        let least = reported.synced.max(self.count);
         if log < least {
             return Err(format!(
                 "{least} batches were synced, but {log} were recovered"
             ));
         }
-        if log > told.written.max(self.count) {
+        if log > reported.written.max(self.count) {
             return Err(format!(
                 "{} batches were written, but {log} were recovered",
-                told.written
+                reported.written
             ));
         }
         while self.count < log {
             self.next();
         }
-        self.go_on_made(told, found)?;
+        self.advance_unlogged_to(reported, found)?;
         match self.contents == *found {
             true => Ok(()),
             false => Err(format!(
@@ -210,10 +210,10 @@ impl Model {
     }
 
     /// Advances the model's unlogged batches to the recovered state, or describes the violation.
-    fn go_on_made(&mut self, told: Told, found: &Contents) -> Result<(), String> {
+    fn advance_unlogged_to(&mut self, reported: ReportedProgress, found: &Contents) -> Result<(), String> {
         let made = stored(found, Space::State, MADE);
         let relied = stored(found, Space::Log, RELIED);
-        let least = told.flushed.max(self.made).max(relied);
+        let least = reported.flushed.max(self.made).max(relied);
         if made < least {
             return Err(format!(
                 "{least} unlogged batches were flushed, but {made} were recovered"

@@ -1,8 +1,8 @@
 //! Simulated power loss for RocksDB: a child process writes and is killed, and its files are then cut back to the
 //! synced data.
 
-use crate::life::{Coverage, Plan, Subject, Then};
-use crate::model::{self, Contents, Model, Told};
+use crate::life::{Coverage, CrashPlan, Subject, Then};
+use crate::model::{self, Contents, RecoveryModel, ReportedProgress};
 use caucus_engine::rocks::{Options, RocksEngine};
 use caucus_engine::{Engine, Space};
 use caucus_power::random::Random;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 /// The environment variables of the child process.
 const DIR: &str = "LIFE_DIR";
-const TOLD: &str = "LIFE_TOLD";
+const PROGRESS_FILE: &str = "LIFE_TOLD";
 const SEED: &str = "LIFE_SEED";
 const LIFE: &str = "LIFE_NUMBER";
 const COUNT: &str = "LIFE_COUNT";
@@ -72,10 +72,10 @@ impl Rocks {
 }
 
 impl Subject for Rocks {
-    fn run(&mut self, model: &Model, plan: &Plan, coverage: &mut Coverage) -> Told {
-        let told = self.path("told");
+    fn run(&mut self, model: &RecoveryModel, plan: &CrashPlan, coverage: &mut Coverage) -> ReportedProgress {
+        let reported = self.path("told");
         // The file must exist even if the child crashes before it reports anything.
-        File::create(&told).expect("failed to create the progress file");
+        File::create(&reported).expect("failed to create the progress file");
         let mut command =
             Command::new(std::env::current_exe().expect("failed to find the test executable"));
         command.args([
@@ -85,12 +85,12 @@ impl Subject for Rocks {
             "--nocapture",
         ]);
         command.envs(self.power.env());
-        command.env(DIR, self.path("data")).env(TOLD, &told);
+        command.env(DIR, self.path("data")).env(PROGRESS_FILE, &reported);
         command
             .env(SEED, model.seed.to_string())
             .env(LIFE, self.life.to_string());
         command.env(COUNT, model.count.to_string());
-        if let Some(moment) = plan.dies_at {
+        if let Some(moment) = plan.crashes_at {
             command.env(variable::AT, moment.to_string());
         }
         if let Some(lie) = self.lie {
@@ -108,7 +108,7 @@ impl Subject for Rocks {
         let lost = lost.expect("failed to apply the power loss");
         coverage.names_lost += u64::from(lost.names > 0);
         self.life += 1;
-        read_told(&told, model.count)
+        read_progress(&reported, model.count)
     }
 
     /// Opens a copy, so that repairs made by the open do not help the next run.
@@ -125,10 +125,10 @@ impl Subject for Rocks {
 }
 
 /// Parses the progress file, with the lines `written N` (before each batch), `synced N` and `flushed N`.
-fn read_told(path: &Path, before: u64) -> Told {
-    let mut told = Told {
+fn read_progress(path: &Path, before: u64) -> ReportedProgress {
+    let mut reported = ReportedProgress {
         written: before,
-        ..Told::default()
+        ..ReportedProgress::default()
     };
     for line in fs::read_to_string(path)
         .expect("failed to read the progress file")
@@ -137,12 +137,12 @@ fn read_told(path: &Path, before: u64) -> Told {
         let (what, number) = line.split_once(' ').expect("the line has two fields");
         let number: u64 = number.parse().expect("a number");
         match what {
-            "written" => told.written = number,
-            "flushed" => told.flushed = number,
-            _ => told.synced = told.synced.max(number),
+            "written" => reported.written = number,
+            "flushed" => reported.flushed = number,
+            _ => reported.synced = reported.synced.max(number),
         }
     }
-    told
+    reported
 }
 
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
@@ -163,7 +163,7 @@ fn number(name: &str) -> u64 {
 }
 
 /// Appends a progress line without buffering, because the next system call may kill the process.
-fn tell(mut file: &File, what: &str, number: u64) {
+fn report_progress(mut file: &File, what: &str, number: u64) {
     let line = format!("{what} {number}\n");
     file.write_all(line.as_bytes())
         .expect("failed to write the progress file");
@@ -172,9 +172,9 @@ fn tell(mut file: &File, what: &str, number: u64) {
 #[test]
 #[ignore = "child process of the crash recovery tests"]
 fn a_process_that_dies() {
-    let path = std::env::var(TOLD).expect("the parent sets the variable");
-    let told = OpenOptions::new().append(true).open(path);
-    let told = Arc::new(told.expect("the parent creates the progress file"));
+    let path = std::env::var(PROGRESS_FILE).expect("the parent sets the variable");
+    let reported = OpenOptions::new().append(true).open(path);
+    let reported = Arc::new(reported.expect("the parent creates the progress file"));
     let directory = std::env::var(DIR).expect("the parent sets the variable");
     let engine = RocksEngine::open(directory, options()).expect("open");
     // Every second seed stores the larger values in blob files.
@@ -188,21 +188,21 @@ fn a_process_that_dies() {
         begun,
         "the child must recover as many batches as the parent did"
     );
-    let (seed, plan) = (number(SEED), Plan::new(number(SEED), number(LIFE)));
+    let (seed, plan) = (number(SEED), CrashPlan::new(number(SEED), number(LIFE)));
     let write = |batch| engine.write(batch).expect("write");
     let made = model::stored(&found, Space::State, model::MADE);
     (made..begun).for_each(|again| write(model::unlogged(seed, again)));
     for (before, then) in (begun..).zip(plan.steps) {
         let count = before + 1;
-        tell(&told, "written", count);
+        report_progress(&reported, "written", count);
         write(model::batch(seed, before, model::flushed(&engine)));
         write(model::unlogged(seed, before));
         let (sender, synced) = mpsc::channel();
         if matches!(then, Then::Sync | Then::SyncAndWait) {
-            let told = Arc::clone(&told);
+            let reported = Arc::clone(&reported);
             engine.sync(Box::new(move |outcome| {
                 outcome.expect("sync");
-                tell(&told, "synced", count);
+                report_progress(&reported, "synced", count);
                 let _ = sender.send(());
             }));
         }
@@ -211,7 +211,7 @@ fn a_process_that_dies() {
             Then::Compact => engine.compact().expect("compact"),
             Then::Flush => {
                 engine.flush().expect("flush");
-                tell(&told, "flushed", count);
+                report_progress(&reported, "flushed", count);
             }
             Then::Nothing | Then::Sync => {}
         }

@@ -22,4 +22,4 @@ pub(crate) use read::OpenError;
 pub(crate) use store::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX};
 #[cfg(test)]
 pub(crate) use writer::stopped;
-pub(crate) use writer::{Op, Writer};
+pub(crate) use writer::{LogOp, LogWriterHandle};

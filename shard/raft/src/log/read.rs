@@ -24,7 +24,7 @@ pub(crate) enum OpenError {
     Engine(#[from] caucus_engine::Error),
     /// The log is corrupt or has lost data.
     #[error("{0}")]
-    InDoubt(String),
+    Quarantined(String),
 }
 
 /// Scans the whole log once, and verifies that every record is intact and follows its predecessor.
@@ -60,7 +60,7 @@ pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenE
             .last
             .map_or(Some(index), |last| last.index.checked_add(1));
         if Some(index) != expected || !record.follows(inner.last_chain) {
-            return Err(OpenError::InDoubt(format!(
+            return Err(OpenError::Quarantined(format!(
                 "the log record at {index} does not follow the previous record"
             )));
         }
@@ -79,17 +79,17 @@ pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenE
 }
 
 fn damaged<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> OpenError {
-    move |error| OpenError::InDoubt(format!("{what} cannot be read: {error}"))
+    move |error| OpenError::Quarantined(format!("{what} cannot be read: {error}"))
 }
 
 fn decode(place: &LogPlace, key: &[u8], frame: &Bytes) -> Result<(Record, Entry), OpenError> {
     let index = keys::parse_entry(place.storage, key)
-        .ok_or_else(|| OpenError::InDoubt("the log contains an invalid key".to_owned()))?;
+        .ok_or_else(|| OpenError::Quarantined("the log contains an invalid key".to_owned()))?;
     let record = decode_record(frame).map_err(damaged("a log record"))?;
     let entry =
         wire::Entry::decode(record.payload.clone()).map_err(damaged("a log record's content"))?;
     if entry.log_id.index != index {
-        return Err(OpenError::InDoubt(format!(
+        return Err(OpenError::Quarantined(format!(
             "the log record at {index} contains entry {}",
             entry.log_id.index
         )));
@@ -126,7 +126,7 @@ impl Log {
         let (from, applied) = (next(self.lock().purged), next(applied));
         match applied >= from || planted::is(planted::PURGED_BEFORE_FLUSHED) {
             true => Ok(()),
-            false => Err(OpenError::InDoubt(format!(
+            false => Err(OpenError::Quarantined(format!(
                 "its log begins at {from}, but its state includes only the entries before {applied}"
             ))),
         }

@@ -15,7 +15,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::tail::Tail;
 use super::writer::stopped;
-use super::{Mark, Marks, Needed, Op, Writer};
+use super::{Mark, Marks, Needed, LogOp, LogWriterHandle};
 use crate::stop::Stop;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
@@ -46,7 +46,7 @@ pub(crate) struct Log {
     pub(crate) place: LogPlace,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) inner: Mutex<Inner>,
-    writer: Writer,
+    writer: LogWriterHandle,
     marks: Arc<Marks>,
     /// All entries before this index are in the engine, and no entry from this index on is applied.
     written: watch::Sender<u64>,
@@ -150,7 +150,7 @@ impl Log {
     pub(crate) fn open(
         place: LogPlace,
         engine: Arc<dyn Engine>,
-        writer: Writer,
+        writer: LogWriterHandle,
         marks: Arc<Marks>,
     ) -> Result<Arc<Log>, super::read::OpenError> {
         let inner = super::read::load(&place, engine.as_ref())?;
@@ -159,7 +159,7 @@ impl Log {
             && let Some(missing) = mark.missing(inner.vote, inner.last)
             && !planted::is(planted::LOST_TAIL_ACCEPTED)
         {
-            return Err(super::read::OpenError::InDoubt(missing));
+            return Err(super::read::OpenError::Quarantined(missing));
         }
         let written = inner.last.map_or(0, |last| last.index + 1);
         let appended = inner.last.map_or(0, |last| last.index);
@@ -281,7 +281,7 @@ impl Log {
         *self.wiped.write().expect("the lock is not poisoned") = true;
         self.set_broken(&caucus_engine::Error::Closed);
         let (done, refused) = oneshot::channel();
-        let last = Op::Written {
+        let last = LogOp::Written {
             log: self.clone(),
             batch: WriteBatch::new(),
             done,
@@ -339,7 +339,7 @@ impl Log {
     }
 
     /// Encodes appended entries and adds them to the tail cache, which makes them readable.
-    fn take_in(
+    fn stage_entries(
         &self,
         entries: impl IntoIterator<Item = Entry>,
     ) -> (WriteBatch, Option<wire::LogId>, u64) {
@@ -366,7 +366,7 @@ impl Log {
     async fn write(self: &Arc<Self>, batch: WriteBatch) -> io::Result<()> {
         let (done, written) = oneshot::channel();
         let log = self.clone();
-        self.writer.push(Op::Written { log, batch, done }).await?;
+        self.writer.push(LogOp::Written { log, batch, done }).await?;
         written.await.map_err(|_| stopped())?
     }
 
@@ -500,7 +500,7 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
         let (done, durable) = oneshot::channel();
         self.0
             .writer
-            .push(Op::Vote {
+            .push(LogOp::Vote {
                 log: self.0.clone(),
                 batch,
                 vote,
@@ -517,7 +517,7 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let (batch, last, truncations) = self.0.take_in(entries);
+        let (batch, last, truncations) = self.0.stage_entries(entries);
         let Some(last) = last else {
             callback.io_completed(Ok(()));
             return Ok(());
@@ -525,7 +525,7 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
         self.0.appended.send_replace(last.index);
         self.0
             .writer
-            .push(Op::Append {
+            .push(LogOp::Append {
                 log: self.0.clone(),
                 batch,
                 last,

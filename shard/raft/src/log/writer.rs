@@ -24,7 +24,7 @@ const QUEUE_OPS_MAX: usize = 8192;
 const BATCH_OPS_MAX: usize = 1024;
 
 /// One request to the writer. Its batch contains only that request's keys.
-pub(crate) enum Op {
+pub(crate) enum LogOp {
     /// An append. The entries are already readable, and are durable when `done` runs.
     Append {
         log: Arc<Log>,
@@ -50,19 +50,19 @@ pub(crate) enum Op {
 
 /// A handle to the writer's queue. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Writer {
-    queue: mpsc::Sender<Op>,
+pub(crate) struct LogWriterHandle {
+    queue: mpsc::Sender<LogOp>,
 }
 
-impl Writer {
+impl LogWriterHandle {
     /// Starts the writer; it ends when the last clone is dropped and the queue is empty.
-    pub(crate) fn start(engine: Arc<dyn Engine>) -> (Writer, tokio::task::JoinHandle<()>) {
+    pub(crate) fn start(engine: Arc<dyn Engine>) -> (LogWriterHandle, tokio::task::JoinHandle<()>) {
         let (queue, ops) = mpsc::channel(QUEUE_OPS_MAX);
         let task = tokio::spawn(run(engine, ops));
-        (Writer { queue }, task)
+        (LogWriterHandle { queue }, task)
     }
 
-    pub(crate) async fn push(&self, op: Op) -> io::Result<()> {
+    pub(crate) async fn push(&self, op: LogOp) -> io::Result<()> {
         self.queue.send(op).await.map_err(|_| stopped())
     }
 }
@@ -71,7 +71,7 @@ pub(crate) fn stopped() -> io::Error {
     io::Error::other("the log writer has stopped")
 }
 
-async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<Op>) {
+async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<LogOp>) {
     let meters = metrics::LogWriter::new();
     let mut ops = Vec::with_capacity(BATCH_OPS_MAX);
     while queue.recv_many(&mut ops, BATCH_OPS_MAX).await > 0 {
@@ -117,7 +117,7 @@ async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<Op>) {
         meters.synced(started.elapsed());
         planted::at(planted::LOG_SYNCED);
         match result {
-            Ok(()) => waiting.into_iter().for_each(Op::succeed),
+            Ok(()) => waiting.into_iter().for_each(LogOp::succeed),
             Err(error) => {
                 tracing::error!(%error, "failed to sync the Raft log");
                 waiting.into_iter().for_each(|op| op.fail(&error));
@@ -127,7 +127,7 @@ async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<Op>) {
 }
 
 /// Fails the operations of logs that have lost a write.
-fn refuse_broken(ops: &mut Vec<Op>) {
+fn refuse_broken(ops: &mut Vec<LogOp>) {
     if ops.iter().all(|op| op.log().broken().is_none()) {
         return;
     }
@@ -140,20 +140,20 @@ fn refuse_broken(ops: &mut Vec<Op>) {
 }
 
 /// Completes the operations that need no sync, and returns the others.
-fn written(ops: impl Iterator<Item = Op>) -> Vec<Op> {
+fn written(ops: impl Iterator<Item = LogOp>) -> Vec<LogOp> {
     let mut waiting = Vec::new();
     for op in ops {
         match op {
-            Op::Append { ref log, last, .. } => {
+            LogOp::Append { ref log, last, .. } => {
                 log.set_written(last.index);
                 match planted::is(planted::APPEND_NOT_SYNCED) {
                     true => op.answer_unsynced(),
                     false => waiting.push(op),
                 }
             }
-            Op::Vote { .. } if planted::is(planted::VOTE_NOT_SYNCED) => op.answer_unsynced(),
-            Op::Vote { .. } => waiting.push(op),
-            Op::Written { done, .. } => {
+            LogOp::Vote { .. } if planted::is(planted::VOTE_NOT_SYNCED) => op.answer_unsynced(),
+            LogOp::Vote { .. } => waiting.push(op),
+            LogOp::Written { done, .. } => {
                 // The caller's group may have stopped.
                 let _ = done.send(Ok(()));
             }
@@ -162,16 +162,16 @@ fn written(ops: impl Iterator<Item = Op>) -> Vec<Op> {
     waiting
 }
 
-impl Op {
+impl LogOp {
     fn log(&self) -> &Arc<Log> {
         match self {
-            Op::Append { log, .. } | Op::Vote { log, .. } | Op::Written { log, .. } => log,
+            LogOp::Append { log, .. } | LogOp::Vote { log, .. } | LogOp::Written { log, .. } => log,
         }
     }
 
     fn take_batch(&mut self) -> WriteBatch {
         match self {
-            Op::Append { batch, .. } | Op::Vote { batch, .. } | Op::Written { batch, .. } => {
+            LogOp::Append { batch, .. } | LogOp::Vote { batch, .. } | LogOp::Written { batch, .. } => {
                 std::mem::take(batch)
             }
         }
@@ -179,7 +179,7 @@ impl Op {
 
     fn succeed(self) {
         match self {
-            Op::Append {
+            LogOp::Append {
                 log,
                 last,
                 truncations,
@@ -189,13 +189,13 @@ impl Op {
                 log.set_durable(last, truncations);
                 done.io_completed(Ok(()));
             }
-            Op::Vote {
+            LogOp::Vote {
                 log, vote, done, ..
             } => {
                 log.set_durable_vote(vote);
                 let _ = done.send(Ok(()));
             }
-            Op::Written { done, .. } => {
+            LogOp::Written { done, .. } => {
                 let _ = done.send(Ok(()));
             }
         }
@@ -204,8 +204,8 @@ impl Op {
     /// Completes the operation as if it were durable, without updating the synced mark. Used by planted bugs.
     fn answer_unsynced(self) {
         match self {
-            Op::Append { done, .. } => done.io_completed(Ok(())),
-            Op::Vote { done, .. } | Op::Written { done, .. } => _ = done.send(Ok(())),
+            LogOp::Append { done, .. } => done.io_completed(Ok(())),
+            LogOp::Vote { done, .. } | LogOp::Written { done, .. } => _ = done.send(Ok(())),
         }
     }
 
@@ -213,8 +213,8 @@ impl Op {
         self.log().stop.note_storage(error);
         let error = io::Error::other(error.clone());
         match self {
-            Op::Append { done, .. } => done.io_completed(Err(error)),
-            Op::Vote { done, .. } | Op::Written { done, .. } => {
+            LogOp::Append { done, .. } => done.io_completed(Err(error)),
+            LogOp::Vote { done, .. } | LogOp::Written { done, .. } => {
                 let _ = done.send(Err(error));
             }
         }

@@ -16,10 +16,10 @@ use crate::types::TypeConfig;
 
 /// The responses that this replica received from followers as leader.
 #[derive(Debug, Default)]
-pub(crate) struct Acked(Mutex<HashMap<u64, Follower>>);
+pub(crate) struct Acked(Mutex<HashMap<u64, FollowerAcks>>);
 
 #[derive(Debug, Default)]
-struct Follower {
+struct FollowerAcks {
     /// The leader's term, and the last index acknowledged in that term.
     confirmed: Option<(u64, u64)>,
     /// The arrival of the last usable response. openraft notes the time of the request, which a slow disk makes look old.

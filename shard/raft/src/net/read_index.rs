@@ -42,7 +42,7 @@ pub(crate) struct LeaderChecks {
 
 /// The checks to one node.
 struct NodeChecks {
-    state: Mutex<Gathering>,
+    state: Mutex<CheckQueue>,
     round_trip: Histogram,
 }
 
@@ -57,12 +57,12 @@ impl NodeChecks {
 
 /// The queued checks. Each group has one check at a time, so the number of replicas bounds the queue.
 #[derive(Default)]
-struct Gathering {
+struct CheckQueue {
     asking: bool,
-    waiting: Vec<Question>,
+    waiting: Vec<QueuedCheck>,
 }
 
-struct Question {
+struct QueuedCheck {
     check: LeaderCheck,
     tally: Arc<Tally>,
 }
@@ -89,7 +89,7 @@ impl LeaderChecks {
             checks.clone()
         };
         let mut state = checks.state.lock().expect("the mutex is not poisoned");
-        state.waiting.push(Question { check, tally });
+        state.waiting.push(QueuedCheck { check, tally });
         if !state.asking {
             state.asking = true;
             tokio::spawn(self.clone().serve(node, checks.clone()));
@@ -155,10 +155,10 @@ pub(crate) enum VoterAnswer {
 
 /// Counts the responses of one confirmation round.
 pub(crate) struct Tally {
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<OpenTally>>,
 }
 
-struct Open {
+struct OpenTally {
     /// One set of voters, or two during joint consensus. A majority of each is required.
     configs: Vec<BTreeSet<u64>>,
     supported: BTreeSet<u64>,
@@ -176,7 +176,7 @@ impl Tally {
     ) -> (Arc<Tally>, oneshot::Receiver<Result<(), ConfirmError>>) {
         let (done, result) = oneshot::channel();
         let voters: BTreeSet<u64> = configs.iter().flatten().copied().collect();
-        let open = Open {
+        let open = OpenTally {
             configs,
             supported: BTreeSet::new(),
             // A leader that is being removed may not be a voter.
@@ -229,7 +229,7 @@ mod tests {
 
     type Result = std::result::Result<(), ConfirmError>;
     /// The voter sets, their responses, and the expected result.
-    type Case<'a> = (&'a [&'a [u64]], &'a [(u64, VoterAnswer)], Option<Result>);
+    type TallyCase<'a> = (&'a [&'a [u64]], &'a [(u64, VoterAnswer)], Option<Result>);
 
     /// Tallies `answers` in a group with these voters and leader 1, and returns the result, if decided.
     fn tallied(configs: &[&[u64]], answers: &[(u64, VoterAnswer)]) -> Option<Result> {
@@ -247,7 +247,7 @@ mod tests {
     fn majority_of_each_voter_set_is_required() {
         use VoterAnswer::{Outvoted, Silent, Supported};
         let outvoted = Err(ConfirmError::NotLeader { leader: None });
-        let cases: &[Case] = &[
+        let cases: &[TallyCase] = &[
             (&[&[1]], &[], Some(Ok(()))),
             (&[&[1, 2]], &[], None),
             (&[&[1, 2, 3]], &[], None),

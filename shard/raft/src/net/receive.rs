@@ -17,11 +17,11 @@ use openraft::raft::{
 use prost::Message;
 use tokio::sync::mpsc;
 
-use super::send::APPENDS_UNDER_WAY_MAX;
+use super::send::APPENDS_IN_FLIGHT_MAX;
 use super::snapshot_in::Staging;
-use crate::doubt::Doubts;
+use crate::quarantine::Quarantine;
 use crate::log::Log;
-use crate::pulse::Heard;
+use crate::pulse::LeaderContact;
 use crate::state::Places;
 use crate::types::{Raft, TypeConfig};
 use crate::wire;
@@ -30,16 +30,16 @@ use crate::wire;
 pub(crate) struct ReplicaReceiver {
     pub(super) raft: Raft,
     log: Arc<Log>,
-    pub(super) heard: Arc<Heard>,
-    doubts: Arc<Doubts>,
+    pub(super) heard: Arc<LeaderContact>,
+    quarantined: Arc<Quarantine>,
     /// The leader lease, described in [`crate::campaign`].
     pub(super) lease: Duration,
-    appends: Mutex<HashMap<u64, Stream>>,
+    appends: Mutex<HashMap<u64, AppendStream>>,
     snapshots: Mutex<HashMap<u64, mpsc::Sender<(Frame, wire::SnapshotChunk)>>>,
 }
 
 /// An append stream of one link.
-struct Stream {
+struct AppendStream {
     id: u64,
     requests: mpsc::Sender<(Frame, AppendEntriesRequest<TypeConfig>)>,
 }
@@ -48,15 +48,15 @@ impl ReplicaReceiver {
     pub(crate) fn new(
         raft: Raft,
         log: Arc<Log>,
-        heard: Arc<Heard>,
-        doubts: Arc<Doubts>,
+        heard: Arc<LeaderContact>,
+        quarantined: Arc<Quarantine>,
         lease: Duration,
     ) -> ReplicaReceiver {
         ReplicaReceiver {
             raft,
             log,
             heard,
-            doubts,
+            quarantined,
             lease,
             appends: Mutex::new(HashMap::new()),
             snapshots: Mutex::new(HashMap::new()),
@@ -64,7 +64,7 @@ impl ReplicaReceiver {
     }
 
     /// Records contact with the leader if an append or heartbeat comes from the leader that this replica supports.
-    fn hear(&self, vote: &wire::Vote) {
+    fn record_leader_contact(&self, vote: &wire::Vote) {
         if vote.committed && self.log.supports_leader(vote.term, vote.replica) {
             self.heard.now();
         }
@@ -74,7 +74,7 @@ impl ReplicaReceiver {
     /// [`crate::doubt`].
     async fn has_lost(&self, missing: wire::LogId) {
         let (group, replica) = (self.log.place.group, self.log.place.replica);
-        if !self.doubts.note(group, replica, Some(missing)) {
+        if !self.quarantined.note(group, replica, Some(missing)) {
             return;
         }
         let index = missing.index;
@@ -133,7 +133,7 @@ impl Inbox {
             reply(link, &frame, &wire::AppendResponse::default());
             return Ok(());
         };
-        replica.hear(&request.vote);
+        replica.record_leader_contact(&request.vote);
         let stream = request.stream;
         let request = (frame, append_request(request));
         let mut appends = replica.appends.lock().expect("the mutex is not poisoned");
@@ -141,11 +141,11 @@ impl Inbox {
             // After a failed append, the stream's task has exited and the rest of the stream is dropped.
             Some(open) if open.id == stream => open.requests.try_send(request).err(),
             _ => {
-                let (requests, queue) = mpsc::channel(4 * APPENDS_UNDER_WAY_MAX);
+                let (requests, queue) = mpsc::channel(4 * APPENDS_IN_FLIGHT_MAX);
                 let first = requests.try_send(request).err();
                 appends.insert(
                     link.id(),
-                    Stream {
+                    AppendStream {
                         id: stream,
                         requests,
                     },
@@ -168,7 +168,7 @@ impl Inbox {
             reply(link, &frame, &wire::AppendResponse::default());
             return Ok(());
         };
-        replica.hear(&request.vote);
+        replica.record_leader_contact(&request.vote);
         let link = link.clone();
         tokio::spawn(async move {
             let rpc = append_request(request);
@@ -265,7 +265,7 @@ impl Inbox {
         };
         let mut snapshots = replica.snapshots.lock().expect("the mutex is not poisoned");
         if chunk.sequence == 0 {
-            let (chunks, queue) = mpsc::channel(APPENDS_UNDER_WAY_MAX);
+            let (chunks, queue) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
             snapshots.insert(link.id(), chunks);
             match Staging::new(self.engine.clone(), &self.places) {
                 Ok(staging) => {

@@ -29,7 +29,7 @@ use crate::types::{Member, TypeConfig, Vote};
 use crate::wire;
 
 /// The maximum number of in-flight appends per stream.
-pub(super) const APPENDS_UNDER_WAY_MAX: usize = 64;
+pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// The timeout of an append, which also ends its stream. It is longer than openraft's own limit of one heartbeat
 /// interval, because a follower may be busy with its disk and may first have to persist a new leader's vote. A broken
 /// link is detected separately.
@@ -127,7 +127,7 @@ impl Dialer {
         answer.map_err(rpc_error)
     }
 
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
         rpc: VoteRequest<TypeConfig>,
         pre_vote: bool,
@@ -217,19 +217,19 @@ fn append_result(
 }
 
 /// The requests of one openraft append stream, delayed by up to [`COMMIT_DELAY`].
-struct Unhurried<S> {
+struct DelayedAppends<S> {
     input: S,
     appended: watch::Receiver<u64>,
     /// The last entry of the last request, if it had entries.
     sent: Option<u64>,
 }
 
-impl<S> Unhurried<S>
+impl<S> DelayedAppends<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     fn new(input: S, appended: watch::Receiver<u64>) -> Self {
-        Unhurried {
+        DelayedAppends {
             input,
             appended,
             sent: None,
@@ -280,7 +280,7 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             };
             // Each request is queued when it is taken from `input`, so requests arrive in order. Only the responses are
             // awaited concurrently.
-            let requests = Unhurried::new(input, self.factory.appended.subscribe()).into_stream();
+            let requests = DelayedAppends::new(input, self.factory.appended.subscribe()).into_stream();
             let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
             let answers = requests.map(move |rpc| {
                 let last = rpc.entries.last().map(|entry| entry.log_id);
@@ -308,7 +308,7 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                     }
                 }
             });
-            Ok(answers.buffered(APPENDS_UNDER_WAY_MAX).boxed())
+            Ok(answers.buffered(APPENDS_IN_FLIGHT_MAX).boxed())
         })
     }
 }
@@ -319,7 +319,7 @@ impl NetVote<TypeConfig> for Dialer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_for_vote(rpc, false, option.hard_ttl()).await
+        self.request_vote(rpc, false, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -327,7 +327,7 @@ impl NetVote<TypeConfig> for Dialer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_for_vote(rpc, true, option.hard_ttl()).await
+        self.request_vote(rpc, true, option.hard_ttl()).await
     }
 }
 

@@ -14,7 +14,7 @@ use openraft::storage::Snapshot;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::snapshot_out::add_to_hash;
-use super::snapshot_pace::Progress;
+use super::snapshot_pace::SnapshotProgress;
 use crate::metrics;
 use crate::run_blocking::run_blocking;
 use crate::state::{Places, Staged, StateSnapshot};
@@ -37,7 +37,7 @@ pub(super) struct Staging {
     sequence: u64,
     pairs: u64,
     hash: Xxh3,
-    progress: Progress,
+    progress: SnapshotProgress,
     /// The bytes received so far, and at the last check of the backlog.
     bytes: u64,
     checked_bytes: u64,
@@ -54,7 +54,7 @@ impl Staging {
             sequence: 0,
             pairs: 0,
             hash: Xxh3::new(),
-            progress: Progress::new("received"),
+            progress: SnapshotProgress::new("received"),
             bytes: 0,
             checked_bytes: 0,
         })

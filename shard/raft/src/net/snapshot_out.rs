@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::send::{Dialer, rpc_error};
-use super::snapshot_pace::Progress;
+use super::snapshot_pace::SnapshotProgress;
 use crate::log::Sending;
 use crate::metrics;
 use crate::run_blocking::run_blocking;
@@ -31,7 +31,7 @@ const WINDOW_CHUNKS_MAX: usize = 16;
 /// The time allowed for the receiver to write a chunk or install the snapshot.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Failure = StreamingError<TypeConfig>;
+type SnapshotSendError = StreamingError<TypeConfig>;
 
 impl NetSnapshot<TypeConfig> for Dialer {
     type SnapshotData = StateSnapshot;
@@ -42,7 +42,7 @@ impl NetSnapshot<TypeConfig> for Dialer {
         snapshot: OpenraftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, Failure> {
+    ) -> Result<SnapshotResponse<TypeConfig>, SnapshotSendError> {
         let StateSnapshot::View(source) = snapshot.snapshot else {
             return Err(StreamingError::Network(NetworkError::from_string(
                 "a staged snapshot cannot be sent",
@@ -64,7 +64,7 @@ async fn send(
     vote: Vote,
     source: SnapshotSource,
     sending: &Sending,
-) -> Result<SnapshotResponse<TypeConfig>, Failure> {
+) -> Result<SnapshotResponse<TypeConfig>, SnapshotSendError> {
     let begun = Instant::now();
     dialer.check_space().map_err(StreamingError::Unreachable)?;
     let peer = dialer.peer().map_err(StreamingError::Unreachable)?;
@@ -81,11 +81,11 @@ async fn send_chunks(
     source: SnapshotSource,
     sending: &Sending,
     lane: &Lane,
-) -> Result<SnapshotResponse<TypeConfig>, Failure> {
+) -> Result<SnapshotResponse<TypeConfig>, SnapshotSendError> {
     let chunk_bytes = dialer.factory.snapshot_chunk_bytes;
     let window = (WINDOW_BYTES / chunk_bytes.max(1)).clamp(WINDOW_CHUNKS_MIN, WINDOW_CHUNKS_MAX);
     let rate = dialer.factory.snapshot_rate.clone();
-    let mut progress = Progress::new("sent");
+    let mut progress = SnapshotProgress::new("sent");
     let reader = ChunkReader::new(dialer.to, vote.into(), source, chunk_bytes);
     let chunks = stream::try_unfold((reader, rate), |(mut reader, rate)| async move {
         // The scan reads the disk, so it runs on a blocking thread.
@@ -99,7 +99,7 @@ async fn send_chunks(
         if let Some(chunk) = &chunk {
             rate.admit(chunk.encoded_len()).await;
         }
-        Ok::<_, Failure>(chunk.map(|chunk| (chunk, (reader, rate))))
+        Ok::<_, SnapshotSendError>(chunk.map(|chunk| (chunk, (reader, rate))))
     });
     let answers = chunks
         .map(|chunk| {
@@ -131,7 +131,7 @@ async fn send_chunks(
     Ok(SnapshotResponse::new(vote.into()))
 }
 
-fn failure(error: CallError) -> Failure {
+fn failure(error: CallError) -> SnapshotSendError {
     match rpc_error(error) {
         RPCError::Unreachable(error) => StreamingError::Unreachable(error),
         RPCError::Network(error) => StreamingError::Network(error),
@@ -140,7 +140,7 @@ fn failure(error: CallError) -> Failure {
     }
 }
 
-fn other<E: std::error::Error + 'static>(error: &E) -> Failure {
+fn other<E: std::error::Error + 'static>(error: &E) -> SnapshotSendError {
     StreamingError::Network(NetworkError::new(error))
 }
 

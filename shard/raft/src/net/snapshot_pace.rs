@@ -49,7 +49,7 @@ impl RateLimit {
 }
 
 /// The progress of one transfer, as a metric and in the log.
-pub(super) struct Progress {
+pub(super) struct SnapshotProgress {
     /// `sent` or `received`.
     direction: &'static str,
     counter: Counter,
@@ -58,10 +58,10 @@ pub(super) struct Progress {
     reported: Instant,
 }
 
-impl Progress {
-    pub(super) fn new(direction: &'static str) -> Progress {
+impl SnapshotProgress {
+    pub(super) fn new(direction: &'static str) -> SnapshotProgress {
         let now = Instant::now();
-        Progress {
+        SnapshotProgress {
             direction,
             counter: crate::metrics::snapshot_bytes(direction),
             bytes: 0,

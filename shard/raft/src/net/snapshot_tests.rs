@@ -14,17 +14,17 @@ use super::snapshot_out::ChunkReader;
 use crate::state::{Places, SnapshotSource, Staged};
 use crate::wire;
 
-type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
+type StatePairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The sender's storage id.
 const STORAGE: keys::StorageId = 3;
 
-fn pairs() -> impl Strategy<Value = Pairs> {
+fn pairs() -> impl Strategy<Value = StatePairs> {
     let bytes = |most| prop::collection::vec(any::<u8>(), 0..most);
     prop::collection::btree_map(bytes(6), bytes(40), 0..40)
 }
 
-fn chunks(pairs: &Pairs, chunk_bytes: usize) -> Vec<wire::SnapshotChunk> {
+fn chunks(pairs: &StatePairs, chunk_bytes: usize) -> Vec<wire::SnapshotChunk> {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::new();
     for (key, value) in pairs {
@@ -57,12 +57,12 @@ fn chunks(pairs: &Pairs, chunk_bytes: usize) -> Vec<wire::SnapshotChunk> {
 }
 
 /// All pairs under all storage ids.
-fn stored(engine: &MemoryEngine) -> Pairs {
+fn stored(engine: &MemoryEngine) -> StatePairs {
     let start = keys::prefix_range(1).start;
     let end = keys::prefix_range(keys::STORAGE_ID_MAX).start;
     let scan = engine.scan(Space::State, &start, &end, Direction::Forward);
     let mut scan = scan.unwrap();
-    let mut pairs = Pairs::new();
+    let mut pairs = StatePairs::new();
     while let Some((key, value)) = scan.next().unwrap() {
         pairs.insert(key[4..].to_vec(), value.to_vec());
     }
@@ -70,7 +70,7 @@ fn stored(engine: &MemoryEngine) -> Pairs {
 }
 
 /// Receives the frames in order. Returns the completed snapshot, if any, and the data left afterwards.
-fn receive(frames: &[Vec<u8>]) -> (Option<Pairs>, Pairs) {
+fn receive(frames: &[Vec<u8>]) -> (Option<StatePairs>, StatePairs) {
     let engine = MemoryEngine::new();
     let shared: Arc<dyn Engine> = Arc::new(engine.clone());
     let places = Places::open(shared.clone()).unwrap();
@@ -108,7 +108,7 @@ fn stage_all(
 }
 
 /// 100 records of kind VALUE, of 4 KiB each.
-fn large_values() -> Pairs {
+fn large_values() -> StatePairs {
     let pair = |number: u8| (vec![keys::state_kind::VALUE, number], vec![number; 4096]);
     (0..100).map(pair).collect()
 }
@@ -124,7 +124,7 @@ fn a_complete_snapshot_is_durable_and_a_failed_flush_refuses_it() {
     };
     engine.fail_next_flush(caucus_engine::Error::Closed);
     assert!(receive().is_err());
-    assert_eq!(stored(&engine), Pairs::new());
+    assert_eq!(stored(&engine), StatePairs::new());
     receive().unwrap().unwrap().keep();
     assert_eq!(stored(&engine.crash()), large_values());
 }
@@ -155,7 +155,7 @@ proptest! {
         let frames: Vec<_> = chunks(&pairs, chunk_bytes).iter().map(Message::encode_to_vec).collect();
         let (taken, left) = receive(&frames);
         prop_assert_eq!(taken, Some(pairs));
-        prop_assert_eq!(left, Pairs::new(), "an uninstalled snapshot is removed");
+        prop_assert_eq!(left, StatePairs::new(), "an uninstalled snapshot is removed");
     }
 
     /// Corrupt, lost, duplicated or reordered chunks never cause a panic or a different state.
@@ -184,6 +184,6 @@ proptest! {
         if let Some(taken) = taken {
             prop_assert_eq!(taken, pairs);
         }
-        prop_assert_eq!(left, Pairs::new(), "a rejected transfer leaves no data");
+        prop_assert_eq!(left, StatePairs::new(), "a rejected transfer leaves no data");
     }
 }

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::gather::Gathered;
-use super::places::Place;
+use super::places::ReplicaStorage;
 use super::{Places, Position, Staged, StateMachine, StateView, applied};
 use crate::log::Log;
 use crate::metrics;
@@ -226,7 +226,7 @@ impl Adapter {
         let storage = staged.keep();
         let (group, replica) = (self.log.place.group, self.log.place.replica);
         let old = self.view.storage();
-        let place = Place {
+        let place = ReplicaStorage {
             log: self.log.place.storage,
             state: storage,
         };

@@ -16,12 +16,12 @@ use tokio::sync::watch;
 
 /// The first corruption error found, if any.
 #[derive(Clone, Default)]
-pub(crate) struct Damage(Arc<watch::Sender<Option<Error>>>);
+pub(crate) struct CorruptionMonitor(Arc<watch::Sender<Option<Error>>>);
 
-impl Damage {
+impl CorruptionMonitor {
     /// Wraps an engine so that its reads report corruption.
     pub(crate) fn watch(&self, engine: Arc<dyn Engine>) -> Arc<dyn Engine> {
-        Arc::new(Watched {
+        Arc::new(Monitored {
             inner: engine,
             damage: self.clone(),
         })
@@ -35,7 +35,7 @@ impl Damage {
         found.expect("the sender is alive and an error is set")
     }
 
-    fn look<T>(&self, read: Result<T, Error>) -> Result<T, Error> {
+    fn observe<T>(&self, read: Result<T, Error>) -> Result<T, Error> {
         if let Err(error) = &read
             && error.is_corruption()
         {
@@ -50,22 +50,22 @@ impl Damage {
 }
 
 /// An engine or snapshot whose reads report corruption.
-struct Watched<T: ?Sized> {
+struct Monitored<T: ?Sized> {
     inner: Arc<T>,
-    damage: Damage,
+    damage: CorruptionMonitor,
 }
 
-impl<T: Reader + ?Sized> Reader for Watched<T> {
+impl<T: Reader + ?Sized> Reader for Monitored<T> {
     fn may_block(&self) -> bool {
         self.inner.may_block()
     }
 
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.damage.look(self.inner.get(space, key))
+        self.damage.observe(self.inner.get(space, key))
     }
 
     fn multi_get(&self, space: Space, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
-        self.damage.look(self.inner.multi_get(space, keys))
+        self.damage.observe(self.inner.multi_get(space, keys))
     }
 
     fn scan<'a>(
@@ -76,15 +76,15 @@ impl<T: Reader + ?Sized> Reader for Watched<T> {
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>, Error> {
         let scan = self.inner.scan(space, start, end, direction);
-        let scan = self.damage.look(scan)?;
+        let scan = self.damage.observe(scan)?;
         let damage = &self.damage;
-        Ok(Box::new(WatchedScan { scan, damage }))
+        Ok(Box::new(MonitoredScan { scan, damage }))
     }
 }
 
-impl Snapshot for Watched<dyn Snapshot> {}
+impl Snapshot for Monitored<dyn Snapshot> {}
 
-impl Engine for Watched<dyn Engine> {
+impl Engine for Monitored<dyn Engine> {
     fn write(&self, batch: WriteBatch) -> Result<(), Error> {
         self.inner.write(batch)
     }
@@ -98,11 +98,11 @@ impl Engine for Watched<dyn Engine> {
     }
 
     fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.damage.look(self.inner.flushed(key))
+        self.damage.observe(self.inner.flushed(key))
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(Watched {
+        Arc::new(Monitored {
             inner: self.inner.snapshot(),
             damage: self.damage.clone(),
         })
@@ -129,14 +129,14 @@ impl Engine for Watched<dyn Engine> {
     }
 }
 
-struct WatchedScan<'a> {
+struct MonitoredScan<'a> {
     scan: Box<dyn Scan + Send + 'a>,
-    damage: &'a Damage,
+    damage: &'a CorruptionMonitor,
 }
 
-impl Scan for WatchedScan<'_> {
+impl Scan for MonitoredScan<'_> {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Error> {
-        self.damage.look(self.scan.next())
+        self.damage.observe(self.scan.next())
     }
 
     fn seek(&mut self, key: &[u8]) {
@@ -144,6 +144,6 @@ impl Scan for WatchedScan<'_> {
     }
 
     fn visit(&mut self, visitor: &mut Visitor<'_>) -> Result<(), Error> {
-        self.damage.look(self.scan.visit(visitor))
+        self.damage.observe(self.scan.visit(visitor))
     }
 }

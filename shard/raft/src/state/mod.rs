@@ -11,7 +11,7 @@ mod txn;
 mod view;
 
 pub(crate) use adapter::{Adapter, OpenraftSnapshot, SnapshotSource, StateSnapshot};
-pub(crate) use damage::Damage;
+pub(crate) use damage::CorruptionMonitor;
 pub(crate) use gather::{write_in_time, write_now};
 pub use machine::{Position, StateMachine};
 pub(crate) use places::Places;

@@ -15,7 +15,7 @@ const NEXT_STORAGE: u8 = 1;
 
 /// The storage ids of one replica's log and state.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Place {
+pub(crate) struct ReplicaStorage {
     #[prost(uint32, tag = "1")]
     pub(crate) log: keys::StorageId,
     #[prost(uint32, tag = "2")]
@@ -30,7 +30,7 @@ pub(crate) struct Places {
 
 struct Inner {
     next: keys::StorageId,
-    places: BTreeMap<(u32, u64), Place>,
+    places: BTreeMap<(u32, u64), ReplicaStorage>,
 }
 
 impl Places {
@@ -49,7 +49,7 @@ impl Places {
         )?;
         while let Some((key, value)) = scan.next()? {
             let (group, replica) = keys::parse_pointer(&key).ok_or_else(corrupt)?;
-            let place = Place::decode(value).map_err(|_| corrupt())?;
+            let place = ReplicaStorage::decode(value).map_err(|_| corrupt())?;
             places.insert((group as u32, replica), place);
         }
         drop(scan);
@@ -94,11 +94,11 @@ impl Places {
     }
 
     /// Returns the storage ids of a replica, allocating them if it has none.
-    pub(crate) fn of(&self, group: u32, replica: u64) -> Result<Place, Error> {
+    pub(crate) fn of(&self, group: u32, replica: u64) -> Result<ReplicaStorage, Error> {
         if let Some(place) = self.lock().places.get(&(group, replica)) {
             return Ok(*place);
         }
-        let place = Place {
+        let place = ReplicaStorage {
             log: self.allocate()?,
             state: self.allocate()?,
         };
@@ -126,7 +126,7 @@ impl Places {
     }
 
     /// Adds the write of a replica's pointer record to `batch`.
-    pub(crate) fn point(&self, group: u32, replica: u64, place: Place, batch: &mut WriteBatch) {
+    pub(crate) fn point(&self, group: u32, replica: u64, place: ReplicaStorage, batch: &mut WriteBatch) {
         batch.put(
             Space::State,
             keys::pointer(u64::from(group), replica),
@@ -135,7 +135,7 @@ impl Places {
     }
 
     /// Updates the in-memory pointer after the batch of [`Places::point`] is written.
-    pub(crate) fn moved(&self, group: u32, replica: u64, place: Place) {
+    pub(crate) fn moved(&self, group: u32, replica: u64, place: ReplicaStorage) {
         self.lock().places.insert((group, replica), place);
     }
 

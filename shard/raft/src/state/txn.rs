@@ -14,16 +14,16 @@ use super::StateView;
 pub struct Txn {
     view: StateView,
     storage: keys::StorageId,
-    changes: Changes,
+    changes: BufferedChanges,
     bytes: usize,
     freed_bytes: u64,
 }
 
 /// The changes in key order, which scans need and which makes the engine write faster.
-type Changes = BTreeMap<Key, Change>;
+type BufferedChanges = BTreeMap<Key, BufferedChange>;
 
 #[derive(Default)]
-struct Change {
+struct BufferedChange {
     /// The new value, or `None` for a delete.
     value: Option<Bytes>,
     /// Whether the key is absent from the engine.
@@ -61,7 +61,7 @@ impl Txn {
         Txn {
             view,
             storage,
-            changes: Changes::new(),
+            changes: BufferedChanges::new(),
             bytes: 0,
             freed_bytes: 0,
         }
@@ -103,7 +103,7 @@ impl Txn {
 
     fn set(&mut self, key: Bytes, value: Bytes, is_new: bool) {
         self.bytes += key.len() + value.len();
-        let first = Change {
+        let first = BufferedChange {
             value: None,
             is_new,
         };
@@ -184,7 +184,7 @@ struct Overlaid<'a> {
     stored: Box<dyn Scan + Send + 'a>,
     stored_next: Option<(Bytes, Bytes)>,
     stored_known: bool,
-    changes: &'a Changes,
+    changes: &'a BufferedChanges,
     start: Bytes,
     end: Option<Bytes>,
     direction: Direction,

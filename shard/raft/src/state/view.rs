@@ -12,11 +12,11 @@ use tokio::sync::Notify;
 #[derive(Clone)]
 pub struct StateView {
     engine: Arc<dyn Engine>,
-    shared: Arc<Shared>,
+    shared: Arc<StateViewShared>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct StateViewShared {
     /// The storage id, which changes when a snapshot is installed.
     storage: AtomicU32,
     /// The term of the last entry whose changes are in the engine.
@@ -33,9 +33,9 @@ impl StateView {
     /// Creates a view of the state under `storage`. A host creates the views of its replicas; this is for callers that
     /// drive a state machine without a log.
     pub fn new(engine: Arc<dyn Engine>, storage: keys::StorageId) -> StateView {
-        let shared = Shared {
+        let shared = StateViewShared {
             storage: AtomicU32::new(storage),
-            ..Shared::default()
+            ..StateViewShared::default()
         };
         StateView {
             engine,

@@ -7,8 +7,8 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, Reader, Space, keys};
 use prost::Message;
 
-use super::support::{Rig, until};
-use super::support_cluster::{Cluster, GROUP, commands, replica};
+use super::support::{LogFixture, until};
+use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
 use crate::log::{Log, LogPlace, MILESTONE_BYTES_MAX};
 use crate::wire;
 
@@ -17,7 +17,7 @@ const META_APPLIED: u8 = 1;
 
 /// Returns the applied position and the last log position of a replica after a crash.
 fn positions(engine: &MemoryEngine, replica: u64) -> (Option<wire::LogId>, Option<wire::LogId>) {
-    let rig = Rig::memory(engine);
+    let rig = LogFixture::memory(engine);
     let place = rig.places.of(GROUP, replica).unwrap();
     let at = LogPlace {
         group: GROUP,
@@ -42,7 +42,7 @@ fn positions(engine: &MemoryEngine, replica: u64) -> (Option<wire::LogId>, Optio
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_leaves_no_state_ahead_of_its_log() {
-    let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (mut cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
     let slow = leader % 3 + 1;

@@ -6,7 +6,7 @@ use caucus_engine::{Space, WriteBatch, keys};
 use proptest::prelude::*;
 use prost::Message;
 
-use super::support::{Rig, entry};
+use super::support::{LogFixture, entry};
 use crate::types;
 use crate::wire::{self, Applied, LogId, Membership, Voters};
 
@@ -103,7 +103,7 @@ proptest! {
         // The writer's task needs a runtime, although it does no work here.
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let _inside = runtime.enter();
-        let rig = Rig::memory(&MemoryEngine::new());
+        let rig = LogFixture::memory(&MemoryEngine::new());
         let storage = rig.storage(1);
         let payload = damaged(entries()[which].clone(), &payload);
         let (record, _) = encode_record(CHAIN_START, &[&payload]);
@@ -124,7 +124,7 @@ proptest! {
 /// A log that is purged up to the maximum index but still has an entry is quarantined.
 #[tokio::test]
 async fn entry_after_the_maximum_index_is_rejected() {
-    let rig = Rig::memory(&MemoryEngine::new());
+    let rig = LogFixture::memory(&MemoryEngine::new());
     let storage = rig.storage(1);
     let (record, _) = encode_record(CHAIN_START, &[&entries()[2]]);
     let mut batch = WriteBatch::new();
@@ -132,5 +132,5 @@ async fn entry_after_the_maximum_index_is_rejected() {
     let last = [[10, 11, 16].as_slice(), &[0xff; 9], &[1]].concat();
     batch.put(Space::Log, keys::log_meta(storage, 2), last);
     rig.engine.write(batch).unwrap();
-    assert!(rig.doubt(1).contains("does not follow"));
+    assert!(rig.quarantine_reason(1).contains("does not follow"));
 }

@@ -7,11 +7,11 @@ use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
 
 use super::support::{rocks, within};
-use super::support_cluster::{Cluster, GROUP, commands, replica};
+use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
 use crate::{ConfirmError, ProposeError};
 
 async fn works(engines: Vec<Arc<dyn Engine>>) {
-    let mut cluster = Cluster::new();
+    let mut cluster = RaftTestCluster::new();
     for (node, engine) in (1..).zip(engines) {
         cluster.start(node, engine).await.unwrap();
     }
@@ -68,7 +68,7 @@ async fn group_works_on_rocksdb() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_in_other_terms_or_on_followers_are_rejected() {
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     let group = &cluster.nodes[&leader].group;
     let term = group.leadership().term;
     for wrong in [term - 1, term + 1] {
@@ -94,7 +94,7 @@ async fn proposals_in_other_terms_or_on_followers_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn confirmations_are_shared() {
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     let group = &cluster.nodes[&leader].group;
     let all = futures::future::join_all((0..200).map(|_| group.confirm()));
     for confirmed in within("all confirmations", all).await {
@@ -105,7 +105,7 @@ async fn confirmations_are_shared() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfer_moves_the_leadership() {
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
     let next = leader % 3 + 1;
@@ -122,7 +122,7 @@ async fn transfer_moves_the_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_replica_is_removed() {
-    let (mut cluster, leader) = Cluster::three().await;
+    let (mut cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
     let away = leader % 3 + 1;

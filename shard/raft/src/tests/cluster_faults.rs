@@ -6,13 +6,13 @@ use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Reader as _, Space, WriteBatch, keys};
 
 use super::support::{Tape, until, within};
-use super::support_cluster::{Cluster, GROUP, commands, replica};
+use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
 use crate::state::Places;
 use crate::{ConfirmError, HostError, ProposeError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_is_elected_when_the_leader_stops() {
-    let (mut cluster, leader) = Cluster::three().await;
+    let (mut cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 50, 10)).await;
     cluster.agree(50).await;
     let old = cluster.nodes[&leader].group.clone();
@@ -39,7 +39,7 @@ async fn new_leader_is_elected_when_the_leader_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_confirmed_or_committed_without_a_quorum() {
-    let (mut cluster, leader) = Cluster::three().await;
+    let (mut cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 1, 10)).await;
     let state = cluster.agree(1).await;
     let mut engines = Vec::new();
@@ -76,7 +76,7 @@ async fn nothing_is_confirmed_or_committed_without_a_quorum() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_a_failed_disk_is_replaced() {
-    let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (mut cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
     let engine = &engines[leader as usize - 1];
@@ -112,7 +112,7 @@ async fn leader_with_a_failed_disk_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_replica_stays_stopped_and_keeps_its_data() {
-    let (mut cluster, leader) = Cluster::three().await;
+    let (mut cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
     let away = leader % 3 + 1;
@@ -126,7 +126,7 @@ async fn corrupt_replica_stays_stopped_and_keeps_its_data() {
     batch.put(Space::Log, key.clone(), record.clone());
     engine.write(batch).unwrap();
     match cluster.start(away, engine.clone()).await {
-        Err(HostError::InDoubt { group, .. }) => assert_eq!(group, GROUP),
+        Err(HostError::Quarantined { group, .. }) => assert_eq!(group, GROUP),
         Err(other) => panic!("{other}"),
         Ok(()) => panic!("the corruption was not detected"),
     }
@@ -140,7 +140,7 @@ async fn corrupt_replica_stays_stopped_and_keeps_its_data() {
 /// The corruption may be in history, which clients read but apply never does. Other replicas have it intact.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_detects_state_corruption_is_replaced() {
-    let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (mut cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     let view = cluster.nodes[&leader].group.view().clone();
     let key = keys::meta(view.storage(), u8::MAX);
@@ -177,7 +177,7 @@ async fn leader_that_detects_state_corruption_is_replaced() {
 /// The replica's disk is slow, so it has many pending writes when it is wiped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_replica_performs_no_further_writes() {
-    let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (mut cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
     let away = leader % 3 + 1;

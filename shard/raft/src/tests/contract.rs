@@ -11,7 +11,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftSnapshotBuilder, StorageError};
 
-use super::support::{Rig, Tape, rocks};
+use super::support::{LogFixture, Tape, rocks};
 use crate::log::{Log, LogHandle};
 use crate::state::{
     Adapter, OpenraftSnapshot, Places, SnapshotSource, Staged, StateSnapshot, StateView,
@@ -19,13 +19,13 @@ use crate::state::{
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// Gives each test case a new group in the same engine.
-struct Groups {
-    rig: Rig,
+struct SuiteGroups {
+    rig: LogFixture,
     next: AtomicU32,
 }
 
 /// A store builder. Two builders share one engine.
-struct Builder(Arc<Groups>);
+struct Builder(Arc<SuiteGroups>);
 
 impl StoreBuilder<TypeConfig, LogHandle, Ungated> for Builder {
     async fn build(&self) -> Result<((), LogHandle, Ungated), StorageError<TypeConfig>> {
@@ -130,8 +130,8 @@ impl RaftStateMachine<TypeConfig> for Ungated {
 }
 
 async fn two_at_a_time(engine: Arc<dyn Engine>) {
-    let groups = Arc::new(Groups {
-        rig: Rig::new(engine, None),
+    let groups = Arc::new(SuiteGroups {
+        rig: LogFixture::new(engine, None),
         next: AtomicU32::new(1),
     });
     let (one, other) = tokio::join!(
@@ -156,8 +156,8 @@ async fn storage_suite_passes_on_rocksdb() {
 
 #[tokio::test]
 async fn an_empty_state_has_no_snapshot() {
-    let groups = Arc::new(Groups {
-        rig: Rig::new(Arc::new(MemoryEngine::new()), None),
+    let groups = Arc::new(SuiteGroups {
+        rig: LogFixture::new(Arc::new(MemoryEngine::new()), None),
         next: AtomicU32::new(1),
     });
     let ((), _log, mut state) = Builder(groups).build().await.unwrap();

@@ -11,13 +11,13 @@ use caucus_engine::memory::MemoryEngine;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use proptest::prelude::*;
 
-use super::support::{Rig, append, contents, entry, settle, vote};
+use super::support::{LogFixture, append, contents, entry, settle, vote};
 use crate::log::{LogHandle, Marks};
 use crate::wire::{self, LogId};
 
 /// An operation on the log, or a scheduling step.
 #[derive(Debug, Clone)]
-enum Step {
+enum LogStep {
     Append(u8),
     Vote,
     /// A new leader overwrites the last entries: vote, truncate, append.
@@ -29,26 +29,26 @@ enum Step {
     Yield,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LogStep> {
     prop_oneof![
-        6 => (1..4u8).prop_map(Step::Append),
-        1 => Just(Step::Vote),
-        3 => (0..6u8).prop_map(Step::Overwrite),
-        1 => (-2..6i8).prop_map(Step::Purge),
-        3 => Just(Step::Mark),
-        3 => Just(Step::Yield),
+        6 => (1..4u8).prop_map(LogStep::Append),
+        1 => Just(LogStep::Vote),
+        3 => (0..6u8).prop_map(LogStep::Overwrite),
+        1 => (-2..6i8).prop_map(LogStep::Purge),
+        3 => Just(LogStep::Mark),
+        3 => Just(LogStep::Yield),
     ]
 }
 
 /// The expected state of a log.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Model {
+struct ExpectedLog {
     term: u64,
     purged: Option<LogId>,
     entries: BTreeMap<u64, (u64, Bytes)>,
 }
 
-impl Model {
+impl ExpectedLog {
     fn last(&self) -> Option<LogId> {
         let last = self.entries.last_key_value();
         last.map(|(index, (term, _))| LogId {
@@ -64,16 +64,16 @@ impl Model {
 }
 
 /// Runs the steps and records every requested state of the log.
-struct Driver {
+struct LogDriver {
     log: LogHandle,
     marks: Arc<Marks>,
-    model: Model,
-    states: Arc<Mutex<Vec<Model>>>,
+    model: ExpectedLog,
+    states: Arc<Mutex<Vec<ExpectedLog>>>,
     /// The index of the last state that was acknowledged as durable.
     durable: Arc<AtomicUsize>,
 }
 
-impl Driver {
+impl LogDriver {
     fn note(&self) -> usize {
         let mut states = self.states.lock().unwrap();
         states.push(self.model.clone());
@@ -144,28 +144,28 @@ impl Driver {
         self.log.purge(upto.into()).await.unwrap();
     }
 
-    async fn run(mut self, steps: Vec<Step>) {
+    async fn run(mut self, steps: Vec<LogStep>) {
         for step in steps {
             match step {
-                Step::Append(count) => self.append(count).await,
-                Step::Vote => self.vote().await,
-                Step::Overwrite(back) => self.overwrite(back).await,
-                Step::Purge(back) => self.purge(back).await,
-                Step::Mark => {
+                LogStep::Append(count) => self.append(count).await,
+                LogStep::Vote => self.vote().await,
+                LogStep::Overwrite(back) => self.overwrite(back).await,
+                LogStep::Purge(back) => self.purge(back).await,
+                LogStep::Mark => {
                     self.log.0.mark();
                     self.marks.write().unwrap();
                 }
-                Step::Yield => settle().await,
+                LogStep::Yield => settle().await,
             }
         }
     }
 }
 
-async fn found(log: &mut LogHandle) -> Model {
+async fn found(log: &mut LogHandle) -> ExpectedLog {
     let vote = log.read_vote().await.unwrap().map(wire::Vote::from);
     let state = log.get_log_state().await.unwrap();
     let entries = contents(log).await;
-    Model {
+    ExpectedLog {
         term: vote.map_or(0, |vote| vote.term),
         purged: state.last_purged_log_id.map(Into::into),
         entries: entries
@@ -176,16 +176,16 @@ async fn found(log: &mut LogHandle) -> Model {
 }
 
 /// Runs the steps until the device has completed `syncs` syncs, and then simulates a power loss.
-async fn cut(steps: Vec<Step>, syncs: usize, marks: &Path) {
+async fn cut(steps: Vec<LogStep>, syncs: usize, marks: &Path) {
     let engine = MemoryEngine::new();
-    let rig = Rig::new(Arc::new(engine.clone()), Some(marks.to_owned()));
-    let states = Arc::new(Mutex::new(vec![Model::default()]));
+    let rig = LogFixture::new(Arc::new(engine.clone()), Some(marks.to_owned()));
+    let states = Arc::new(Mutex::new(vec![ExpectedLog::default()]));
     let durable = Arc::new(AtomicUsize::new(0));
     engine.hold_syncs();
-    let driver = Driver {
+    let driver = LogDriver {
         log: rig.log(1),
         marks: rig.marks.clone(),
-        model: Model::default(),
+        model: ExpectedLog::default(),
         states: states.clone(),
         durable: durable.clone(),
     };
@@ -213,7 +213,7 @@ async fn cut(steps: Vec<Step>, syncs: usize, marks: &Path) {
     let states = states.lock().unwrap().clone();
     for keep in 0..=unsynced {
         let engine = engine.crash_with(keep);
-        let rig = Rig::new(Arc::new(engine), Some(marks.to_owned()));
+        let rig = LogFixture::new(Arc::new(engine), Some(marks.to_owned()));
         let log = rig.try_log(1).unwrap_or_else(|error| {
             panic!("keeping {keep} of {unsynced}: failed to open the log: {error}")
         });

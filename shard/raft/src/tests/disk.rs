@@ -7,7 +7,7 @@ use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
 
 use super::support::until;
-use super::support_cluster::{Cluster, GROUP, commands, replica};
+use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
 use super::support_disk::BadDisk;
 use crate::log::Marks;
 use crate::{HostError, Options};
@@ -15,7 +15,7 @@ use crate::{HostError, Options};
 /// The lost entries are newer than the mark. Under the same leader, the follower stops and stays stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_that_lost_its_log_tail_stops() {
-    let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (mut cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
     let term = cluster.nodes[&leader].group.leadership().term;
@@ -44,7 +44,7 @@ async fn follower_that_lost_its_log_tail_stops() {
     .await;
     cluster.stop(away).await;
     match cluster.start(away, engine).await {
-        Err(HostError::InDoubt { group, .. }) => assert_eq!(group, GROUP),
+        Err(HostError::Quarantined { group, .. }) => assert_eq!(group, GROUP),
         Err(other) => panic!("{other}"),
         Ok(()) => panic!("the quarantined replica restarted"),
     }
@@ -60,7 +60,7 @@ const SYNC: Duration = Duration::from_millis(800);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_stays_available_with_two_slow_disks_of_three() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RaftTestCluster::new();
     cluster.options = Options::default();
     let mut disks: Vec<Arc<dyn Engine>> = vec![Arc::new(MemoryEngine::new())];
     disks.extend((0..2).map(|_| BadDisk::slow(&MemoryEngine::new(), SYNC) as Arc<dyn Engine>));

@@ -7,13 +7,13 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 
 use super::support::{META_TAPED, until, within};
-use super::support_cluster::{Cluster, GROUP, commands, replica};
+use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
 use crate::HostError;
 use crate::log::Marks;
 use crate::state::applied;
 
 /// The number of commands in a node's engine.
-fn stored(cluster: &Cluster, node: u32) -> u64 {
+fn stored(cluster: &RaftTestCluster, node: u32) -> u64 {
     let node = &cluster.nodes[&node];
     let key = keys::meta(node.group.view().storage(), META_TAPED);
     let stored = node.engine.get(Space::State, &key).unwrap();
@@ -23,7 +23,7 @@ fn stored(cluster: &Cluster, node: u32) -> u64 {
 }
 
 /// Simulates a power loss on all nodes and leaves them stopped.
-async fn lose_power(cluster: &mut Cluster, engines: &[MemoryEngine]) -> Vec<MemoryEngine> {
+async fn lose_power(cluster: &mut RaftTestCluster, engines: &[MemoryEngine]) -> Vec<MemoryEngine> {
     let left = engines.iter().map(MemoryEngine::crash).collect();
     for node in 1..=3 {
         cluster.stop(node).await;
@@ -34,7 +34,7 @@ async fn lose_power(cluster: &mut Cluster, engines: &[MemoryEngine]) -> Vec<Memo
 /// The logs are purged repeatedly, including long after the last flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_retains_entries_that_the_state_has_not_flushed() {
-    let (mut cluster, mut leader, mut engines) = Cluster::three_with_engines().await;
+    let (mut cluster, mut leader, mut engines) = RaftTestCluster::three_with_engines().await;
     let mut count = 0;
     for life in 1..=3 {
         for _ in 0..8 {
@@ -75,7 +75,7 @@ async fn log_retains_entries_that_the_state_has_not_flushed() {
 /// Followers buffer state writes, but a confirmed leader has written them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_has_all_acknowledged_writes_in_its_engine() {
-    let (cluster, mut leader) = Cluster::three().await;
+    let (cluster, mut leader) = RaftTestCluster::three().await;
     for round in 1..=6 {
         cluster.propose(leader, commands("a", 10, 10)).await;
         assert_eq!(stored(&cluster, leader), 10 * round);
@@ -100,7 +100,7 @@ async fn new_leader_has_all_acknowledged_writes_in_its_engine() {
 async fn isolated_replica_reapplies_committed_entries_after_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     let marks = |node: u32| directory.path().join(node.to_string());
-    let mut cluster = Cluster::new();
+    let mut cluster = RaftTestCluster::new();
     let engines: Vec<_> = (1..=3).map(|_| MemoryEngine::new()).collect();
     for (node, engine) in (1..).zip(&engines) {
         cluster.marks = Some(marks(node));
@@ -127,7 +127,7 @@ async fn isolated_replica_reapplies_committed_entries_after_a_crash() {
 /// A full disk has no space for a flush, and needs the space that the log uses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_is_purged_up_to_the_last_flush_when_flushes_fail() {
-    let (cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 50, 10_000)).await;
     cluster.agree(50).await;
     let engine = &engines[leader as usize - 1];
@@ -149,7 +149,7 @@ async fn log_is_purged_up_to_the_last_flush_when_flushes_fail() {
 /// Purged entries cannot be reapplied to a state that has lost them, and must not be skipped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_that_ends_before_its_log_begins_is_rejected() {
-    let (mut cluster, leader, _) = Cluster::three_with_engines().await;
+    let (mut cluster, leader, _) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 50, 10_000)).await;
     cluster.agree(50).await;
     let behind = leader % 3 + 1;
@@ -167,6 +167,6 @@ async fn state_that_ends_before_its_log_begins_is_rejected() {
     batch.delete_range(Space::State, keys::prefix_range(storage));
     engine.write(batch).unwrap();
     let refused = cluster.start(behind, engine).await;
-    assert!(matches!(refused, Err(HostError::InDoubt { .. })));
+    assert!(matches!(refused, Err(HostError::Quarantined { .. })));
     cluster.end().await;
 }

@@ -10,29 +10,29 @@ use futures::stream;
 use openraft::storage::RaftStateMachine;
 use tokio::sync::watch;
 
-use super::support::{Rig, Tape, Taped, entry};
+use super::support::{LogFixture, Tape, Taped, entry};
 use crate::state::{Adapter, StateView};
 
 /// A follower's state machine, with no proposer waiting for replies.
-struct Follower {
+struct BufferingFollower {
     adapter: Adapter,
     engine: MemoryEngine,
     view: StateView,
     taped: watch::Receiver<Taped>,
-    _rig: Rig,
+    _rig: LogFixture,
 }
 
-impl Follower {
-    fn new() -> Follower {
+impl BufferingFollower {
+    fn new() -> BufferingFollower {
         let engine = MemoryEngine::new();
-        let rig = Rig::memory(&engine);
+        let rig = LogFixture::memory(&engine);
         let log = rig.log(1).0;
         log.pretend_written();
         let place = rig.places.of(1, 1).unwrap();
         let view = StateView::new(Arc::new(engine.clone()), place.state);
         let (tape, taped) = Tape::new();
         let places = rig.places.clone();
-        Follower {
+        BufferingFollower {
             adapter: Adapter::open(Box::new(tape), view.clone(), log, places).unwrap(),
             engine,
             view,
@@ -51,7 +51,7 @@ impl Follower {
 
 #[tokio::test]
 async fn awaited_entries_are_not_buffered() {
-    let mut follower = Follower::new();
+    let mut follower = BufferingFollower::new();
     assert_eq!(follower.apply(1..=3).await.unwrap(), 0);
     follower.view.hurry(5);
     assert_eq!(follower.apply(4..=4).await.unwrap(), 4);
@@ -63,7 +63,7 @@ async fn awaited_entries_are_not_buffered() {
 /// than its data.
 #[tokio::test]
 async fn failed_state_write_prevents_snapshots_and_applies() {
-    let mut follower = Follower::new();
+    let mut follower = BufferingFollower::new();
     follower.apply(1..=3).await.unwrap();
     follower.engine.fail_next_write(Error::Closed);
     for _ in 0..2 {

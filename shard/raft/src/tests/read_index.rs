@@ -3,8 +3,8 @@
 use caucus_engine::memory::MemoryEngine;
 use openraft::storage::RaftLogStorage;
 
-use super::support::{Rig, settle, within};
-use super::support_cluster::{Cluster, commands, replica};
+use super::support::{LogFixture, settle, within};
+use super::support_cluster::{RaftTestCluster, commands, replica};
 use crate::log::LogHandle;
 use crate::types::Vote;
 use crate::wire;
@@ -23,7 +23,7 @@ fn vote_for(term: u64, replica: u64) -> Vote {
 #[tokio::test]
 async fn a_vote_counts_before_it_is_durable() {
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let mut log = rig.log(1);
     assert!(log.0.supports_leader(1, 1), "nothing was promised yet");
     log.save_vote(&vote_for(4, 1)).await.unwrap();
@@ -42,14 +42,14 @@ async fn a_vote_counts_before_it_is_durable() {
     engine.release_syncs();
     within("the vote", saved).await.unwrap();
     assert_eq!(supported(&log), [false, false, true, true]);
-    let rig = Rig::memory(&engine.crash());
+    let rig = LogFixture::memory(&engine.crash());
     assert_eq!(supported(&rig.log(1)), [false, false, true, true]);
 }
 
 /// The followers have persisted votes for other candidates, but the leader does not know yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outvoted_leader_cannot_confirm() {
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
     let group = &cluster.nodes[&leader].group;
@@ -75,7 +75,7 @@ async fn outvoted_leader_cannot_confirm() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_backing_replaces_a_round_until_either_replica_votes_again() {
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
     let group = &cluster.nodes[&leader].group;

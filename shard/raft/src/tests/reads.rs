@@ -3,7 +3,7 @@
 use caucus_engine::memory::MemoryEngine;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-use super::support::{Rig, append, contents, described, entry, settle, within};
+use super::support::{LogFixture, append, contents, described, entry, settle, within};
 use crate::log::LogHandle;
 use crate::wire::LogId;
 
@@ -11,7 +11,7 @@ fn indexes(entries: &[crate::types::Entry]) -> Vec<u64> {
     entries.iter().map(|entry| described(entry).1).collect()
 }
 
-async fn filled(rig: &Rig, entries: u64, bytes: usize) -> LogHandle {
+async fn filled(rig: &LogFixture, entries: u64, bytes: usize) -> LogHandle {
     let mut log = rig.log(1);
     for index in 0..entries {
         let done = append(&mut log, vec![entry(1, index, &vec![index as u8; bytes])]).await;
@@ -22,7 +22,7 @@ async fn filled(rig: &Rig, entries: u64, bytes: usize) -> LogHandle {
 
 #[tokio::test]
 async fn evicted_entries_are_read_from_the_engine() {
-    let mut rig = Rig::memory(&MemoryEngine::new());
+    let mut rig = LogFixture::memory(&MemoryEngine::new());
     for tail_bytes_max in [0, 500, 1 << 20] {
         rig.tail_bytes_max = tail_bytes_max;
         let mut log = filled(&rig, 50, 100).await;
@@ -49,7 +49,7 @@ async fn evicted_entries_are_read_from_the_engine() {
 
 #[tokio::test]
 async fn a_limited_read_is_never_empty() {
-    let mut rig = Rig::memory(&MemoryEngine::new());
+    let mut rig = LogFixture::memory(&MemoryEngine::new());
     rig.tail_bytes_max = 0;
     // One entry exceeds the read limit.
     let mut log = filled(&rig, 3, 2 << 20).await;
@@ -62,7 +62,7 @@ async fn a_limited_read_is_never_empty() {
 #[tokio::test]
 async fn unwritten_entries_are_read_from_the_cache() {
     let engine = MemoryEngine::new();
-    let mut rig = Rig::memory(&engine);
+    let mut rig = LogFixture::memory(&engine);
     rig.tail_bytes_max = 0;
     let mut log = filled(&rig, 5, 10).await;
     engine.hold_syncs();
@@ -80,7 +80,7 @@ async fn unwritten_entries_are_read_from_the_cache() {
 #[tokio::test]
 async fn queued_entry_does_not_count_as_written() {
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let (mut log, mut other) = (rig.log(1), rig.log(2));
     engine.hold_syncs();
     let _busy = append(&mut other, vec![entry(1, 0, b"z")]).await;
@@ -98,7 +98,7 @@ async fn queued_entry_does_not_count_as_written() {
 
 #[tokio::test]
 async fn purge_retains_about_the_requested_bytes() {
-    let rig = Rig::memory(&MemoryEngine::new());
+    let rig = LogFixture::memory(&MemoryEngine::new());
     let mut log = filled(&rig, 400, 4096).await;
     let (length, cut) = log.0.purgeable(512 << 10);
     assert!((1_500_000..1_800_000).contains(&length), "{length}");
@@ -122,14 +122,14 @@ async fn purge_retains_about_the_requested_bytes() {
 #[tokio::test]
 async fn purge_beyond_the_end_restarts_the_log() {
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let mut log = filled(&rig, 5, 10).await;
     let upto = LogId { term: 3, index: 80 };
     log.purge(upto.into()).await.unwrap();
     within("written", log.0.wait_written(80)).await.unwrap();
     let done = append(&mut log, vec![entry(3, 81, b"next")]).await;
     within("the next append", done).await.unwrap();
-    let rig = Rig::memory(&engine.crash());
+    let rig = LogFixture::memory(&engine.crash());
     let mut log = rig.log(1);
     assert_eq!(contents(&mut log).await, [(3, 81, "next".into())]);
     let state = log.get_log_state().await.unwrap();

@@ -6,10 +6,10 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, Space, keys};
 
 use super::support::{rocks, until};
-use super::support_cluster::{Cluster, GROUP, commands, replica};
+use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
 
 /// Purges a node's log down to a few entries.
-async fn trim(cluster: &Cluster, node: u32) {
+async fn trim(cluster: &RaftTestCluster, node: u32) {
     let group = &cluster.nodes[&node].group;
     let (before, cut) = group.log.purgeable(100 << 10);
     assert!(before > 300 << 10 && cut.is_some());
@@ -38,7 +38,7 @@ fn storage_ids(engine: &Arc<dyn Engine>, upto: keys::StorageId) -> Vec<keys::Sto
 #[tokio::test]
 async fn fast_growing_log_is_still_purged() {
     const ROUNDS: usize = 20;
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     for round in 1..=ROUNDS {
         cluster.propose(leader, commands("a", 200, 1000)).await;
         cluster.agree(200 * round as u64).await;
@@ -58,7 +58,7 @@ async fn fast_growing_log_is_still_purged() {
 /// snapshots repeatedly.
 #[tokio::test]
 async fn entries_after_a_snapshot_in_transfer_are_retained() {
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     let group = &cluster.nodes[&leader].group;
     let sending = group.log.needed.behind(10);
     for round in 1..=5 {
@@ -88,7 +88,7 @@ async fn entries_after_a_snapshot_in_transfer_are_retained() {
 }
 
 async fn a_new_replica(engines: [Arc<dyn Engine>; 3]) {
-    let mut cluster = Cluster::new();
+    let mut cluster = RaftTestCluster::new();
     // Use small chunks, so that the snapshot needs hundreds of them.
     cluster.options.snapshot_chunk_bytes = 4 << 10;
     let [one, two, three] = engines;
@@ -145,7 +145,7 @@ async fn new_replica_receives_a_snapshot_on_rocksdb() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_replica_receives_a_snapshot() {
-    let (mut cluster, leader) = Cluster::three().await;
+    let (mut cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 50, 10)).await;
     cluster.agree(50).await;
     let away = leader % 3 + 1;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_engine::{Error, SpaceState};
 
 use super::support::{Tape, until, within};
-use super::support_cluster::{Cluster, GROUP, commands, replica};
+use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
 
 fn others(node: u32) -> [u32; 2] {
     [node % 3 + 1, (node + 1) % 3 + 1]
@@ -14,7 +14,7 @@ fn others(node: u32) -> [u32; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_short_of_space_transfers_its_leadership_while_a_quorum_has_room() {
-    let (cluster, low, engines) = Cluster::three_with_engines().await;
+    let (cluster, low, engines) = RaftTestCluster::three_with_engines().await;
     let set = |node: u32, space| engines[node as usize - 1].set_space(space);
     cluster.propose(low, commands("a", 5, 10)).await;
     set(low, SpaceState::Low);
@@ -25,7 +25,7 @@ async fn a_leader_short_of_space_transfers_its_leadership_while_a_quorum_has_roo
     let group = &cluster.nodes[&next].group;
     until("the report", || group.space().short_nodes == [low]).await;
     assert_eq!(group.space().quorum, SpaceState::Ok);
-    let last = group.heirs().pop().expect("there are two transfer targets");
+    let last = group.transfer_targets().pop().expect("there are two transfer targets");
     assert_eq!((last.node, last.space), (low, SpaceState::Low));
 
     // Without a quorum with room, the leader reports both nodes.
@@ -46,7 +46,7 @@ async fn a_leader_short_of_space_transfers_its_leadership_while_a_quorum_has_roo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replication_to_a_full_disk_pauses_unless_the_quorum_needs_it() {
-    let (cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     let set = |node: u32, space| engines[node as usize - 1].set_space(space);
     let [full, third] = others(leader);
     let group = &cluster.nodes[&leader].group;
@@ -72,7 +72,7 @@ async fn replication_to_a_full_disk_pauses_unless_the_quorum_needs_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_stopped_by_a_full_disk_restarts_when_there_is_room() {
-    let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
+    let (mut cluster, leader, engines) = RaftTestCluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
     let engine = &engines[leader as usize - 1];

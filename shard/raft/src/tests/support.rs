@@ -15,13 +15,13 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::Reply;
-use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Marks, OpenError, Writer};
+use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Marks, OpenError, LogWriterHandle};
 use crate::state::{Places, Position, StateMachine, StateView, Txn};
 use crate::types::{Entry, EntryPayload, Payload, TypeConfig, Vote};
 use crate::wire::LogId;
 
 /// A timeout longer than any test step takes on a busy machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 // openraft's suite requires this.
 impl fmt::Debug for Reply {
@@ -32,7 +32,7 @@ impl fmt::Debug for Reply {
 
 /// Awaits a future, and panics on timeout.
 pub(super) async fn within<F: Future>(what: &str, future: F) -> F::Output {
-    match tokio::time::timeout(PATIENCE, future).await {
+    match tokio::time::timeout(TEST_TIMEOUT, future).await {
         Ok(output) => output,
         Err(_) => panic!("timed out waiting for: {what}"),
     }
@@ -81,18 +81,18 @@ pub(super) fn rocks(path: &Path) -> Arc<dyn Engine> {
 }
 
 /// A fixture with logs in one engine, as in a host.
-pub(super) struct Rig {
+pub(super) struct LogFixture {
     pub(super) engine: Arc<dyn Engine>,
-    pub(super) writer: Writer,
+    pub(super) writer: LogWriterHandle,
     pub(super) marks: Arc<Marks>,
     pub(super) places: Arc<Places>,
     pub(super) tail_bytes_max: usize,
 }
 
-impl Rig {
-    pub(super) fn new(engine: Arc<dyn Engine>, marks: Option<PathBuf>) -> Rig {
-        Rig {
-            writer: Writer::start(engine.clone()).0,
+impl LogFixture {
+    pub(super) fn new(engine: Arc<dyn Engine>, marks: Option<PathBuf>) -> LogFixture {
+        LogFixture {
+            writer: LogWriterHandle::start(engine.clone()).0,
             marks: Arc::new(Marks::open(marks).unwrap()),
             places: Arc::new(Places::open(engine.clone()).unwrap()),
             engine,
@@ -100,8 +100,8 @@ impl Rig {
         }
     }
 
-    pub(super) fn memory(engine: &MemoryEngine) -> Rig {
-        Rig::new(Arc::new(engine.clone()), None)
+    pub(super) fn memory(engine: &MemoryEngine) -> LogFixture {
+        LogFixture::new(Arc::new(engine.clone()), None)
     }
 
     pub(super) fn try_log(&self, group: u32) -> Result<Arc<Log>, OpenError> {
@@ -127,9 +127,9 @@ impl Rig {
     }
 
     /// Returns the reason why a log is quarantined at open.
-    pub(super) fn doubt(&self, group: u32) -> String {
+    pub(super) fn quarantine_reason(&self, group: u32) -> String {
         match self.try_log(group) {
-            Err(OpenError::InDoubt(reason)) => reason,
+            Err(OpenError::Quarantined(reason)) => reason,
             Err(OpenError::Engine(error)) => {
                 panic!("expected a quarantine but got an engine error: {error}")
             }

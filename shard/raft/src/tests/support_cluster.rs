@@ -29,7 +29,7 @@ impl Directory for Addrs {
     }
 }
 
-pub(super) struct Node {
+pub(super) struct RaftTestNode {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) host: Arc<Host>,
     pub(super) group: Group,
@@ -39,9 +39,9 @@ pub(super) struct Node {
     serving: JoinHandle<()>,
 }
 
-pub(super) struct Cluster {
+pub(super) struct RaftTestCluster {
     addrs: Arc<Addrs>,
-    pub(super) nodes: BTreeMap<u32, Node>,
+    pub(super) nodes: BTreeMap<u32, RaftTestNode>,
     pub(super) options: Options,
     /// The synced mark file for nodes started from now on, if any.
     pub(super) marks: Option<PathBuf>,
@@ -61,9 +61,9 @@ fn options() -> Options {
     }
 }
 
-impl Cluster {
-    pub(super) fn new() -> Cluster {
-        Cluster {
+impl RaftTestCluster {
+    pub(super) fn new() -> RaftTestCluster {
+        RaftTestCluster {
             addrs: Arc::default(),
             nodes: BTreeMap::new(),
             options: options(),
@@ -72,14 +72,14 @@ impl Cluster {
     }
 
     /// Starts three in-memory nodes and waits for a leader.
-    pub(super) async fn three() -> (Cluster, u32) {
-        let (cluster, leader, _) = Cluster::three_with_engines().await;
+    pub(super) async fn three() -> (RaftTestCluster, u32) {
+        let (cluster, leader, _) = RaftTestCluster::three_with_engines().await;
         (cluster, leader)
     }
 
     /// Like `three`, and also returns the engines in node order for fault injection.
-    pub(super) async fn three_with_engines() -> (Cluster, u32, Vec<MemoryEngine>) {
-        let mut cluster = Cluster::new();
+    pub(super) async fn three_with_engines() -> (RaftTestCluster, u32, Vec<MemoryEngine>) {
+        let mut cluster = RaftTestCluster::new();
         let engines: Vec<_> = (1..=3).map(|_| MemoryEngine::new()).collect();
         for (node, engine) in (1..).zip(&engines) {
             cluster.start(node, Arc::new(engine.clone())).await.unwrap();
@@ -122,7 +122,7 @@ impl Cluster {
         };
         let serving = serve(listener, options, host.inbox(), shutdown.clone());
         self.addrs.0.lock().unwrap().insert(node, addr);
-        let started = Node {
+        let started = RaftTestNode {
             engine,
             host,
             group,

@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::support::{PATIENCE, within};
-use super::support_cluster::{Cluster, commands, replica};
+use super::support::{TEST_TIMEOUT, within};
+use super::support_cluster::{RaftTestCluster, commands, replica};
 use crate::{Group, ProposeError, TransferError};
 
 /// Proposes commands in the current term until the replica is no longer the leader, and returns the number committed.
-async fn propose_on(group: &Group, is_over: &AtomicBool) -> u64 {
+async fn propose_on(group: &Group, is_done: &AtomicBool) -> u64 {
     let term = group.leadership().term;
     let mut done = 0;
-    while !is_over.load(Ordering::Relaxed) {
+    while !is_done.load(Ordering::Relaxed) {
         let answer = group
             .propose(term, Bytes::from_static(b"on"))
             .await
@@ -31,13 +31,13 @@ async fn propose_on(group: &Group, is_over: &AtomicBool) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_loses_no_command() {
-    let (cluster, leader) = Cluster::three().await;
+    let (cluster, leader) = RaftTestCluster::three().await;
     let old = &cluster.nodes[&leader];
-    let is_over = AtomicBool::new(false);
-    let proposing = futures::future::join_all((0..8).map(|_| propose_on(&old.group, &is_over)));
+    let is_done = AtomicBool::new(false);
+    let proposing = futures::future::join_all((0..8).map(|_| propose_on(&old.group, &is_done)));
     let giving_up = async {
-        let kept = old.host.give_up_leads(Instant::now() + PATIENCE).await;
-        is_over.store(true, Ordering::Relaxed);
+        let kept = old.host.transfer_all_leaderships(Instant::now() + TEST_TIMEOUT).await;
+        is_done.store(true, Ordering::Relaxed);
         kept
     };
     let (done, kept) = within("another leader", async {
@@ -51,22 +51,22 @@ async fn leadership_transfer_loses_no_command() {
     assert_eq!(cluster.propose(next, commands("b", 1, 1)).await, [done + 1]);
     cluster.agree(done + 1).await;
     // The replica no longer campaigns, but can still be a transfer target.
-    assert!(old.group.stands_aside());
+    assert!(old.group.is_campaigning_disabled());
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfer_to_a_lagging_voter_is_rejected() {
-    let (mut cluster, leader) = Cluster::three().await;
+    let (mut cluster, leader) = RaftTestCluster::three().await;
     let away = leader % 3 + 1;
     cluster.stop(away).await;
     cluster.propose(leader, commands("a", 2000, 1)).await;
     let group = &cluster.nodes[&leader].group;
     let term = group.leadership().term;
-    let heirs: Vec<u64> = group.heirs().iter().map(|heir| heir.replica).collect();
+    let transfer_targets: Vec<u64> = group.transfer_targets().iter().map(|transfer_target| transfer_target.replica).collect();
     let there = (1..=3).find(|node| ![leader, away].contains(node)).unwrap();
     assert_eq!(
-        heirs,
+        transfer_targets,
         [replica(there), replica(away)],
         "the caught-up voter comes first"
     );

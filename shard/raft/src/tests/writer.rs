@@ -4,12 +4,12 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, Error};
 use openraft::storage::RaftLogStorage;
 
-use super::support::{Rig, append, contents, entry, settle, vote, within};
+use super::support::{LogFixture, append, contents, entry, settle, vote, within};
 
 #[tokio::test]
 async fn callback_runs_only_after_its_entry_and_all_earlier_ones_are_durable() {
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let mut log = rig.log(1);
     engine.hold_syncs();
     let mut first = append(&mut log, vec![entry(1, 0, b"a")]).await;
@@ -34,14 +34,14 @@ async fn callback_runs_only_after_its_entry_and_all_earlier_ones_are_durable() {
     engine.complete_syncs();
     within("the other callbacks", second).await.unwrap();
     within("the other callbacks", third).await.unwrap();
-    let rig = Rig::memory(&engine.crash());
+    let rig = LogFixture::memory(&engine.crash());
     assert_eq!(contents(&mut rig.log(1)).await.len(), 3);
 }
 
 #[tokio::test]
 async fn vote_is_ordered_after_earlier_appends() {
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let mut log = rig.log(1);
     engine.hold_syncs();
     let mut appended = append(&mut log, vec![entry(1, 0, b"a")]).await;
@@ -62,7 +62,7 @@ async fn vote_is_ordered_after_earlier_appends() {
 async fn groups_share_syncs() {
     const GROUPS: u32 = 50;
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let mut logs: Vec<_> = (1..=GROUPS).map(|group| rig.log(group)).collect();
     engine.hold_syncs();
     let mut waiting = Vec::new();
@@ -80,7 +80,7 @@ async fn groups_share_syncs() {
     let syncs = engine.stats().sync_requests;
     assert_eq!(appends, 200);
     assert_eq!(syncs, 2, "one for the first append, one for all others");
-    let rig = Rig::memory(&engine.crash());
+    let rig = LogFixture::memory(&engine.crash());
     for group in 1..=GROUPS {
         assert_eq!(contents(&mut rig.log(group)).await.len(), 4);
     }
@@ -89,7 +89,7 @@ async fn groups_share_syncs() {
 #[tokio::test]
 async fn failed_write_leaves_no_gap() {
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let (mut log, mut other) = (rig.log(1), rig.log(2));
     let done = append(&mut log, vec![entry(1, 0, b"a")]).await;
     within("the first append", done).await.unwrap();
@@ -106,7 +106,7 @@ async fn failed_write_leaves_no_gap() {
     assert!(log.save_vote(&vote(3)).await.is_err());
     assert!(log.truncate_after(None).await.is_err());
     within("another group", elsewhere).await.unwrap();
-    let rig = Rig::memory(&engine.crash());
+    let rig = LogFixture::memory(&engine.crash());
     let found = contents(&mut rig.log(1)).await;
     assert_eq!(found, [(1, 0, "a".into())]);
     assert_eq!(contents(&mut rig.log(2)).await.len(), 1);
@@ -115,7 +115,7 @@ async fn failed_write_leaves_no_gap() {
 #[tokio::test]
 async fn failed_sync_is_reported_to_all_waiters() {
     let engine = MemoryEngine::new();
-    let rig = Rig::memory(&engine);
+    let rig = LogFixture::memory(&engine);
     let (mut log, mut other) = (rig.log(1), rig.log(2));
     engine.fail_next_sync(Error::Io {
         context: "simulated".to_owned(),

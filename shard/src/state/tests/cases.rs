@@ -8,9 +8,9 @@ use caucus_api::shard::{Batch, Put, RequestId, SessionProgress, Write};
 use caucus_engine::rocks::{Options, RocksEngine};
 use prost::Message;
 
-use super::super::{Refusal, Verdict};
-use super::harness::{Entry, Rig, hash};
-use super::history::{History, KEYS, bootstrap, rules};
+use super::super::{WriteRejection, WriteVerdict};
+use super::harness::{TestLogEntry, StateHarness, hash};
+use super::history::{GeneratedHistory, KEYS, bootstrap, rules};
 
 /// Returns an encoded put.
 pub(super) fn put(session: u64, sequence: u64, stamp: u64, key: &[u8], value: &[u8]) -> Bytes {
@@ -50,14 +50,14 @@ fn finished(session: u64, below: u64, stamp: u64) -> SessionProgress {
 
 /// Returns a key in a vnode that the group owns, and a key in one that it does not.
 fn mine_and_theirs() -> (&'static [u8], &'static [u8]) {
-    let model = History::new(10).model;
+    let model = GeneratedHistory::new(10).model;
     let mine = |key: &&&[u8]| model.owned.contains(model.vnode(key));
     let theirs = KEYS.iter().find(|key| !mine(key)).unwrap();
     (KEYS.iter().find(mine).unwrap(), theirs)
 }
 
 /// Applies a history entry by entry and checks each result.
-fn follow(history: &History, rig: &mut Rig) {
+fn follow(history: &GeneratedHistory, rig: &mut StateHarness) {
     let answers = rig.one_by_one(&history.entries);
     let verdicts = answers.into_iter().map(|a| a.map(|a| a.verdicts));
     assert_eq!(verdicts.collect::<Vec<_>>(), history.verdicts);
@@ -70,21 +70,21 @@ fn nothing_is_owned_before_the_first_command() {
         1,
         vec![put(1, 1, 0, mine, b"x")],
     )));
-    let mut rig = Rig::memory(10);
+    let mut rig = StateHarness::memory(10);
     rig.round(&[]);
     let before = rig.dump();
-    let answers = rig.round(&[Entry { index: 1, command }]);
+    let answers = rig.round(&[TestLogEntry { index: 1, command }]);
     let verdicts = answers[0].clone().unwrap().verdicts;
-    assert_eq!(verdicts, [Verdict::Refused(Refusal::Moved)]);
+    assert_eq!(verdicts, [WriteVerdict::Refused(WriteRejection::Moved)]);
     assert_eq!(rig.dump(), before);
 }
 
 #[test]
 fn rejected_writes_change_nothing() {
     let (mine, theirs) = mine_and_theirs();
-    let mut history = History::new(10);
+    let mut history = GeneratedHistory::new(10);
     history.batch(batch(5, vec![put(1, 1, 0, mine, b"x")]));
-    let mut rig = Rig::memory(10);
+    let mut rig = StateHarness::memory(10);
     follow(&history, &mut rig);
     let before = rig.dump();
 
@@ -101,12 +101,12 @@ fn rejected_writes_change_nothing() {
     let answers = rig.round(&history.entries[2..]);
     let verdicts = answers[0].clone().unwrap().verdicts;
     let reasons = [
-        Refusal::Overtaken,
-        Refusal::Moved,
-        Refusal::Rules,
-        Refusal::Malformed,
+        WriteRejection::Overtaken,
+        WriteRejection::Moved,
+        WriteRejection::Rules,
+        WriteRejection::Malformed,
     ];
-    assert_eq!(verdicts, reasons.map(Verdict::Refused));
+    assert_eq!(verdicts, reasons.map(WriteVerdict::Refused));
     assert_eq!(rig.dump(), before);
     assert_eq!(rig.published.highest(), 5);
 
@@ -124,17 +124,17 @@ fn rejected_writes_change_nothing() {
 #[test]
 fn request_id_executes_once_within_and_across_entries() {
     let (mine, _) = mine_and_theirs();
-    let mut history = History::new(10);
+    let mut history = GeneratedHistory::new(10);
     let write = put(1, 1, 0, mine, b"x");
     history.batch(batch(5, vec![write.clone(), write.clone()]));
     history.batch(batch(9, vec![write.clone()]));
-    let mut rig = Rig::memory(10);
+    let mut rig = StateHarness::memory(10);
     follow(&history, &mut rig);
     let mut rig = rig.restart();
     assert_eq!(rig.published.highest(), 5);
     history.batch(batch(12, vec![write]));
     let answers = rig.round(&history.entries[3..]);
-    let Verdict::Done(outcome) = answers[0].clone().unwrap().verdicts[0] else {
+    let WriteVerdict::Done(outcome) = answers[0].clone().unwrap().verdicts[0] else {
         panic!("{answers:?}");
     };
     assert_eq!((outcome.revision, outcome.version), (5, 1));
@@ -145,7 +145,7 @@ fn request_id_executes_once_within_and_across_entries() {
 #[test]
 fn evicted_session_does_not_reappear_after_a_restart() {
     let (mine, theirs) = mine_and_theirs();
-    let mut history = History::new(3);
+    let mut history = GeneratedHistory::new(3);
     history.batch(batch(4, vec![put(3, 1, 0, mine, b"a")]));
     let two = vec![put(1, 1, 0, mine, b"b"), put(2, 1, 0, mine, b"c")];
     history.batch(batch(5, two));
@@ -163,9 +163,9 @@ fn evicted_session_does_not_reappear_after_a_restart() {
         let write = put(2, sequence, 9, mine, b"g");
         history.batch(batch(10 + sequence, vec![write, put(1, 1, 0, mine, b"b")]));
     }
-    let mut straight = Rig::memory(3);
+    let mut straight = StateHarness::memory(3);
     follow(&history, &mut straight);
-    let mut restarted = Rig::memory(3);
+    let mut restarted = StateHarness::memory(3);
     restarted.one_by_one(&history.entries[..cut]);
     let mut restarted = restarted.restart();
     let answers = restarted.one_by_one(&history.entries[cut..]);
@@ -177,7 +177,7 @@ fn evicted_session_does_not_reappear_after_a_restart() {
 #[test]
 fn rocksdb_holds_the_same_bytes() {
     let directory = tempfile::tempdir().unwrap();
-    let mut history = History::new(5);
+    let mut history = GeneratedHistory::new(5);
     for turn in 0..40_u64 {
         let first_revision = 1 + turn * 3;
         let write = |n: u64| {
@@ -189,7 +189,7 @@ fn rocksdb_holds_the_same_bytes() {
             ..batch(first_revision, (0..3).map(write).collect())
         });
     }
-    let mut memory = Rig::memory(5);
+    let mut memory = StateHarness::memory(5);
     follow(&history, &mut memory);
     let options = || Options {
         reserve_bytes: 0,
@@ -197,12 +197,12 @@ fn rocksdb_holds_the_same_bytes() {
     };
     let half = history.entries.len() / 2;
     let engine = RocksEngine::open(directory.path(), options()).unwrap();
-    let mut rocks = Rig::open(Arc::new(engine), 1, 5, 0);
+    let mut rocks = StateHarness::open(Arc::new(engine), 1, 5, 0);
     rocks.one_by_one(&history.entries[..half]);
     drop(rocks);
     let engine = RocksEngine::open(directory.path(), options()).unwrap();
     let applied = history.entries[half - 1].index;
-    let mut rocks = Rig::open(Arc::new(engine), 1, 5, applied);
+    let mut rocks = StateHarness::open(Arc::new(engine), 1, 5, applied);
     rocks.one_by_one(&history.entries[half..]);
     assert_eq!(rocks.dump(), memory.dump());
     assert_eq!(hash(&rocks.dump()), hash(&memory.dump()));

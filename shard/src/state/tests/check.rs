@@ -9,14 +9,14 @@ use caucus_engine::keys::state_kind;
 use caucus_ring::VnodeSet;
 use prost::Message;
 
-use super::super::changes::Past;
+use super::super::changes::HistoryQuery;
 use super::super::range_scan::{FirstKeys, KeyRange, Totals};
 use super::super::versions::{self, Needs, ReadAt};
 use super::super::{leases, record};
 use super::generators::LEASES;
-use super::harness::Rig;
-use super::history::{History, KEYS, owned};
-use super::model::{Changed, reads_wait};
+use super::harness::StateHarness;
+use super::history::{GeneratedHistory, KEYS, owned};
+use super::model::{ModelChange, reads_wait};
 use crate::watch::Since;
 
 /// Returns an error with both values unless they are equal.
@@ -32,7 +32,7 @@ macro_rules! same {
 pub(super) use same;
 
 /// Checks that the read side, the engine and the model agree.
-pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
+pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<(), String> {
     let model = &history.model;
     same!(rig.published.highest(), model.highest);
     same!(rig.published.compacted(), model.compacted);
@@ -75,7 +75,7 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
     same!(rig.published.scope().owned, owned());
     let published = rig.published.occupied();
     same!(occupied.difference(&published), VnodeSet::new(), "occupied");
-    for (vnode, held) in rig.essence().1 {
+    for (vnode, held) in rig.logical_state().1 {
         let here = model
             .keys
             .keys()
@@ -99,11 +99,11 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
         );
         same!((found, more), (attached, false), "the attached keys");
     }
-    check_standing(rig, history)
+    check_prepared(rig, history)
 }
 
 /// Checks the prepared transactions and the reads that they block.
-fn check_standing(rig: &Rig, history: &History) -> Result<(), String> {
+fn check_prepared(rig: &StateHarness, history: &GeneratedHistory) -> Result<(), String> {
     let model = &history.model;
     let prepared = rig.published.prepared();
     let all: BTreeMap<_, _> = prepared
@@ -122,7 +122,7 @@ fn check_standing(rig: &Rig, history: &History) -> Result<(), String> {
 }
 
 /// Checks reads at every revision, and watch events.
-pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
+pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> Result<(), String> {
     let model = &history.model;
     let view = rig.view();
     let (reader, storage) = (&**view.engine(), view.storage());
@@ -137,7 +137,7 @@ pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
         let found = read_range(rig, (b"", b""), when)?;
         same!(found, wanted, "all keys at {revision}");
     }
-    let mut changes: Vec<&Changed> = model.changes.iter().collect();
+    let mut changes: Vec<&ModelChange> = model.changes.iter().collect();
     changes.sort_by_key(|change| change.revision);
     let told = |through: u64| {
         let events = changes
@@ -168,7 +168,7 @@ pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
         return Ok(());
     }
     let scope = rig.published.scope();
-    let past = Past {
+    let past = HistoryQuery {
         reader,
         storage,
         routing: scope.routing.as_ref().unwrap(),
@@ -189,7 +189,7 @@ pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
 
 /// Reads the records of a range and checks that a count agrees with them.
 pub(super) fn read_range(
-    rig: &Rig,
+    rig: &StateHarness,
     (start, end): (&[u8], &[u8]),
     when: ReadAt,
 ) -> Result<BTreeMap<Bytes, Record>, String> {

@@ -8,24 +8,24 @@ use caucus_engine::Engine;
 use caucus_engine::keys::state_kind;
 
 use super::super::values::SEPARATE_BYTES_MIN;
-use super::harness::Rig;
+use super::harness::StateHarness;
 use super::moves::VNODES;
-use super::pods::{Pods, VALUE_BYTES, key, page};
+use super::pods::{PodStore, VALUE_BYTES, key, page};
 
 const PODS: usize = 20;
 /// Six records.
 const STEP_BYTES: usize = 6 * VALUE_BYTES;
 
 /// Builds a group at the previous format level in which each pod has a current and a historical value.
-fn unconverted(size: usize) -> Pods {
-    let mut pods = Pods::unconverted(1, 0..VNODES as u16);
+fn unconverted(size: usize) -> PodStore {
+    let mut pods = PodStore::unconverted(1, 0..VNODES as u16);
     pods.write_all((0..size).chain(0..size).map(key));
     assert_eq!(pods.side.rig.pairs_of(state_kind::VALUE), 0);
     pods
 }
 
 /// Returns everything that a client can read, and the hash of the state.
-fn contents(pods: &Pods) -> (Vec<Listed>, u128) {
+fn contents(pods: &PodStore) -> (Vec<Listed>, u128) {
     let at = |revision| {
         pods.list(&List {
             revision,
@@ -37,7 +37,7 @@ fn contents(pods: &Pods) -> (Vec<Listed>, u128) {
     ((1..=pods.revision).map(at).collect(), hash)
 }
 
-fn assert_converted(pods: &Pods) {
+fn assert_converted(pods: &PodStore) {
     let kinds = [state_kind::CURRENT, state_kind::HISTORY];
     for (key, stored) in pods.side.rig.dump() {
         assert!(!kinds.contains(&key[0]) || stored.len() < SEPARATE_BYTES_MIN);
@@ -54,7 +54,7 @@ fn a_crash_at_each_step_loses_nothing_and_the_conversion_resumes() {
         pods.engine.sync(Box::new(Result::unwrap));
         (0..taken).for_each(|_| assert!(pods.side.convert(STEP_BYTES)));
         let crashed = pods.engine.crash_with(kept as u64);
-        pods.side.rig = Rig::open(Arc::new(crashed), 1, 1000, 0);
+        pods.side.rig = StateHarness::open(Arc::new(crashed), 1, 1000, 0);
         assert_eq!(contents(&pods), before, "{kept} of {taken} steps");
         assert_eq!(pods.side.rig.check_values(), Ok(()));
         assert_eq!(pods.side.rig.published.separates_values(), kept > 0);

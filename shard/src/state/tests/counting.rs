@@ -12,7 +12,7 @@ use caucus_engine::{
 
 /// The operation counts of an engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Work {
+pub(super) struct EngineWork {
     /// Lookups, seeks and steps of scans.
     pub(super) reads: usize,
     pub(super) bytes_read: usize,
@@ -26,15 +26,15 @@ pub(super) struct Work {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Counter(Arc<Mutex<Work>>);
+pub(super) struct Counter(Arc<Mutex<EngineWork>>);
 
 impl Counter {
     /// Returns and resets the counts.
-    pub(super) fn take(&self) -> Work {
+    pub(super) fn take(&self) -> EngineWork {
         std::mem::take(&mut self.lock())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Work> {
+    fn lock(&self) -> MutexGuard<'_, EngineWork> {
         self.0.lock().unwrap()
     }
 

@@ -7,11 +7,11 @@ use caucus_engine::keys::state_kind;
 use caucus_engine::memory::MemoryEngine;
 use proptest::test_runner::TestError;
 
-use super::super::{Refusal, Verdict};
-use super::harness::Rig;
-use super::history::{History, acts};
-use super::model::Fault;
-use super::random::{crash, is_the_models, items_max, search, survives};
+use super::super::{WriteRejection, WriteVerdict};
+use super::harness::StateHarness;
+use super::history::{GeneratedHistory, acts};
+use super::model::ModelFault;
+use super::random::{crash, matches_model, items_max, search, survives};
 
 const SEED: u64 = 5;
 /// The number of histories within which each fault must be detected.
@@ -19,19 +19,19 @@ const CASES: u32 = 2_000;
 
 #[test]
 fn faulty_model_is_detected() {
-    for fault in Fault::ALL {
+    for fault in ModelFault::ALL {
         let strategy = (acts(), items_max());
         let find = || {
             search(SEED, CASES, &strategy, |(acts, items_max)| {
-                is_the_models(&acts, items_max, Some(fault))
+                matches_model(&acts, items_max, Some(fault))
             })
         };
         let Err(TestError::Fail(reason, (acts, items_max))) = find() else {
             panic!("{fault:?} was not detected");
         };
         // The failure is caused by the injected fault, and shrinks to a few steps.
-        assert!(is_the_models(&acts, items_max, Some(fault)).is_err());
-        assert_eq!(is_the_models(&acts, items_max, None), Ok(()), "{fault:?}");
+        assert!(matches_model(&acts, items_max, Some(fault)).is_err());
+        assert_eq!(matches_model(&acts, items_max, None), Ok(()), "{fault:?}");
         assert!(
             acts.len() <= 16,
             "{fault:?} in {} steps: {reason}",
@@ -46,7 +46,7 @@ fn same_seed_shrinks_to_the_same_case() {
     let find = || {
         let strategy = (acts(), items_max());
         let found = search(SEED, CASES, &strategy, |(acts, items_max)| {
-            is_the_models(&acts, items_max, Some(Fault::ForgetsDelete))
+            matches_model(&acts, items_max, Some(ModelFault::ForgetsDelete))
         });
         found.expect_err("a mistake").to_string()
     };
@@ -59,7 +59,7 @@ fn same_seed_shrinks_to_the_same_case() {
 fn replay_that_skips_an_entry_is_detected() {
     let strategy = (acts(), items_max(), crash());
     let found = search(SEED, 100, &strategy, |(acts, items_max, crash)| {
-        survives(&History::of(&acts, items_max), items_max, &crash, 1)
+        survives(&GeneratedHistory::of(&acts, items_max), items_max, &crash, 1)
     });
     assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
 }
@@ -84,9 +84,9 @@ fn incomplete_snapshot_is_detected() {
     for kind in kinds {
         let strategy = (acts(), items_max());
         let found = search(SEED, CASES, &strategy, |(acts, items_max)| {
-            let history = History::of(&acts, items_max);
+            let history = GeneratedHistory::of(&acts, items_max);
             let half = history.entries.len() / 2;
-            let mut straight = Rig::memory(items_max);
+            let mut straight = StateHarness::memory(items_max);
             straight.one_by_one(&history.entries[..half]);
             let mut lacking = straight.restore_without(kind);
             let answers = straight.one_by_one(&history.entries[half..]);
@@ -97,7 +97,7 @@ fn incomplete_snapshot_is_detected() {
             let differs = told != answers
                 || (indexed && super::check::check(&lacking, &history).is_err())
                 || lacking.published.hash() != straight.published.hash()
-                || (silent && super::check::check_past(&lacking, &history).is_err());
+                || (silent && super::check::check_history(&lacking, &history).is_err());
             if differs { Err(String::new()) } else { Ok(()) }
         });
         assert!(matches!(found, Err(TestError::Fail(..))), "kind {kind}");
@@ -108,8 +108,8 @@ fn incomplete_snapshot_is_detected() {
 fn reordered_entries_are_detected() {
     let strategy = (acts(), items_max());
     let found = search(SEED, 100, &strategy, |(acts, items_max)| {
-        let history = History::of(&acts, items_max);
-        let mut rig = Rig::memory(items_max);
+        let history = GeneratedHistory::of(&acts, items_max);
+        let mut rig = StateHarness::memory(items_max);
         let mut swapped = history.entries.clone();
         let last = swapped.len() - 1;
         if last > 1 {
@@ -129,7 +129,7 @@ fn histories_cover_all_verdicts() {
     let counts = std::sync::Mutex::new(&mut met);
     let strategy = (acts(), items_max());
     let done = search(SEED, CASES, &strategy, |(acts, items_max)| {
-        let history = History::of(&acts, items_max);
+        let history = GeneratedHistory::of(&acts, items_max);
         let mut counts = counts.lock().unwrap();
         for verdict in history.verdicts.iter().flatten().flatten() {
             *counts.entry(kind(verdict)).or_default() += 1;
@@ -168,28 +168,28 @@ fn histories_cover_all_verdicts() {
     }
 }
 
-fn kind(verdict: &Verdict) -> String {
+fn kind(verdict: &WriteVerdict) -> String {
     match verdict {
-        Verdict::Done(_) => "Done".to_owned(),
-        Verdict::Txn(_) => "Txn".to_owned(),
-        Verdict::Prepared { .. } => "Prepared".to_owned(),
-        Verdict::Committed { answers: None, .. } => "Committed before".to_owned(),
-        Verdict::Committed { .. } => "Committed".to_owned(),
-        Verdict::Stepped => "Stepped".to_owned(),
-        Verdict::Refused(Refusal::Problem(problem)) => format!("{:?}", problem.kind()),
-        Verdict::Refused(Refusal::Locked(_)) => "Locked".to_owned(),
-        Verdict::Refused(refusal) => format!("{refusal:?}"),
+        WriteVerdict::Done(_) => "Done".to_owned(),
+        WriteVerdict::Txn(_) => "Txn".to_owned(),
+        WriteVerdict::Prepared { .. } => "Prepared".to_owned(),
+        WriteVerdict::Committed { answers: None, .. } => "Committed before".to_owned(),
+        WriteVerdict::Committed { .. } => "Committed".to_owned(),
+        WriteVerdict::Stepped => "Stepped".to_owned(),
+        WriteVerdict::Refused(WriteRejection::Problem(problem)) => format!("{:?}", problem.kind()),
+        WriteVerdict::Refused(WriteRejection::Locked(_)) => "Locked".to_owned(),
+        WriteVerdict::Refused(refusal) => format!("{refusal:?}"),
     }
 }
 
 /// A crash that loses all data leaves a valid initial state.
 #[test]
 fn replica_recovers_from_an_empty_engine() {
-    let history = History::new(10);
+    let history = GeneratedHistory::new(10);
     let engine = MemoryEngine::new();
-    let rig = Rig::open(Arc::new(engine.clone()), 1, 10, 0);
+    let rig = StateHarness::open(Arc::new(engine.clone()), 1, 10, 0);
     drop(rig);
-    let mut rig = Rig::open(Arc::new(engine.crash()), 1, 10, 0);
+    let mut rig = StateHarness::open(Arc::new(engine.crash()), 1, 10, 0);
     assert_eq!(rig.applied(), 0);
     rig.one_by_one(&history.entries);
     assert_eq!(super::check::check(&rig, &history), Ok(()));

@@ -1,5 +1,5 @@
 //! Request specs that proptest generates and shrinks. Small numbers refer to state that exists only when the request is
-//! sent. [`Plan`] turns the specs into messages.
+//! sent. [`RequestBuilder`] turns the specs into messages.
 
 use bytes::Bytes;
 use caucus_api::TxnOp;
@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use super::super::values::SEPARATE_BYTES_MIN;
 use super::history::KEYS;
-use super::model::Model;
+use super::model::GroupModel;
 
 /// Mostly numbers, for arithmetic, and one value that is stored separately.
 pub(super) const VALUES: [&[u8]; 8] = [
@@ -34,7 +34,7 @@ pub(super) const LEASES: [u64; 5] = [2, 3, 18, 4, 7];
 
 /// A single key or a range between two keys.
 #[derive(Clone, Debug)]
-pub(super) struct Stretch {
+pub(super) struct SpanSpec {
     key: usize,
     /// `None` means a single key. The index after the last key means an unbounded end, and higher indices mean the
     /// key's whole directory.
@@ -42,15 +42,15 @@ pub(super) struct Stretch {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Tree {
-    compares: Vec<Look>,
-    then: Vec<Op>,
-    otherwise: Vec<Op>,
+pub(super) struct TxnSpec {
+    compares: Vec<CompareSpec>,
+    then: Vec<OpSpec>,
+    otherwise: Vec<OpSpec>,
 }
 
 #[derive(Clone, Debug)]
-struct Look {
-    span: Stretch,
+struct CompareSpec {
+    span: SpanSpec,
     relation: i32,
     target: u8,
     /// The offset from the stored value.
@@ -79,8 +79,8 @@ pub(super) struct Attach {
 }
 
 #[derive(Clone, Debug)]
-enum Op {
-    Range(Stretch, Read),
+enum OpSpec {
+    Range(SpanSpec, Read),
     Place {
         key: usize,
         value: usize,
@@ -90,7 +90,7 @@ enum Op {
         previous: bool,
     },
     /// Optionally removes only keys attached to a lease.
-    Remove(Stretch, bool, Option<usize>),
+    Remove(SpanSpec, bool, Option<usize>),
     Change(usize, u8, usize, bool),
     Lease {
         kind: i32,
@@ -100,7 +100,7 @@ enum Op {
         group: u32,
     },
     Sequence(usize, u64),
-    Txn(Tree),
+    Txn(TxnSpec),
 }
 
 fn key() -> impl Strategy<Value = usize> + Clone {
@@ -112,14 +112,14 @@ fn lease() -> impl Strategy<Value = usize> + Clone {
     prop_oneof![2 => Just(0), 3 => 0..LEASES.len()]
 }
 
-fn stretch() -> impl Strategy<Value = Stretch> + Clone {
+fn stretch() -> impl Strategy<Value = SpanSpec> + Clone {
     let to = prop_oneof![2 => Just(None), 1 => (0..=KEYS.len() + 4).prop_map(Some)];
-    (key(), to).prop_map(|(key, to)| Stretch { key, to })
+    (key(), to).prop_map(|(key, to)| SpanSpec { key, to })
 }
 
-fn look() -> impl Strategy<Value = Look> + Clone {
+fn look() -> impl Strategy<Value = CompareSpec> + Clone {
     (stretch(), 0..4_i32, 0..7_u8, -1..2_i64, 0..VALUES.len()).prop_map(
-        |(span, relation, target, off, value)| Look {
+        |(span, relation, target, off, value)| CompareSpec {
             span,
             relation,
             target,
@@ -148,7 +148,7 @@ pub(super) fn attach() -> impl Strategy<Value = Option<Attach>> + Clone {
     prop::option::weighted(0.4, attach)
 }
 
-fn op() -> impl Strategy<Value = Op> + Clone {
+fn op() -> impl Strategy<Value = OpSpec> + Clone {
     let place = (
         key(),
         0..VALUES.len(),
@@ -157,7 +157,7 @@ fn op() -> impl Strategy<Value = Op> + Clone {
         any::<bool>(),
     )
         .prop_map(
-            |(key, value, attach, (keep_value, keep_lease), previous)| Op::Place {
+            |(key, value, attach, (keep_value, keep_lease), previous)| OpSpec::Place {
                 key,
                 value,
                 attach,
@@ -171,7 +171,7 @@ fn op() -> impl Strategy<Value = Op> + Clone {
     let kind = prop_oneof![2 => Just(1_i32), 1 => Just(2_i32), 3 => 1..10_i32];
     let lease =
         (kind, 0..LEASES.len(), 0..4_u8, 5..8_u32).prop_map(|(kind, lease, grant, group)| {
-            Op::Lease {
+            OpSpec::Lease {
                 kind,
                 lease,
                 grant,
@@ -180,28 +180,28 @@ fn op() -> impl Strategy<Value = Op> + Clone {
         });
     let change = (key(), 0..5_u8, 0..NUMBERS.len(), any::<bool>());
     prop_oneof![
-        3 => (stretch(), read()).prop_map(|(span, read)| Op::Range(span, read)),
+        3 => (stretch(), read()).prop_map(|(span, read)| OpSpec::Range(span, read)),
         4 => place,
-        2 => (stretch(), any::<bool>(), of).prop_map(|(span, previous, of)| Op::Remove(span, previous, of)),
-        2 => change.prop_map(|(key, by, number, previous)| Op::Change(key, by, number, previous)),
+        2 => (stretch(), any::<bool>(), of).prop_map(|(span, previous, of)| OpSpec::Remove(span, previous, of)),
+        2 => change.prop_map(|(key, by, number, previous)| OpSpec::Change(key, by, number, previous)),
         3 => lease,
-        1 => (key(), 0..3_u64).prop_map(|(key, count)| Op::Sequence(key, count)),
+        1 => (key(), 0..3_u64).prop_map(|(key, count)| OpSpec::Sequence(key, count)),
     ]
 }
 
-pub(super) fn tree() -> impl Strategy<Value = Tree> + Clone {
+pub(super) fn tree() -> impl Strategy<Value = TxnSpec> + Clone {
     let leaf = op().boxed();
     let list = prop::collection::vec(leaf, 0..3);
     let some = prop::collection::vec(look(), 0..3);
-    let flat = (some.clone(), list.clone(), list).prop_map(|(compares, then, otherwise)| Tree {
+    let flat = (some.clone(), list.clone(), list).prop_map(|(compares, then, otherwise)| TxnSpec {
         compares,
         then,
         otherwise,
     });
     flat.prop_recursive(2, 16, 3, move |inner| {
-        let op = prop_oneof![3 => op(), 1 => inner.prop_map(Op::Txn)].boxed();
+        let op = prop_oneof![3 => op(), 1 => inner.prop_map(OpSpec::Txn)].boxed();
         let list = prop::collection::vec(op, 1..4);
-        (some.clone(), list.clone(), list).prop_map(|(compares, then, otherwise)| Tree {
+        (some.clone(), list.clone(), list).prop_map(|(compares, then, otherwise)| TxnSpec {
             compares,
             then,
             otherwise,
@@ -210,13 +210,13 @@ pub(super) fn tree() -> impl Strategy<Value = Tree> + Clone {
 }
 
 /// Turns request specs into messages for the model's current state.
-pub(super) struct Plan<'m> {
-    pub(super) model: &'m Model,
+pub(super) struct RequestBuilder<'m> {
+    pub(super) model: &'m GroupModel,
     /// Whether to use only keys of this group.
     pub(super) alone: bool,
 }
 
-impl Plan<'_> {
+impl RequestBuilder<'_> {
     fn key(&self, pick: usize) -> Bytes {
         let mine = |key: &&&[u8]| self.model.owned.contains(self.model.vnode(key));
         let pool: Vec<&[u8]> = match self.alone {
@@ -226,7 +226,7 @@ impl Plan<'_> {
         Bytes::from_static(pool[pick % pool.len()])
     }
 
-    fn span(&self, stretch: &Stretch) -> Span {
+    fn span(&self, stretch: &SpanSpec) -> Span {
         let start = self.key(stretch.key);
         let Some(to) = stretch.to else {
             return Span {
@@ -277,8 +277,8 @@ impl Plan<'_> {
         }
     }
 
-    pub(super) fn tree(&self, tree: &Tree) -> Txn {
-        let list = |all: &[Op]| all.iter().map(|op| self.op(op)).collect();
+    pub(super) fn tree(&self, tree: &TxnSpec) -> Txn {
+        let list = |all: &[OpSpec]| all.iter().map(|op| self.op(op)).collect();
         Txn {
             compares: tree.compares.iter().map(|look| self.look(look)).collect(),
             then: list(&tree.then),
@@ -286,7 +286,7 @@ impl Plan<'_> {
         }
     }
 
-    fn look(&self, look: &Look) -> Compare {
+    fn look(&self, look: &CompareSpec) -> Compare {
         let span = self.span(&look.span);
         let there = self.model.keys.get(&span.start).cloned();
         let there = there.unwrap_or_default();
@@ -307,7 +307,7 @@ impl Plan<'_> {
         }
     }
 
-    fn read(&self, span: &Stretch, read: &Read) -> RangeRead {
+    fn read(&self, span: &SpanSpec, read: &Read) -> RangeRead {
         let highest = self.model.highest as i64;
         let has = |bit: u8| read.how & bit != 0;
         RangeRead {
@@ -348,10 +348,10 @@ impl Plan<'_> {
         }
     }
 
-    fn op(&self, op: &Op) -> Operation {
+    fn op(&self, op: &OpSpec) -> Operation {
         let operation = match op {
-            Op::Range(span, read) => TxnOp::Range(self.read(span, read)),
-            Op::Place {
+            OpSpec::Range(span, read) => TxnOp::Range(self.read(span, read)),
+            OpSpec::Place {
                 key,
                 value,
                 attach,
@@ -372,7 +372,7 @@ impl Plan<'_> {
                 keep_lease: *keep_lease,
                 previous: *previous,
             }),
-            Op::Remove(span, previous, of) => {
+            OpSpec::Remove(span, previous, of) => {
                 let lease = of.map_or(0, |of| LEASES[of]);
                 let granted = self.model.leases.get(&lease).map(|lease| lease.grant);
                 TxnOp::Remove(Remove {
@@ -382,7 +382,7 @@ impl Plan<'_> {
                     lease_grant: granted.unwrap_or(77),
                 })
             }
-            Op::Change(key, by, number, previous) => TxnOp::Change(Change {
+            OpSpec::Change(key, by, number, previous) => TxnOp::Change(Change {
                 key: self.key(*key),
                 previous: *previous,
                 by: Some(match by {
@@ -392,13 +392,13 @@ impl Plan<'_> {
                     _ => By::Append(Bytes::from_static(VALUES[*number])),
                 }),
             }),
-            Op::Lease {
+            OpSpec::Lease {
                 kind,
                 lease,
                 grant,
                 group,
             } => TxnOp::Lease(self.step(*kind, *lease, *grant, *group)),
-            Op::Sequence(key, count) => {
+            OpSpec::Sequence(key, count) => {
                 let key = self.key(*key);
                 let directory = key.iter().rposition(|byte| *byte == b'/');
                 let directory = &key[..directory.map_or(0, |last| last + 1)];
@@ -412,7 +412,7 @@ impl Plan<'_> {
                     }),
                 })
             }
-            Op::Txn(tree) => TxnOp::Txn(self.tree(tree)),
+            OpSpec::Txn(tree) => TxnOp::Txn(self.tree(tree)),
         };
         operation.into()
     }

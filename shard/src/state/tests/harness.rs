@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::super::record::{JournalRecord, VnodeRecord};
 use super::super::replica_view::ReplicaView;
-use super::super::values::{self, Stored};
-use super::super::{Applied, GroupState, live_value_bytes};
+use super::super::values::{self, StoredRecord};
+use super::super::{AppliedBatch, GroupState, live_value_bytes};
 use super::check::same;
 
 /// The `record` id in [`keys::meta`] under which the Raft adapter stores the applied index.
@@ -23,15 +23,15 @@ const META_APPLIED: u8 = 1;
 
 /// A command with its log index.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct TestLogEntry {
     pub(super) index: u64,
     pub(super) command: Bytes,
 }
 
 /// All pairs of a replica's state, without the storage id.
-pub(super) type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type StateDump = BTreeMap<Vec<u8>, Vec<u8>>;
 
-pub(super) struct Rig {
+pub(super) struct StateHarness {
     engine: Arc<dyn Engine>,
     storage: keys::StorageId,
     state: GroupState,
@@ -40,10 +40,10 @@ pub(super) struct Rig {
     items_max: usize,
 }
 
-impl Rig {
+impl StateHarness {
     /// Creates an empty replica in memory.
-    pub(super) fn memory(items_max: usize) -> Rig {
-        Rig::open(Arc::new(MemoryEngine::new()), 1, items_max, 0)
+    pub(super) fn memory(items_max: usize) -> StateHarness {
+        StateHarness::open(Arc::new(MemoryEngine::new()), 1, items_max, 0)
     }
 
     /// Opens a replica on an engine's existing state.
@@ -52,7 +52,7 @@ impl Rig {
         storage: keys::StorageId,
         items_max: usize,
         applied: u64,
-    ) -> Rig {
+    ) -> StateHarness {
         let (state, published) = GroupState::new();
         let mut state = state.with_dedup_items_max(items_max);
         let found = engine.get(Space::State, &keys::meta(storage, META_APPLIED));
@@ -66,7 +66,7 @@ impl Rig {
         if applied > 0 {
             state.published(at(applied));
         }
-        Rig {
+        StateHarness {
             engine,
             storage,
             state,
@@ -77,7 +77,7 @@ impl Rig {
     }
 
     /// Whether the state machine can open a state.
-    pub(super) fn try_open(pairs: &Pairs) -> bool {
+    pub(super) fn try_open(pairs: &StateDump) -> bool {
         let engine = Arc::new(MemoryEngine::new());
         let mut batch = WriteBatch::new();
         for (key, value) in pairs {
@@ -90,19 +90,19 @@ impl Rig {
     }
 
     /// Applies entries as one round and returns the result of each batch.
-    pub(super) fn round(&mut self, entries: &[Entry]) -> Vec<Option<Applied>> {
+    pub(super) fn round(&mut self, entries: &[TestLogEntry]) -> Vec<Option<AppliedBatch>> {
         self.try_round(entries).unwrap()
     }
 
     /// Like `round`, for entries that may stop the replica. After an error the replica must be restarted.
-    pub(super) fn try_round(&mut self, entries: &[Entry]) -> Result<Vec<Option<Applied>>, Error> {
+    pub(super) fn try_round(&mut self, entries: &[TestLogEntry]) -> Result<Vec<Option<AppliedBatch>>, Error> {
         self.answered(entries)
     }
 
     /// Like `try_round`, for results of any type.
     pub(super) fn answered<T: Any + Send + Sync>(
         &mut self,
-        entries: &[Entry],
+        entries: &[TestLogEntry],
     ) -> Result<Vec<Option<T>>, Error> {
         let mut txn = Txn::new(StateView::new(self.engine.clone(), self.storage));
         let mut answers = Vec::new();
@@ -122,28 +122,28 @@ impl Rig {
     }
 
     /// Applies each entry in its own round.
-    pub(super) fn one_by_one(&mut self, entries: &[Entry]) -> Vec<Option<Applied>> {
+    pub(super) fn one_by_one(&mut self, entries: &[TestLogEntry]) -> Vec<Option<AppliedBatch>> {
         let rounds = entries.chunks(1).flat_map(|entry| self.round(entry));
         rounds.collect()
     }
 
     /// Drops the in-memory state and reloads it from the engine.
-    pub(super) fn restart(self) -> Rig {
-        Rig::open(self.engine, self.storage, self.items_max, self.applied)
+    pub(super) fn restart(self) -> StateHarness {
+        StateHarness::open(self.engine, self.storage, self.items_max, self.applied)
     }
 
     /// Creates another, empty replica with this storage id.
-    pub(super) fn fresh(&self, storage: keys::StorageId) -> Rig {
-        Rig::open(Arc::new(MemoryEngine::new()), storage, self.items_max, 0)
+    pub(super) fn fresh(&self, storage: keys::StorageId) -> StateHarness {
+        StateHarness::open(Arc::new(MemoryEngine::new()), storage, self.items_max, 0)
     }
 
     /// Creates another replica, on a new engine, from a snapshot of this one.
-    pub(super) fn restore(&self) -> Rig {
+    pub(super) fn restore(&self) -> StateHarness {
         self.restore_without(0)
     }
 
     /// Like `restore`, with a snapshot that lacks one kind of record.
-    pub(super) fn restore_without(&self, kind: u8) -> Rig {
+    pub(super) fn restore_without(&self, kind: u8) -> StateHarness {
         let engine = Arc::new(MemoryEngine::new());
         let storage = self.storage + 6;
         let mut batch = WriteBatch::new();
@@ -160,7 +160,7 @@ impl Rig {
             self.applied.to_be_bytes().to_vec(),
         );
         engine.write(batch).unwrap();
-        Rig::open(engine, storage, self.items_max, self.applied)
+        StateHarness::open(engine, storage, self.items_max, self.applied)
     }
 
     /// Returns the applied index.
@@ -174,13 +174,13 @@ impl Rig {
     }
 
     /// Returns all stored pairs of this replica except the applied index.
-    pub(super) fn dump(&self) -> Pairs {
+    pub(super) fn dump(&self) -> StateDump {
         let range = keys::prefix_range(self.storage);
         let scan = self
             .engine
             .scan(Space::State, &range.start, &range.end, Direction::Forward);
         let mut scan = scan.unwrap();
-        let mut pairs = Pairs::new();
+        let mut pairs = StateDump::new();
         while let Some((key, value)) = scan.next().unwrap() {
             pairs.insert(key[range.start.len()..].to_vec(), value.to_vec());
         }
@@ -190,7 +190,7 @@ impl Rig {
 
     /// Returns the state that must not depend on how the log is split into rounds. The truncation points of the vnode
     /// journal depend on the rounds, but its combined content does not.
-    pub(super) fn essence(&self) -> (Pairs, BTreeMap<u32, VnodeRecord>) {
+    pub(super) fn logical_state(&self) -> (StateDump, BTreeMap<u32, VnodeRecord>) {
         let mut pairs = self.dump();
         let mut vnodes = BTreeMap::new();
         // VNODE sorts before JOURNAL, and the journal by age.
@@ -253,7 +253,7 @@ impl Rig {
                     continue;
                 }
             };
-            let stored = Stored::decode(Vnode(vnode), stored.into()).unwrap();
+            let stored = StoredRecord::decode(Vnode(vnode), stored.into()).unwrap();
             owned.extend(stored.value_key(self.storage, named));
             live += current.map_or(0, |_| u64::from(stored.packed_bytes()));
         }
@@ -266,7 +266,7 @@ impl Rig {
 }
 
 /// Returns one hash over all pairs.
-pub(super) fn hash(pairs: &Pairs) -> u128 {
+pub(super) fn hash(pairs: &StateDump) -> u128 {
     let mut hash = Xxh3::new();
     for (key, value) in pairs {
         for part in [key, value] {

@@ -14,11 +14,11 @@ use caucus_ring::{Ring, Rule, RuleEntry, Rules, VnodeSet, wire};
 use proptest::prelude::*;
 use prost::Message;
 
-use super::super::Verdict;
+use super::super::WriteVerdict;
 use super::super::packing::pack_write;
-use super::generators::{Attach, Plan, Tree, VALUES, attach, tree};
-use super::harness::Entry;
-use super::model::{Fault, Model};
+use super::generators::{Attach, RequestBuilder, TxnSpec, VALUES, attach, tree};
+use super::harness::TestLogEntry;
+use super::model::{ModelFault, GroupModel};
 
 pub(super) const VNODES: u32 = 16;
 const SESSIONS: u8 = 3;
@@ -46,7 +46,7 @@ const OTHER: u32 = 6;
 
 /// The spec of one write that a leader might propose.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct WriteSpec {
     session: u8,
     /// The idempotency key and the fingerprint of the body, if any.
     named: Option<(u8, u8)>,
@@ -54,29 +54,29 @@ pub(super) struct Wish {
     again: Option<u8>,
     /// Whether the session knows the latest revision.
     informed: bool,
-    what: What,
+    what: WriteKind,
     flaw: Flaw,
 }
 
 #[derive(Clone, Debug)]
-enum What {
-    Put(usize, Must, usize, Option<Attach>),
-    Delete(usize, Must),
-    Txn(Tree),
-    Own(Tree),
+enum WriteKind {
+    Put(usize, ConditionSpec, usize, Option<Attach>),
+    Delete(usize, ConditionSpec),
+    Txn(TxnSpec),
+    Own(TxnSpec),
     /// The flag says whether this group is the coordinator.
-    Prepare(Tree, bool),
+    Prepare(TxnSpec, bool),
     /// An index into the attempts so far, and the path.
     Decide(u8, [bool; 3]),
     Commit(u8, [bool; 3]),
     Abort(u8),
     Forget(u8, u8),
     /// The other participants' results for the compares and for the operations.
-    Settle(Tree, u8, u8),
+    Settle(TxnSpec, u8, u8),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Must {
+enum ConditionSpec {
     Nothing,
     Absent,
     Present,
@@ -93,9 +93,9 @@ enum Flaw {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Act {
+pub(super) enum LogAction {
     Batch {
-        writes: Vec<Wish>,
+        writes: Vec<WriteSpec>,
         /// For each session, the number of its latest requests that are unfinished.
         progress: Vec<(u8, u8)>,
         /// The offset of the batch's first revision from the first unused revision.
@@ -115,32 +115,32 @@ pub(super) enum Act {
     Bootstrap,
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn what() -> impl Strategy<Value = WriteKind> {
     let must = prop_oneof![
-        4 => Just(Must::Nothing),
-        1 => Just(Must::Absent),
-        1 => Just(Must::Present),
-        2 => any::<bool>().prop_map(Must::RevisionIs),
-        1 => any::<bool>().prop_map(Must::RevisionIsNot),
+        4 => Just(ConditionSpec::Nothing),
+        1 => Just(ConditionSpec::Absent),
+        1 => Just(ConditionSpec::Present),
+        2 => any::<bool>().prop_map(ConditionSpec::RevisionIs),
+        1 => any::<bool>().prop_map(ConditionSpec::RevisionIsNot),
     ];
     let key = 0..KEYS.len();
     let put = (key.clone(), must.clone(), 0..VALUES.len(), attach());
     prop_oneof![
-        6 => put.prop_map(|(key, must, value, lease)| What::Put(key, must, value, lease)),
-        3 => (key, must).prop_map(|(key, must)| What::Delete(key, must)),
-        6 => tree().prop_map(What::Txn),
-        1 => tree().prop_map(What::Own),
-        3 => (tree(), any::<bool>()).prop_map(|(tree, ours)| What::Prepare(tree, ours)),
-        3 => any::<(u8, [bool; 3])>().prop_map(|(pick, path)| What::Decide(pick, path)),
-        3 => any::<(u8, [bool; 3])>().prop_map(|(pick, path)| What::Commit(pick, path)),
-        2 => any::<u8>().prop_map(What::Abort),
-        1 => any::<(u8, u8)>().prop_map(|(pick, other)| What::Forget(pick, other)),
+        6 => put.prop_map(|(key, must, value, lease)| WriteKind::Put(key, must, value, lease)),
+        3 => (key, must).prop_map(|(key, must)| WriteKind::Delete(key, must)),
+        6 => tree().prop_map(WriteKind::Txn),
+        1 => tree().prop_map(WriteKind::Own),
+        3 => (tree(), any::<bool>()).prop_map(|(tree, ours)| WriteKind::Prepare(tree, ours)),
+        3 => any::<(u8, [bool; 3])>().prop_map(|(pick, path)| WriteKind::Decide(pick, path)),
+        3 => any::<(u8, [bool; 3])>().prop_map(|(pick, path)| WriteKind::Commit(pick, path)),
+        2 => any::<u8>().prop_map(WriteKind::Abort),
+        1 => any::<(u8, u8)>().prop_map(|(pick, other)| WriteKind::Forget(pick, other)),
         2 => (tree(), any::<u8>(), any::<u8>())
-            .prop_map(|(tree, found, wrong)| What::Settle(tree, found, wrong)),
+            .prop_map(|(tree, found, wrong)| WriteKind::Settle(tree, found, wrong)),
     ]
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn spec() -> impl Strategy<Value = WriteSpec> {
     let flaw = prop_oneof![
         40 => Just(Flaw::None),
         1 => Just(Flaw::OtherRules),
@@ -152,7 +152,7 @@ fn wish() -> impl Strategy<Value = Wish> {
         prop::option::weighted(0.2, any::<u8>()),
         prop::bool::weighted(0.7),
     );
-    (who, what(), flaw).prop_map(|((session, named, again, informed), what, flaw)| Wish {
+    (who, what(), flaw).prop_map(|((session, named, again, informed), what, flaw)| WriteSpec {
         session,
         named,
         again,
@@ -162,13 +162,13 @@ fn wish() -> impl Strategy<Value = Wish> {
     })
 }
 
-pub(super) fn acts() -> impl Strategy<Value = Vec<Act>> {
+pub(super) fn acts() -> impl Strategy<Value = Vec<LogAction>> {
     let progress = prop::collection::vec((0..SESSIONS, 0..4_u8), 0..3);
     let gap = prop_oneof![30 => 0..3_i64, 1 => -4..0_i64];
     let forget = prop::option::weighted(0.2, 0..6_u8);
-    let writes = prop::collection::vec(wish(), 0..6);
+    let writes = prop::collection::vec(spec(), 0..6);
     let batch =
-        (writes, progress, gap, forget).prop_map(|(writes, progress, gap, forget)| Act::Batch {
+        (writes, progress, gap, forget).prop_map(|(writes, progress, gap, forget)| LogAction::Batch {
             writes,
             progress,
             gap,
@@ -176,10 +176,10 @@ pub(super) fn acts() -> impl Strategy<Value = Vec<Act>> {
         });
     let act = prop_oneof![
         24 => batch,
-        2 => any::<u8>().prop_map(Act::Elsewhere),
-        2 => (0..8_u8).prop_map(Act::Compact),
-        1 => any::<u8>().prop_map(|step| step.checked_sub(32).map_or(Act::Idle, Act::Convert)),
-        1 => Just(Act::Bootstrap),
+        2 => any::<u8>().prop_map(LogAction::Elsewhere),
+        2 => (0..8_u8).prop_map(LogAction::Compact),
+        1 => any::<u8>().prop_map(|step| step.checked_sub(32).map_or(LogAction::Idle, LogAction::Convert)),
+        1 => Just(LogAction::Bootstrap),
     ];
     prop::collection::vec(act, 1..30)
 }
@@ -217,14 +217,14 @@ pub(super) fn bootstrap() -> Bytes {
 }
 
 /// A log with the expected result of each entry.
-pub(super) struct History {
-    pub(super) model: Model,
-    pub(super) entries: Vec<Entry>,
+pub(super) struct GeneratedHistory {
+    pub(super) model: GroupModel,
+    pub(super) entries: Vec<TestLogEntry>,
     /// `None` for an entry that is not a batch.
-    pub(super) verdicts: Vec<Option<Vec<Verdict>>>,
+    pub(super) verdicts: Vec<Option<Vec<WriteVerdict>>>,
     /// Whether the log uses revisions that the oracle would never grant.
     pub(super) overlaps: bool,
-    sessions: Vec<Session>,
+    sessions: Vec<GeneratedSession>,
     /// The last revision granted to any group.
     granted: u64,
     /// All attempts that were ever prepared. `decided` holds the commit revisions that other groups chose.
@@ -238,29 +238,29 @@ pub(super) struct History {
 }
 
 #[derive(Default)]
-struct Session {
+struct GeneratedSession {
     sent: Vec<Bytes>,
     /// The stamp of the last request. Stamps never decrease.
     stamp: u64,
 }
 
-impl History {
+impl GeneratedHistory {
     /// Starts a history with the bootstrap command at index 1.
-    pub(super) fn new(items_max: usize) -> History {
-        History::with(items_max, None)
+    pub(super) fn new(items_max: usize) -> GeneratedHistory {
+        GeneratedHistory::with(items_max, None)
     }
 
     /// Like `new`, with an optional fault in the model.
-    pub(super) fn with(items_max: usize, fault: Option<Fault>) -> History {
+    pub(super) fn with(items_max: usize, fault: Option<ModelFault>) -> GeneratedHistory {
         let ring = Ring::new(VNODES).unwrap();
-        let mut model = Model::new(ring, rules(), (GROUP, owned()), items_max);
+        let mut model = GroupModel::new(ring, rules(), (GROUP, owned()), items_max);
         model.fault = fault;
-        let mut history = History {
+        let mut history = GeneratedHistory {
             model,
             entries: Vec::new(),
             verdicts: Vec::new(),
             overlaps: false,
-            sessions: (0..SESSIONS).map(|_| Session::default()).collect(),
+            sessions: (0..SESSIONS).map(|_| GeneratedSession::default()).collect(),
             granted: 0,
             attempts: Vec::new(),
             decided: BTreeMap::new(),
@@ -272,17 +272,17 @@ impl History {
         history
     }
 
-    pub(super) fn of(acts: &[Act], items_max: usize) -> History {
-        let mut history = History::new(items_max);
+    pub(super) fn of(acts: &[LogAction], items_max: usize) -> GeneratedHistory {
+        let mut history = GeneratedHistory::new(items_max);
         for act in acts {
             history.extend(act);
         }
         history
     }
 
-    fn push(&mut self, command: Bytes, verdicts: Option<Vec<Verdict>>) {
+    fn push(&mut self, command: Bytes, verdicts: Option<Vec<WriteVerdict>>) {
         let index = self.next_index();
-        self.entries.push(Entry { index, command });
+        self.entries.push(TestLogEntry { index, command });
         self.verdicts.push(verdicts);
     }
 
@@ -297,36 +297,36 @@ impl History {
         self.granted
     }
 
-    pub(super) fn extend(&mut self, act: &Act) {
+    pub(super) fn extend(&mut self, act: &LogAction) {
         match act {
-            Act::Idle => {
+            LogAction::Idle => {
                 let nothing = CommandBody::Compact(Compact { revision: 0 });
                 self.push(command(nothing), None);
             }
-            Act::Bootstrap => self.push(bootstrap(), None),
-            Act::Convert(step) => {
+            LogAction::Bootstrap => self.push(bootstrap(), None),
+            LogAction::Convert(step) => {
                 let (kind, vnode) = (step / VNODES as u8 % 3, step % VNODES as u8);
                 let until = vec![state_kind::CURRENT + kind, 0, vnode].into();
                 self.separates_values = true;
                 self.push(command(CommandBody::Convert(Convert { until })), None);
             }
-            Act::Compact(back) => {
+            LogAction::Compact(back) => {
                 let revision = self.model.highest.saturating_sub(u64::from(*back));
                 self.model.compact(revision);
                 self.push(command(CommandBody::Compact(Compact { revision })), None);
             }
-            Act::Elsewhere(pick) => {
+            LogAction::Elsewhere(pick) => {
                 let revision = self.grant();
                 let attempt = self.attempt(*pick);
                 self.decided.entry(attempt).or_insert(revision);
             }
-            Act::Batch {
+            LogAction::Batch {
                 writes,
                 progress,
                 gap,
                 forget,
             } => {
-                let writes: Vec<Bytes> = writes.iter().map(|wish| self.write(wish)).collect();
+                let writes: Vec<Bytes> = writes.iter().map(|spec| self.write(spec)).collect();
                 self.leaders(writes, progress, *gap, *forget);
             }
         }
@@ -373,7 +373,7 @@ impl History {
     pub(super) fn batch(&mut self, mut batch: Batch) {
         let verdicts = self.model.batch(self.next_index(), &batch);
         for verdict in &verdicts {
-            if let Verdict::Prepared { attempt, .. } = verdict
+            if let WriteVerdict::Prepared { attempt, .. } = verdict
                 && !self.attempts.contains(attempt)
             {
                 self.attempts.push(*attempt);
@@ -396,10 +396,10 @@ impl History {
         pool.get(pick).copied().unwrap_or(999)
     }
 
-    fn write(&mut self, wish: &Wish) -> Bytes {
-        let at = usize::from(wish.session);
-        let theirs = matches!(wish.what, What::Prepare(_, false));
-        if let Some(back) = wish.again {
+    fn write(&mut self, spec: &WriteSpec) -> Bytes {
+        let at = usize::from(spec.session);
+        let theirs = matches!(spec.what, WriteKind::Prepare(_, false));
+        if let Some(back) = spec.again {
             let sent: Vec<&Bytes> = match theirs {
                 // Include finished attempts, to simulate a long-delayed duplicate.
                 true => self.asked.values().collect(),
@@ -409,22 +409,22 @@ impl History {
                 return sent[usize::from(back) % sent.len()].clone();
             }
         }
-        let action = self.action(&wish.what);
+        let action = self.action(&spec.what);
         let session = &mut self.sessions[at];
-        if wish.informed {
+        if spec.informed {
             session.stamp = session.stamp.max(self.model.highest);
         }
-        let (must, key) = match &wish.what {
-            What::Put(key, must, ..) | What::Delete(key, must) => (*must, KEYS[*key]),
+        let (must, key) = match &spec.what {
+            WriteKind::Put(key, must, ..) | WriteKind::Delete(key, must) => (*must, KEYS[*key]),
             // The home key of a transaction.
-            _ => (Must::Nothing, first_mine(&self.model)),
+            _ => (ConditionSpec::Nothing, first_mine(&self.model)),
         };
         let name = RequestId {
-            session: u64::from(wish.session),
+            session: u64::from(spec.session),
             sequence: session.sent.len() as u64,
             stamp: session.stamp,
         };
-        let (id, fingerprint) = match wish.named {
+        let (id, fingerprint) = match spec.named {
             Some((name, body)) => {
                 let name = u64::from(name);
                 let id = RequestId {
@@ -441,7 +441,7 @@ impl History {
             fingerprint,
             key: Bytes::from_static(key),
             condition: condition(must, self.model.keys.get(key)),
-            rules_version: match wish.flaw {
+            rules_version: match spec.flaw {
                 Flaw::OtherRules => rules().version() - 1,
                 Flaw::None | Flaw::Unreadable => rules().version(),
             },
@@ -449,7 +449,7 @@ impl History {
             ..Write::default()
         };
         let mut bytes = write.encode_to_vec();
-        if matches!(wish.flaw, Flaw::Unreadable) {
+        if matches!(spec.flaw, Flaw::Unreadable) {
             bytes.push(0xff);
         }
         let bytes = Bytes::from(bytes);
@@ -462,13 +462,13 @@ impl History {
         bytes
     }
 
-    fn action(&mut self, what: &What) -> WriteAction {
-        let plan = |alone| Plan {
+    fn action(&mut self, what: &WriteKind) -> WriteAction {
+        let plan = |alone| RequestBuilder {
             model: &self.model,
             alone,
         };
         match what {
-            What::Put(_, _, value, attach) => {
+            WriteKind::Put(_, _, value, attach) => {
                 let put = Put {
                     value: Bytes::from_static(VALUES[*value]),
                     content_type: "text/plain".to_owned(),
@@ -476,10 +476,10 @@ impl History {
                 };
                 WriteAction::Put(plan(true).attached(*attach, put))
             }
-            What::Delete(..) => WriteAction::Delete(Delete {}),
-            What::Txn(tree) => WriteAction::Txn(plan(true).tree(tree)),
-            What::Own(tree) => WriteAction::Own(plan(true).tree(tree)),
-            What::Prepare(tree, ours) => {
+            WriteKind::Delete(..) => WriteAction::Delete(Delete {}),
+            WriteKind::Txn(tree) => WriteAction::Txn(plan(true).tree(tree)),
+            WriteKind::Own(tree) => WriteAction::Own(plan(true).tree(tree)),
+            WriteKind::Prepare(tree, ours) => {
                 let participant = |group, vnodes: VnodeSet| Participant {
                     group,
                     vnodes: vnodes.to_packed().into(),
@@ -497,11 +497,11 @@ impl History {
                     ..Prepare::default()
                 })
             }
-            What::Decide(pick, path) => WriteAction::Decide(Decide {
+            WriteKind::Decide(pick, path) => WriteAction::Decide(Decide {
                 attempt: self.attempt(*pick),
                 path: path.to_vec(),
             }),
-            What::Commit(pick, path) => {
+            WriteKind::Commit(pick, path) => {
                 let attempt = self.attempt(*pick);
                 let granted = self.grant();
                 let revision = *self.decided.entry(attempt).or_insert(granted);
@@ -511,17 +511,17 @@ impl History {
                     path: path.to_vec(),
                 })
             }
-            What::Abort(pick) => {
+            WriteKind::Abort(pick) => {
                 let attempt = self.attempt(*pick);
                 WriteAction::Abort(Abort { attempt })
             }
-            What::Forget(pick, other) => WriteAction::Forget(Forget {
+            WriteKind::Forget(pick, other) => WriteAction::Forget(Forget {
                 attempt: self.attempt(*pick),
                 others: vec![self.attempt(*other)],
             }),
-            What::Settle(tree, found, wrong) => {
+            WriteKind::Settle(tree, found, wrong) => {
                 let WriteAction::Prepare(mut prepare) =
-                    self.action(&What::Prepare(tree.clone(), true))
+                    self.action(&WriteKind::Prepare(tree.clone(), true))
                 else {
                     unreachable!("the action is a Prepare");
                 };
@@ -559,12 +559,12 @@ fn compares(txn: &Txn) -> usize {
     txn.compares.len() + inner.sum::<usize>()
 }
 
-fn first_mine(model: &Model) -> &'static [u8] {
+fn first_mine(model: &GroupModel) -> &'static [u8] {
     let mine = |key: &&&[u8]| model.owned.contains(model.vnode(key));
     KEYS.iter().find(mine).copied().unwrap_or_default()
 }
 
-fn condition(must: Must, known: Option<&Record>) -> Option<Condition> {
+fn condition(must: ConditionSpec, known: Option<&Record>) -> Option<Condition> {
     let of = |hit: bool| Revisions {
         revisions: match known {
             Some(record) if hit => vec![9_999_999, record.mod_revision],
@@ -572,11 +572,11 @@ fn condition(must: Must, known: Option<&Record>) -> Option<Condition> {
         },
     };
     let kind = match must {
-        Must::Nothing => None,
-        Must::Absent => Some(ConditionKind::Absent(Unit {})),
-        Must::Present => Some(ConditionKind::Present(Unit {})),
-        Must::RevisionIs(hit) => Some(ConditionKind::RevisionIs(of(hit))),
-        Must::RevisionIsNot(hit) => Some(ConditionKind::RevisionIsNot(of(hit))),
+        ConditionSpec::Nothing => None,
+        ConditionSpec::Absent => Some(ConditionKind::Absent(Unit {})),
+        ConditionSpec::Present => Some(ConditionKind::Present(Unit {})),
+        ConditionSpec::RevisionIs(hit) => Some(ConditionKind::RevisionIs(of(hit))),
+        ConditionSpec::RevisionIsNot(hit) => Some(ConditionKind::RevisionIsNot(of(hit))),
     };
     kind.map(|kind| Condition { kind: Some(kind) })
 }

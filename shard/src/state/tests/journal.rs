@@ -3,14 +3,14 @@
 use caucus_api::shard::Batch;
 use caucus_engine::keys::state_kind;
 
-use super::harness::{Entry, Pairs, Rig};
-use super::history::{History, KEYS};
+use super::harness::{TestLogEntry, StateDump, StateHarness};
+use super::history::{GeneratedHistory, KEYS};
 
 /// More than twice the number of rounds that the journal holds.
 const ROUNDS: u64 = 1_100;
 
-fn entries() -> Vec<Entry> {
-    let mut history = History::new(100);
+fn entries() -> Vec<TestLogEntry> {
+    let mut history = GeneratedHistory::new(100);
     for round in 0..ROUNDS {
         let key = KEYS[round as usize % KEYS.len()];
         let first_revision = history.model.highest + 1;
@@ -24,13 +24,13 @@ fn entries() -> Vec<Entry> {
     history.entries
 }
 
-fn count(pairs: &Pairs, kind: u8) -> usize {
+fn count(pairs: &StateDump, kind: u8) -> usize {
     pairs.keys().filter(|key| key[0] == kind).count()
 }
 
 #[test]
 fn journal_is_truncated_when_vnode_records_are_written() {
-    let mut rig = Rig::memory(100);
+    let mut rig = StateHarness::memory(100);
     let mut lengths = Vec::new();
     for entry in entries() {
         rig.round(&[entry]);
@@ -46,11 +46,11 @@ fn journal_is_truncated_when_vnode_records_are_written() {
 #[test]
 fn restarts_and_snapshots_around_a_truncation_preserve_the_state() {
     let entries = entries();
-    let mut straight = Rig::memory(100);
+    let mut straight = StateHarness::memory(100);
     straight.one_by_one(&entries);
     let wanted = straight.dump();
     for at in [1, 500, 512, 513, 514, 600, 1_050] {
-        let mut restarted = Rig::memory(100);
+        let mut restarted = StateHarness::memory(100);
         restarted.one_by_one(&entries[..at]);
         let mut restored = restarted.restore();
         let mut restarted = restarted.restart();
@@ -65,11 +65,11 @@ fn restarts_and_snapshots_around_a_truncation_preserve_the_state() {
 #[test]
 fn logical_state_does_not_depend_on_journal_length() {
     let entries = entries();
-    let (mut singly, mut gathered) = (Rig::memory(100), Rig::memory(100));
+    let (mut singly, mut gathered) = (StateHarness::memory(100), StateHarness::memory(100));
     singly.one_by_one(&entries);
     for round in entries.chunks(100) {
         gathered.round(round);
     }
     assert_ne!(singly.dump(), gathered.dump(), "the journals differ");
-    assert_eq!(singly.essence(), gathered.essence());
+    assert_eq!(singly.logical_state(), gathered.logical_state());
 }

@@ -7,19 +7,19 @@ use prost::Message;
 use caucus_api::CommandBody;
 use caucus_api::shard::{Batch, Bootstrap, Command};
 
-use super::super::{Applied, Refusal, Verdict};
-use super::harness::{Entry, Rig};
-use super::history::{History, acts, bootstrap, command};
+use super::super::{AppliedBatch, WriteRejection, WriteVerdict};
+use super::harness::{TestLogEntry, StateHarness};
+use super::history::{GeneratedHistory, acts, bootstrap, command};
 
-fn next(index: u64, command: impl Into<Bytes>) -> Entry {
-    Entry {
+fn next(index: u64, command: impl Into<Bytes>) -> TestLogEntry {
+    TestLogEntry {
         index,
         command: command.into(),
     }
 }
 
-fn begun() -> Rig {
-    let mut rig = Rig::memory(10);
+fn begun() -> StateHarness {
+    let mut rig = StateHarness::memory(10);
     rig.round(&[next(1, bootstrap())]);
     rig
 }
@@ -31,7 +31,7 @@ proptest! {
     #[test]
     fn an_unknown_command_stops_the_replica(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         let known = Command::decode(&bytes[..]).is_ok_and(|read| read.command.is_some());
-        for mut rig in [begun(), Rig::memory(10)] {
+        for mut rig in [begun(), StateHarness::memory(10)] {
             rig.round(&[]);
             let before = rig.dump();
             let stops = rig.try_round(&[next(2, bytes.clone())]).is_err();
@@ -62,11 +62,11 @@ proptest! {
         let verdicts = answers.into_iter().flatten().flat_map(|applied| applied.verdicts);
         let verdicts: Vec<_> = verdicts.collect();
         prop_assert_eq!(verdicts.len(), 1);
-        if let Verdict::Refused(_) = verdicts[0] {
+        if let WriteVerdict::Refused(_) = verdicts[0] {
             prop_assert_eq!(rig.dump(), before);
         }
         if read.is_err() {
-            prop_assert_eq!(&verdicts[0], &Verdict::Refused(Refusal::Malformed));
+            prop_assert_eq!(&verdicts[0], &WriteVerdict::Refused(WriteRejection::Malformed));
         }
     }
 
@@ -77,13 +77,13 @@ proptest! {
         acts in acts(),
         damage in prop::collection::vec(damage(), 1..8),
     ) {
-        let mut entries = History::of(&acts, 5).entries;
+        let mut entries = GeneratedHistory::of(&acts, 5).entries;
         for damage in damage {
             let at = damage.entry.index(entries.len());
             let entry = &mut entries[at];
             entry.command = damage.command(&entry.command);
         }
-        let (mut one, mut other) = (Rig::memory(5), Rig::memory(5));
+        let (mut one, mut other) = (StateHarness::memory(5), StateHarness::memory(5));
         let mut answers = Vec::new();
         one.round(&[]);
         for entry in &entries {
@@ -101,7 +101,7 @@ proptest! {
             answers.extend(answer);
         }
         prop_assert_eq!(&answers, &other.round(&entries[..answers.len()]));
-        prop_assert_eq!(one.essence(), other.essence());
+        prop_assert_eq!(one.logical_state(), other.logical_state());
         prop_assert_eq!(one.published.hash(), other.published.hash());
         let dump = one.dump();
         prop_assert_eq!(one.restart().dump(), dump);
@@ -113,8 +113,8 @@ proptest! {
         acts in acts(),
         damage in prop::collection::vec(damage(), 1..4),
     ) {
-        let mut rig = Rig::memory(5);
-        rig.one_by_one(&History::of(&acts, 5).entries);
+        let mut rig = StateHarness::memory(5);
+        rig.one_by_one(&GeneratedHistory::of(&acts, 5).entries);
         let mut pairs: Vec<_> = rig.dump().into_iter().collect();
         for damage in damage {
             let at = damage.entry.index(pairs.len());
@@ -125,13 +125,13 @@ proptest! {
                 false => *value = damage.bytes(value),
             }
         }
-        Rig::try_open(&pairs.into_iter().collect());
+        StateHarness::try_open(&pairs.into_iter().collect());
     }
 }
 
 /// A byte mutation.
 #[derive(Clone, Debug)]
-struct Damage {
+struct ByteMutation {
     entry: prop::sample::Index,
     /// Whether to mutate a write inside the command, if there is one.
     inside: bool,
@@ -140,10 +140,10 @@ struct Damage {
     value: u8,
 }
 
-fn damage() -> impl Strategy<Value = Damage> {
+fn damage() -> impl Strategy<Value = ByteMutation> {
     let at = (any::<prop::sample::Index>(), any::<prop::sample::Index>());
     (at, any::<bool>(), 0..7_u8, any::<u8>()).prop_map(|((entry, at), inside, kind, value)| {
-        Damage {
+        ByteMutation {
             entry,
             inside,
             kind,
@@ -153,7 +153,7 @@ fn damage() -> impl Strategy<Value = Damage> {
     })
 }
 
-impl Damage {
+impl ByteMutation {
     fn bytes(&self, bytes: &[u8]) -> Vec<u8> {
         let at = self.at.index(bytes.len() + 1);
         let (before, after) = bytes.split_at(at);
@@ -190,13 +190,13 @@ impl Damage {
 }
 
 /// Whether an entry's result implies that it changed nothing.
-fn leaves_no_trace(bytes: &Bytes, answer: &Option<Applied>) -> bool {
+fn leaves_no_trace(bytes: &Bytes, answer: &Option<AppliedBatch>) -> bool {
     let command = Command::decode(bytes.clone()).ok().and_then(|c| c.command);
     match (command, answer) {
         (None, _) => true,
         (Some(CommandBody::Batch(batch)), Some(applied)) => {
             // `Aborted` may remove the attempt.
-            let refused = |verdict: &Verdict| matches!(verdict, Verdict::Refused(refusal) if *refusal != Refusal::Aborted);
+            let refused = |verdict: &WriteVerdict| matches!(verdict, WriteVerdict::Refused(refusal) if *refusal != WriteRejection::Aborted);
             batch.progress.is_empty()
                 && batch.forget_before_ms == 0
                 && applied.verdicts.iter().all(refused)
@@ -240,13 +240,13 @@ fn nested_transactions_decode_up_to_the_depth_limit() {
         let answers = rig.round(&[next(index, command(CommandBody::Batch(batch)))]);
         let verdict = answers[0].clone().unwrap().verdicts[0].clone();
         match verdict {
-            Verdict::Refused(Refusal::Malformed) => assert!(depth >= 48, "{depth}"),
+            WriteVerdict::Refused(WriteRejection::Malformed) => assert!(depth >= 48, "{depth}"),
             // Later writes are rejected as overtaken, which still shows that they were decoded.
-            Verdict::Txn(_) | Verdict::Refused(Refusal::Overtaken) => assert!(depth < 51),
+            WriteVerdict::Txn(_) | WriteVerdict::Refused(WriteRejection::Overtaken) => assert!(depth < 51),
             verdict => panic!("{depth}: {verdict:?}"),
         }
     }
-    let kinds = |pairs: &super::harness::Pairs| pairs.keys().map(|key| key[0]).collect::<Vec<_>>();
+    let kinds = |pairs: &super::harness::StateDump| pairs.keys().map(|key| key[0]).collect::<Vec<_>>();
     assert_eq!(kinds(&rig.dump()), kinds(&before));
     // Verify that the bytes above encode an internal transaction with nested transactions.
     let inner = Operation::from(TxnOp::Txn(Txn::default()));
@@ -286,7 +286,7 @@ fn invalid_bootstrap_is_ignored() {
             ..good
         },
     ];
-    let mut rig = Rig::memory(10);
+    let mut rig = StateHarness::memory(10);
     rig.round(&[]);
     let before = rig.dump();
     for (index, bootstrap) in (1..).zip(wrong) {
@@ -300,7 +300,7 @@ fn invalid_bootstrap_is_ignored() {
 
 #[test]
 fn revisions_do_not_wrap_at_the_maximum() {
-    let mut history = History::new(10);
+    let mut history = GeneratedHistory::new(10);
     let write = |sequence| super::cases::put(1, sequence, 0, b"/a/b/one", b"x");
     history.batch(Batch {
         first_revision: u64::MAX - 1,
@@ -308,9 +308,9 @@ fn revisions_do_not_wrap_at_the_maximum() {
         progress: Vec::new(),
         ..Batch::default()
     });
-    let mut rig = Rig::memory(10);
+    let mut rig = StateHarness::memory(10);
     let answers = rig.one_by_one(&history.entries);
     let verdicts = answers[1].clone().unwrap().verdicts;
     assert_eq!(Some(verdicts.clone()), history.verdicts[1]);
-    assert_eq!(verdicts[3], Verdict::Refused(Refusal::Overtaken));
+    assert_eq!(verdicts[3], WriteVerdict::Refused(WriteRejection::Overtaken));
 }

@@ -15,7 +15,7 @@ mod journal;
 mod malformed;
 mod model;
 mod moves;
-mod past;
+mod historical_reads;
 mod pods;
 mod prepared;
 mod random;

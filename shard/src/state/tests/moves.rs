@@ -11,32 +11,32 @@ use caucus_engine::keys::state_kind;
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
-use super::super::changes::{self, Past};
+use super::super::changes::{self, HistoryQuery};
 use super::super::departure::Departure;
 use super::super::versions::{self, ReadAt};
-use super::super::{Applied, MoveStep, Refusal, Verdict, layout};
-use super::harness::{Entry, Rig};
+use super::super::{AppliedBatch, MoveStep, WriteRejection, WriteVerdict, layout};
+use super::harness::{TestLogEntry, StateHarness};
 
 pub(super) const VNODES: u32 = 16;
 const MOVE: u64 = 7;
 
 /// A group with one replica.
-pub(super) struct Side {
+pub(super) struct MoveGroup {
     group: u32,
-    pub(super) rig: Rig,
+    pub(super) rig: StateHarness,
     index: u64,
 }
 
-impl Side {
-    pub(super) fn new(group: u32, owned: std::ops::Range<u16>) -> Side {
-        Side::on(Rig::memory(1000), group, owned)
+impl MoveGroup {
+    pub(super) fn new(group: u32, owned: std::ops::Range<u16>) -> MoveGroup {
+        MoveGroup::on(StateHarness::memory(1000), group, owned)
     }
 
-    pub(super) fn on(rig: Rig, group: u32, owned: std::ops::Range<u16>) -> Side {
+    pub(super) fn on(rig: StateHarness, group: u32, owned: std::ops::Range<u16>) -> MoveGroup {
         let index = 0;
-        let mut side = Side { group, rig, index };
+        let mut side = MoveGroup { group, rig, index };
         let owned: VnodeSet = owned.map(Vnode).collect();
-        side.step::<Applied>(CommandBody::Bootstrap(Bootstrap {
+        side.step::<AppliedBatch>(CommandBody::Bootstrap(Bootstrap {
             group,
             vnodes: VNODES,
             owned: owned.to_packed().into(),
@@ -54,7 +54,7 @@ impl Side {
         let command = Command {
             command: Some(command),
         };
-        let entry = Entry {
+        let entry = TestLogEntry {
             index: self.index,
             command: command.encode_to_vec().into(),
         };
@@ -74,19 +74,19 @@ impl Side {
         self.step(command).unwrap()
     }
 
-    pub(super) fn write(&mut self, revision: u64, write: &Write) -> Verdict {
+    pub(super) fn write(&mut self, revision: u64, write: &Write) -> WriteVerdict {
         let batch = Batch {
             first_revision: revision,
             writes: vec![write.encode_to_vec().into()],
             ..Batch::default()
         };
-        let applied: Applied = self.step(CommandBody::Batch(batch)).unwrap();
+        let applied: AppliedBatch = self.step(CommandBody::Batch(batch)).unwrap();
         applied.verdicts.into_iter().next().unwrap()
     }
 
     pub(super) fn done(&mut self, revision: u64, write: &Write) -> Outcome {
         match self.write(revision, write) {
-            Verdict::Done(outcome) => outcome,
+            WriteVerdict::Done(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -143,7 +143,7 @@ fn lease(id: u64, kind: LeaseStepKind) -> Write {
 }
 
 /// Sends one pass to the destination, starting at `part`. Returns the next part number.
-fn tell(reading: &mut Departure, to: &mut Side, sender: u64, mut part: u64) -> u64 {
+fn send_pass(reading: &mut Departure, to: &mut MoveGroup, sender: u64, mut part: u64) -> u64 {
     while let Some(content) = reading.read().unwrap() {
         assert_eq!(send(to, sender, part, content), MoveStep::Done);
         part += 1;
@@ -151,7 +151,7 @@ fn tell(reading: &mut Departure, to: &mut Side, sender: u64, mut part: u64) -> u
     part
 }
 
-fn send(to: &mut Side, sender: u64, number: u64, content: Content) -> MoveStep {
+fn send(to: &mut MoveGroup, sender: u64, number: u64, content: Content) -> MoveStep {
     to.moves(CommandBody::Content(Content {
         r#move: MOVE,
         sender,
@@ -176,7 +176,7 @@ fn take() -> Write {
     }
 }
 
-fn begin(from: &Side, moved: &VnodeSet) -> Departure {
+fn begin(from: &MoveGroup, moved: &VnodeSet) -> Departure {
     let routing = from.rig.published.scope().routing.clone().unwrap();
     let (published, view) = (&from.rig.published, from.rig.view());
     Departure::new(moved.clone(), routing, (from.group, 2), published, &view)
@@ -190,13 +190,13 @@ fn freeze(moved: &VnodeSet) -> CommandBody {
 }
 
 /// Runs a complete, uninterrupted move.
-pub(super) fn move_vnodes(from: &mut Side, to: &mut Side, moved: &VnodeSet, revision: u64) {
+pub(super) fn move_vnodes(from: &mut MoveGroup, to: &mut MoveGroup, moved: &VnodeSet, revision: u64) {
     assert_eq!(to.moves(adopt(moved, 1)), MoveStep::Done);
     assert_eq!(from.moves(freeze(moved)), MoveStep::Done);
     let mut reading = begin(from, moved);
-    let part = tell(&mut reading, to, 1, 0);
+    let part = send_pass(&mut reading, to, 1, 0);
     assert_eq!(send(to, 1, part, reading.end().unwrap()), MoveStep::Done);
-    assert_eq!(to.write(revision, &take()), Verdict::Stepped);
+    assert_eq!(to.write(revision, &take()), WriteVerdict::Stepped);
     while from.moves(CommandBody::LetGo(MOVE)) != MoveStep::Done {}
 }
 
@@ -205,12 +205,12 @@ pub(super) fn move_vnodes(from: &mut Side, to: &mut Side, moved: &VnodeSet, revi
 fn large_values_move_between_groups_of_either_layout() {
     let value = |number: u8| Bytes::from(vec![number; 3000]);
     for (from_converted, to_converted) in [(false, true), (true, false), (true, true)] {
-        let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
+        let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
         for (side, converted) in [(&mut from, from_converted), (&mut to, to_converted)] {
             while converted && side.convert(usize::MAX) {}
         }
         let (moved, key) = (VnodeSet::single(Vnode(3)), key(3, 0));
-        let write = |from: &mut Side, number: u8| {
+        let write = |from: &mut MoveGroup, number: u8| {
             let mut write = put(number.into(), &key, "", 0);
             if let Some(WriteAction::Put(put)) = &mut write.action {
                 put.value = value(number);
@@ -221,16 +221,16 @@ fn large_values_move_between_groups_of_either_layout() {
         write(&mut from, 2);
         assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
         let mut reading = begin(&from, &moved);
-        let part = tell(&mut reading, &mut to, 1, 0);
+        let part = send_pass(&mut reading, &mut to, 1, 0);
         write(&mut from, 3);
         write(&mut from, 4);
         assert_eq!(from.moves(freeze(&moved)), MoveStep::Done);
         let (published, view) = (from.rig.published.clone(), from.rig.view());
-        assert!(reading.go_on(true, &published, &view).unwrap());
-        let part = tell(&mut reading, &mut to, 1, part);
+        assert!(reading.start_next_pass(true, &published, &view).unwrap());
+        let part = send_pass(&mut reading, &mut to, 1, part);
         let end = reading.end().unwrap();
         assert_eq!(send(&mut to, 1, part, end), MoveStep::Done);
-        assert_eq!(to.write(40, &take()), Verdict::Stepped);
+        assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
         assert_eq!(to.rig.published.hash().hash, published.hash().hash);
         for number in 1..=4 {
             assert_eq!(to.value(&key, number.into()), Some(value(number)));
@@ -245,14 +245,14 @@ fn large_values_move_between_groups_of_either_layout() {
 /// Values, history, request outcomes and leases all reach the destination, and no live data remains in the source.
 #[test]
 fn vnodes_move_with_all_their_state() {
-    let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
+    let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
     let moved: VnodeSet = [Vnode(3), Vnode(5)].into_iter().collect();
     let (first, second, stays) = (key(3, 0), key(5, 0), key(4, 0));
     // Homed in vnodes 3 and 4: the ids modulo 16.
     let (goes, rests) = (19, 20);
     for (revision, id) in [(10, goes), (11, rests)] {
         let granted = from.write(revision, &lease(id, LeaseStepKind::Grant));
-        assert!(matches!(granted, Verdict::Txn(_)));
+        assert!(matches!(granted, WriteVerdict::Txn(_)));
     }
     from.done(20, &put(1, &first, "old", 0));
     let outcome = from.done(21, &put(2, &first, "new", goes));
@@ -261,21 +261,21 @@ fn vnodes_move_with_all_their_state() {
 
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
     let mut reading = begin(&from, &moved);
-    let part = tell(&mut reading, &mut to, 1, 0);
+    let part = send_pass(&mut reading, &mut to, 1, 0);
     // This key changes during the copy.
     from.done(30, &put(5, &second, "new", rests));
     let early = to.write(31, &take());
-    assert_eq!(early, Verdict::Refused(Refusal::Aborted));
+    assert_eq!(early, WriteVerdict::Refused(WriteRejection::Aborted));
     assert_eq!(from.moves(freeze(&moved)), MoveStep::Done);
     let late = put(6, &first, "late", 0);
-    assert_eq!(from.write(32, &late), Verdict::Refused(Refusal::Moved));
+    assert_eq!(from.write(32, &late), WriteVerdict::Refused(WriteRejection::Moved));
     let (published, view) = (from.rig.published.clone(), from.rig.view());
-    assert!(reading.go_on(true, &published, &view).unwrap());
-    let part = tell(&mut reading, &mut to, 1, part);
+    assert!(reading.start_next_pass(true, &published, &view).unwrap());
+    let part = send_pass(&mut reading, &mut to, 1, part);
     assert_eq!(Vec::from_iter(reading.leases()), [(rests, 11)]);
     let end = reading.end().unwrap();
     assert_eq!(send(&mut to, 1, part, end), MoveStep::Done);
-    assert_eq!(to.write(40, &take()), Verdict::Stepped);
+    assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
 
     to.rig = to.rig.restart();
     has_all(&mut to, (&first, &second), outcome);
@@ -289,7 +289,7 @@ fn vnodes_move_with_all_their_state() {
 }
 
 /// Checks that the destination has all versions of the values, the executed request, and the lease.
-fn has_all(to: &mut Side, (first, second): (&Bytes, &Bytes), outcome: Outcome) {
+fn has_all(to: &mut MoveGroup, (first, second): (&Bytes, &Bytes), outcome: Outcome) {
     let expected = [
         (first, 20, Some("old")),
         (first, 22, Some("new")),
@@ -313,7 +313,7 @@ fn has_all(to: &mut Side, (first, second): (&Bytes, &Bytes), outcome: Outcome) {
 /// Otherwise a watch that starts among the missing changes would silently skip them.
 #[test]
 fn changes_compacted_by_the_destination_count_as_removed() {
-    let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
+    let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
     let (moved, key) = (VnodeSet::single(Vnode(3)), key(3, 0));
     for (sequence, value) in [(1, "first"), (2, "second"), (3, "third")] {
         from.done(10 * sequence, &put(sequence, &key, value, 0));
@@ -321,16 +321,16 @@ fn changes_compacted_by_the_destination_count_as_removed() {
     to.step::<()>(CommandBody::Compact(Compact { revision: 20 }));
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
     let mut reading = begin(&from, &moved);
-    let part = tell(&mut reading, &mut to, 1, 0);
+    let part = send_pass(&mut reading, &mut to, 1, 0);
     let end = reading.end().unwrap();
     assert_eq!(send(&mut to, 1, part, end), MoveStep::Done);
-    assert_eq!(to.write(40, &take()), Verdict::Stepped);
+    assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
 
     let view = to.rig.view();
     let (reader, storage) = (&**view.engine(), view.storage());
     assert_eq!(changes::removed_through(reader, storage).unwrap(), 19);
     let scope = to.rig.published.scope();
-    let past = Past {
+    let past = HistoryQuery {
         reader,
         storage,
         routing: scope.routing.as_ref().unwrap(),
@@ -351,7 +351,7 @@ fn changes_compacted_by_the_destination_count_as_removed() {
 /// Parts from an earlier source leader are rejected, and a rolled-back move leaves no data behind.
 #[test]
 fn only_the_latest_sender_is_accepted() {
-    let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
+    let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
     let moved = VnodeSet::single(Vnode(3));
     from.done(20, &put(1, &key(3, 0), "value", 0));
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
@@ -379,10 +379,10 @@ fn only_the_latest_sender_is_accepted() {
 /// The put names an OPEN record from before the lease was homed here. The lease's new home would not know of the key.
 #[test]
 fn key_cannot_attach_to_a_frozen_lease() {
-    let mut from = Side::new(1, 0..8);
+    let mut from = MoveGroup::new(1, 0..8);
     let id = 19;
     let granted = from.write(10, &lease(id, LeaseStepKind::Grant));
-    assert!(matches!(granted, Verdict::Txn(_)));
+    assert!(matches!(granted, WriteVerdict::Txn(_)));
     let opened = |sequence| {
         let mut write = put(sequence, &key(4, 0), "value", id);
         if let Some(WriteAction::Put(put)) = &mut write.action {
@@ -395,7 +395,7 @@ fn key_cannot_attach_to_a_frozen_lease() {
         from.moves(freeze(&VnodeSet::single(Vnode(3)))),
         MoveStep::Done
     );
-    let refused = Verdict::Refused(Refusal::Moved);
+    let refused = WriteVerdict::Refused(WriteRejection::Moved);
     assert_eq!(from.write(21, &opened(2)), refused);
     assert_eq!(from.write(22, &put(2, &key(4, 0), "value", id)), refused);
     from.done(23, &put(3, &key(4, 0), "of none", 0));

@@ -14,12 +14,12 @@ use caucus_ring::VnodeSet;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::Verdict;
+use super::super::WriteVerdict;
 use super::super::range_scan::{FirstKeys, KeyRange};
 use super::super::versions::ReadAt;
-use super::counting::{Counter, Counting, Work};
-use super::harness::Rig;
-use super::moves::{Side, VNODES, vnode};
+use super::counting::{Counter, Counting, EngineWork};
+use super::harness::StateHarness;
+use super::moves::{MoveGroup, VNODES, vnode};
 use crate::compaction;
 use crate::read::budget::Budget;
 use crate::read::list::list;
@@ -67,8 +67,8 @@ pub(super) fn page(limit: u32) -> List {
     }
 }
 
-pub(super) struct Pods {
-    pub(super) side: Side,
+pub(super) struct PodStore {
+    pub(super) side: MoveGroup,
     pub(super) engine: MemoryEngine,
     pub(super) revision: u64,
     pub(super) counter: Counter,
@@ -76,13 +76,13 @@ pub(super) struct Pods {
     scope: Arc<()>,
 }
 
-impl Pods {
+impl PodStore {
     /// Creates an empty group that stores all values inline.
-    pub(super) fn unconverted(group: u32, owned: Range<u16>) -> Pods {
+    pub(super) fn unconverted(group: u32, owned: Range<u16>) -> PodStore {
         let (engine, counter) = (MemoryEngine::new(), Counter::default());
         let counting = Counting(Arc::new(engine.clone()), counter.clone());
-        Pods {
-            side: Side::on(Rig::open(Arc::new(counting), 1, 1000, 0), group, owned),
+        PodStore {
+            side: MoveGroup::on(StateHarness::open(Arc::new(counting), 1, 1000, 0), group, owned),
             engine,
             revision: 0,
             counter,
@@ -92,8 +92,8 @@ impl Pods {
     }
 
     /// Creates a converted group with `pods` keys and cold caches.
-    pub(super) fn with(pods: usize) -> Pods {
-        let mut this = Pods::unconverted(1, 0..VNODES as u16);
+    pub(super) fn with(pods: usize) -> PodStore {
+        let mut this = PodStore::unconverted(1, 0..VNODES as u16);
         while this.side.convert(usize::MAX) {}
         this.write_all((0..pods).map(key));
         this.side.rig = this.side.rig.restart();
@@ -109,7 +109,7 @@ impl Pods {
         }
     }
 
-    pub(super) fn write(&mut self, key: Bytes, action: WriteAction) -> Verdict {
+    pub(super) fn write(&mut self, key: Bytes, action: WriteAction) -> WriteVerdict {
         self.revision += 1;
         let id = RequestId {
             session: 1,
@@ -127,32 +127,32 @@ impl Pods {
 
     pub(super) fn transact(&mut self, txn: Txn) -> TxnDone {
         match self.write(Bytes::new(), WriteAction::Own(txn)) {
-            Verdict::Txn(done) => done,
+            WriteVerdict::Txn(done) => done,
             other => panic!("{other:?}"),
         }
     }
 
     /// Serves a listing over all vnodes, as a replica does.
-    pub(super) fn list(&self, asked: &List) -> Listed {
+    pub(super) fn list(&self, request: &List) -> Listed {
         let (view, published) = (self.side.rig.view(), &self.side.rig.published);
         let (scope, occupied) = (published.scope(), published.occupied());
         let mut budget = Budget::until(Instant::now() + Duration::from_secs(3600));
-        let scan = |asked: &List, known: &mut FirstKeys| {
+        let scan = |request: &List, known: &mut FirstKeys| {
             let range = KeyRange {
                 reader: &**view.engine(),
                 storage: view.storage(),
                 vnodes: &occupied,
-                start: &asked.start,
-                end: &asked.end,
-                when: match asked.revision {
+                start: &request.start,
+                end: &request.end,
+                when: match request.revision {
                     0 => ReadAt::Now,
                     revision => ReadAt::Revision(revision),
                 },
                 routing: scope.routing.as_ref(),
             };
-            list(range, asked, known, &mut budget)
+            list(range, request, known, &mut budget)
         };
-        self.pages.list((&self.scope, 1), asked, scan).unwrap()
+        self.pages.list((&self.scope, 1), request, scan).unwrap()
     }
 
     /// Discards and removes the history below a revision.
@@ -168,7 +168,7 @@ impl Pods {
     }
 
     /// Measures the engine work of an operation.
-    pub(super) fn work(&mut self, operation: impl FnOnce(&mut Pods)) -> Work {
+    pub(super) fn work(&mut self, operation: impl FnOnce(&mut PodStore)) -> EngineWork {
         self.counter.take();
         operation(self);
         self.counter.take()

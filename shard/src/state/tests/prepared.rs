@@ -14,15 +14,15 @@ use caucus_ring::VnodeSet;
 use prost::Message;
 
 use super::super::replica_view::ReplicaView;
-use super::super::{Holder, Refusal, Verdict};
-use super::check::{check, check_past};
-use super::harness::{Entry, Rig};
-use super::history::{History, KEYS, VNODES, command, owned, rules};
+use super::super::{Holder, WriteRejection, WriteVerdict};
+use super::check::{check, check_history};
+use super::harness::{TestLogEntry, StateHarness};
+use super::history::{GeneratedHistory, KEYS, VNODES, command, owned, rules};
 use crate::watch::Since;
 
 /// Returns two keys of this group.
 fn keys() -> (&'static [u8], &'static [u8]) {
-    let model = History::new(10).model;
+    let model = GeneratedHistory::new(10).model;
     let mut mine = KEYS
         .into_iter()
         .filter(|key| owned().contains(model.vnode(key)));
@@ -87,31 +87,31 @@ fn write(id: (u64, u64), fingerprint: u64, action: WriteAction) -> Bytes {
 }
 
 /// A history and its replica. Every result must match the model.
-struct Story {
-    history: History,
-    rig: Option<Rig>,
+struct CheckedHistory {
+    history: GeneratedHistory,
+    rig: Option<StateHarness>,
 }
 
-impl Story {
-    fn new() -> Story {
-        let history = History::new(10);
-        let mut rig = Rig::memory(10);
+impl CheckedHistory {
+    fn new() -> CheckedHistory {
+        let history = GeneratedHistory::new(10);
+        let mut rig = StateHarness::memory(10);
         rig.round(&history.entries);
-        Story {
+        CheckedHistory {
             history,
             rig: Some(rig),
         }
     }
 
-    fn rig(&mut self) -> &mut Rig {
+    fn rig(&mut self) -> &mut StateHarness {
         self.rig.as_mut().unwrap()
     }
 
     fn restart(&mut self) {
-        self.rig = self.rig.take().map(Rig::restart);
+        self.rig = self.rig.take().map(StateHarness::restart);
     }
 
-    fn one(&mut self, revision: u64, write: Bytes) -> Verdict {
+    fn one(&mut self, revision: u64, write: Bytes) -> WriteVerdict {
         self.batch(Batch {
             first_revision: revision,
             writes: vec![write],
@@ -119,7 +119,7 @@ impl Story {
         })
     }
 
-    fn batch(&mut self, batch: Batch) -> Verdict {
+    fn batch(&mut self, batch: Batch) -> WriteVerdict {
         self.history.batch(batch);
         let entry = self.history.entries.last().cloned().unwrap();
         let answers = self.rig().round(&[entry]);
@@ -130,7 +130,7 @@ impl Story {
         );
         let rig = self.rig.as_ref().unwrap();
         assert_eq!(check(rig, &self.history), Ok(()));
-        assert_eq!(check_past(rig, &self.history), Ok(()));
+        assert_eq!(check_history(rig, &self.history), Ok(()));
         verdicts[0].clone()
     }
 }
@@ -147,22 +147,22 @@ fn leases_have_the_same_hash_on_every_node() {
         };
         WriteAction::Own(txn([TxnOp::Lease(step)]))
     };
-    let mut story = Story::new();
-    let empty = story.rig().published.hash().hash;
-    story.one(5, write((0, 0), 0, step(LeaseStepKind::Grant)));
-    let granted = story.rig().published.hash();
+    let mut scenario = CheckedHistory::new();
+    let empty = scenario.rig().published.hash().hash;
+    scenario.one(5, write((0, 0), 0, step(LeaseStepKind::Grant)));
+    let granted = scenario.rig().published.hash();
     assert_ne!(granted.hash, empty);
     // The restored replica uses a different storage id.
-    let mut other = story.rig().restore();
+    let mut other = scenario.rig().restore();
     assert_eq!(other.published.hash(), granted);
-    let mut fresh = story.rig().fresh(7);
-    fresh.one_by_one(&story.history.entries);
+    let mut fresh = scenario.rig().fresh(7);
+    fresh.one_by_one(&scenario.history.entries);
     assert_eq!(fresh.published.hash(), granted);
-    story.one(6, write((0, 0), 0, step(LeaseStepKind::Drop)));
-    let last = story.history.entries.last().cloned().unwrap();
+    scenario.one(6, write((0, 0), 0, step(LeaseStepKind::Drop)));
+    let last = scenario.history.entries.last().cloned().unwrap();
     other.round(&[last]);
     assert_eq!(other.published.hash().hash, empty);
-    assert_eq!(story.rig().published.hash().hash, empty);
+    assert_eq!(scenario.rig().published.hash().hash, empty);
 }
 
 /// The transaction's own writes count, both attaches and removals.
@@ -194,29 +194,29 @@ fn lease_is_dropped_only_without_keys() {
     });
     let own = |operations: Vec<TxnOp>| write((0, 0), 0, WriteAction::Own(txn(operations)));
     let refused = |verdict| {
-        let Verdict::Refused(Refusal::Problem(problem)) = verdict else {
+        let WriteVerdict::Refused(WriteRejection::Problem(problem)) = verdict else {
             panic!("{verdict:?}");
         };
         assert_eq!(problem.kind(), ProblemKind::LeaseHasKeys);
     };
-    let mut story = Story::new();
-    story.one(5, own(vec![step(LeaseStepKind::Grant)]));
-    refused(story.one(6, own(vec![attach.clone(), step(LeaseStepKind::Drop)])));
-    story.one(7, own(vec![attach]));
-    refused(story.one(8, own(vec![step(LeaseStepKind::Drop)])));
-    refused(story.one(9, own(vec![step(LeaseStepKind::Drop), remove.clone()])));
-    let gone = story.one(10, own(vec![remove, step(LeaseStepKind::Drop)]));
-    assert!(matches!(gone, Verdict::Txn(_)), "{gone:?}");
-    assert!(story.history.model.leases.is_empty());
+    let mut scenario = CheckedHistory::new();
+    scenario.one(5, own(vec![step(LeaseStepKind::Grant)]));
+    refused(scenario.one(6, own(vec![attach.clone(), step(LeaseStepKind::Drop)])));
+    scenario.one(7, own(vec![attach]));
+    refused(scenario.one(8, own(vec![step(LeaseStepKind::Drop)])));
+    refused(scenario.one(9, own(vec![step(LeaseStepKind::Drop), remove.clone()])));
+    let gone = scenario.one(10, own(vec![remove, step(LeaseStepKind::Drop)]));
+    assert!(matches!(gone, WriteVerdict::Txn(_)), "{gone:?}");
+    assert!(scenario.history.model.leases.is_empty());
 }
 
 /// A router reports an abandoned request as finished while its transaction is still prepared.
 #[test]
 fn transaction_abandoned_by_its_session_is_not_decided() {
-    let mut story = Story::new();
+    let mut scenario = CheckedHistory::new();
     let id = (1, 1);
     let tree = txn([place(keys().0)]);
-    story.one(5, write(id, 0, prepare(tree.clone(), 5, 0)));
+    scenario.one(5, write(id, 0, prepare(tree.clone(), 5, 0)));
     let decided = Batch {
         first_revision: 7,
         progress: vec![SessionProgress {
@@ -234,21 +234,21 @@ fn transaction_abandoned_by_its_session_is_not_decided() {
         )],
         ..Batch::default()
     };
-    let aborted = Verdict::Refused(Refusal::Aborted);
-    assert_eq!(story.batch(decided), aborted);
+    let aborted = WriteVerdict::Refused(WriteRejection::Aborted);
+    assert_eq!(scenario.batch(decided), aborted);
     // The result is the same before and after a restart.
     let again = write(id, 0, prepare(tree, 5, 0));
-    let expired = Verdict::Refused(Refusal::Expired);
-    assert_eq!(story.one(8, again.clone()), expired);
-    story.restart();
-    assert_eq!(story.one(9, again), expired);
+    let expired = WriteVerdict::Refused(WriteRejection::Expired);
+    assert_eq!(scenario.one(8, again.clone()), expired);
+    scenario.restart();
+    assert_eq!(scenario.one(9, again), expired);
 }
 
 /// A client reuses an idempotency key while its first request is prepared.
 #[test]
 fn idempotency_key_executes_once_for_the_first_request_decided() {
     let (first, second) = keys();
-    let mut story = Story::new();
+    let mut scenario = CheckedHistory::new();
     let id = (1000, 7);
     let tree = txn([place(first)]);
     let decide = write(
@@ -259,56 +259,56 @@ fn idempotency_key_executes_once_for_the_first_request_decided() {
             path: vec![true],
         }),
     );
-    story.one(5, write(id, 1, prepare(tree.clone(), 5, 0)));
+    scenario.one(5, write(id, 1, prepare(tree.clone(), 5, 0)));
     let other = write(id, 2, WriteAction::Txn(txn([place(second)])));
-    assert!(matches!(story.one(6, other), Verdict::Txn(_)));
-    assert_eq!(story.one(7, decide), Verdict::Refused(Refusal::Aborted));
-    assert!(!story.history.model.keys.contains_key(first));
+    assert!(matches!(scenario.one(6, other), WriteVerdict::Txn(_)));
+    assert_eq!(scenario.one(7, decide), WriteVerdict::Refused(WriteRejection::Aborted));
+    assert!(!scenario.history.model.keys.contains_key(first));
     let again = write(id, 1, prepare(tree, 5, 0));
-    assert_eq!(story.one(8, again), Verdict::Refused(Refusal::NameTaken));
+    assert_eq!(scenario.one(8, again), WriteVerdict::Refused(WriteRejection::NameTaken));
 }
 
 /// A decided transaction executes completely, even if the history that it reads was compacted.
 #[test]
 fn compaction_does_not_prevent_a_prepared_commit() {
     let (first, second) = keys();
-    let mut story = Story::new();
+    let mut scenario = CheckedHistory::new();
     for revision in 5..8 {
-        story.one(
+        scenario.one(
             revision,
             write((1, revision), 0, WriteAction::Txn(txn([place(first)]))),
         );
     }
     let tree = txn([read(first, 5), place(second)]);
-    story.one(10, write((1, 20), 0, prepare(tree, 6, 9)));
+    scenario.one(10, write((1, 20), 0, prepare(tree, 6, 9)));
     let revision = 7;
-    story.history.model.compact(revision);
-    let compact = Entry {
+    scenario.history.model.compact(revision);
+    let compact = TestLogEntry {
         index: 100,
         command: command(CommandBody::Compact(Compact { revision })),
     };
-    story.rig().round(&[compact]);
+    scenario.rig().round(&[compact]);
     let commit = Commit {
         attempt: 9,
         revision: 11,
         path: vec![true],
     };
-    let committed = story.one(12, write((1, 20), 0, WriteAction::Commit(commit)));
-    let Verdict::Committed { answers, .. } = committed else {
+    let committed = scenario.one(12, write((1, 20), 0, WriteAction::Commit(commit)));
+    let WriteVerdict::Committed { answers, .. } = committed else {
         panic!("{committed:?}");
     };
     assert_eq!(
         answers, None,
         "the history is compacted, so the response is unavailable"
     );
-    assert_eq!(story.history.model.keys[second].mod_revision, 11);
+    assert_eq!(scenario.history.model.keys[second].mod_revision, 11);
 }
 
 /// A duplicate Prepare that arrives after its transaction has committed does not execute it again.
 #[test]
 fn late_duplicate_prepare_executes_nothing() {
     let (first, _) = keys();
-    let mut story = Story::new();
+    let mut scenario = CheckedHistory::new();
     let add = TxnOp::Change(Change {
         key: Bytes::from_static(first),
         by: Some(By::Add(1)),
@@ -321,26 +321,26 @@ fn late_duplicate_prepare_executes_nothing() {
         path: vec![true],
     });
     let commit = write((1, 1), 0, commit);
-    story.one(5, prepared.clone());
-    story.one(8, commit.clone());
-    let again = story.one(9, prepared);
-    assert!(matches!(again, Verdict::Prepared { .. }), "{again:?}");
+    scenario.one(5, prepared.clone());
+    scenario.one(8, commit.clone());
+    let again = scenario.one(9, prepared);
+    assert!(matches!(again, WriteVerdict::Prepared { .. }), "{again:?}");
     // The coordinator still has the decision and sends the commit again.
-    let Verdict::Committed { answers, .. } = story.one(10, commit) else {
+    let WriteVerdict::Committed { answers, .. } = scenario.one(10, commit) else {
         panic!("expected a committed verdict");
     };
     assert_eq!(answers, None);
-    let record = &story.history.model.keys[first];
+    let record = &scenario.history.model.keys[first];
     assert_eq!((&record.value[..], record.version), (&b"1"[..], 1));
-    assert!(story.history.model.attempts.is_empty());
+    assert!(scenario.history.model.attempts.is_empty());
 }
 
 /// A small request can replace a lot of data, so entries and transactions have a limit, which the leader can lower.
 #[test]
 fn entry_limits_the_bytes_it_replaces() {
     let (first, second) = keys();
-    let mut rig = Rig::memory(10);
-    let history = History::new(10);
+    let mut rig = StateHarness::memory(10);
+    let history = GeneratedHistory::new(10);
     rig.round(&history.entries);
     let mut index = 1;
     let mut batch = |replace_max: u64, writes: Vec<WriteAction>| {
@@ -355,7 +355,7 @@ fn entry_limits_the_bytes_it_replaces() {
             ..Batch::default()
         };
         let command = command(CommandBody::Batch(batch));
-        let answers = rig.round(&[Entry { index, command }]);
+        let answers = rig.round(&[TestLogEntry { index, command }]);
         answers[0].clone().unwrap().verdicts
     };
     let large = |key| {
@@ -371,8 +371,8 @@ fn entry_limits_the_bytes_it_replaces() {
     };
     let both = || WriteAction::Txn(txn([large(first), large(second)]));
     let one = || WriteAction::Txn(txn([large(first)]));
-    assert!(matches!(batch(0, vec![both()])[0], Verdict::Txn(_)));
-    let Verdict::Refused(Refusal::Problem(problem)) = &batch(1500, vec![both()])[0] else {
+    assert!(matches!(batch(0, vec![both()])[0], WriteVerdict::Txn(_)));
+    let WriteVerdict::Refused(WriteRejection::Problem(problem)) = &batch(1500, vec![both()])[0] else {
         panic!("replacing 2000 bytes must be rejected");
     };
     assert_eq!(
@@ -383,7 +383,7 @@ fn entry_limits_the_bytes_it_replaces() {
         1500,
         vec![prepare(txn([large(first), large(second)]), 5, 0)],
     )[0];
-    let Verdict::Prepared { part, attempt, .. } = prepared else {
+    let WriteVerdict::Prepared { part, attempt, .. } = prepared else {
         panic!("{prepared:?}");
     };
     assert_eq!(part.problems[..], [*problem]);
@@ -391,32 +391,32 @@ fn entry_limits_the_bytes_it_replaces() {
     batch(0, vec![abort]);
     // Each transaction fits, but not all three in one entry.
     let verdicts = batch(1500, vec![one(), one(), one()]);
-    assert!(matches!(verdicts[..2], [Verdict::Txn(_), Verdict::Txn(_)]));
-    assert_eq!(verdicts[2], Verdict::Refused(Refusal::Later));
+    assert!(matches!(verdicts[..2], [WriteVerdict::Txn(_), WriteVerdict::Txn(_)]));
+    assert_eq!(verdicts[2], WriteVerdict::Refused(WriteRejection::Later));
 }
 
 /// A prepared transaction may commit below the current revision, so historical reads must wait for it.
 #[test]
 fn historical_read_is_blocked_by_a_prepared_transaction() {
     let (first, second) = keys();
-    let mut story = Story::new();
-    story.one(5, write((1, 1), 0, prepare(txn([place(first)]), 6, 4)));
+    let mut scenario = CheckedHistory::new();
+    scenario.one(5, write((1, 1), 0, prepare(txn([place(first)]), 6, 4)));
     // The coordinator has decided at revision 7, which this group does not know yet.
-    story.one(9, write((1, 2), 0, WriteAction::Txn(txn([place(second)]))));
+    scenario.one(9, write((1, 2), 0, WriteAction::Txn(txn([place(second)]))));
     let reader = write((1, 3), 0, WriteAction::Txn(txn([read(first, 8)])));
     let holder = Holder {
         attempt: 4,
         priority: 4,
     };
-    let locked = Verdict::Refused(Refusal::Locked(holder));
-    assert_eq!(story.one(10, reader.clone()), locked);
+    let locked = WriteVerdict::Refused(WriteRejection::Locked(holder));
+    assert_eq!(scenario.one(10, reader.clone()), locked);
     let commit = Commit {
         attempt: 4,
         revision: 7,
         path: vec![true],
     };
-    story.one(11, write((1, 1), 0, WriteAction::Commit(commit)));
-    let Verdict::Txn(done) = story.one(12, reader) else {
+    scenario.one(11, write((1, 1), 0, WriteAction::Commit(commit)));
+    let WriteVerdict::Txn(done) = scenario.one(12, reader) else {
         panic!("expected the read to succeed");
     };
     let answer = format!("{:?}", done.answers);
@@ -427,7 +427,7 @@ fn historical_read_is_blocked_by_a_prepared_transaction() {
 #[test]
 fn lowest_lock_holder_is_reported_before_and_after_a_restart() {
     let (first, second) = keys();
-    let mut story = Story::new();
+    let mut scenario = CheckedHistory::new();
     let everything = TxnOp::Range(RangeRead {
         span: Some(Span {
             range: true,
@@ -441,7 +441,7 @@ fn lowest_lock_holder_is_reported_before_and_after_a_restart() {
         (6, 3, txn([read(first, 0)])),
         (7, 2, txn([everything])),
     ] {
-        story.one(revision, write((1, revision), 0, prepare(tree, 6, attempt)));
+        scenario.one(revision, write((1, revision), 0, prepare(tree, 6, attempt)));
     }
     let put = |n: u64, key| {
         let bytes = write((1, n), 0, WriteAction::Put(Put::default()));
@@ -450,24 +450,24 @@ fn lowest_lock_holder_is_reported_before_and_after_a_restart() {
         Bytes::from(write.encode_to_vec())
     };
     let of = |attempt: u64| {
-        Verdict::Refused(Refusal::Locked(Holder {
+        WriteVerdict::Refused(WriteRejection::Locked(Holder {
             attempt,
             priority: attempt,
         }))
     };
-    assert_eq!(story.one(10, put(20, first)), of(2));
-    assert_eq!(story.one(11, put(21, second)), of(2));
+    assert_eq!(scenario.one(10, put(20, first)), of(2));
+    assert_eq!(scenario.one(11, put(21, second)), of(2));
     let abort = WriteAction::Abort(Abort { attempt: 2 });
-    story.one(12, write((1, 30), 0, abort));
+    scenario.one(12, write((1, 30), 0, abort));
     let both = write(
         (1, 22),
         0,
         WriteAction::Txn(txn([place(first), place(second)])),
     );
     for turn in 0..2 {
-        assert_eq!(story.one(13 + turn, put(20, first)), of(3));
-        assert_eq!(story.one(15 + turn, both.clone()), of(3));
-        story.restart();
+        assert_eq!(scenario.one(13 + turn, put(20, first)), of(3));
+        assert_eq!(scenario.one(15 + turn, both.clone()), of(3));
+        scenario.restart();
     }
 }
 
@@ -493,10 +493,10 @@ fn commit_events_are_published_before_locks_are_released() {
         }
     }
     let key = keys().0;
-    let mut story = Story::new();
-    story.one(5, write((1, 1), 0, prepare(txn([place(key)]), 6, 4)));
+    let mut scenario = CheckedHistory::new();
+    scenario.one(5, write((1, 1), 0, prepare(txn([place(key)]), 6, 4)));
     let waiter = Arc::new(Waiter {
-        published: story.rig().published.clone(),
+        published: scenario.rig().published.clone(),
         told: Mutex::default(),
     });
     let mut unlocked = std::pin::pin!(waiter.published.prepared().unlocked(4));
@@ -512,6 +512,6 @@ fn commit_events_are_published_before_locks_are_released() {
         revision: 7,
         path: vec![true],
     };
-    story.one(8, write((1, 1), 0, WriteAction::Commit(commit)));
+    scenario.one(8, write((1, 1), 0, WriteAction::Commit(commit)));
     assert_eq!(*waiter.told.lock().unwrap(), [[7]]);
 }

@@ -7,10 +7,10 @@ use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestCaseError, TestError, TestRunner};
 use std::sync::Arc;
 
-use super::check::{check, check_past, same};
-use super::harness::{Entry, Rig, hash};
-use super::history::{Act, History, KEYS, acts};
-use super::model::Fault;
+use super::check::{check, check_history, same};
+use super::harness::{TestLogEntry, StateHarness, hash};
+use super::history::{LogAction, GeneratedHistory, KEYS, acts};
+use super::model::ModelFault;
 
 /// The environment variable that overrides the fixed seed.
 const SEED: &str = "CAUCUS_PROPERTY_SEED";
@@ -56,7 +56,7 @@ fn sizes() -> impl Strategy<Value = Vec<usize>> {
 }
 
 /// Splits the entries into rounds, cycling through `sizes`.
-fn rounds<'e>(mut entries: &'e [Entry], sizes: &[usize]) -> Vec<&'e [Entry]> {
+fn rounds<'e>(mut entries: &'e [TestLogEntry], sizes: &[usize]) -> Vec<&'e [TestLogEntry]> {
     let mut rounds = Vec::new();
     for size in sizes.iter().cycle() {
         if entries.is_empty() {
@@ -70,13 +70,13 @@ fn rounds<'e>(mut entries: &'e [Entry], sizes: &[usize]) -> Vec<&'e [Entry]> {
 }
 
 /// Checks that every result, and everything readable after each entry, matches the model.
-pub(super) fn is_the_models(
-    acts: &[Act],
+pub(super) fn matches_model(
+    acts: &[LogAction],
     items_max: usize,
-    fault: Option<Fault>,
+    fault: Option<ModelFault>,
 ) -> Result<(), String> {
-    let mut history = History::with(items_max, fault);
-    let mut rig = Rig::memory(items_max);
+    let mut history = GeneratedHistory::with(items_max, fault);
+    let mut rig = StateHarness::memory(items_max);
     let mut done = 0;
     for turn in 0..=acts.len() {
         if turn > 0 {
@@ -99,11 +99,11 @@ pub(super) fn is_the_models(
         done = history.entries.len();
         check(&rig, &history)?;
     }
-    check_past(&rig, &history)?;
+    check_history(&rig, &history)?;
     // A restarted replica loads the same state, and its `occupied` set is exactly the vnodes with keys or history.
     let again = rig.restart();
     check(&again, &history)?;
-    check_past(&again, &history)?;
+    check_history(&again, &history)?;
     let keys = history.model.keys.keys();
     let mut wanted: VnodeSet = keys.map(|key| history.model.vnode(key)).collect();
     let past = again.dump().into_keys();
@@ -118,7 +118,7 @@ pub(super) fn is_the_models(
 fn answers_and_states_are_the_models() {
     let name = "answers_and_states_are_the_models";
     property(name, CASES, &(acts(), items_max()), |(acts, items_max)| {
-        is_the_models(&acts, items_max, None)
+        matches_model(&acts, items_max, None)
     });
 }
 
@@ -127,9 +127,9 @@ fn rounds_of_any_size_make_the_same_state() {
     let name = "rounds_of_any_size_make_the_same_state";
     let cases = (acts(), items_max(), sizes());
     property(name, 700, &cases, |(acts, items_max, sizes)| {
-        let history = History::of(&acts, items_max);
-        let mut singly = Rig::memory(items_max);
-        let mut gathered = Rig::memory(items_max);
+        let history = GeneratedHistory::of(&acts, items_max);
+        let mut singly = StateHarness::memory(items_max);
+        let mut gathered = StateHarness::memory(items_max);
         for round in rounds(&history.entries, &sizes) {
             let answers = singly.one_by_one(round);
             same!(gathered.round(round), answers, "the results");
@@ -138,7 +138,7 @@ fn rounds_of_any_size_make_the_same_state() {
                 singly.published.hash(),
                 "the hash"
             );
-            same!(gathered.essence(), singly.essence(), "the state");
+            same!(gathered.logical_state(), singly.logical_state(), "the state");
         }
         check(&gathered, &history)
     });
@@ -149,15 +149,15 @@ fn a_replay_a_restart_and_a_snapshot_change_no_byte() {
     let name = "a_replay_a_restart_and_a_snapshot_change_no_byte";
     let cases = ((acts(), acts()), items_max(), sizes());
     property(name, 300, &cases, |((acts, more), items_max, sizes)| {
-        let all: Vec<Act> = acts.iter().chain(&more).cloned().collect();
-        let history = History::of(&all, items_max);
+        let all: Vec<LogAction> = acts.iter().chain(&more).cloned().collect();
+        let history = GeneratedHistory::of(&all, items_max);
         let rounds = rounds(&history.entries, &sizes);
         let half = rounds.len() / 2;
-        let apply = |rig: &mut Rig, rounds: &[&[Entry]]| {
+        let apply = |rig: &mut StateHarness, rounds: &[&[TestLogEntry]]| {
             let answers = rounds.iter().flat_map(|round| rig.round(round));
             answers.collect::<Vec<_>>()
         };
-        let mut straight = Rig::memory(items_max);
+        let mut straight = StateHarness::memory(items_max);
         apply(&mut straight, &rounds[..half]);
         let restored = straight.restore();
         same!(restored.dump(), straight.dump(), "the snapshot");
@@ -165,11 +165,11 @@ fn a_replay_a_restart_and_a_snapshot_change_no_byte() {
         let answers = apply(&mut straight, &rounds[half..]);
         let bytes = hash(&straight.dump());
 
-        let mut replayed = Rig::memory(items_max);
+        let mut replayed = StateHarness::memory(items_max);
         apply(&mut replayed, &rounds);
         same!(hash(&replayed.dump()), bytes, "a replay");
 
-        let mut restarted = Rig::memory(items_max);
+        let mut restarted = StateHarness::memory(items_max);
         apply(&mut restarted, &rounds[..half]);
         let restarted = restarted.restart();
         for mut other in [restarted, restored] {
@@ -183,7 +183,7 @@ fn a_replay_a_restart_and_a_snapshot_change_no_byte() {
                 "the hash"
             );
             check(&other, &history)?;
-            check_past(&other, &history)?;
+            check_history(&other, &history)?;
         }
         Ok(())
     });
@@ -217,16 +217,16 @@ pub(super) fn crash() -> impl Strategy<Value = Crash> {
 /// Checks that a replica resumes from its engine's state after a crash. `skipped` is the number of entries that the
 /// replay omits.
 pub(super) fn survives(
-    history: &History,
+    history: &GeneratedHistory,
     items_max: usize,
     crash: &Crash,
     skipped: usize,
 ) -> Result<(), String> {
-    let mut straight = Rig::memory(items_max);
+    let mut straight = StateHarness::memory(items_max);
     straight.one_by_one(&history.entries);
 
     let engine = MemoryEngine::new();
-    let mut rig = Rig::open(Arc::new(engine.clone()), 1, items_max, 0);
+    let mut rig = StateHarness::open(Arc::new(engine.clone()), 1, items_max, 0);
     let (mut synced, last) = (0, crash.at.index(history.entries.len()));
     for (turn, entry) in history.entries[..=last].iter().enumerate() {
         rig.round(std::slice::from_ref(entry));
@@ -237,7 +237,7 @@ pub(super) fn survives(
     }
     drop(rig);
     let engine = engine.crash_with(crash.kept);
-    let mut rig = Rig::open(Arc::new(engine), 1, items_max, 0);
+    let mut rig = StateHarness::open(Arc::new(engine), 1, items_max, 0);
     let kept = (synced + crash.kept as usize).min(last + 1);
     let applied = kept
         .checked_sub(1)
@@ -252,9 +252,9 @@ pub(super) fn survives(
         straight.published.hash().hash,
         "the hash"
     );
-    same!(rig.essence(), straight.essence(), "the state");
+    same!(rig.logical_state(), straight.logical_state(), "the state");
     check(&rig, history)?;
-    check_past(&rig, history)
+    check_history(&rig, history)
 }
 
 fn engine_sync(engine: &MemoryEngine) {
@@ -267,14 +267,14 @@ fn a_crash_and_a_replay_make_the_same_state() {
     let name = "a_crash_and_a_replay_make_the_same_state";
     let cases = (acts(), items_max(), crash());
     property(name, 700, &cases, |(acts, items_max, crash)| {
-        survives(&History::of(&acts, items_max), items_max, &crash, 0)
+        survives(&GeneratedHistory::of(&acts, items_max), items_max, &crash, 0)
     });
 }
 
 /// The histories above are meaningful only if they use both owned and foreign keys.
 #[test]
 fn test_keys_include_owned_and_foreign_vnodes() {
-    let model = History::new(10).model;
+    let model = GeneratedHistory::new(10).model;
     let mine = |key: &&[u8]| model.owned.contains(model.vnode(key));
     let owned = KEYS.iter().filter(|key| mine(key)).count();
     assert!((7..KEYS.len()).contains(&owned), "{owned}");

@@ -6,9 +6,9 @@ use caucus_api::shard::Close;
 use caucus_ring::{Rule, RuleEntry, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
-use super::super::rules::Search;
-use super::super::{MoveStep, Refusal, Verdict};
-use super::moves::{Side, key, put, vnode};
+use super::super::rules::RelocationSearch;
+use super::super::{MoveStep, WriteRejection, WriteVerdict};
+use super::moves::{MoveGroup, key, put, vnode};
 
 /// Returns rules that route by the whole key below a prefix.
 fn rules(version: u64, prefix: &str) -> Rules {
@@ -31,9 +31,9 @@ fn close(version: u64, closed: Vnode) -> CommandBody {
 }
 
 /// Returns the first key that the new rules would relocate.
-fn found(side: &Side, compacted: u64) -> Option<Bytes> {
+fn found(side: &MoveGroup, compacted: u64) -> Option<Bytes> {
     let view = side.rig.view();
-    let search = Search {
+    let search = RelocationSearch {
         reader: &**view.engine(),
         storage: view.storage(),
         compacted,
@@ -46,10 +46,10 @@ fn found(side: &Side, compacted: u64) -> Option<Bytes> {
 
 #[test]
 fn closed_vnodes_open_with_newer_rules() {
-    let mut side = Side::new(1, 0..16);
+    let mut side = MoveGroup::new(1, 0..16);
     let key = key(3, 0);
     assert_eq!(side.moves(close(2, vnode(&key))), MoveStep::Done);
-    let refused = |verdict: &Verdict| matches!(verdict, Verdict::Refused(Refusal::Moved));
+    let refused = |verdict: &WriteVerdict| matches!(verdict, WriteVerdict::Refused(WriteRejection::Moved));
     assert!(refused(&side.write(10, &put(1, &key, "a", 0))));
     // Older rules, which a leader may propose late, do not reopen the vnodes.
     let others = |version| encoded(&rules(version, "/other/"));
@@ -62,7 +62,7 @@ fn closed_vnodes_open_with_newer_rules() {
     assert!(refused(&side.write(11, &ruled(2, 1))));
     assert_eq!(side.moves(others(2)), MoveStep::Done);
     let old = side.write(12, &ruled(3, 1));
-    assert!(matches!(old, Verdict::Refused(Refusal::Rules)), "{old:?}");
+    assert!(matches!(old, WriteVerdict::Refused(WriteRejection::Rules)), "{old:?}");
     // Close is rejected for rules that are already in effect.
     assert_eq!(side.moves(close(2, vnode(&key))), MoveStep::Refused);
     side.done(13, &ruled(4, 2));
@@ -73,7 +73,7 @@ fn closed_vnodes_open_with_newer_rules() {
 
 #[test]
 fn relocated_keys_are_found_in_current_state_and_history() {
-    let mut side = Side::new(1, 0..16);
+    let mut side = MoveGroup::new(1, 0..16);
     assert_eq!(found(&side, 0), None);
     let key = key(3, 0);
     side.done(10, &put(1, &key, "a", 0));

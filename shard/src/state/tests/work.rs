@@ -9,11 +9,11 @@ use caucus_api::{TxnOp, TxnOpAnswer, WriteAction};
 use caucus_engine::keys::state_kind;
 use caucus_ring::VnodeSet;
 
-use super::super::changes::Past;
+use super::super::changes::HistoryQuery;
 use super::super::versions::{self, Needs, ReadAt};
-use super::counting::Work;
+use super::counting::EngineWork;
 use super::moves::{self, move_vnodes, vnode};
-use super::pods::{DIRECTORY, Pods, VALUE_BYTES, key, page, put, span, value};
+use super::pods::{DIRECTORY, PodStore, VALUE_BYTES, key, page, put, span, value};
 
 pub(super) const SIZES: [usize; 2] = [200, 1600];
 /// The maximum size of a packed value with its engine key.
@@ -21,16 +21,16 @@ pub(super) const PACKED_BYTES_MAX: usize = VALUE_BYTES / 4 + 100;
 /// The maximum size of a head with its engine key.
 const HEAD_BYTES_MAX: usize = 80;
 
-type Operation = fn(&mut Pods);
+type PodOperation = fn(&mut PodStore);
 
 /// Asserts that an operation does the same work at both sizes, and returns the work at the larger one.
 #[track_caller]
-pub(super) fn constant(stores: &mut [Pods; 2], operation: impl Fn(&mut Pods)) -> Work {
+pub(super) fn constant(stores: &mut [PodStore; 2], operation: impl Fn(&mut PodStore)) -> EngineWork {
     let [small, large] = stores.each_mut().map(|pods| pods.work(&operation));
-    let counts = |work: Work| (work.reads, work.values_read, work.writes);
+    let counts = |work: EngineWork| (work.reads, work.values_read, work.writes);
     assert_eq!(counts(small), counts(large));
     // Larger revisions have longer encodings.
-    let bytes = |work: Work| work.bytes_read + work.bytes_written;
+    let bytes = |work: EngineWork| work.bytes_read + work.bytes_written;
     assert!(
         bytes(large) <= bytes(small) * 11 / 10,
         "{small:?} {large:?}"
@@ -47,8 +47,8 @@ pub(super) fn only(operation: TxnOp) -> Txn {
 
 #[test]
 fn a_write_stores_its_value_once_and_never_copies_the_old_one() {
-    let mut stores = SIZES.map(Pods::with);
-    let writes: [(Operation, usize, usize); 5] = [
+    let mut stores = SIZES.map(PodStore::with);
+    let writes: [(PodOperation, usize, usize); 5] = [
         (
             |p| _ = p.write(key(9999), WriteAction::Put(put(value(1)))),
             0,
@@ -91,7 +91,7 @@ fn a_write_stores_its_value_once_and_never_copies_the_old_one() {
 
 #[test]
 fn a_point_read_costs_a_head_and_the_value_that_it_returns() {
-    let mut stores = SIZES.map(Pods::with);
+    let mut stores = SIZES.map(PodStore::with);
     for pods in &mut stores {
         pods.write_all([key(1)].into_iter());
     }
@@ -110,7 +110,7 @@ fn a_point_read_costs_a_head_and_the_value_that_it_returns() {
 
 #[test]
 fn a_page_reads_only_its_own_values() {
-    let mut stores = SIZES.map(Pods::with);
+    let mut stores = SIZES.map(PodStore::with);
     let filter = Filter {
         mod_min: 3,
         ..Filter::default()
@@ -139,8 +139,8 @@ fn a_page_reads_only_its_own_values() {
             1,
         ),
     ];
-    for (asked, values_read) in pages {
-        let work = constant(&mut stores, |pods| assert!(pods.list(&asked).more));
+    for (request, values_read) in pages {
+        let work = constant(&mut stores, |pods| assert!(pods.list(&request).more));
         assert_eq!(work.values_read, values_read);
     }
 }
@@ -148,16 +148,16 @@ fn a_page_reads_only_its_own_values() {
 #[test]
 fn counts_quotas_and_hashes_read_each_head_once_and_no_value() {
     for size in SIZES {
-        let mut pods = Pods::with(size);
+        let mut pods = PodStore::with(size);
         for (hash, count_only) in [(false, true), (true, true), (false, false)] {
-            let asked = List {
+            let request = List {
                 hash,
                 count_only,
                 count: true,
                 ..page(1)
             };
             let work = pods.work(|pods| {
-                let listed = pods.list(&asked);
+                let listed = pods.list(&request);
                 assert_eq!(listed.count as usize, size);
                 let bytes = usize::from(count_only) * size * (key(0).len() + VALUE_BYTES);
                 assert_eq!(listed.bytes as usize, bytes);
@@ -172,7 +172,7 @@ fn counts_quotas_and_hashes_read_each_head_once_and_no_value() {
 #[test]
 fn a_transaction_reads_only_the_values_that_it_returns() {
     for size in SIZES {
-        let mut pods = Pods::with(size);
+        let mut pods = PodStore::with(size);
         let all = RangeRead {
             span: Some(span()),
             ..RangeRead::default()
@@ -220,8 +220,8 @@ fn a_transaction_reads_only_the_values_that_it_returns() {
 }
 
 /// Lists a range in counted pages, and returns the number of keys.
-fn list_all(pods: &Pods, first: List) -> usize {
-    let (mut asked, mut listed) = (
+fn list_all(pods: &PodStore, first: List) -> usize {
+    let (mut request, mut listed) = (
         List {
             count: true,
             ..first
@@ -230,11 +230,11 @@ fn list_all(pods: &Pods, first: List) -> usize {
     );
     let mut total = None;
     loop {
-        let page = pods.list(&asked);
+        let page = pods.list(&request);
         assert_eq!(page.count, *total.get_or_insert(page.count) - listed);
         listed += page.items.len() as u64;
         match page.items.last().filter(|_| page.more) {
-            Some(last) => asked.start = [&last.key[..], &[0]].concat().into(),
+            Some(last) => request.start = [&last.key[..], &[0]].concat().into(),
             None => return listed as usize,
         }
     }
@@ -243,7 +243,7 @@ fn list_all(pods: &Pods, first: List) -> usize {
 #[test]
 fn paging_is_linear_while_the_keys_change() {
     for size in SIZES {
-        let mut pods = Pods::with(size);
+        let mut pods = PodStore::with(size);
         let revision = pods.revision;
         pods.write_all((0..size).step_by(3).map(key));
         let first = List {
@@ -259,19 +259,19 @@ fn paging_is_linear_while_the_keys_change() {
 #[test]
 fn a_page_over_many_vnodes_reads_only_those_that_it_reaches() {
     let reads = [2, 16].map(|vnodes| {
-        let mut pods = Pods::with(0);
+        let mut pods = PodStore::with(0);
         for vnode in 0..vnodes {
             let directory = moves::key(vnode, 0);
             let key = |number| [&directory[..], format!("/{number:03}").as_bytes()].concat();
             pods.write_all((0..100).map(|number| key(number).into()));
         }
-        let mut asked = List {
+        let mut request = List {
             limit: 10,
             revision: pods.revision,
             ..List::default()
         };
-        asked.start = pods.list(&asked).items[9].key.clone();
-        let work = pods.work(|pods| assert_eq!(pods.list(&asked).items.len(), 10));
+        request.start = pods.list(&request).items[9].key.clone();
+        let work = pods.work(|pods| assert_eq!(pods.list(&request).items.len(), 10));
         assert_eq!(work.values_read, 10);
         work.reads
     });
@@ -281,7 +281,7 @@ fn a_page_over_many_vnodes_reads_only_those_that_it_reaches() {
 #[test]
 fn a_listing_at_a_recent_revision_ignores_earlier_deletions() {
     let mut stores = SIZES.map(|size| {
-        let mut pods = Pods::with(size);
+        let mut pods = PodStore::with(size);
         let span = Some(span());
         let all = Remove {
             span,
@@ -312,7 +312,7 @@ fn a_listing_at_a_recent_revision_ignores_earlier_deletions() {
 #[test]
 fn history_and_watch_replay_cost_what_they_return() {
     let mut stores = SIZES.map(|versions| {
-        let mut pods = Pods::with(0);
+        let mut pods = PodStore::with(0);
         (0..versions).for_each(|_| pods.write_all([key(0)].into_iter()));
         pods
     });
@@ -326,7 +326,7 @@ fn history_and_watch_replay_cost_what_they_return() {
     assert_eq!(history.values_read, 5);
     let replay = constant(&mut stores, |pods| {
         let (view, scope) = (pods.side.rig.view(), pods.side.rig.published.scope());
-        let past = Past {
+        let past = HistoryQuery {
             reader: &**view.engine(),
             storage: 1,
             routing: scope.routing.as_ref().unwrap(),
@@ -343,7 +343,7 @@ fn history_and_watch_replay_cost_what_they_return() {
 #[test]
 fn compaction_removes_old_values_without_reading_them() {
     for size in SIZES {
-        let mut pods = Pods::with(size);
+        let mut pods = PodStore::with(size);
         pods.write_all((0..size).map(key));
         let work = pods.work(|pods| pods.compact(pods.revision + 1));
         assert_eq!((work.values_read, work.values_written), (0, 0));
@@ -356,9 +356,9 @@ fn compaction_removes_old_values_without_reading_them() {
 #[test]
 fn a_move_reads_and_writes_each_packed_value_once() {
     for size in SIZES {
-        let (mut from, mut to) = (Pods::with(size), Pods::unconverted(2, 0..0));
+        let (mut from, mut to) = (PodStore::with(size), PodStore::unconverted(2, 0..0));
         let (moved, revision) = (VnodeSet::single(vnode(&key(0))), from.revision + 1);
-        let mut read = Work::default();
+        let mut read = EngineWork::default();
         let written = to.work(|to| {
             read = from.work(|from| move_vnodes(&mut from.side, &mut to.side, &moved, revision));
         });

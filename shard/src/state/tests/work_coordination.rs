@@ -8,16 +8,16 @@ use caucus_api::shard::{
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, TxnOp, TxnOpAnswer, WriteAction, ZnodeStepKind, znode};
 
-use super::super::{Verdict, leases};
-use super::pods::{Pods, VALUE_BYTES, key, put, span, value};
+use super::super::{WriteVerdict, leases};
+use super::pods::{PodStore, VALUE_BYTES, key, put, span, value};
 use super::work::{PACKED_BYTES_MAX, SIZES, constant, only};
 
-/// The group of [`Pods::with`].
+/// The group of [`PodStore::with`].
 const THIS_GROUP: u32 = 1;
 const OTHER_GROUP: u32 = 2;
 
 /// This group's part of an update of one pod. The attempt is the revision that the next write gets.
-fn update(pods: &Pods, coordinator: u32) -> Prepare {
+fn update(pods: &PodStore, coordinator: u32) -> Prepare {
     Prepare {
         txn: Some(TxnBuilder::new().put(&key(1), put(value(1))).build()),
         coordinator,
@@ -31,15 +31,15 @@ fn update(pods: &Pods, coordinator: u32) -> Prepare {
     }
 }
 
-fn prepare(pods: &mut Pods) {
+fn prepare(pods: &mut PodStore) {
     let prepare = WriteAction::Prepare(update(pods, OTHER_GROUP));
     let verdict = pods.write(key(1), prepare);
-    assert!(matches!(verdict, Verdict::Prepared { .. }), "{verdict:?}");
+    assert!(matches!(verdict, WriteVerdict::Prepared { .. }), "{verdict:?}");
 }
 
 #[test]
 fn a_participant_of_a_transaction_does_constant_work() {
-    let mut stores = SIZES.map(Pods::with);
+    let mut stores = SIZES.map(PodStore::with);
     let prepared = constant(&mut stores, prepare);
     assert_eq!(prepared.values_written, 0);
     // The prepared record holds the new value until the decision.
@@ -51,7 +51,7 @@ fn a_participant_of_a_transaction_does_constant_work() {
             path: vec![true],
         };
         let verdict = pods.write(key(1), WriteAction::Commit(commit));
-        assert!(matches!(verdict, Verdict::Committed { .. }), "{verdict:?}");
+        assert!(matches!(verdict, WriteVerdict::Committed { .. }), "{verdict:?}");
     });
     assert_eq!((committed.values_read, committed.values_written), (1, 1));
     stores.iter_mut().for_each(prepare);
@@ -65,14 +65,14 @@ fn a_participant_of_a_transaction_does_constant_work() {
 
 #[test]
 fn the_coordinator_of_a_transaction_does_constant_work() {
-    let mut stores = SIZES.map(Pods::with);
+    let mut stores = SIZES.map(PodStore::with);
     let settled = constant(&mut stores, |pods| {
         let settle = Settle {
             prepare: Some(update(pods, THIS_GROUP)),
             parts: Vec::new(),
         };
         let verdict = pods.write(key(1), WriteAction::Settle(settle));
-        assert!(matches!(verdict, Verdict::Committed { .. }), "{verdict:?}");
+        assert!(matches!(verdict, WriteVerdict::Committed { .. }), "{verdict:?}");
     });
     assert_eq!((settled.values_read, settled.values_written), (1, 1));
     assert!(
@@ -87,7 +87,7 @@ fn the_coordinator_of_a_transaction_does_constant_work() {
     assert_eq!((forgotten.values_read, forgotten.values_written), (0, 0));
 }
 
-fn attach(pods: &mut Pods, number: usize, lease: u64) {
+fn attach(pods: &mut PodStore, number: usize, lease: u64) {
     let put = Put {
         lease,
         ..put(value(1))
@@ -100,7 +100,7 @@ fn a_lease_costs_only_its_own_keys() {
     const LEASE: u64 = 9999;
     // Every pod has a lease of its own.
     let mut stores = SIZES.map(|size| {
-        let mut pods = Pods::with(0);
+        let mut pods = PodStore::with(0);
         for number in 1..=size {
             pods.transact(TxnBuilder::new().grant(number as u64, 60).build());
             attach(&mut pods, number, number as u64);
@@ -108,7 +108,7 @@ fn a_lease_costs_only_its_own_keys() {
         pods
     });
     let step = |step: LeaseStep| {
-        move |pods: &mut Pods| _ = pods.transact(only(TxnOp::Lease(step.clone())))
+        move |pods: &mut PodStore| _ = pods.transact(only(TxnOp::Lease(step.clone())))
     };
     let grant = LeaseStep {
         ttl_s: 60,
@@ -135,7 +135,7 @@ fn a_lease_costs_only_its_own_keys() {
 
 #[test]
 fn appending_to_a_sequence_ignores_its_length() {
-    let append = |pods: &mut Pods| {
+    let append = |pods: &mut PodStore| {
         let sequence = Sequence {
             counter: Bytes::from_static(b"/registry/pods/counter"),
             prefix: Bytes::from_static(b"/registry/pods/item-"),
@@ -145,7 +145,7 @@ fn appending_to_a_sequence_ignores_its_length() {
         pods.transact(TxnBuilder::new().sequence(sequence).build());
     };
     let mut stores = SIZES.map(|size| {
-        let mut pods = Pods::with(0);
+        let mut pods = PodStore::with(0);
         (0..size).for_each(|_| append(&mut pods));
         pods.side.rig = pods.side.rig.restart();
         pods
@@ -168,7 +168,7 @@ fn with_data(step: ZnodeStep) -> ZnodeStep {
     ZnodeStep { data, ..step }
 }
 
-fn execute(pods: &mut Pods, step: ZnodeStep) {
+fn execute(pods: &mut PodStore, step: ZnodeStep) {
     let znodes = Znodes {
         root: znode::root("tree"),
         is_super: true,
@@ -186,7 +186,7 @@ fn execute(pods: &mut Pods, step: ZnodeStep) {
 fn a_znode_write_ignores_the_number_of_its_siblings() {
     let create = |path: &str| with_data(znode_step(ZnodeStepKind::Create, path));
     let mut stores = SIZES.map(|size| {
-        let mut pods = Pods::with(0);
+        let mut pods = PodStore::with(0);
         execute(&mut pods, znode_step(ZnodeStepKind::Found, "/"));
         execute(&mut pods, create("/parent"));
         (0..size).for_each(|number| execute(&mut pods, create(&format!("/parent/{number}"))));

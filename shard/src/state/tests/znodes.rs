@@ -15,13 +15,13 @@ use caucus_api::{
 use proptest::prelude::*;
 use prost::Message;
 
-use super::super::{Refusal, Verdict};
-use super::harness::{Entry, Rig};
-use super::history::{History, VNODES, command, owned, rules};
+use super::super::{WriteRejection, WriteVerdict};
+use super::harness::{TestLogEntry, StateHarness};
+use super::history::{GeneratedHistory, VNODES, command, owned, rules};
 
 /// A znode tree in its own replica, with a session.
-struct Tree {
-    rig: Rig,
+struct ZnodeFixture {
+    rig: StateHarness,
     root: Bytes,
     revision: u64,
     /// A lease homed in the tree's vnode.
@@ -61,15 +61,15 @@ fn ephemeral(path: &str) -> ZnodeStep {
     }
 }
 
-impl Tree {
-    fn new() -> Tree {
-        let history = History::new(10);
-        let mut rig = Rig::memory(10_000);
+impl ZnodeFixture {
+    fn new() -> ZnodeFixture {
+        let history = GeneratedHistory::new(10);
+        let mut rig = StateHarness::memory(10_000);
         rig.round(&history.entries);
         let mut roots = (0..).map(|number| znode::root(&format!("t{number}")));
         let root = roots.find(|root| owned().contains(history.model.vnode(root)));
         let root = root.unwrap();
-        let mut tree = Tree {
+        let mut tree = ZnodeFixture {
             rig,
             session: u64::from(5 * VNODES) + u64::from(history.model.vnode(&root).0),
             root,
@@ -88,7 +88,7 @@ impl Tree {
         tree
     }
 
-    fn write(&mut self, key: &Bytes, action: WriteAction) -> Verdict {
+    fn write(&mut self, key: &Bytes, action: WriteAction) -> WriteVerdict {
         self.revision += 1;
         let write = Write {
             id: Some(RequestId {
@@ -106,7 +106,7 @@ impl Tree {
             writes: vec![write.encode_to_vec().into()],
             ..Batch::default()
         };
-        let entry = Entry {
+        let entry = TestLogEntry {
             index: self.rig.applied() + 1,
             command: command(CommandBody::Batch(batch)),
         };
@@ -122,8 +122,8 @@ impl Tree {
         };
         let key = self.root.clone();
         match self.write(&key, WriteAction::Txn(txn)) {
-            Verdict::Txn(done) => Ok(done),
-            Verdict::Refused(Refusal::Problem(problem)) => Err(problem.kind()),
+            WriteVerdict::Txn(done) => Ok(done),
+            WriteVerdict::Refused(WriteRejection::Problem(problem)) => Err(problem.kind()),
             verdict => panic!("{verdict:?}"),
         }
     }
@@ -232,7 +232,7 @@ impl Tree {
 
 #[test]
 fn sequential_names_count_all_children_ever_created() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     let made = |path: &str| Ok(vec![path.to_owned()]);
     assert_eq!(tree.run(vec![sequential("/a-")]), made("/a-0000000000"));
     assert_eq!(tree.run(vec![create("/b")]), made("/b"));
@@ -244,7 +244,7 @@ fn sequential_names_count_all_children_ever_created() {
 
 #[test]
 fn steps_are_atomic_and_see_earlier_steps() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     let steps = vec![create("/a"), create("/a/b"), create("/a/b/c")];
     assert_eq!(tree.run(steps).unwrap().len(), 3);
     let steps = vec![create("/x"), delete("/a/b/c"), create("/x/y"), create("/a")];
@@ -261,7 +261,7 @@ fn steps_are_atomic_and_see_earlier_steps() {
 
 #[test]
 fn invalid_steps_are_rejected_with_the_right_reason() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     tree.run(vec![create("/a"), create("/a/b"), ephemeral("/e")])
         .unwrap();
     let in_version = |version, step| ZnodeStep { version, ..step };
@@ -293,7 +293,7 @@ fn invalid_steps_are_rejected_with_the_right_reason() {
 
 #[test]
 fn session_end_deletes_ephemerals_and_old_connections_are_fenced() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     tree.run(vec![create("/a"), ephemeral("/a/e"), ephemeral("/f")])
         .unwrap();
     let session = tree.session;
@@ -320,7 +320,7 @@ fn session_end_deletes_ephemerals_and_old_connections_are_fenced() {
 
 #[test]
 fn acls_are_checked_on_the_right_znode() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     let for_ann = ZnodeAcl {
         permissions: znode::permission::ALL,
         scheme: "digest".to_owned(),
@@ -361,7 +361,7 @@ fn acls_are_checked_on_the_right_znode() {
 
 #[test]
 fn other_protocols_can_change_only_znode_data() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     tree.run(vec![create("/a"), ephemeral("/e")]).unwrap();
     let key = |path: &str| znode::key(&tree.root, path.as_bytes());
     let (node, missing, session) = (key("/a"), key("/b"), key("/e"));
@@ -372,7 +372,7 @@ fn other_protocols_can_change_only_znode_data() {
             ..Put::default()
         })
     };
-    let is_kept = |verdict: Verdict| matches!(verdict, Verdict::Refused(Refusal::Problem(problem)) if problem.kind() == ProblemKind::Znode);
+    let is_kept = |verdict: WriteVerdict| matches!(verdict, WriteVerdict::Refused(WriteRejection::Problem(problem)) if problem.kind() == ProblemKind::Znode);
     assert!(!is_kept(tree.write(&node, put("new"))));
     let record = tree.records().remove(&node).unwrap();
     let znode = record.znode.unwrap();
@@ -401,7 +401,7 @@ fn other_protocols_can_change_only_znode_data() {
     );
     // Outside a tree, keys behave normally.
     let mut others = (0..).map(|number| znode::root(&format!("other{number}")));
-    let model = History::new(10).model;
+    let model = GeneratedHistory::new(10).model;
     let other = others
         .find(|root| owned().contains(model.vnode(root)))
         .unwrap();
@@ -411,7 +411,7 @@ fn other_protocols_can_change_only_znode_data() {
 
 #[test]
 fn other_protocols_can_delete_only_a_whole_tree() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     tree.run(vec![create("/a"), ephemeral("/e")]).unwrap();
     let (root, node) = (tree.root.clone(), znode::key(&tree.root, b"/a"));
     let whole = Span {
@@ -442,7 +442,7 @@ fn other_protocols_can_delete_only_a_whole_tree() {
 
 #[test]
 fn containers_expire_when_emptied_and_ttl_znodes_after_their_ttl() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     let container = ZnodeStep {
         node: ZnodeKind::Container as i32,
         ..create("/c")
@@ -470,9 +470,9 @@ fn containers_expire_when_emptied_and_ttl_znodes_after_their_ttl() {
 
 #[test]
 fn tree_cannot_be_created_over_existing_keys() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     let mut others = (0..).map(|number| znode::root(&format!("other{number}")));
-    let model = History::new(10).model;
+    let model = GeneratedHistory::new(10).model;
     tree.root = others
         .find(|root| owned().contains(model.vnode(root)))
         .unwrap();
@@ -484,7 +484,7 @@ fn tree_cannot_be_created_over_existing_keys() {
 
 #[test]
 fn imported_znode_keeps_its_versions() {
-    let mut tree = Tree::new();
+    let mut tree = ZnodeFixture::new();
     let record = Record {
         create_revision: 9_000_000,
         mod_revision: 9_000_000,
@@ -521,7 +521,7 @@ proptest! {
         steps in proptest::collection::vec((0..7u8, 0..5usize, proptest::bool::ANY), 1..60)
     ) {
         const PATHS: [&str; 5] = ["/a", "/a/b", "/a/c", "/a/b/d", "/e"];
-        let mut tree = Tree::new();
+        let mut tree = ZnodeFixture::new();
         let mut together = Vec::new();
         for (what, path, ends) in steps {
             let path = PATHS[path];

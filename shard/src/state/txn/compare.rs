@@ -8,18 +8,18 @@ use caucus_api::shard::{Compare, Compared, Record, Txn};
 use caucus_planted as planted;
 
 use super::tree;
-use super::view::{Trouble, View};
+use super::view::{ExecError, View};
 use crate::state::number;
 use crate::state::versions::Needs;
 
 /// Evaluates each compare of a tree in this group.
-pub(crate) fn survey(txn: &Txn, view: &View<'_>) -> Result<Vec<Compared>, Trouble> {
+pub(crate) fn survey(txn: &Txn, view: &View<'_>) -> Result<Vec<Compared>, ExecError> {
     let compares = tree::compares(txn).into_iter();
     compares.map(|compare| look(compare, view)).collect()
 }
 
 /// Whether a top-level compare fails regardless of the other groups' results.
-pub(crate) fn fails(txn: &Txn, view: &View<'_>) -> Result<bool, Trouble> {
+pub(crate) fn fails(txn: &Txn, view: &View<'_>) -> Result<bool, ExecError> {
     for compare in &txn.compares {
         let span = compare.span.as_ref().filter(|span| !span.range);
         let is_here = span.is_some_and(|span| view.mine(&span.start).is_some());
@@ -30,7 +30,7 @@ pub(crate) fn fails(txn: &Txn, view: &View<'_>) -> Result<bool, Trouble> {
     Ok(false)
 }
 
-fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, Trouble> {
+fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, ExecError> {
     let Some(span) = &compare.span else {
         return Ok(Compared::default());
     };

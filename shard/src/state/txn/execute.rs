@@ -12,8 +12,8 @@ use caucus_api::shard::{
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 
 use super::sequence;
-use super::tree::{self, Step};
-use super::view::{Trouble, View};
+use super::tree::{self, NumberedOp};
+use super::view::{ExecError, View};
 use super::znode;
 use crate::state::versions::Needs;
 use crate::state::{number, record};
@@ -22,10 +22,10 @@ use crate::state::{number, record};
 pub(crate) fn problems(txn: &Txn, view: &View<'_>) -> Result<Vec<Problem>, caucus_engine::Error> {
     let mut problems = Vec::new();
     for step in tree::steps(txn) {
-        match check(&step, view).map_err(|trouble| trouble.of(step.number)) {
+        match check(&step, view).map_err(|failure| failure.of(step.number)) {
             Ok(()) => {}
-            Err(Trouble::Engine(error)) => return Err(error),
-            Err(Trouble::Problem(problem)) => problems.push(problem),
+            Err(ExecError::Engine(error)) => return Err(error),
+            Err(ExecError::Problem(problem)) => problems.push(problem),
         }
     }
     Ok(problems)
@@ -55,7 +55,7 @@ pub(crate) fn first_problem<'p>(
         .map(|(_, problem)| problem)
 }
 
-fn check(step: &Step<'_>, view: &View<'_>) -> Result<(), Trouble> {
+fn check(step: &NumberedOp<'_>, view: &View<'_>) -> Result<(), ExecError> {
     match &step.operation.operation {
         Some(TxnOp::Range(range)) if range.aside => {}
         Some(TxnOp::Range(range)) => {
@@ -80,7 +80,7 @@ fn check(step: &Step<'_>, view: &View<'_>) -> Result<(), Trouble> {
                 let old = view.get(vnode, &change.key)?;
                 let lease = old.as_ref().map_or(0, |old| old.lease);
                 znode::may_put(&change.key, old.as_ref(), lease, view)?;
-                changed_value(change, old.as_ref()).map_err(Trouble::problem)?;
+                changed_value(change, old.as_ref()).map_err(ExecError::problem)?;
             }
         }
         Some(TxnOp::Sequence(sequence)) => sequence::check(sequence, view)?,
@@ -91,9 +91,9 @@ fn check(step: &Step<'_>, view: &View<'_>) -> Result<(), Trouble> {
 }
 
 /// Checks a put and returns the grant revision of the lease that the key will be attached to.
-fn may_put(place: &Place, old: Option<&Record>, view: &View<'_>) -> Result<u64, Trouble> {
+fn may_put(place: &Place, old: Option<&Record>, view: &View<'_>) -> Result<u64, ExecError> {
     if old.is_none() && (place.keep_value || place.keep_lease) {
-        return Err(Trouble::problem(ProblemKind::KeyNotFound));
+        return Err(ExecError::problem(ProblemKind::KeyNotFound));
     }
     let lease = match (&place.put, old) {
         (_, Some(old)) if place.keep_lease => old.lease,
@@ -113,10 +113,10 @@ pub(crate) fn answer(
     txn: &Txn,
     path: &[bool],
     view: &mut View<'_>,
-) -> Result<Vec<Answer>, Trouble> {
+) -> Result<Vec<Answer>, ExecError> {
     let steps = tree::chosen(txn, path).into_iter();
     steps
-        .map(|step| execute(&step, view).map_err(|trouble| trouble.of(step.number)))
+        .map(|step| execute(&step, view).map_err(|failure| failure.of(step.number)))
         .collect()
 }
 
@@ -136,14 +136,14 @@ pub(crate) fn answer_decided(
                     answers.push(answer);
                 }
             }
-            Err(Trouble::Engine(error)) => return Err(error),
-            Err(Trouble::Problem(_)) => answers = None,
+            Err(ExecError::Engine(error)) => return Err(error),
+            Err(ExecError::Problem(_)) => answers = None,
         }
     }
     Ok(answers)
 }
 
-pub(super) fn execute(step: &Step<'_>, view: &mut View<'_>) -> Result<Answer, Trouble> {
+pub(super) fn execute(step: &NumberedOp<'_>, view: &mut View<'_>) -> Result<Answer, ExecError> {
     let others = |span: &Option<Span>| {
         let key = span.as_ref().filter(|span| !span.range);
         key.is_some_and(|span| view.mine(&span.start).is_none())
@@ -169,7 +169,7 @@ pub(super) fn execute(step: &Step<'_>, view: &mut View<'_>) -> Result<Answer, Tr
 }
 
 /// Whether the operations on a path would change the state.
-pub(crate) fn would_write(txn: &Txn, path: &[bool], view: &View<'_>) -> Result<bool, Trouble> {
+pub(crate) fn would_write(txn: &Txn, path: &[bool], view: &View<'_>) -> Result<bool, ExecError> {
     for step in tree::chosen(txn, path) {
         match &step.operation.operation {
             Some(TxnOp::Range(_)) => {}
@@ -186,7 +186,7 @@ pub(crate) fn would_write(txn: &Txn, path: &[bool], view: &View<'_>) -> Result<b
     Ok(false)
 }
 
-fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
+fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
     let Some(span) = &range.span else {
         return Ok(Ranged::default());
     };
@@ -205,7 +205,7 @@ fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
         records.try_for_each(|(key, record)| view.add_value(&mut unread, key, record))
     };
     // Values are read after the filter and the limit, unless they decide the order. Followers discard the response.
-    let is_wanted = view.store.is_asked && !range.count_only;
+    let is_wanted = view.store.needs_response && !range.count_only;
     let sorts_by_value = range.target() == Target::Value;
     if is_wanted && sorts_by_value {
         add_values(&mut items)?;
@@ -221,12 +221,12 @@ fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
 }
 
 /// Executes a [`RangeRead::aside`] read: neither its result nor its failure affects the transaction.
-fn read_aside(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
-    if !view.store.is_asked {
+fn read_aside(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
+    if !view.store.needs_response {
         return Ok(Ranged::default());
     }
     match view.aside(|| read(range, view)) {
-        Err(Trouble::Problem(_)) => Ok(Ranged {
+        Err(ExecError::Problem(_)) => Ok(Ranged {
             more: true,
             ..Ranged::default()
         }),
@@ -234,7 +234,7 @@ fn read_aside(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
     }
 }
 
-fn put(place: &Place, view: &mut View<'_>) -> Result<Option<Placed>, Trouble> {
+fn put(place: &Place, view: &mut View<'_>) -> Result<Option<Placed>, ExecError> {
     let Some(vnode) = view.mine(&place.key) else {
         return Ok(None);
     };
@@ -259,7 +259,7 @@ fn put(place: &Place, view: &mut View<'_>) -> Result<Option<Placed>, Trouble> {
     }))
 }
 
-fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, Trouble> {
+fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, ExecError> {
     let Some(span) = &remove.span else {
         return Ok(Removed::default());
     };
@@ -270,7 +270,7 @@ fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, Trouble> {
         });
     }
     if remove.lease == 0 && found.iter().any(|item| znode::is_torn(item, span)) {
-        return Err(Trouble::problem(ProblemKind::Znode));
+        return Err(ExecError::problem(ProblemKind::Znode));
     }
     let count = found.len() as u64;
     for (key, record) in &found {
@@ -293,14 +293,14 @@ fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, Trouble> {
     })
 }
 
-fn compute(change: &Change, view: &mut View<'_>) -> Result<Option<Changed>, Trouble> {
+fn compute(change: &Change, view: &mut View<'_>) -> Result<Option<Changed>, ExecError> {
     let Some(vnode) = view.mine(&change.key) else {
         return Ok(None);
     };
     let old = view.get(vnode, &change.key)?;
     let lease = old.as_ref().map_or(0, |old| old.lease);
     znode::may_put(&change.key, old.as_ref(), lease, view)?;
-    let value = changed_value(change, old.as_ref()).map_err(Trouble::problem)?;
+    let value = changed_value(change, old.as_ref()).map_err(ExecError::problem)?;
     let content_type = match (&change.by, &old) {
         (Some(By::Append(_)), Some(old)) => old.content_type.clone(),
         (Some(By::Append(_)) | None, _) => String::new(),

@@ -17,18 +17,18 @@ use foldhash::{HashMap, HashMapExt};
 pub(crate) struct ReadWriteSet {
     /// The keys, each with whether it is written.
     keys: HashMap<Bytes, bool>,
-    ranges: Vec<Stretch>,
+    ranges: Vec<LockedRange>,
 }
 
 /// A key range. An empty `end` means unbounded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Stretch {
+struct LockedRange {
     start: Bytes,
     end: Bytes,
     writes: bool,
 }
 
-impl Stretch {
+impl LockedRange {
     fn holds(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && (self.end.is_empty() || key < &self.end[..])
     }
@@ -56,7 +56,7 @@ impl ReadWriteSet {
     }
 
     pub(crate) fn range(&mut self, start: &Bytes, end: &Bytes, writes: bool) {
-        self.ranges.push(Stretch {
+        self.ranges.push(LockedRange {
             start: start.clone(),
             end: end.clone(),
             writes,
@@ -72,7 +72,7 @@ impl ReadWriteSet {
     }
 
     /// Whether this set may write anything that `reads` accesses.
-    pub(crate) fn clashes_with_reads(&self, reads: &ReadWriteSet) -> bool {
+    pub(crate) fn conflicts_with_reads(&self, reads: &ReadWriteSet) -> bool {
         reads.keys.keys().any(|key| self.writes_key(key))
             || reads
                 .ranges
@@ -100,7 +100,7 @@ impl ReadWriteSet {
     }
 
     /// Whether two sets conflict: one writes what the other accesses.
-    pub(crate) fn clashes(&self, other: &ReadWriteSet) -> bool {
+    pub(crate) fn conflicts_with(&self, other: &ReadWriteSet) -> bool {
         let key_with = |key: &Bytes, writes: bool| {
             other.keys.get(key).is_some_and(|theirs| writes || *theirs)
                 || other
@@ -108,7 +108,7 @@ impl ReadWriteSet {
                     .iter()
                     .any(|range| (writes || range.writes) && range.holds(key))
         };
-        let range_with = |range: &Stretch| {
+        let range_with = |range: &LockedRange| {
             let inside =
                 |(key, writes): (&Bytes, &bool)| (range.writes || *writes) && range.holds(key);
             other.keys.iter().any(inside)
@@ -124,7 +124,7 @@ impl ReadWriteSet {
 /// The locks of one group, by attempt.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Locks {
-    held: BTreeMap<u64, Held>,
+    held: BTreeMap<u64, HeldLocks>,
     /// The attempts that lock each key. Most operations access only unlocked keys.
     keys: HashMap<Bytes, Vec<u64>>,
     /// The number of attempts that lock ranges.
@@ -132,7 +132,7 @@ pub(crate) struct Locks {
 }
 
 #[derive(Debug, Clone)]
-struct Held {
+struct HeldLocks {
     priority: u64,
     floor: u64,
     set: Arc<ReadWriteSet>,
@@ -168,7 +168,7 @@ impl Locks {
             self.keys.entry(key.clone()).or_default().push(attempt);
         }
         self.ranged += usize::from(!set.ranges.is_empty());
-        let held = Held {
+        let held = HeldLocks {
             priority,
             floor,
             set,
@@ -206,30 +206,30 @@ impl Locks {
     }
 
     /// Returns the first lock holder that blocks an operation.
-    pub(crate) fn in_the_way(&self, set: &ReadWriteSet) -> Option<Holder> {
+    pub(crate) fn conflicting_holder(&self, set: &ReadWriteSet) -> Option<Holder> {
         if self.held.is_empty() {
             return None;
         }
         if self.ranged > 0 || !set.ranges.is_empty() {
             let mut held = self.held.iter();
-            let clash = held.find(|(_, held)| !held.is_ending && held.set.clashes(set));
+            let clash = held.find(|(_, held)| !held.is_ending && held.set.conflicts_with(set));
             return clash.map(|(attempt, held)| held.holder(*attempt));
         }
         let holders = set.keys.iter().filter_map(|(key, writes)| {
             let holders = self.keys.get(key)?.iter();
-            let in_the_way = holders.filter(|holder| {
+            let conflicting_holder = holders.filter(|holder| {
                 let held = self.held.get(holder).filter(|held| !held.is_ending);
                 held.is_some_and(|held| *writes || held.set.writes_key(key))
             });
-            in_the_way.min()
+            conflicting_holder.min()
         });
         // Take the lowest attempt, as above: every replica must report the same holder.
         let attempt = holders.min()?;
         Some(self.held.get(attempt)?.holder(*attempt))
     }
 
-    /// Like [`in_the_way`](Self::in_the_way), for a write of one key.
-    pub(crate) fn in_the_way_of_key(&self, key: &[u8]) -> Option<Holder> {
+    /// Like [`conflicting_holder`](Self::conflicting_holder), for a write of one key.
+    pub(crate) fn conflicting_holder_of_key(&self, key: &[u8]) -> Option<Holder> {
         if self.held.is_empty() || planted::is(planted::LOCKS_IGNORED) {
             return None;
         }
@@ -244,7 +244,7 @@ impl Locks {
 
     /// Returns the lowest matching attempt, regardless of locking order: every replica must report the same one, also
     /// after a restart.
-    fn first_on_key(&self, key: &[u8], counts: impl Fn(&Held) -> bool) -> Option<u64> {
+    fn first_on_key(&self, key: &[u8], counts: impl Fn(&HeldLocks) -> bool) -> Option<u64> {
         let by_key = self.keys.get(key).into_iter().flatten();
         let by_key = by_key.filter(|attempt| self.held.get(attempt).is_some_and(&counts));
         let mut held = self.held.iter().filter(|_| self.ranged > 0);
@@ -268,14 +268,14 @@ impl Locks {
 
     /// Like [`stops_key`](Self::stops_key), for everything that a transaction accesses.
     pub(crate) fn stops_all(&self, reads: &ReadWriteSet, at: Option<u64>) -> Option<u64> {
-        self.stops(at, |set| set.clashes_with_reads(reads))
+        self.stops(at, |set| set.conflicts_with_reads(reads))
     }
 
     /// Returns the first blocking attempt. A transaction commits above the revision that was applied when it was
     /// prepared, so it does not block reads at or below that revision.
     fn stops(&self, at: Option<u64>, writes: impl Fn(&ReadWriteSet) -> bool) -> Option<u64> {
         let mut held = self.held.iter();
-        let stops = |held: &Held| at.is_none_or(|at| at > held.floor) && writes(&held.set);
+        let stops = |held: &HeldLocks| at.is_none_or(|at| at > held.floor) && writes(&held.set);
         held.find(|(_, held)| stops(held))
             .map(|(attempt, _)| *attempt)
     }
@@ -285,7 +285,7 @@ impl Locks {
     }
 }
 
-impl Held {
+impl HeldLocks {
     fn holder(&self, attempt: u64) -> Holder {
         Holder {
             attempt,
@@ -341,14 +341,14 @@ mod tests {
             };
             let expected = clash.then_some(holder);
             assert_eq!(
-                locks.in_the_way(&read_write_set(other)),
+                locks.conflicting_holder(&read_write_set(other)),
                 expected,
                 "{one} | {other}"
             );
             let mut locks = Locks::default();
             locks.lock(7, 3, 0, read_write_set(other));
             assert_eq!(
-                locks.in_the_way(&read_write_set(one)),
+                locks.conflicting_holder(&read_write_set(one)),
                 expected,
                 "{other} | {one}"
             );
@@ -357,7 +357,7 @@ mod tests {
                 .filter(|key| !key.contains(['-', ' ']))
             {
                 assert_eq!(
-                    locks.in_the_way_of_key(key.as_bytes()),
+                    locks.conflicting_holder_of_key(key.as_bytes()),
                     expected,
                     "{other} | {one}"
                 );
@@ -371,14 +371,14 @@ mod tests {
             let mut locks = Locks::default();
             locks.lock(7, 3, 0, read_write_set(held));
             locks.ends(7, true);
-            assert_eq!(locks.in_the_way_of_key(b"a"), None);
-            assert_eq!(locks.in_the_way(&read_write_set("a!")), None);
-            assert_eq!(locks.in_the_way(&read_write_set("a-b")), None);
+            assert_eq!(locks.conflicting_holder_of_key(b"a"), None);
+            assert_eq!(locks.conflicting_holder(&read_write_set("a!")), None);
+            assert_eq!(locks.conflicting_holder(&read_write_set("a-b")), None);
             assert_eq!(locks.stops_key(b"a", None), Some(7));
             assert_eq!(locks.holds_key(b"a"), Some(7));
             assert!(locks.holds(7) && !locks.stops_writes(7));
             locks.ends(7, false);
-            assert!(locks.in_the_way_of_key(b"a").is_some() && locks.stops_writes(7));
+            assert!(locks.conflicting_holder_of_key(b"a").is_some() && locks.stops_writes(7));
         }
     }
 

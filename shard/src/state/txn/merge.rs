@@ -63,8 +63,8 @@ pub(crate) fn known(txn: &Txn, path: &[bool], own: &[Answer]) -> Option<Vec<Answ
     answers.filter(|answers| answers.len() == steps.len())
 }
 
-fn merge(asked: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> {
-    match asked {
+fn merge(op: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> {
+    match op {
         Some(TxnOp::Range(range)) => {
             let (mut items, mut count, mut more) = (Vec::new(), 0, false);
             for kind in kinds {

@@ -33,5 +33,5 @@ pub(crate) use locks::{Locks, ReadWriteSet};
 pub(crate) use merge::{known, merge_answers, merge_parts};
 pub(crate) use share::{for_owner, share, without_tree};
 pub(crate) use tree::{attaching, check, chosen, has_compares, path, read_write_set, vnodes};
-pub(crate) use trial::troubles;
-pub(crate) use view::{LocalStore, Trouble, View};
+pub(crate) use trial::trial_problems;
+pub(crate) use view::{LocalStore, ExecError, View};

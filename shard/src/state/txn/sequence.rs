@@ -7,7 +7,7 @@ use caucus_api::ProblemKind;
 use caucus_api::limits::NUMBER_TYPE;
 use caucus_api::shard::{Put, Record, Sequence, Sequenced};
 
-use super::view::{Trouble, View};
+use super::view::{ExecError, View};
 use crate::state::{number, record};
 
 /// The number of decimal digits in a key, enough for the highest number.
@@ -35,16 +35,16 @@ pub(super) fn is_valid(sequence: &Sequence) -> bool {
 pub(super) fn place(
     sequence: &Sequence,
     view: &mut View<'_>,
-) -> Result<Option<Sequenced>, Trouble> {
+) -> Result<Option<Sequenced>, ExecError> {
     let Some(vnode) = view.mine(&sequence.counter) else {
         return Ok(None);
     };
     let counter = view.get(vnode, &sequence.counter)?;
-    let (first, next) = numbers(sequence, counter.as_ref()).map_err(Trouble::problem)?;
+    let (first, next) = numbers(sequence, counter.as_ref()).map_err(ExecError::problem)?;
     let key = key(&sequence.prefix, first);
     // A routing rule may separate the key from its counter, in which case the sequence cannot be used.
     let vnode = view.mine(&key);
-    let vnode = vnode.ok_or_else(|| Trouble::problem(ProblemKind::KeyNotFound))?;
+    let vnode = vnode.ok_or_else(|| ExecError::problem(ProblemKind::KeyNotFound))?;
     let old = view.get(vnode, &key)?;
     let put = sequence.put.clone().unwrap_or_default();
     let new = record::successor(put, old.as_ref(), view.revision);
@@ -60,10 +60,10 @@ pub(super) fn place(
 }
 
 /// Checks that the sequence can execute on the view.
-pub(super) fn check(sequence: &Sequence, view: &View<'_>) -> Result<(), Trouble> {
+pub(super) fn check(sequence: &Sequence, view: &View<'_>) -> Result<(), ExecError> {
     if let Some(vnode) = view.mine(&sequence.counter) {
         let counter = view.get(vnode, &sequence.counter)?;
-        numbers(sequence, counter.as_ref()).map_err(Trouble::problem)?;
+        numbers(sequence, counter.as_ref()).map_err(ExecError::problem)?;
     }
     Ok(())
 }

@@ -15,21 +15,21 @@ use crate::state::replica_view::Routing;
 
 /// An operation other than a nested transaction, with its number in the whole tree.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Step<'a> {
+pub(crate) struct NumberedOp<'a> {
     pub(crate) number: u32,
     pub(crate) operation: &'a Operation,
 }
 
 /// A compare or an operation in a tree.
-enum Node<'a> {
+enum TxnTreeItem<'a> {
     Compare(&'a Compare),
-    Step(Step<'a>),
+    NumberedOp(NumberedOp<'a>),
 }
 
 /// Visits both branches of a whole tree, in numbering order.
-fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(Node<'a>)) {
+fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(TxnTreeItem<'a>)) {
     for compare in &txn.compares {
-        seen(Node::Compare(compare));
+        seen(TxnTreeItem::Compare(compare));
     }
     for operation in txn.then.iter().chain(&txn.otherwise) {
         match &operation.operation {
@@ -44,12 +44,12 @@ fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(Node<'a>)) {
                 | TxnOp::Znodes(_),
             )
             | None => {
-                let step = Step {
+                let step = NumberedOp {
                     number: *number,
                     operation,
                 };
                 *number += 1;
-                seen(Node::Step(step));
+                seen(TxnTreeItem::NumberedOp(step));
             }
         }
     }
@@ -59,7 +59,7 @@ fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(Node<'a>)) {
 pub(crate) fn compares(txn: &Txn) -> Vec<&Compare> {
     let mut compares = Vec::new();
     visit(txn, &mut 0, &mut |node| {
-        if let Node::Compare(compare) = node {
+        if let TxnTreeItem::Compare(compare) = node {
             compares.push(compare);
         }
     });
@@ -67,10 +67,10 @@ pub(crate) fn compares(txn: &Txn) -> Vec<&Compare> {
 }
 
 /// Returns all operations of a tree except nested transactions.
-pub(crate) fn steps(txn: &Txn) -> Vec<Step<'_>> {
+pub(crate) fn steps(txn: &Txn) -> Vec<NumberedOp<'_>> {
     let mut steps = Vec::new();
     visit(txn, &mut 0, &mut |node| {
-        if let Node::Step(step) = node {
+        if let TxnTreeItem::NumberedOp(step) = node {
             steps.push(step);
         }
     });
@@ -114,7 +114,7 @@ fn walk<'h>(txn: &Txn, held: &'h [bool], reached: bool, path: &mut Vec<bool>) ->
 }
 
 /// Returns the operations on a path, in execution order.
-pub(crate) fn chosen<'a>(txn: &'a Txn, path: &[bool]) -> Vec<Step<'a>> {
+pub(crate) fn chosen<'a>(txn: &'a Txn, path: &[bool]) -> Vec<NumberedOp<'a>> {
     let mut chosen = Vec::new();
     choose(txn, &mut path.iter(), true, &mut 0, &mut chosen);
     chosen
@@ -126,7 +126,7 @@ fn choose<'a>(
     path: &mut std::slice::Iter<'_, bool>,
     reached: bool,
     number: &mut u32,
-    chosen: &mut Vec<Step<'a>>,
+    chosen: &mut Vec<NumberedOp<'a>>,
 ) {
     let holds = reached && path.next().copied().unwrap_or(false);
     for (operations, wanted) in [(&txn.then, true), (&txn.otherwise, false)] {
@@ -137,7 +137,7 @@ fn choose<'a>(
                 continue;
             }
             if reached {
-                chosen.push(Step {
+                chosen.push(NumberedOp {
                     number: *number,
                     operation,
                 });
@@ -157,8 +157,8 @@ pub(crate) fn read_write_set(txn: &Txn) -> ReadWriteSet {
     let mut set = ReadWriteSet::default();
     visit(txn, &mut 0, &mut |node| {
         let (span, writes) = match node {
-            Node::Compare(compare) => (compare.span.as_ref(), false),
-            Node::Step(step) => match &step.operation.operation {
+            TxnTreeItem::Compare(compare) => (compare.span.as_ref(), false),
+            TxnTreeItem::NumberedOp(step) => match &step.operation.operation {
                 // Include historical reads: a prepared transaction may still commit at or below their revision.
                 Some(TxnOp::Range(range)) => (range.span.as_ref(), false),
                 Some(TxnOp::Remove(remove)) => {
@@ -210,8 +210,8 @@ pub(crate) fn vnodes(txn: &Txn, routing: &Routing) -> Result<VnodeSet, InvalidVn
         None => {}
     };
     visit(txn, &mut 0, &mut |node| match node {
-        Node::Compare(compare) => span(&mut all, compare.span.as_ref()),
-        Node::Step(step) => match &step.operation.operation {
+        TxnTreeItem::Compare(compare) => span(&mut all, compare.span.as_ref()),
+        TxnTreeItem::NumberedOp(step) => match &step.operation.operation {
             Some(TxnOp::Range(range)) => span(&mut all, range.span.as_ref()),
             Some(TxnOp::Remove(remove)) => span(&mut all, remove.span.as_ref()),
             Some(TxnOp::Place(place)) => _ = all.insert(routing.vnode(&place.key)),
@@ -270,8 +270,8 @@ pub(crate) fn check(
     visit(txn, &mut 0, &mut |node| {
         nodes += 1;
         match node {
-            Node::Compare(compare) => span_key(compare.span.as_ref(), &mut key),
-            Node::Step(step) => match &step.operation.operation {
+            TxnTreeItem::Compare(compare) => span_key(compare.span.as_ref(), &mut key),
+            TxnTreeItem::NumberedOp(step) => match &step.operation.operation {
                 Some(TxnOp::Range(range)) => span_key(range.span.as_ref(), &mut key),
                 Some(TxnOp::Remove(remove)) => span_key(remove.span.as_ref(), &mut key),
                 Some(TxnOp::Place(place)) => {

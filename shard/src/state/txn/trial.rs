@@ -12,11 +12,11 @@ use caucus_engine::Error;
 
 use super::execute::execute;
 use super::locks::ReadWriteSet;
-use super::tree::{self, Step};
-use super::view::{Trouble, View};
+use super::tree::{self, NumberedOp};
+use super::view::{ExecError, View};
 
 /// Returns the problems of a tree's operations on all paths.
-pub(crate) fn troubles(txn: &Txn, view: &mut View<'_>) -> Result<Vec<Problem>, Error> {
+pub(crate) fn trial_problems(txn: &Txn, view: &mut View<'_>) -> Result<Vec<Problem>, Error> {
     let mut trial = Trial::default();
     trial.all(txn, view, &mut ReadWriteSet::default())?;
     Ok(trial.problems)
@@ -77,15 +77,15 @@ impl Trial {
             let tried = match &operation.operation {
                 // Lease steps involve a single group, which checks them during execution.
                 Some(TxnOp::Lease(_)) => continue,
-                Some(asked) if needs(asked).is_some_and(|key| unsure.writes_key(key)) => {
-                    Err(Trouble::problem(ProblemKind::DependsOnWay))
+                Some(op) if needs(op).is_some_and(|key| unsure.writes_key(key)) => {
+                    Err(ExecError::problem(ProblemKind::DependsOnWay))
                 }
-                Some(_) | None => execute(&Step { number, operation }, view),
+                Some(_) | None => execute(&NumberedOp { number, operation }, view),
             };
-            match tried.map_err(|trouble| trouble.of(number)) {
+            match tried.map_err(|failure| failure.of(number)) {
                 Ok(_) => {}
-                Err(Trouble::Engine(error)) => return Err(error),
-                Err(Trouble::Problem(problem)) => self.problems.push(problem),
+                Err(ExecError::Engine(error)) => return Err(error),
+                Err(ExecError::Problem(problem)) => self.problems.push(problem),
             }
         }
         Ok(())
@@ -103,8 +103,8 @@ impl Trial {
 }
 
 /// Returns the key whose record determines whether an operation can execute.
-fn needs(asked: &TxnOp) -> Option<&Bytes> {
-    match asked {
+fn needs(op: &TxnOp) -> Option<&Bytes> {
+    match op {
         TxnOp::Change(change) => Some(&change.key),
         TxnOp::Place(place) => (place.keep_value || place.keep_lease).then_some(&place.key),
         TxnOp::Sequence(sequence) => Some(&sequence.counter),

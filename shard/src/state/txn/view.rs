@@ -11,12 +11,12 @@ use caucus_engine::{Error, Reader, keys};
 use caucus_ring::{Vnode, VnodeSet};
 
 use crate::state::directories;
-use crate::state::known_records::KnownRecords;
+use crate::state::read_cache::ReadCache;
 use crate::state::leases::{self, LeaseChanges, LeaseTable};
 use crate::state::range_scan::{FirstKeys, KeyRange, RangeScan};
-use crate::state::record_cache::RecordCache;
+use crate::state::write_cache::WriteCache;
 use crate::state::replica_view::Routing;
-use crate::state::values::Stored;
+use crate::state::values::StoredRecord;
 use crate::state::versions::{self, Needs, ReadAt};
 
 /// The memory overhead of a record in addition to its contents.
@@ -26,37 +26,37 @@ const FORK_BYTES: usize = 1024;
 
 /// The reason an operation was not executed.
 #[derive(Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum ExecError {
     /// The engine failed, which stops the replica.
     Engine(Error),
     /// The operation is invalid in the current state.
     Problem(Problem),
 }
 
-impl Trouble {
+impl ExecError {
     /// Creates a problem without an operation number.
-    pub(super) fn problem(kind: ProblemKind) -> Trouble {
-        Trouble::Problem(Problem {
+    pub(super) fn problem(kind: ProblemKind) -> ExecError {
+        ExecError::Problem(Problem {
             operation: 0,
             kind: kind as i32,
         })
     }
 
     /// Sets the operation number of a problem.
-    pub(super) fn of(self, operation: u32) -> Trouble {
+    pub(super) fn of(self, operation: u32) -> ExecError {
         match self {
-            Trouble::Problem(problem) => Trouble::Problem(Problem {
+            ExecError::Problem(problem) => ExecError::Problem(Problem {
                 operation,
                 ..problem
             }),
-            Trouble::Engine(_) => self,
+            ExecError::Engine(_) => self,
         }
     }
 }
 
-impl From<Error> for Trouble {
-    fn from(error: Error) -> Trouble {
-        Trouble::Engine(error)
+impl From<Error> for ExecError {
+    fn from(error: Error) -> ExecError {
+        ExecError::Engine(error)
     }
 }
 
@@ -73,24 +73,24 @@ pub(crate) struct LocalStore<'a> {
     /// The compacted revision. Records replaced up to it are not retained.
     pub(crate) compacted: u64,
     /// The write cache, consistent with `reader`; `None` outside the state machine.
-    pub(crate) cache: Option<&'a RecordCache>,
+    pub(crate) cache: Option<&'a WriteCache>,
     /// The read cache, for callers that read the live engine rather than a snapshot.
-    pub(crate) records: Option<&'a KnownRecords>,
+    pub(crate) records: Option<&'a ReadCache>,
     /// Whether a caller is waiting for the responses. If not, reads that only serve the responses are skipped.
-    pub(crate) is_asked: bool,
+    pub(crate) needs_response: bool,
     /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
     pub(crate) leases: Option<&'a LeaseTable>,
 }
 
 impl LocalStore<'_> {
-    fn find(&self, vnode: Vnode, key: &[u8], when: ReadAt) -> Result<Option<Stored>, Error> {
+    fn find(&self, vnode: Vnode, key: &[u8], when: ReadAt) -> Result<Option<StoredRecord>, Error> {
         let known = match when {
             ReadAt::Now => self.cache.and_then(|cache| cache.peek(key)),
             ReadAt::Revision(_) => None,
         };
         match known.map(|known| known.as_ref().map(|known| known.stored.as_ref())) {
             Some(None) => return Ok(None),
-            Some(Some(Some(stored))) => return Stored::decode(vnode, stored.clone()).map(Some),
+            Some(Some(Some(stored))) => return StoredRecord::decode(vnode, stored.clone()).map(Some),
             // The cache omits the bytes of a large inline record.
             Some(Some(None)) | None => {}
         }
@@ -101,7 +101,7 @@ impl LocalStore<'_> {
         }
     }
 
-    fn load(&self, key: &[u8], stored: Stored, needs: Needs) -> Result<Record, Error> {
+    fn load(&self, key: &[u8], stored: StoredRecord, needs: Needs) -> Result<Record, Error> {
         match needs {
             Needs::Head => Ok(stored.record),
             Needs::Value => stored.load(self.reader, self.storage, key),
@@ -110,25 +110,25 @@ impl LocalStore<'_> {
 }
 
 /// The source of a range's records, in key order.
-enum Source<'a> {
-    Known(btree_map::IntoIter<Bytes, Record>),
+enum RecordSource<'a> {
+    Cached(btree_map::IntoIter<Bytes, Record>),
     Engine(Box<RangeScan<'a>>),
 }
 
-impl Source<'_> {
-    fn next(&mut self) -> Result<Option<(Bytes, Stored)>, Error> {
+impl RecordSource<'_> {
+    fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
         match self {
-            Source::Known(known) => Ok(known.next().map(|(key, record)| (key, record.into()))),
-            Source::Engine(scan) => scan.next(),
+            RecordSource::Cached(known) => Ok(known.next().map(|(key, record)| (key, record.into()))),
+            RecordSource::Engine(scan) => scan.next(),
         }
     }
 }
 
 /// The heads whose values have not been read.
-pub(super) type Unread = BTreeMap<Bytes, Stored>;
+pub(super) type Unread = BTreeMap<Bytes, StoredRecord>;
 
 /// Returns the record without its separately stored value, and adds it to `unread`.
-fn defer(unread: &mut Unread, key: &Bytes, stored: Stored) -> Record {
+fn defer(unread: &mut Unread, key: &Bytes, stored: StoredRecord) -> Record {
     if stored.is_separate() {
         unread.insert(key.clone(), stored.clone());
     }
@@ -205,14 +205,14 @@ impl<'a> View<'a> {
 
     /// Charges a record to the transaction's budget. The value counts even if it is not read: the limit is part of the
     /// replicated behaviour, so it must not depend on the layout.
-    fn take(&self, key: &[u8], stored: &Stored) -> Result<(), Trouble> {
+    fn take(&self, key: &[u8], stored: &StoredRecord) -> Result<(), ExecError> {
         let content_type = &stored.record.content_type;
         let bytes = RECORD_BYTES + key.len() + stored.value_bytes() + content_type.len();
         let rest = self.room.get().checked_sub(bytes);
         self.room.set(rest.unwrap_or(0));
         match rest {
             Some(_) => Ok(()),
-            None => Err(Trouble::problem(ProblemKind::TooManyBytes)),
+            None => Err(ExecError::problem(ProblemKind::TooManyBytes)),
         }
     }
 
@@ -223,7 +223,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns the record of a local key, as the transaction sees it.
-    pub(crate) fn get(&self, vnode: Vnode, key: &[u8]) -> Result<Option<Record>, Trouble> {
+    pub(crate) fn get(&self, vnode: Vnode, key: &[u8]) -> Result<Option<Record>, ExecError> {
         self.get_needed(vnode, key, Needs::Value)
     }
 
@@ -233,7 +233,7 @@ impl<'a> View<'a> {
         vnode: Vnode,
         key: &[u8],
         needs: Needs,
-    ) -> Result<Option<Record>, Trouble> {
+    ) -> Result<Option<Record>, ExecError> {
         let found = self.find(vnode, key, None)?;
         let found = found.map(|found| self.store.load(key, found, needs));
         Ok(found.transpose()?)
@@ -245,9 +245,9 @@ impl<'a> View<'a> {
         vnode: Vnode,
         key: &[u8],
         was: Option<ReadAt>,
-    ) -> Result<Option<Stored>, Trouble> {
+    ) -> Result<Option<StoredRecord>, ExecError> {
         let found = match (was, self.written.get(key)) {
-            (None, Some(written)) => written.clone().map(Stored::from),
+            (None, Some(written)) => written.clone().map(StoredRecord::from),
             (was, _) => self.store.find(vnode, key, was.unwrap_or(self.when))?,
         };
         if let Some(found) = &found {
@@ -257,8 +257,8 @@ impl<'a> View<'a> {
     }
 
     /// Returns a record for the response only. No decision may depend on it, not even on its size.
-    pub(super) fn get_to_tell(&self, key: &[u8]) -> Result<Option<Record>, Error> {
-        let vnode = self.mine(key).filter(|_| self.store.is_asked);
+    pub(super) fn get_for_response(&self, key: &[u8]) -> Result<Option<Record>, Error> {
+        let vnode = self.mine(key).filter(|_| self.store.needs_response);
         match (vnode, self.written.get(key)) {
             (None, _) => Ok(None),
             (_, Some(written)) => Ok(written.clone()),
@@ -271,17 +271,17 @@ impl<'a> View<'a> {
     }
 
     /// Resolves the optional revision of a read to a point in time.
-    fn moment(&self, at: Option<i64>) -> Result<(Option<u64>, ReadAt), Trouble> {
+    fn moment(&self, at: Option<i64>) -> Result<(Option<u64>, ReadAt), ExecError> {
         let at = match at.map(u64::try_from) {
             Some(Ok(at)) => Some(at),
             Some(Err(_)) if self.store.compacted > 0 => {
-                return Err(Trouble::problem(ProblemKind::Compacted));
+                return Err(ExecError::problem(ProblemKind::Compacted));
             }
             Some(Err(_)) | None => None,
         };
         match at {
-            Some(at) if at < self.store.compacted => Err(Trouble::problem(ProblemKind::Compacted)),
-            Some(at) if at >= self.revision => Err(Trouble::problem(ProblemKind::FutureRevision)),
+            Some(at) if at < self.store.compacted => Err(ExecError::problem(ProblemKind::Compacted)),
+            Some(at) if at >= self.revision => Err(ExecError::problem(ProblemKind::FutureRevision)),
             Some(at) => Ok((Some(at), ReadAt::Revision(at))),
             None => Ok((None, self.when)),
         }
@@ -294,7 +294,7 @@ impl<'a> View<'a> {
         at: Option<i64>,
         enough: Option<usize>,
         needs: Needs,
-    ) -> Result<BTreeMap<Bytes, Record>, Trouble> {
+    ) -> Result<BTreeMap<Bytes, Record>, ExecError> {
         let (mut found, mut unread) = self.collect_heads(span, at, enough)?;
         if needs == Needs::Value {
             for (key, record) in &mut found {
@@ -323,7 +323,7 @@ impl<'a> View<'a> {
         span: &Span,
         at: Option<i64>,
         enough: Option<usize>,
-    ) -> Result<(BTreeMap<Bytes, Record>, Unread), Trouble> {
+    ) -> Result<(BTreeMap<Bytes, Record>, Unread), ExecError> {
         let (at, when) = self.moment(at)?;
         if span.range {
             return self.collect_range(span, (at, when), enough);
@@ -342,7 +342,7 @@ impl<'a> View<'a> {
         span: &Span,
         (at, when): (Option<u64>, ReadAt),
         enough: Option<usize>,
-    ) -> Result<(BTreeMap<Bytes, Record>, Unread), Trouble> {
+    ) -> Result<(BTreeMap<Bytes, Record>, Unread), ExecError> {
         let (mut found, mut unread) = (BTreeMap::new(), Unread::new());
         let named = VnodeSet::from_packed(&span.vnodes).unwrap_or_default();
         let vnodes = named
@@ -355,16 +355,16 @@ impl<'a> View<'a> {
         let known = directory.and_then(|(cache, name)| cache.directory(name));
         let is_known = known.is_some();
         let mut source = match known {
-            Some(known) => Source::Known(known.into_iter()),
+            Some(known) => RecordSource::Cached(known.into_iter()),
             None => {
                 let range = self.range(span, &vnodes, when);
-                Source::Engine(range.scan(wanted, &FirstKeys::new())?.into())
+                RecordSource::Engine(range.scan(wanted, &FirstKeys::new())?.into())
             }
         };
         let mut last = None;
         while let Some((key, stored)) = source.next()? {
             if found.len() >= TXN_KEYS_MAX {
-                return Err(Trouble::problem(ProblemKind::TooManyKeys));
+                return Err(ExecError::problem(ProblemKind::TooManyKeys));
             }
             self.take(&key, &stored)?;
             let record = defer(&mut unread, &key, stored);
@@ -412,7 +412,7 @@ impl<'a> View<'a> {
         span: &'s Span,
         at: Option<u64>,
         named: &VnodeSet,
-    ) -> Option<(&'a RecordCache, &'s Bytes)> {
+    ) -> Option<(&'a WriteCache, &'s Bytes)> {
         let is_now = at.is_none() && matches!(self.when, ReadAt::Now);
         // The span is in one local vnode, so all its keys are here.
         let is_here = named.len() == 1 && named.is_subset(self.store.vnodes);
@@ -421,9 +421,9 @@ impl<'a> View<'a> {
     }
 
     /// Checks that a put may attach its key, and returns the grant revision of its lease.
-    pub(super) fn may_attach(&self, put: &Put) -> Result<u64, Trouble> {
+    pub(super) fn may_attach(&self, put: &Put) -> Result<u64, ExecError> {
         match self.store.leases {
-            Some(table) => self.leases.may_attach(table, put).map_err(Trouble::problem),
+            Some(table) => self.leases.may_attach(table, put).map_err(ExecError::problem),
             None => Ok(put.lease_grant),
         }
     }
@@ -437,7 +437,7 @@ impl<'a> View<'a> {
     }
 
     /// Executes a lease step. Returns `None` if it belongs to another group.
-    pub(super) fn lease(&mut self, step: &LeaseStep) -> Result<Option<LeaseStepped>, Trouble> {
+    pub(super) fn lease(&mut self, step: &LeaseStep) -> Result<Option<LeaseStepped>, ExecError> {
         let mine = |vnode| self.store.vnodes.contains(vnode);
         if leases::is_at_home(step) && !mine(self.store.routing.ring.lease_vnode(step.id)) {
             return Ok(None);
@@ -448,7 +448,7 @@ impl<'a> View<'a> {
         let (store, written) = (&self.store, &self.written);
         let has_keys = || has_keys(store, written, step.id, table.keys(step.id));
         let stepped = self.leases.step(table, step, self.revision, has_keys)?;
-        let (lease, open) = stepped.map_err(Trouble::problem)?;
+        let (lease, open) = stepped.map_err(ExecError::problem)?;
         Ok(Some(LeaseStepped {
             grant: lease.grant,
             ttl_s: lease.ttl_s,
@@ -456,14 +456,14 @@ impl<'a> View<'a> {
         }))
     }
 
-    fn overlay(&self, span: &Span, found: &mut BTreeMap<Bytes, Record>) -> Result<(), Trouble> {
+    fn overlay(&self, span: &Span, found: &mut BTreeMap<Bytes, Record>) -> Result<(), ExecError> {
         for (key, record) in self.written.range(span.start.clone()..) {
             if !span.end.is_empty() && key >= &span.end {
                 break;
             }
             match record {
                 Some(record) => {
-                    let stored = Stored::from(record.clone());
+                    let stored = StoredRecord::from(record.clone());
                     self.take(key, &stored)?;
                     found.insert(key.clone(), stored.record);
                 }

@@ -14,12 +14,12 @@ use caucus_api::znode::{self, permission};
 use caucus_api::{ProblemKind, ZnodeKind, ZnodeRefusal, ZnodeStepKind};
 
 use super::locks::ReadWriteSet;
-use super::view::{Trouble, View};
+use super::view::{ExecError, View};
 use crate::state::leases;
 use crate::state::versions::Needs;
 
 /// The znodes that every tree starts with, each with its number of children. They are never deleted.
-const FOUNDED: [(&str, u32); 4] = [
+const BUILT_IN_ZNODES: [(&str, u32); 4] = [
     ("/", 1),
     ("/zookeeper", 2),
     ("/zookeeper/config", 0),
@@ -27,26 +27,26 @@ const FOUNDED: [(&str, u32); 4] = [
 ];
 
 /// The reason a step failed.
-enum Halt {
+enum ZnodeStepError {
     Refused(ZnodeRefusal),
-    Trouble(Trouble),
+    ExecError(ExecError),
 }
 
-impl From<Trouble> for Halt {
-    fn from(trouble: Trouble) -> Halt {
-        Halt::Trouble(trouble)
+impl From<ExecError> for ZnodeStepError {
+    fn from(failure: ExecError) -> ZnodeStepError {
+        ZnodeStepError::ExecError(failure)
     }
 }
 
-impl From<ZnodeRefusal> for Halt {
-    fn from(refusal: ZnodeRefusal) -> Halt {
-        Halt::Refused(refusal)
+impl From<ZnodeRefusal> for ZnodeStepError {
+    fn from(refusal: ZnodeRefusal) -> ZnodeStepError {
+        ZnodeStepError::Refused(refusal)
     }
 }
 
 /// The execution state of a list of steps.
-struct Act<'v, 'a> {
-    asked: &'v Znodes,
+struct ZnodeExecutor<'v, 'a> {
+    request: &'v Znodes,
     view: &'v mut View<'a>,
     /// The undo log: the view's previous writes, newest last.
     before: Vec<(Bytes, Option<Option<Record>>)>,
@@ -55,12 +55,12 @@ struct Act<'v, 'a> {
 }
 
 /// Executes all steps atomically. Returns `None` if the tree belongs to another group.
-pub(super) fn execute(asked: &Znodes, view: &mut View<'_>) -> Result<Option<ZnodesDone>, Trouble> {
-    if view.mine(&asked.root).is_none() {
+pub(super) fn execute(request: &Znodes, view: &mut View<'_>) -> Result<Option<ZnodesDone>, ExecError> {
+    if view.mine(&request.root).is_none() {
         return Ok(None);
     }
-    let mut act = Act {
-        asked,
+    let mut act = ZnodeExecutor {
+        request,
         view,
         before: Vec::new(),
         grant: 0,
@@ -70,17 +70,17 @@ pub(super) fn execute(asked: &Znodes, view: &mut View<'_>) -> Result<Option<Znod
         refused: at as u32,
         ..ZnodesDone::default()
     };
-    let session = act.view.session(asked.session, asked.attach);
+    let session = act.view.session(request.session, request.attach);
     act.grant = match session {
         Ok(grant) => grant,
         Err(refusal) => return Ok(Some(refused(0, refusal))),
     };
-    let mut done = Vec::with_capacity(asked.steps.len());
-    for (at, step) in asked.steps.iter().enumerate() {
+    let mut done = Vec::with_capacity(request.steps.len());
+    for (at, step) in request.steps.iter().enumerate() {
         match act.step(step) {
             Ok(did) => done.push(did),
-            Err(Halt::Trouble(trouble)) => return Err(trouble),
-            Err(Halt::Refused(refusal)) => {
+            Err(ZnodeStepError::ExecError(failure)) => return Err(failure),
+            Err(ZnodeStepError::Refused(refusal)) => {
                 act.undo();
                 return Ok(Some(refused(at, refusal)));
             }
@@ -92,12 +92,12 @@ pub(super) fn execute(asked: &Znodes, view: &mut View<'_>) -> Result<Option<Znod
     }))
 }
 
-impl Act<'_, '_> {
-    fn get(&self, key: &Bytes) -> Result<Option<Record>, Trouble> {
+impl ZnodeExecutor<'_, '_> {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, ExecError> {
         match self.view.mine(key) {
             Some(vnode) => self.view.get(vnode, key),
             // A routing rule splits the tree across vnodes, which makes it unusable.
-            None => Err(Trouble::problem(ProblemKind::KeyNotFound)),
+            None => Err(ExecError::problem(ProblemKind::KeyNotFound)),
         }
     }
 
@@ -115,7 +115,7 @@ impl Act<'_, '_> {
         }
     }
 
-    fn step(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, Halt> {
+    fn step(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, ZnodeStepError> {
         match step.kind() {
             ZnodeStepKind::Create => self.create(step),
             ZnodeStepKind::Delete => {
@@ -131,7 +131,7 @@ impl Act<'_, '_> {
                 has_version(step, znode.version)?;
                 let znode = Znode {
                     is_null: step.is_null,
-                    modified_ms: self.asked.now_ms,
+                    modified_ms: self.request.now_ms,
                     ..znode::changed(&znode, self.view.revision)
                 };
                 let value = step.data.clone();
@@ -147,7 +147,7 @@ impl Act<'_, '_> {
             ZnodeStepKind::Expire => self.expire(step),
             ZnodeStepKind::Found => self.found(),
             ZnodeStepKind::Import => {
-                let key = [&self.asked.root[..], &step.path].concat().into();
+                let key = [&self.request.root[..], &step.path].concat().into();
                 let record = step.record.clone();
                 let record = record.map(|record| imported(record, self.view.revision));
                 self.set(key, record);
@@ -158,22 +158,22 @@ impl Act<'_, '_> {
     }
 
     fn may(&self, acl: &[ZnodeAcl], permission: u32) -> Result<(), ZnodeRefusal> {
-        match self.asked.is_super || znode::allows(acl, &self.asked.ids, permission) {
+        match self.request.is_super || znode::allows(acl, &self.request.ids, permission) {
             true => Ok(()),
             false => Err(ZnodeRefusal::NoRight),
         }
     }
 
-    fn node(&self, path: &[u8]) -> Result<(Record, Znode), Halt> {
-        let record = self.get(&znode::key(&self.asked.root, path))?;
+    fn node(&self, path: &[u8]) -> Result<(Record, Znode), ZnodeStepError> {
+        let record = self.get(&znode::key(&self.request.root, path))?;
         let znode = |mut record: Record| Some((record.znode.take()?, record));
         let (znode, record) = record.and_then(znode).ok_or(ZnodeRefusal::NoNode)?;
         Ok((record, *znode))
     }
 
     /// Returns a znode's child metadata. The znode itself is read only if it never had children.
-    fn parent(&self, path: &[u8]) -> Result<Directory, Halt> {
-        let directory = self.get(&znode::directory(&self.asked.root, path))?;
+    fn parent(&self, path: &[u8]) -> Result<Directory, ZnodeStepError> {
+        let directory = self.get(&znode::directory(&self.request.root, path))?;
         if let Some(directory) = directory.and_then(|record| record.directory) {
             return Ok(*directory);
         }
@@ -184,8 +184,8 @@ impl Act<'_, '_> {
         })
     }
 
-    fn create(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, Halt> {
-        let (root, revision) = (&self.asked.root, self.view.revision);
+    fn create(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, ZnodeStepError> {
+        let (root, revision) = (&self.request.root, self.view.revision);
         let above = znode::parent(&step.path);
         let parent = self.parent(above)?;
         self.may(&parent.acl, permission::CREATE)?;
@@ -206,7 +206,7 @@ impl Act<'_, '_> {
         if parent.created == 0 && self.node(above)?.0.lease != 0 {
             return Err(ZnodeRefusal::NoChildrenHere.into());
         }
-        let now_ms = self.asked.now_ms;
+        let now_ms = self.request.now_ms;
         let znode = Znode {
             data_revision: revision,
             created_ms: now_ms,
@@ -218,7 +218,7 @@ impl Act<'_, '_> {
             ..Znode::default()
         };
         let (lease, lease_grant) = match step.is_ephemeral {
-            true => (self.asked.session, self.grant),
+            true => (self.request.session, self.grant),
             false => (0, 0),
         };
         let record = Record {
@@ -239,13 +239,13 @@ impl Act<'_, '_> {
         self.count(above, parent, true)?;
         Ok(ZnodeDone {
             path,
-            ..told(record, None)
+            ..step_result(record, None)
         })
     }
 
     /// Records that a child was created or deleted.
-    fn count(&mut self, path: &[u8], directory: Directory, is_new: bool) -> Result<(), Halt> {
-        let key = znode::directory(&self.asked.root, path);
+    fn count(&mut self, path: &[u8], directory: Directory, is_new: bool) -> Result<(), ZnodeStepError> {
+        let key = znode::directory(&self.request.root, path);
         let old = self.get(&key)?;
         let record = counted(old, directory, is_new, self.view.revision);
         self.set(key, Some(record));
@@ -253,8 +253,8 @@ impl Act<'_, '_> {
     }
 
     /// Deletes a znode. The caller has checked its version and the permission.
-    fn remove(&mut self, path: &Bytes, node: &Znode) -> Result<ZnodeDone, Halt> {
-        let root = &self.asked.root;
+    fn remove(&mut self, path: &Bytes, node: &Znode) -> Result<ZnodeDone, ZnodeStepError> {
+        let root = &self.request.root;
         let below = znode::directory(root, path);
         let children = self.get(&below)?;
         let has = |record: &Record| record.directory.as_ref().is_some_and(|d| d.children > 0);
@@ -275,25 +275,25 @@ impl Act<'_, '_> {
     }
 
     /// Rewrites a znode with new data or a new ACL.
-    fn replace(&mut self, step: &ZnodeStep, old: Record, znode: Znode) -> Result<ZnodeDone, Halt> {
+    fn replace(&mut self, step: &ZnodeStep, old: Record, znode: Znode) -> Result<ZnodeDone, ZnodeStepError> {
         let record = Record {
             mod_revision: self.view.revision,
             version: old.version + 1,
             znode: Some(znode.into()),
             ..old
         };
-        let below = znode::directory(&self.asked.root, &step.path);
-        let directory = self.view.get_to_tell(&below).map_err(Trouble::from)?;
-        let key = znode::key(&self.asked.root, &step.path);
+        let below = znode::directory(&self.request.root, &step.path);
+        let directory = self.view.get_for_response(&below).map_err(ExecError::from)?;
+        let key = znode::key(&self.request.root, &step.path);
         self.set(key, Some(record.clone()));
-        Ok(told(record, directory))
+        Ok(step_result(record, directory))
     }
 
-    fn set_acl(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, Halt> {
+    fn set_acl(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, ZnodeStepError> {
         let (old, znode) = self.node(&step.path)?;
         self.may(&znode.acl, permission::ADMIN)?;
         has_version(step, znode.acl_version)?;
-        let key = znode::directory(&self.asked.root, &step.path);
+        let key = znode::directory(&self.request.root, &step.path);
         if let Some(mut record) = self.get(&key)?
             && let Some(directory) = &mut record.directory
         {
@@ -312,18 +312,18 @@ impl Act<'_, '_> {
 
     /// Deletes an expired znode. The condition is checked again, because the znode may have new children or data by
     /// this time.
-    fn expire(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, Halt> {
+    fn expire(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, ZnodeStepError> {
         let (_, znode) = self.node(&step.path)?;
-        let directory = self.get(&znode::directory(&self.asked.root, &step.path))?;
+        let directory = self.get(&znode::directory(&self.request.root, &step.path))?;
         let directory = directory.and_then(|record| record.directory);
-        match znode::is_over(&znode, directory.as_deref(), self.asked.now_ms) {
+        match znode::is_over(&znode, directory.as_deref(), self.request.now_ms) {
             true => self.remove(&step.path, &znode),
             false => Err(ZnodeRefusal::NotEmpty.into()),
         }
     }
 
-    fn found(&mut self) -> Result<ZnodeDone, Halt> {
-        let (root, revision) = (self.asked.root.clone(), self.view.revision);
+    fn found(&mut self) -> Result<ZnodeDone, ZnodeStepError> {
+        let (root, revision) = (self.request.root.clone(), self.view.revision);
         if self.get(&znode::key(&root, b"/"))?.is_some() {
             return Ok(ZnodeDone::default());
         }
@@ -340,10 +340,10 @@ impl Act<'_, '_> {
         {
             return Err(ZnodeRefusal::Occupied.into());
         }
-        for (path, children) in FOUNDED {
+        for (path, children) in BUILT_IN_ZNODES {
             let znode = Znode {
-                created_ms: self.asked.now_ms,
-                modified_ms: self.asked.now_ms,
+                created_ms: self.request.now_ms,
+                modified_ms: self.request.now_ms,
                 acl: match path {
                     "/zookeeper/config" => vec![read_only()],
                     _ => Vec::new(),
@@ -408,7 +408,7 @@ fn imported(record: Record, revision: u64) -> Record {
     record
 }
 
-fn told(record: Record, directory: Option<Record>) -> ZnodeDone {
+fn step_result(record: Record, directory: Option<Record>) -> ZnodeDone {
     let value_bytes = u32::try_from(record.value.len()).unwrap_or(u32::MAX);
     let record = Record {
         value: Bytes::new(),
@@ -454,7 +454,7 @@ fn counted(old: Option<Record>, directory: Directory, is_new: bool, revision: u6
 }
 
 /// Decrements the parent's child count when an ephemeral znode is deleted with its session.
-pub(super) fn leave(key: &Bytes, view: &mut View<'_>) -> Result<(), Trouble> {
+pub(super) fn leave(key: &Bytes, view: &mut View<'_>) -> Result<(), ExecError> {
     let Some(above) = znode::directory_above(key) else {
         return Ok(());
     };
@@ -487,14 +487,14 @@ pub(super) fn may_put(
     old: Option<&Record>,
     lease: u64,
     view: &View<'_>,
-) -> Result<(), Trouble> {
+) -> Result<(), ExecError> {
     let get = |top: &Bytes| match view.mine(top) {
         Some(vnode) => view.get(vnode, top),
         None => Ok(None),
     };
     match znode::may_be_put(old, lease) || !is_kept(key, get)? {
         true => Ok(()),
-        false => Err(Trouble::problem(ProblemKind::Znode)),
+        false => Err(ExecError::problem(ProblemKind::Znode)),
     }
 }
 
@@ -510,12 +510,12 @@ pub(super) fn is_torn((key, record): (&Bytes, &Record), span: &Span) -> bool {
 }
 
 /// Adds the keys that the steps read and write to `set`.
-pub(super) fn touch(asked: &Znodes, set: &mut ReadWriteSet) {
-    let root = &asked.root;
-    if asked.session != 0 {
-        set.key(&leases::lock_key(asked.session), false);
+pub(super) fn touch(request: &Znodes, set: &mut ReadWriteSet) {
+    let root = &request.root;
+    if request.session != 0 {
+        set.key(&leases::lock_key(request.session), false);
     }
-    for step in &asked.steps {
+    for step in &request.steps {
         let (node, below) = (
             znode::key(root, &step.path),
             znode::directory(root, &step.path),
@@ -558,7 +558,7 @@ pub(super) fn touch_above(removed: Option<&Span>, set: &mut ReadWriteSet) {
 }
 
 /// Whether the steps may enter a log.
-pub(super) fn is_valid(asked: &Znodes, is_key: impl Fn(&[u8]) -> bool) -> bool {
+pub(super) fn is_valid(request: &Znodes, is_key: impl Fn(&[u8]) -> bool) -> bool {
     let is_step = |step: &ZnodeStep| {
         let is_path = match step.kind() {
             ZnodeStepKind::Found => return true,
@@ -567,15 +567,15 @@ pub(super) fn is_valid(asked: &Znodes, is_key: impl Fn(&[u8]) -> bool) -> bool {
             _ => step.path.starts_with(b"/"),
         };
         // Check the path with the longest key prefix and a sequence suffix.
-        let longest = [&znode::due(&asked.root, &step.path)[..], &[b'0'; 10]].concat();
+        let longest = [&znode::due(&request.root, &step.path)[..], &[b'0'; 10]].concat();
         let imported = step.record.as_ref().map_or(0, |record| record.value.len());
         is_path && is_key(&longest) && step.data.len().max(imported) <= VALUE_BYTES_MAX
     };
-    znode::is_root(&asked.root) && asked.steps.iter().all(is_step)
+    znode::is_root(&request.root) && request.steps.iter().all(is_step)
 }
 
 /// Whether any step needs disk space.
-pub(super) fn grows(asked: &Znodes) -> bool {
-    let mut steps = asked.steps.iter();
+pub(super) fn grows(request: &Znodes) -> bool {
+    let mut steps = request.steps.iter();
     steps.any(|step| !matches!(step.kind(), ZnodeStepKind::Delete | ZnodeStepKind::Expire))
 }

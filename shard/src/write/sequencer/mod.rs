@@ -14,10 +14,10 @@
 //! and its sender retries with the same id. A write whose deadline passes fails immediately if it is in a batch, and
 //! when it is dequeued otherwise.
 
-mod answers;
+mod replies;
 #[cfg(feature = "planted")]
 mod planted;
-mod turns;
+mod batch_order;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -30,15 +30,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::answers::{answered, finish, refuse};
+use self::replies::{answered, finish, refuse};
 use crate::Options;
-use crate::replica::Replica;
+use crate::replica::LocalReplica;
 use crate::state::packing::pack_write;
 use crate::state::txn::ReadWriteSet;
-use crate::state::{Holder, Refusal};
+use crate::state::{Holder, WriteRejection};
 use crate::txn::TxnCoordinator;
 use crate::write::adaptive_timeout::AdaptiveTimeout;
-use crate::write::inflight::Ticket;
+use crate::write::inflight::InFlightTicket;
 use crate::write::job::{Step, WriteJob, WriteKeys};
 use crate::write::revisions::Revisions;
 
@@ -84,7 +84,7 @@ struct Slot {
 
 /// The sequencer task and its dependencies.
 pub(crate) struct Sequencer {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<LocalReplica>,
     pub(crate) queue: mpsc::Receiver<WriteJob>,
     pub(crate) txns: TxnCoordinator,
     pub(crate) revisions: Revisions,
@@ -96,7 +96,7 @@ pub(crate) struct Sequencer {
 impl Sequencer {
     /// Runs until the queue is closed.
     pub(crate) async fn run(mut self) {
-        let slots = Arc::new(Semaphore::new(self.options.entries_under_way_max));
+        let slots = Arc::new(Semaphore::new(self.options.entries_in_flight_max));
         let mut jobs = Vec::new();
         let mut held = None;
         loop {
@@ -121,7 +121,7 @@ impl Sequencer {
             }
             let slot = Slot {
                 _place: slot,
-                _behind: self.hold_back(turns::arrange(&mut batch)),
+                _behind: self.hold_back(batch_order::arrange(&mut batch)),
             };
             self.sequence(leadership.term, batch, slot).await;
         }
@@ -151,7 +151,7 @@ impl Sequencer {
             held,
         };
         gathered.jobs.push(first);
-        let others = self.options.entries_under_way_max.saturating_sub(1) as u32;
+        let others = self.options.entries_in_flight_max.saturating_sub(1) as u32;
         let mut alone = false;
         loop {
             // Yield so that runnable tasks can add their writes to this batch.
@@ -194,13 +194,13 @@ impl Sequencer {
                 Some(Step::Join { attempt, .. }) => attempt == holder.attempt,
                 Some(_) | None => false,
             };
-            match prepared.in_the_way(&job.keys) {
+            match prepared.conflicting_holder(&job.keys) {
                 None => free.push(job),
                 Some(holder) if is_own(&holder) => free.push(job),
                 Some(holder) => {
                     refuse(
                         job,
-                        Refusal::Locked(holder),
+                        WriteRejection::Locked(holder),
                         &self.txns,
                         &self.replica.meters,
                     );
@@ -243,7 +243,7 @@ impl Sequencer {
         &self,
         term: u64,
         jobs: Vec<WriteJob>,
-        (first_revision, ticket): (u64, Ticket),
+        (first_revision, ticket): (u64, InFlightTicket),
         slot: Option<Slot>,
     ) {
         let sessions = jobs.iter().map(|job| job.session).collect();
@@ -296,7 +296,7 @@ impl Sequencer {
 
     /// Requests revisions, with retries, for the writes whose deadline has not passed. Returns `None` if leadership in
     /// `term` is lost or no write remains.
-    async fn ask(&mut self, term: u64, jobs: &mut Vec<WriteJob>) -> Option<(u64, Ticket)> {
+    async fn ask(&mut self, term: u64, jobs: &mut Vec<WriteJob>) -> Option<(u64, InFlightTicket)> {
         loop {
             fail_late(jobs, || Failure::Unavailable {
                 reason: "failed to get a revision from the placement group".to_owned(),
@@ -401,8 +401,8 @@ impl Gathered<'_> {
 
     fn is_worth_an_entry(&self, options: &Options) -> bool {
         self.is_full(options)
-            || self.jobs.len() >= options.beside_writes_min
-            || self.bytes >= options.beside_bytes_min
+            || self.jobs.len() >= options.pipelined_writes_min
+            || self.bytes >= options.pipelined_bytes_min
     }
 }
 

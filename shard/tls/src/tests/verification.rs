@@ -13,7 +13,7 @@ use super::*;
 
 const HOST: &str = "localhost:1";
 
-impl Authority {
+impl TestCa {
     /// A server that requires client certificates.
     fn mutual(&self, revoked: Option<PathBuf>) -> ServerFiles {
         ServerFiles {
@@ -24,14 +24,14 @@ impl Authority {
     }
 
     /// An intermediate CA whose serial number is that of the name "middle".
-    fn intermediate(&self) -> Authority {
+    fn intermediate(&self) -> TestCa {
         let mut params = ca_params("middle");
         params.serial_number = Some(SerialNumber::from("middle".len() as u64));
         let (key, dir) = (KeyPair::generate().unwrap(), tempfile::tempdir().unwrap());
         let cert = params.signed_by(&key, &self.issuer).unwrap();
         fs::write(dir.path().join("ca"), cert.pem()).unwrap();
         let issuer = Issuer::new(params, key);
-        Authority { dir, issuer }
+        TestCa { dir, issuer }
     }
 
     fn save(&self, name: &str, cert: &rcgen::Certificate, key: &KeyPair) -> Identity {
@@ -62,13 +62,13 @@ fn append(file: &Path, other: &Path) {
 
 /// The server's error for a client, or "fine".
 async fn verdict(server: ServerFiles, client: ClientFiles) -> String {
-    let met = meet(&Acceptor::open(server).unwrap(), client, HOST).await;
+    let met = connect_pair(&Acceptor::open(server).unwrap(), client, HOST).await;
     met.err().map_or("fine".to_owned(), |(server, _)| server)
 }
 
 #[tokio::test]
 async fn a_revoked_intermediate_revokes_its_certificates() {
-    let root = Authority::new();
+    let root = TestCa::new();
     let middle = root.intermediate();
     let (chain, leaf) = (middle.sign("ann", 2100), middle.sign("carol", 2100));
     append(&chain.cert, &middle.path("ca"));
@@ -83,7 +83,7 @@ async fn a_revoked_intermediate_revokes_its_certificates() {
         ..root.client(None)
     };
     let server = Acceptor::open(root.server(chain)).unwrap();
-    let (_, error) = meet(&server, trusting, HOST).await.unwrap_err();
+    let (_, error) = connect_pair(&server, trusting, HOST).await.unwrap_err();
     assert!(error.contains("was revoked"), "{error}");
 
     // The CA file may contain the intermediate, with or without the root.
@@ -103,7 +103,7 @@ async fn a_revoked_intermediate_revokes_its_certificates() {
 
 #[tokio::test]
 async fn all_revocation_lists_of_a_ca_are_applied() {
-    let ca = Authority::new();
+    let ca = TestCa::new();
     let both = ca.path("both");
     fs::copy(ca.revoke(&["ann"]), &both).unwrap();
     append(&both, &ca.revoke(&["carol"]));
@@ -120,7 +120,7 @@ async fn all_revocation_lists_of_a_ca_are_applied() {
 
 #[tokio::test]
 async fn mutual_tls_never_resumes_a_session() {
-    let ca = Authority::new();
+    let ca = TestCa::new();
     let one_way = ca.server(ca.sign("plain", 2100));
     for (server, expected) in [
         (one_way, HandshakeKind::Resumed),
@@ -148,7 +148,7 @@ async fn mutual_tls_never_resumes_a_session() {
 
 #[tokio::test]
 async fn a_self_signed_ca_certificate_is_accepted_if_it_is_trusted() {
-    let files = Authority::new();
+    let files = TestCa::new();
     let self_signed = |name: &str, until| {
         let (mut params, key) = (ca_params(name), KeyPair::generate().unwrap());
         params.not_after = date_time_ymd(until, 1, 1);
@@ -179,7 +179,7 @@ async fn a_self_signed_ca_certificate_is_accepted_if_it_is_trusted() {
             ca: Some(trusted.cert.clone()),
             ..files.client(Some(good.clone()))
         };
-        let met = meet(&Acceptor::open(server).unwrap(), client, host).await;
+        let met = connect_pair(&Acceptor::open(server).unwrap(), client, host).await;
         let found = met.err().map_or("fine".to_owned(), |(_, client)| client);
         assert!(found.contains(expected), "{expected}: {found}");
     }
@@ -187,12 +187,12 @@ async fn a_self_signed_ca_certificate_is_accepted_if_it_is_trusted() {
 
 #[tokio::test]
 async fn both_sides_name_a_missing_extended_key_usage() {
-    let ca = Authority::new();
+    let ca = TestCa::new();
     let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let identity = ca.save("ann", &params.signed_by(&key, &ca.issuer).unwrap(), &key);
     let server = Acceptor::open(ca.mutual(None)).unwrap();
-    let (server, client) = meet(&server, ca.client(Some(identity)), HOST)
+    let (server, client) = connect_pair(&server, ca.client(Some(identity)), HOST)
         .await
         .unwrap_err();
     assert!(
@@ -203,7 +203,7 @@ async fn both_sides_name_a_missing_extended_key_usage() {
 
 #[test]
 fn errors_never_quote_a_private_key() {
-    let ca = Authority::new();
+    let ca = TestCa::new();
     let good = ca.sign("node", 2100);
     let pem = fs::read_to_string(&good.key).unwrap();
     let body = pem.lines().nth(1).unwrap();
@@ -247,7 +247,7 @@ fn errors_never_quote_a_private_key() {
 
 #[test]
 fn short_der_files_are_read_and_a_bad_file_is_named() {
-    let ca = Authority::new();
+    let ca = TestCa::new();
     let (identity, crl) = (ca.sign("ann", 2100), ca.revoke(&[]));
     let key = PrivateKeyDer::from_pem_file(&identity.key).unwrap();
     let list = CertificateRevocationListDer::from_pem_file(&crl).unwrap();

@@ -2,22 +2,22 @@
 
 use super::*;
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
+use crate::case::{ModelCase, cases};
 
 const MISSES: &str = "a watch misses an event";
 const TWICE: &str = "twice or out of order";
 const BELOW: &str = "at or below a watch's progress revision";
 
 /// Returns the cases of model K.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let families = [replicas(), sessions(), watches()];
     families.into_iter().flatten().collect()
 }
 
 /// Returns the cases for the changes that a replica releases.
-fn replicas() -> Vec<Case> {
+fn replicas() -> Vec<ModelCase> {
     let compacting = Feed {
-        left: Left {
+        left: EventBudget {
             compactions: 1,
             restarts: 0,
             changes: 0,
@@ -26,14 +26,14 @@ fn replicas() -> Vec<Case> {
         ..REPLICA
     };
     let one = Feed {
-        left: Left {
+        left: EventBudget {
             changes: 0,
             ..REPLICA.left
         },
         ..REPLICA
     };
     let installing = Feed {
-        left: Left {
+        left: EventBudget {
             installs: 1,
             restarts: 0,
             trims: 0,
@@ -45,7 +45,7 @@ fn replicas() -> Vec<Case> {
         entries: 5,
         txns: 2,
         first: 1,
-        left: Left {
+        left: EventBudget {
             restarts: 0,
             trims: 0,
             watches: 0,
@@ -57,66 +57,66 @@ fn replicas() -> Vec<Case> {
         "K1 correct: transaction, restart, trimmed ring": Holds, one;
         "K1 correct: transaction, restart, trimmed ring, leader change": HoldsSlow, REPLICA;
         "K1 correct: transaction, compaction": Holds, compacting;
-        "K1 correct: transaction, compaction, leader change": HoldsSlow, compacting, left = Left { changes: 1, ..compacting.left };
+        "K1 correct: transaction, compaction, leader change": HoldsSlow, compacting, left = EventBudget { changes: 1, ..compacting.left };
         "K1 correct: transaction, installed snapshot": Holds, installing;
         "K1 correct: two transactions": Holds, two;
-        "K1 wrong: undecided transactions do not hold back the resolved revision": Fails(BELOW), REPLICA, held = Held::Nothing;
-        "K1 wrong: only the newest undecided transaction holds back the resolved revision": Fails(BELOW), two, held = Held::Newest;
+        "K1 wrong: undecided transactions do not hold back the resolved revision": Fails(BELOW), REPLICA, held = HeldBackBy::Nothing;
+        "K1 wrong: only the newest undecided transaction holds back the resolved revision": Fails(BELOW), two, held = HeldBackBy::Newest;
         "K1 wrong: events above the resolved revision are returned": Fails(TWICE), REPLICA, cut = false;
         "K1 wrong: after a restart the ring starts at the resolved revision": Fails(MISSES), REPLICA, ring_at_applied = false;
         "K1 wrong: installing a snapshot does not clear the ring": Fails(MISSES), installing, install_empties = false;
         "K1 wrong: the index is read before the position": Fails(MISSES), REPLICA, position_first = false;
-        "K1 wrong: compaction is not reported": Fails(MISSES), compacting, says_compacted = false;
+        "K1 wrong: compaction is not reported": Fails(MISSES), compacting, reports_compacted = false;
     }
 }
 
 /// Returns the cases for calls and sessions.
-fn sessions() -> Vec<Case> {
+fn sessions() -> Vec<ModelCase> {
     let again = Feed {
         entries: 2,
         writes: 0b010,
-        left: Left {
+        left: EventBudget {
             watches: 2,
-            ..RIGHT.left
+            ..CORRECT.left
         },
-        ..RIGHT
+        ..CORRECT
     };
     cases! {
-        "K2 correct: a response for older interests demotes the watch": Holds, RIGHT;
-        "K2 correct: a response for older interests is dropped": Holds, RIGHT, older = Older::Dropped;
-        "K2 correct: a response for older interests demotes the watch, 3 entries": HoldsSlow, RIGHT, entries = 3;
-        "K2 correct: a response for older interests is dropped, 3 entries": HoldsSlow, RIGHT, older = Older::Dropped, entries = 3;
+        "K2 correct: a response for older interests demotes the watch": Holds, CORRECT;
+        "K2 correct: a response for older interests is dropped": Holds, CORRECT, older = Older::Dropped;
+        "K2 correct: a response for older interests demotes the watch, 3 entries": HoldsSlow, CORRECT, entries = 3;
+        "K2 correct: a response for older interests is dropped, 3 entries": HoldsSlow, CORRECT, older = Older::Dropped, entries = 3;
         "K2 correct: a watch is closed and reopened": Holds, again;
-        "K2 wrong: a response for older interests is accepted": Fails(MISSES), RIGHT, older = Older::Taken;
+        "K2 wrong: a response for older interests is accepted": Fails(MISSES), CORRECT, older = Older::Taken;
         "K2 wrong: a delta applies to any version": Fails(MISSES), again, versions = false;
         "K2 late interests accepted, the response reports their version": Holds, again, full_rises = false;
         "K2 wrong: late interests accepted, the response reports its call's version": Fails(MISSES), again, full_rises = false, names_used = false;
-        "K2 wrong: the position decreases": Fails(TWICE), RIGHT, rises = false;
-        "K2 wrong: events already received are not dropped": Fails(TWICE), RIGHT, filters = false;
+        "K2 wrong: the position decreases": Fails(TWICE), CORRECT, rises = false;
+        "K2 wrong: events already received are not dropped": Fails(TWICE), CORRECT, filters = false;
     }
 }
 
 /// Returns the cases for catch-up and slow readers.
-fn watches() -> Vec<Case> {
+fn watches() -> Vec<ModelCase> {
     let slow = Feed {
         entries: 3,
         writes: 0b010,
         slow: true,
-        left: Left {
+        left: EventBudget {
             timeouts: 0,
-            ..RIGHT.left
+            ..CORRECT.left
         },
-        ..RIGHT
+        ..CORRECT
     };
     let pages = Feed {
         entries: 3,
         writes: 0b110,
-        left: Left {
+        left: EventBudget {
             timeouts: 0,
-            ..RIGHT.left
+            ..CORRECT.left
         },
         second: 3,
-        ..RIGHT
+        ..CORRECT
     };
     cases! {
         "K3 correct: pages": Holds, pages;

@@ -4,7 +4,7 @@ use super::*;
 
 /// The floor that holds back the resolved revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Held {
+pub(super) enum HeldBackBy {
     /// The floor of the oldest undecided Prepare.
     Oldest,
     /// The floor of the newest undecided Prepare.
@@ -54,7 +54,7 @@ pub(crate) struct Feed {
     pub(super) txns: u8,
     /// The keys that a transaction writes.
     pub(super) txn_keys: u8,
-    pub(super) left: Left,
+    pub(super) left: EventBudget,
     /// The keys of the watch that is live from the start.
     pub(super) first: u8,
     /// The keys of the watch that opens later.
@@ -62,7 +62,7 @@ pub(crate) struct Feed {
     /// Whether the second client may be slow.
     pub(super) slow: bool,
     // The replica.
-    pub(super) held: Held,
+    pub(super) held: HeldBackBy,
     /// Whether events above the resolved revision are withheld.
     pub(super) cut: bool,
     /// Whether the ring starts at the highest applied revision after a restart or a snapshot installation, rather than
@@ -73,7 +73,7 @@ pub(crate) struct Feed {
     /// Whether the position is loaded before the index is read.
     pub(super) position_first: bool,
     /// Whether a read below the compaction floor fails with `compacted`.
-    pub(super) says_compacted: bool,
+    pub(super) reports_compacted: bool,
     // The session.
     /// Whether an interest delta applies only to its base version.
     pub(super) versions: bool,
@@ -95,7 +95,7 @@ pub(crate) struct Feed {
     pub(super) demoted: Demoted,
 }
 
-const NEVER: Left = Left {
+const NEVER: EventBudget = EventBudget {
     others: 0,
     changes: 0,
     restarts: 0,
@@ -108,12 +108,12 @@ const NEVER: Left = Left {
 };
 
 /// The actual protocol, with one leader change, one lost call and a second watch.
-pub(super) const RIGHT: Feed = Feed {
+pub(super) const CORRECT: Feed = Feed {
     entries: 2,
     writes: 0b011,
     txns: 0,
     txn_keys: 3,
-    left: Left {
+    left: EventBudget {
         changes: 1,
         timeouts: 1,
         ..NEVER
@@ -121,12 +121,12 @@ pub(super) const RIGHT: Feed = Feed {
     first: 1,
     second: 2,
     slow: false,
-    held: Held::Oldest,
+    held: HeldBackBy::Oldest,
     cut: true,
     ring_at_applied: true,
     install_empties: true,
     position_first: true,
-    says_compacted: true,
+    reports_compacted: true,
     versions: true,
     names_used: true,
     full_rises: true,
@@ -146,7 +146,7 @@ pub(super) const REPLICA: Feed = Feed {
     writes: 0b001,
     txns: 1,
     first: 0,
-    left: Left {
+    left: EventBudget {
         changes: 1,
         restarts: 1,
         trims: 1,
@@ -154,7 +154,7 @@ pub(super) const REPLICA: Feed = Feed {
         ..NEVER
     },
     second: 3,
-    ..RIGHT
+    ..CORRECT
 };
 
 /// A configuration with marks during catch-up.
@@ -162,11 +162,11 @@ pub(super) const MARKED: Feed = Feed {
     entries: 2,
     writes: 0b011,
     txns: 0,
-    left: Left {
+    left: EventBudget {
         others: 1,
         marks: 2,
         changes: 1,
         ..NEVER
     },
-    ..RIGHT
+    ..CORRECT
 };

@@ -1,7 +1,7 @@
 //! The router's follower: its position, its handling of responses, and its watches.
 
 use super::*;
-use session::Found;
+use session::RingLookup;
 
 impl Feed {
     /// Verifies a watch's claim that `got` contains exactly its events after `from` and up to `to`.
@@ -21,7 +21,7 @@ impl Feed {
         for slot in 0..CALLS {
             let call = s.calls[slot];
             let mut n = *s;
-            n.calls[slot] = Call::default();
+            n.calls[slot] = FollowCallState::default();
             match call.state {
                 EVENTS if self.older == Older::Dropped && call.version < s.follower.version => {
                     out.push((Action::FollowerDrops, n));
@@ -37,13 +37,13 @@ impl Feed {
                 }
                 COMPACTED => {
                     // Live watches are at the follower's position, which has been compacted.
-                    if n.follower.first == Phase::Live {
-                        n.follower.first = Phase::Cut;
+                    if n.follower.first == FeedWatchPhase::Live {
+                        n.follower.first = FeedWatchPhase::Cut;
                     }
-                    if n.follower.second.phase == Phase::Live {
-                        n.follower.second = Watch {
-                            phase: Phase::Cut,
-                            ..Watch::default()
+                    if n.follower.second.phase == FeedWatchPhase::Live {
+                        n.follower.second = FeedWatch {
+                            phase: FeedWatchPhase::Cut,
+                            ..FeedWatch::default()
                         };
                     }
                     n.follower.position = n.follower.position.max(call.position);
@@ -63,7 +63,7 @@ impl Feed {
         self.catching(s, out);
     }
 
-    fn take(&self, n: &mut State, call: Call) {
+    fn take(&self, n: &mut State, call: FollowCallState) {
         let from = n.follower.position;
         n.follower.resolved = n.follower.resolved.max(call.resolved);
         if self.rises && call.position <= from {
@@ -77,18 +77,18 @@ impl Feed {
         };
         let events = call.events & !below;
         n.follower.position = to;
-        if n.follower.first == Phase::Live {
+        if n.follower.first == FeedWatchPhase::Live {
             self.claim(n, self.first, from, to, events);
         }
         let mut watch = n.follower.second;
-        if watch.phase != Phase::Live {
+        if watch.phase != FeedWatchPhase::Live {
             return;
         }
         let mine = (0..8).fold(0u16, |bits, r| bits | u16::from(self.second) << (2 * r)) & events;
         let unknown = self.older == Older::Demotes && watch.since > call.version;
         let slow = mine != 0 && watch.full;
         if unknown || slow {
-            watch.phase = Phase::Catching;
+            watch.phase = FeedWatchPhase::Catching;
             watch.claimed = match self.demoted {
                 Demoted::Read if slow => watch.read,
                 Demoted::Position if slow => to,
@@ -113,7 +113,7 @@ impl Feed {
     /// Generates the opening and closing of the second watch, and its client's reads.
     fn coming(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let watch = s.follower.second;
-        let free = matches!(watch.phase, Phase::None | Phase::Cut);
+        let free = matches!(watch.phase, FeedWatchPhase::None | FeedWatchPhase::Cut);
         if free && s.left.watches > 0 {
             for start in 1..=s.granted + 1 {
                 let mut n = *s;
@@ -124,8 +124,8 @@ impl Feed {
                     (follower.interests, follower.version) = (interests, follower.version + 1);
                 }
                 let live = start > follower.position;
-                follower.second = Watch {
-                    phase: if live { Phase::Live } else { Phase::Catching },
+                follower.second = FeedWatch {
+                    phase: if live { FeedWatchPhase::Live } else { FeedWatchPhase::Catching },
                     claimed: if live { follower.position } else { start - 1 },
                     read: start - 1,
                     since: if self.first & self.second == self.second {
@@ -133,23 +133,23 @@ impl Feed {
                     } else {
                         follower.version
                     },
-                    ..Watch::default()
+                    ..FeedWatch::default()
                 };
                 // A start beyond the next revision is deferred until the position reaches it, since no older event
                 // matters.
                 if start <= follower.position + 1 {
-                    out.push((Action::WatchComes { start }, n));
+                    out.push((Action::WatchOpens { start }, n));
                 }
             }
         }
         if !free && s.left.watches > 0 {
             let mut n = *s;
             let follower = &mut n.follower;
-            follower.second = Watch::default();
+            follower.second = FeedWatch::default();
             if follower.interests != self.first {
                 (follower.interests, follower.version) = (self.first, follower.version + 1);
             }
-            out.push((Action::WatchGoes, n));
+            out.push((Action::WatchCloses, n));
         }
         if watch.full {
             let mut n = *s;
@@ -170,14 +170,14 @@ impl Feed {
 
     fn catching(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let (follower, watch) = (s.follower, s.follower.second);
-        if watch.phase != Phase::Catching {
+        if watch.phase != FeedWatchPhase::Catching {
             return;
         }
         let mut n = *s;
         let page = &mut n.follower.second.page;
         match watch.page.state {
             FREE if self.promotes(s) => {
-                n.follower.second.phase = Phase::Live;
+                n.follower.second.phase = FeedWatchPhase::Live;
                 self.claim(&mut n, self.second, watch.claimed, follower.position, 0);
                 // Events claimed above the position would be delivered again.
                 let again = self.events(s, s.length, follower.position, watch.claimed, self.second);
@@ -198,7 +198,7 @@ impl Feed {
                     page.through = u8::MAX;
                 }
                 let (from, through) = (watch.claimed, page.through);
-                out.push((Action::AskPage { from, through }, n));
+                out.push((Action::RequestPage { from, through }, n));
             }
             SENT => {
                 let led = self.left.changes > s.left.changes;
@@ -210,7 +210,7 @@ impl Feed {
             EVENTS => {
                 let got = watch.page.events;
                 let to = watch.page.through;
-                *page = Page::default();
+                *page = CatchUpPageState::default();
                 self.claim(&mut n, self.second, watch.claimed, to, got);
                 let watch = &mut n.follower.second;
                 watch.full |= self.slow && got != 0;
@@ -218,9 +218,9 @@ impl Feed {
                 out.push((Action::TakePage, n));
             }
             COMPACTED => {
-                n.follower.second = Watch {
-                    phase: Phase::Cut,
-                    ..Watch::default()
+                n.follower.second = FeedWatch {
+                    phase: FeedWatchPhase::Cut,
+                    ..FeedWatch::default()
                 };
                 out.push((Action::TakePage, n));
             }
@@ -239,9 +239,9 @@ impl Feed {
             through = page.through;
         }
         let found = match self.look(s, r, watch.claimed, through, keys) {
-            Found::Ring(events) if page.state == SENT => Some(events),
+            RingLookup::Ring(events) if page.state == SENT => Some(events),
             _ if page.state == SENT => {
-                n.follower.second.page = Page {
+                n.follower.second.page = CatchUpPageState {
                     state: READING,
                     replica: r,
                     through,
@@ -272,7 +272,7 @@ impl Feed {
             ends.push((first / 2, events & whole));
         }
         for (through, events) in ends {
-            n.follower.second.page = Page {
+            n.follower.second.page = CatchUpPageState {
                 state: if found.is_some() { EVENTS } else { COMPACTED },
                 replica: 0,
                 through,
@@ -281,7 +281,7 @@ impl Feed {
             let events = found.map_or("compacted".to_owned(), |_| listed(events));
             let by = r;
             out.push((
-                Action::AnswerPage {
+                Action::ReturnPage {
                     by,
                     through,
                     events,

@@ -4,7 +4,7 @@ use super::*;
 
 impl Feed {
     /// Returns the keys that an entry changes.
-    fn keys(&self, entry: Entry) -> u8 {
+    fn keys(&self, entry: FeedLogEntry) -> u8 {
         match entry.kind {
             WRITE => entry.arg,
             COMMIT => self.txn_keys,
@@ -15,7 +15,7 @@ impl Feed {
     /// Returns the changes to `keys` in the first `first` entries, with revisions in `(after, through]`.
     pub(super) fn events(&self, s: &State, first: u8, after: u8, through: u8, keys: u8) -> u16 {
         let entries = &s.log[..usize::from(first)];
-        let within = |entry: &&Entry| entry.revision > after && entry.revision <= through;
+        let within = |entry: &&FeedLogEntry| entry.revision > after && entry.revision <= through;
         let bits = entries
             .iter()
             .filter(within)
@@ -51,9 +51,9 @@ impl Feed {
         let (floors, highest) = Self::floors(s, first);
         let floors = floors.into_iter().flatten();
         let held = match self.held {
-            Held::Oldest => floors.min(),
-            Held::Newest => floors.max(),
-            Held::Nothing => None,
+            HeldBackBy::Oldest => floors.min(),
+            HeldBackBy::Newest => floors.max(),
+            HeldBackBy::Nothing => None,
         };
         held.unwrap_or(highest)
     }
@@ -66,14 +66,14 @@ impl Feed {
         mark > 0 && r == s.leader && applied == s.length && !undecided
     }
 
-    fn append(&self, s: &State, what: &'static str, entry: Entry, out: &mut Vec<(Action, State)>) {
+    fn append(&self, s: &State, what: &'static str, entry: FeedLogEntry, out: &mut Vec<(Action, State)>) {
         let mut n = *s;
         n.log[usize::from(s.length)] = entry;
         n.length += 1;
         n.granted = n.granted.max(entry.revision);
         let keys = self.keys(entry);
         let late = |phase, claimed, watched: u8| {
-            matches!(phase, Phase::Live | Phase::Catching)
+            matches!(phase, FeedWatchPhase::Live | FeedWatchPhase::Catching)
                 && watched & keys != 0
                 && claimed >= entry.revision
         };
@@ -87,7 +87,7 @@ impl Feed {
     }
 
     pub(super) fn logging(&self, s: &State, out: &mut Vec<(Action, State)>) {
-        let entry = |kind, arg, revision| Entry {
+        let entry = |kind, arg, revision| FeedLogEntry {
             kind,
             arg,
             revision,
@@ -185,7 +185,7 @@ impl Feed {
         if s.left.restarts > 0 {
             let mut n = *s;
             n.left.restarts -= 1;
-            n.replica[usize::from(r)] = Replica {
+            n.replica[usize::from(r)] = FeedReplica {
                 ring_from: begin(replica.applied),
                 memory: 0,
                 version: 0,
@@ -194,11 +194,11 @@ impl Feed {
             };
             for call in &mut n.calls {
                 if matches!(call.state, WAITS | READING) && call.to == r {
-                    *call = Call::default();
+                    *call = FollowCallState::default();
                 }
             }
             if n.follower.second.page.state == READING && n.follower.second.page.replica == r {
-                n.follower.second.page = Page::default();
+                n.follower.second.page = CatchUpPageState::default();
             }
             out.push((Action::Restart(r), n));
         }

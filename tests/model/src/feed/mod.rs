@@ -15,7 +15,7 @@
 //! or below a claim is also a violation. Progress notifications (marks) are atomic here, and model L covers their
 //! rules, but their interaction with catch-up is modelled in steps.
 
-use crate::checker::Model;
+use crate::checker::TransitionSystem;
 
 mod cases;
 mod config;
@@ -38,7 +38,7 @@ const COMMIT: u8 = 3;
 const ABORT: u8 = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Entry {
+struct FeedLogEntry {
     kind: u8,
     /// The keys of a write, or the index of a transaction.
     arg: u8,
@@ -46,7 +46,7 @@ struct Entry {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Replica {
+struct FeedReplica {
     applied: u8,
     /// The ring holds the released changes above this revision.
     ring_from: u8,
@@ -71,7 +71,7 @@ const COMPACTED: u8 = 6;
 const GHOST: u8 = 7;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Call {
+struct FollowCallState {
     state: u8,
     to: u8,
     /// The version on which the interest changes are based. `version` is the resulting version.
@@ -93,7 +93,7 @@ struct Call {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Page {
+struct CatchUpPageState {
     /// One of `FREE`, `SENT`, `READING`, `EVENTS` and `COMPACTED`.
     state: u8,
     replica: u8,
@@ -102,7 +102,7 @@ struct Page {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum Phase {
+enum FeedWatchPhase {
     #[default]
     None,
     Catching,
@@ -112,8 +112,8 @@ enum Phase {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Watch {
-    phase: Phase,
+struct FeedWatch {
+    phase: FeedWatchPhase,
     /// The revision up to which all of the watch's events are queued or consumed.
     claimed: u8,
     /// The revision up to which the client has consumed events.
@@ -121,12 +121,12 @@ struct Watch {
     /// The first version of the interests that includes this watch's keys.
     since: u8,
     full: bool,
-    page: Page,
+    page: CatchUpPageState,
 }
 
 /// The router's follower of the group.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Follower {
+struct FeedFollower {
     position: u8,
     /// The highest resolved revision received. Any part of the position above it comes from marks.
     resolved: u8,
@@ -136,13 +136,13 @@ struct Follower {
     sent_interests: u8,
     /// Whether the next call carries all interests.
     full: bool,
-    first: Phase,
-    second: Watch,
+    first: FeedWatchPhase,
+    second: FeedWatch,
 }
 
 /// The number of times that each event may still occur.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Left {
+struct EventBudget {
     others: u8,
     changes: u8,
     restarts: u8,
@@ -157,18 +157,18 @@ struct Left {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
     bad: u8,
-    log: [Entry; LOG],
+    log: [FeedLogEntry; LOG],
     length: u8,
     /// The last revision granted, to any group.
     granted: u8,
     /// The phase of each transaction: 0 not started, 1 prepared, 2 finished. `commit` holds its commit revision.
     txn: [u8; 2],
     commit: [u8; 2],
-    replica: [Replica; 2],
+    replica: [FeedReplica; 2],
     leader: u8,
-    calls: [Call; CALLS],
-    follower: Follower,
-    left: Left,
+    calls: [FollowCallState; CALLS],
+    follower: FeedFollower,
+    left: EventBudget,
 }
 
 #[derive(Debug)]
@@ -209,7 +209,7 @@ pub(crate) enum Action {
         kept: bool,
     },
     Loads(u8),
-    Answer {
+    Respond {
         by: u8,
         version: u8,
         position: u8,
@@ -222,15 +222,15 @@ pub(crate) enum Action {
     },
     FollowerDrops,
     FollowerResyncs,
-    WatchComes {
+    WatchOpens {
         start: u8,
     },
-    WatchGoes,
-    AskPage {
+    WatchCloses,
+    RequestPage {
         from: u8,
         through: u8,
     },
-    AnswerPage {
+    ReturnPage {
         by: u8,
         through: u8,
         events: String,
@@ -259,17 +259,17 @@ fn listed(events: u16) -> String {
     names.collect::<Vec<_>>().join(" ")
 }
 
-impl Model for Feed {
+impl TransitionSystem for Feed {
     type State = State;
     type Action = Action;
 
     fn init(&self) -> State {
-        let mut replica = [Replica::default(); 2];
+        let mut replica = [FeedReplica::default(); 2];
         (replica[0].version, replica[0].interests) = (1, self.first);
         let first = if self.first == 0 {
-            Phase::None
+            FeedWatchPhase::None
         } else {
-            Phase::Live
+            FeedWatchPhase::Live
         };
         State {
             txn: [
@@ -277,13 +277,13 @@ impl Model for Feed {
                 if self.txns > 1 { 0 } else { 2 },
             ],
             replica,
-            follower: Follower {
+            follower: FeedFollower {
                 version: 1,
                 interests: self.first,
                 sent_version: 1,
                 sent_interests: self.first,
                 first,
-                ..Follower::default()
+                ..FeedFollower::default()
             },
             left: self.left,
             ..State::default()
@@ -296,13 +296,13 @@ impl Model for Feed {
 
     fn terminal(&self, s: &State) -> Option<&'static str> {
         let last = self.resolved(s, s.length);
-        if s.follower.first == Phase::Live && s.follower.position < last {
+        if s.follower.first == FeedWatchPhase::Live && s.follower.position < last {
             return Some("the follower lags forever");
         }
-        if s.follower.second.phase == Phase::Catching {
+        if s.follower.second.phase == FeedWatchPhase::Catching {
             return Some("a watch never goes live");
         }
-        if s.follower.second.phase == Phase::Live && s.follower.position < last {
+        if s.follower.second.phase == FeedWatchPhase::Live && s.follower.position < last {
             return Some("a watch lags forever");
         }
         None

@@ -3,7 +3,7 @@
 use super::*;
 
 /// The result of looking up changes in a replica's ring.
-pub(super) enum Found {
+pub(super) enum RingLookup {
     Ring(u16),
     /// The index must be read.
     Index,
@@ -11,16 +11,16 @@ pub(super) enum Found {
 
 impl Feed {
     /// Looks up changes in the ring.
-    pub(super) fn look(&self, s: &State, r: u8, after: u8, through: u8, keys: u8) -> Found {
+    pub(super) fn look(&self, s: &State, r: u8, after: u8, through: u8, keys: u8) -> RingLookup {
         let replica = s.replica[usize::from(r)];
         if after < replica.ring_from {
-            return Found::Index;
+            return RingLookup::Index;
         }
         let through = if self.cut { through } else { u8::MAX };
         let all = self.events(s, replica.applied, after, through, keys);
         let held = (0..8).filter(|revision| replica.memory >> revision & 1 == 1);
         let memory = held.fold(0, |bits, revision| bits | 0b11 << (2 * revision));
-        Found::Ring(all & memory)
+        RingLookup::Ring(all & memory)
     }
 
     /// Reads changes from the index. Returns `None` if the range is compacted.
@@ -30,7 +30,7 @@ impl Feed {
         if after >= replica.compacted {
             return Some(self.events(s, replica.applied, after, through, keys));
         }
-        if self.says_compacted {
+        if self.reports_compacted {
             return None;
         }
         let after = replica.compacted;
@@ -69,14 +69,14 @@ impl Feed {
             }
             let mut n = *s;
             if call.state == GHOST {
-                n.calls[slot] = Call::default();
+                n.calls[slot] = FollowCallState::default();
                 out.push((Action::TimeOut, n));
             } else if call.state != FREE && s.left.timeouts > 0 {
                 n.left.timeouts -= 1;
                 if call.state == SENT {
                     n.calls[slot].state = GHOST;
                 } else {
-                    n.calls[slot] = Call::default();
+                    n.calls[slot] = FollowCallState::default();
                 }
                 out.push((Action::TimeOut, n));
             }
@@ -89,7 +89,7 @@ impl Feed {
         let (base, version, full) = (follower.sent_version, follower.version, follower.full);
         let known = if full { 0 } else { follower.sent_interests };
         let after = follower.position;
-        n.calls[slot] = Call {
+        n.calls[slot] = FollowCallState {
             state: SENT,
             to,
             base,
@@ -99,7 +99,7 @@ impl Feed {
             remove: known & !follower.interests,
             after,
             mark,
-            ..Call::default()
+            ..FollowCallState::default()
         };
         (
             follower.sent_version,
@@ -143,19 +143,19 @@ impl Feed {
             session.version = call.version;
         }
         n.calls[slot] = match (call.state, kept) {
-            (GHOST, _) => Call::default(),
-            (_, true) => Call {
+            (GHOST, _) => FollowCallState::default(),
+            (_, true) => FollowCallState {
                 state: WAITS,
                 to: call.to,
                 version: call.version,
                 after: call.after,
                 mark: call.mark,
-                ..Call::default()
+                ..FollowCallState::default()
             },
-            (_, false) => Call {
+            (_, false) => FollowCallState {
                 state: RESYNC,
                 version: call.version,
-                ..Call::default()
+                ..FollowCallState::default()
             },
         };
         let (at, version) = (call.to, call.version);
@@ -188,16 +188,16 @@ impl Feed {
         if position <= call.after && replica.version <= call.version {
             return;
         }
-        let answer = Call {
+        let answer = FollowCallState {
             position,
             resolved,
             ..call
         };
         match self.look(s, r, call.after, resolved, replica.interests) {
-            Found::Ring(events) => self.reply(s, slot, answer, Some(events), out),
-            Found::Index => {
+            RingLookup::Ring(events) => self.reply(s, slot, answer, Some(events), out),
+            RingLookup::Index => {
                 let mut n = *s;
-                n.calls[slot] = Call {
+                n.calls[slot] = FollowCallState {
                     state: READING,
                     ..answer
                 };
@@ -214,7 +214,7 @@ impl Feed {
         &self,
         s: &State,
         slot: usize,
-        answer: Call,
+        answer: FollowCallState,
         found: Option<u16>,
         out: &mut Vec<(Action, State)>,
     ) {
@@ -226,18 +226,18 @@ impl Feed {
         } else {
             answer.version
         };
-        n.calls[slot] = Call {
+        n.calls[slot] = FollowCallState {
             state: if found.is_some() { EVENTS } else { COMPACTED },
             version,
             position: answer.position,
             resolved: answer.resolved,
             events: found.unwrap_or(0),
-            ..Call::default()
+            ..FollowCallState::default()
         };
         let events = found.map_or("compacted".to_owned(), listed);
         let position = answer.position;
         out.push((
-            Action::Answer {
+            Action::Respond {
                 by,
                 version,
                 position,

@@ -2,8 +2,8 @@
 
 use super::*;
 
-impl Lease {
-    pub(crate) fn push(&self, s: &State, e: Entry) -> Option<State> {
+impl LeaseModel {
+    pub(crate) fn push(&self, s: &State, e: LeaseLogEntry) -> Option<State> {
         let mut n = *s;
         if n.qn == 2 || n.q[..n.qn as usize].contains(&e) {
             return None;
@@ -13,7 +13,7 @@ impl Lease {
         Some(n)
     }
 
-    pub(crate) fn gpush(&self, s: &State, g: usize, e: Entry) -> Option<State> {
+    pub(crate) fn gpush(&self, s: &State, g: usize, e: LeaseLogEntry) -> Option<State> {
         let mut n = *s;
         let q = &mut n.g[g];
         if q.qn == 2 || q.q[..q.qn as usize].contains(&e) {
@@ -30,7 +30,7 @@ impl Lease {
         }
     }
 
-    pub(crate) fn home_apply(&self, s: &mut State, e: Entry) {
+    pub(crate) fn home_apply(&self, s: &mut State, e: LeaseLogEntry) {
         match e.kind {
             BEGIN => {
                 s.begin_fl = 0;
@@ -81,7 +81,7 @@ impl Lease {
         }
     }
 
-    pub(crate) fn group_apply(&self, s: &mut State, g: usize, e: Entry) {
+    pub(crate) fn group_apply(&self, s: &mut State, g: usize, e: LeaseLogEntry) {
         let frozen = g == 0 && s.mv >= 1;
         let q = &mut s.g[g];
         match e.kind {

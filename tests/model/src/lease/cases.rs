@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
+use crate::case::{ModelCase, cases};
 
 /// Returns the cases of model E.
-pub(crate) fn cases() -> Vec<Case> {
-    let (d, r) = (DESIGN, REPAIRED);
-    let time = Lease {
+pub(crate) fn cases() -> Vec<ModelCase> {
+    let (d, r) = (NAIVE, CORRECT);
+    let time = LeaseModel {
         attaches: 0,
         group_changes: 0,
         kas: 3,
@@ -17,7 +17,7 @@ pub(crate) fn cases() -> Vec<Case> {
         ttl: 3,
         ..d
     };
-    let rtime = Lease {
+    let rtime = LeaseModel {
         attach: r.attach,
         ka_hold: true,
         ka_clears: true,
@@ -25,13 +25,13 @@ pub(crate) fn cases() -> Vec<Case> {
         serial: true,
         ..time
     };
-    let keys = Lease {
+    let keys = LeaseModel {
         kas: 0,
         ckpts: 0,
         end: 2,
         ..d
     };
-    let rkeys = Lease {
+    let rkeys = LeaseModel {
         attach: r.attach,
         attaches: 2,
         ..keys

@@ -2,14 +2,14 @@
 
 use super::*;
 
-impl Lease {
+impl LeaseModel {
     pub(crate) fn group(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let mut add = |a, n: Option<State>| out.extend(n.map(|n| (a, n)));
         let q = s.g[g];
         if q.lc < self.group_changes {
             let mut n = *s;
             n.g[g].lc += 1;
-            n.g[g].q = [Entry::default(); 2];
+            n.g[g].q = [LeaseLogEntry::default(); 2];
             n.g[g].qn = 0;
             n.g[g].wait = 0;
             add(Action::GroupLeaderChange(g as u8), Some(n));
@@ -17,7 +17,7 @@ impl Lease {
         if q.qn > 0 {
             let mut n = *s;
             let e = q.q[0];
-            n.g[g].q = [q.q[1], Entry::default()];
+            n.g[g].q = [q.q[1], LeaseLogEntry::default()];
             n.g[g].qn -= 1;
             self.group_apply(&mut n, g, e);
             add(Action::GroupCommit(g as u8, e), Some(n));

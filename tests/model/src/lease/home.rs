@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Lease {
+impl LeaseModel {
     pub(crate) fn time(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let mut add = |a, n: Option<State>| out.extend(n.map(|n| (a, n)));
         if s.now < self.end {
@@ -13,7 +13,7 @@ impl Lease {
         if s.lc < self.home_changes {
             let mut n = *s;
             n.lc += 1;
-            n.q = [Entry::default(); 2];
+            n.q = [LeaseLogEntry::default(); 2];
             n.qn = 0;
             n.deadline = s.now
                 + if s.ckpt > 0 {
@@ -42,7 +42,7 @@ impl Lease {
         if s.qn > 0 {
             let mut n = *s;
             let e = s.q[0];
-            n.q = [s.q[1], Entry::default()];
+            n.q = [s.q[1], LeaseLogEntry::default()];
             n.qn -= 1;
             self.home_apply(&mut n, e);
             add(Action::HomeCommit(e), Some(n));

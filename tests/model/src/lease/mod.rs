@@ -2,7 +2,7 @@
 //! revocation, attaches, leader changes, and the move of a leased key from the first group to the second. Time is a
 //! global tick.
 
-use crate::checker::Model;
+use crate::checker::TransitionSystem;
 
 mod apply;
 mod cases;
@@ -12,7 +12,7 @@ mod home;
 pub(crate) use cases::cases;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lease {
+pub(crate) struct LeaseModel {
     pub(crate) ttl: u8,
     /// The last tick.
     pub(crate) end: u8,
@@ -64,7 +64,7 @@ pub(crate) enum Attach {
     NoHome,
 }
 
-pub(crate) const DESIGN: Lease = Lease {
+pub(crate) const NAIVE: LeaseModel = LeaseModel {
     ttl: 2,
     end: 5,
     kas: 2,
@@ -87,14 +87,14 @@ pub(crate) const DESIGN: Lease = Lease {
     end_waits: true,
 };
 
-pub(crate) const REPAIRED: Lease = Lease {
+pub(crate) const CORRECT: LeaseModel = LeaseModel {
     attach: Attach::Open,
     ka_hold: true,
     ka_clears: true,
     ka_inflight: true,
     serial: true,
     mv_rule: 2,
-    ..DESIGN
+    ..NAIVE
 };
 
 const BEGIN: u8 = 1; // arg: 0 expiry, 1 revoke
@@ -108,21 +108,21 @@ const ATT: u8 = 8; // arg: turn
 const DROP: u8 = 9; // arg: incarnation
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Hash)]
-pub(crate) struct Entry {
+pub(crate) struct LeaseLogEntry {
     /// One of the entry kinds above, or 0 for no entry.
     kind: u8,
     /// The argument, whose meaning depends on the kind.
     arg: u8,
 }
 
-fn entry(kind: u8, arg: u8) -> Entry {
-    Entry { kind, arg }
+fn entry(kind: u8, arg: u8) -> LeaseLogEntry {
+    LeaseLogEntry { kind, arg }
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(crate) struct Group {
+pub(crate) struct LeaseKeyGroup {
     /// The in-flight proposals.
-    q: [Entry; 2],
+    q: [LeaseLogEntry; 2],
     /// The number of in-flight proposals.
     qn: u8,
     /// The lease record: 0 none, 1 open, 2 registered, 3 tombstone.
@@ -160,7 +160,7 @@ pub(crate) struct State {
     /// The remaining TTL stored by a checkpoint, or 0 for none.
     ckpt: u8,
     /// The in-flight proposals of the home group.
-    q: [Entry; 2],
+    q: [LeaseLogEntry; 2],
     /// The number of in-flight proposals.
     qn: u8,
     /// The tick at which the home leader expires the lease.
@@ -186,7 +186,7 @@ pub(crate) struct State {
     /// The tick until which clients were promised the lease.
     promise: u8,
     /// The groups that hold keys.
-    g: [Group; 2],
+    g: [LeaseKeyGroup; 2],
     /// The move's phase: 0 none, 1 frozen, 2 owned by the target, 3 registered, 4 deleted at the source.
     mv: u8,
     /// Whether the moved content includes the key.
@@ -199,8 +199,8 @@ pub(crate) enum Action {
     Tick(u8),
     HomeLeaderChange { deadline: u8 },
     GroupLeaderChange(u8),
-    HomeCommit(Entry),
-    GroupCommit(u8, Entry),
+    HomeCommit(LeaseLogEntry),
+    GroupCommit(u8, LeaseLogEntry),
     Propose(&'static str),
     KeepaliveArrives,
     KeepaliveConfirmed,
@@ -219,13 +219,13 @@ const BAD: [&str; 5] = [
     "a drop of an earlier incarnation removes a key of the new one",
     "the lease ended before a group dropped its keys",
 ];
-impl Model for Lease {
+impl TransitionSystem for LeaseModel {
     type State = State;
     type Action = Action;
     fn init(&self) -> State {
-        let group = Group {
+        let group = LeaseKeyGroup {
             left: self.attaches,
-            ..Group::default()
+            ..LeaseKeyGroup::default()
         };
         State {
             st: 1,

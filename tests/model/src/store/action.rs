@@ -7,20 +7,20 @@ use super::*;
 #[derive(Debug)]
 #[expect(dead_code, reason = "printed in counterexamples")]
 pub(crate) enum Action {
-    Ask { op: u8, group: u8 },
+    RequestRevision { op: u8, group: u8 },
     Grant { group: u8, rev: u8 },
     Propose { group: u8 },
     ProposeSpare { group: u8, op: u8 },
-    Commit { group: u8, entry: Item },
+    Commit { group: u8, entry: StoreLogEntry },
     LeaderChange { group: u8 },
     ReadArrives { op: u8, group: u8, waits: u8 },
-    ReadAnswers { op: u8, group: u8, saw: u8, at: u8 },
+    ReadReturns { op: u8, group: u8, saw: u8, at: u8 },
     SnapshotGetsR { op: u8, r: u8 },
     SnapshotReads { op: u8, group: u8 },
     StartTxn { t: u8, attempt: u8 },
     ResumeTxn { attempt: u8 },
     ProposePrepare { group: u8, attempt: u8 },
-    AskCommitRev,
+    RequestCommitRev,
     GrantCommitRev { c: u8 },
     ProposeDecide { commit: bool, attempt: u8, c: u8 },
     ParticipantAsksCoordinatorProposesAbort { attempt: u8 },
@@ -34,9 +34,9 @@ pub(crate) enum Action {
     Resubscribe,
 }
 
-impl fmt::Debug for Item {
+impl fmt::Debug for StoreLogEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Item { op, att, rev, .. } = self;
+        let StoreLogEntry { op, att, rev, .. } = self;
         match self.kind {
             WR => write!(f, "Write {{ op: {op}, rev: {rev} }}"),
             PREP => write!(f, "Prepare {{ att: {att} }}"),

@@ -2,8 +2,8 @@
 
 use super::*;
 
-impl Store {
-    pub(crate) fn apply(&self, s: &mut State, g: usize, it: Item) {
+impl StoreModel {
+    pub(crate) fn apply(&self, s: &mut State, g: usize, it: StoreLogEntry) {
         match it.kind {
             WR => self.apply_write(s, g, it),
             PREP => self.apply_prepare(s, g, it),
@@ -23,9 +23,9 @@ impl Store {
         }
     }
 
-    fn apply_write(&self, s: &mut State, g: usize, it: Item) {
+    fn apply_write(&self, s: &mut State, g: usize, it: StoreLogEntry) {
         for o in 0..NO {
-            if matches!(self.ops[o], Op::R(..) | Op::D(..))
+            if matches!(self.ops[o], StoreOp::R(..) | StoreOp::D(..))
                 && s.ops[o].ph == 2
                 && s.ops[o].got as usize == g
             {
@@ -65,7 +65,7 @@ impl Store {
         self.execute(s, g, op, it.rev);
     }
 
-    fn apply_prepare(&self, s: &mut State, g: usize, it: Item) {
+    fn apply_prepare(&self, s: &mut State, g: usize, it: StoreLogEntry) {
         let (a, t) = (it.att as usize, it.op as usize % NT);
         let r = s.rec[g][t];
         if Self::prepared(s, g)
@@ -90,7 +90,7 @@ impl Store {
         };
     }
 
-    fn apply_decide(&self, s: &mut State, it: Item) {
+    fn apply_decide(&self, s: &mut State, it: StoreLogEntry) {
         let (a, t) = (it.att as usize, it.op as usize % NT);
         if s.drv[t][1] == it.att {
             s.drv[t] = [0; 3];
@@ -107,12 +107,12 @@ impl Store {
                 s.bad = 8;
             }
         }
-        if self.answer_early {
+        if self.acknowledge_early {
             s.rt = s.rt.max(it.rev);
         }
     }
 
-    fn apply_commit(&self, s: &mut State, g: usize, it: Item) {
+    fn apply_commit(&self, s: &mut State, g: usize, it: StoreLogEntry) {
         let (a, t) = (it.att as usize, it.op as usize % NT);
         if !(s.rec[g][t].st == 1 && s.rec[g][t].att == it.att) {
             return;
@@ -137,7 +137,7 @@ impl Store {
         self.unpark(s, g);
     }
 
-    fn apply_abort(&self, s: &mut State, g: usize, it: Item) {
+    fn apply_abort(&self, s: &mut State, g: usize, it: StoreLogEntry) {
         let (a, t) = (it.att as usize, it.op as usize % NT);
         if s.rec[g][t].st == 1 && s.rec[g][t].att == it.att {
             if s.dec[t][a][0] == 1 {
@@ -153,7 +153,7 @@ impl Store {
         self.unpark(s, g);
     }
 
-    fn apply_move(&self, s: &mut State, it: Item) {
+    fn apply_move(&self, s: &mut State, it: StoreLogEntry) {
         match it.kind {
             ADOPT => {
                 if s.dst == 0 {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Store {
+impl StoreModel {
     /// Renumbers revisions densely and clears fields that no longer affect behaviour.
     pub(crate) fn canon(&self, s: &mut State) {
         let mut unborn = false;
@@ -10,7 +10,7 @@ impl Store {
         let mut reads_to_come = [false; 2];
         for o in 0..NO {
             let q = &mut s.ops[o];
-            if self.ops[o] == Op::None {
+            if self.ops[o] == StoreOp::None {
                 continue;
             }
             if q.ph == 9 {
@@ -19,20 +19,20 @@ impl Store {
                     tries: q.tries,
                     ..OpState::default()
                 };
-                if !matches!(self.ops[o], Op::W(_) | Op::RW(..) | Op::T) {
+                if !matches!(self.ops[o], StoreOp::W(_) | StoreOp::RW(..) | StoreOp::T) {
                     q.tries = 0;
                 }
             } else if q.ph == 0 {
                 unborn = true;
             }
             match self.ops[o] {
-                Op::S(..) if q.ph == 2 => snap = snap.min(q.aux),
-                Op::R(_, r) | Op::D(_, r) if q.ph < 2 => {
+                StoreOp::S(..) if q.ph == 2 => snap = snap.min(q.aux),
+                StoreOp::R(_, r) | StoreOp::D(_, r) if q.ph < 2 => {
                     reads_to_come[(r % self.routers) as usize] = true
                 }
                 _ => {}
             }
-            if matches!(self.ops[o], Op::R(..) | Op::D(..)) && q.ph == 1 {
+            if matches!(self.ops[o], StoreOp::R(..) | StoreOp::D(..)) && q.ph == 1 {
                 unborn = true; // The read will take a new floor.
             }
         }
@@ -74,7 +74,7 @@ impl Store {
         f(&mut s.own_rev);
         s.seen.iter_mut().for_each(&mut f);
         for o in 0..NO {
-            let snap = matches!(self.ops[o], Op::S(..));
+            let snap = matches!(self.ops[o], StoreOp::S(..));
             let q = &mut s.ops[o];
             f(&mut q.floor);
             f(&mut q.al);

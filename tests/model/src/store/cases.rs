@@ -1,36 +1,36 @@
 //! The cases for reads, transactions, watches and moves.
 
-use super::Op::*;
+use super::StoreOp::*;
 use super::*;
 use crate::case::Expected::*;
-use crate::case::{Case, cases};
+use crate::case::{ModelCase, cases};
 
-fn with<const K: usize>(base: Store, ops: [Op; K]) -> Store {
-    let mut all = [Op::None; NO];
+fn with<const K: usize>(base: StoreModel, ops: [StoreOp; K]) -> StoreModel {
+    let mut all = [StoreOp::None; NO];
     all[..K].copy_from_slice(&ops);
-    Store { ops: all, ..base }
+    StoreModel { ops: all, ..base }
 }
 
 /// Returns a configuration of the naive protocol.
-fn nat<const K: usize>(ops: [Op; K]) -> Store {
-    with(NATURAL, ops)
+fn nat<const K: usize>(ops: [StoreOp; K]) -> StoreModel {
+    with(NAIVE, ops)
 }
 
 /// Returns a configuration of the actual protocol.
-fn rep<const K: usize>(ops: [Op; K]) -> Store {
-    with(REPAIRED, ops)
+fn rep<const K: usize>(ops: [StoreOp; K]) -> StoreModel {
+    with(CORRECT, ops)
 }
 
 /// Returns a configuration with parallel prepares, in which votes are bound to their request and no decision records or
 /// tombstones are kept.
-fn par<const K: usize>(ops: [Op; K]) -> Store {
-    let mut cfg = with(REPAIRED, ops);
+fn par<const K: usize>(ops: [StoreOp; K]) -> StoreModel {
+    let mut cfg = with(CORRECT, ops);
     (cfg.coord_first, cfg.fresh_votes, cfg.gc, cfg.tomb) = (false, true, true, false);
     cfg
 }
 
 /// Returns the cases of models B, C and D.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<ModelCase> {
     let families = [
         reads(),
         transactions(),
@@ -43,16 +43,16 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 /// Returns the cases with writes, reads and snapshots, but no transactions.
-fn reads() -> Vec<Case> {
+fn reads() -> Vec<ModelCase> {
     cases! {
         "B1 naive, two routers": Fails("a completed read should have seen this write (or its response revision is too high)"), nat([W(0), W(1), R(0, 0), S(3, 1)]);
         "B1 naive, one router": Holds, nat([W(0), W(1), R(0, 0), S(3, 1)]), routers = 1;
         "B1 correct (wait by key), two routers": Holds, rep([W(0), W(1), R(0, 0), S(3, 1)]);
-        "B1 wrong: at_least ignores requested revisions": Fails("a completed read should have seen this write (or its response revision is too high)"), nat([W(0), W(1), R(0, 0)]), routers = 1, asked_counts = false;
-        "B1 wrong: wait by key ignores requested revisions": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0)]), asked_counts = false;
-        "B1 wrong: reads do not wait": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0), S(3, 1)]), wait = Wait::None;
+        "B1 wrong: at_least ignores requested revisions": Fails("a completed read should have seen this write (or its response revision is too high)"), nat([W(0), W(1), R(0, 0)]), routers = 1, waits_for_requested = false;
+        "B1 wrong: wait by key ignores requested revisions": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0)]), waits_for_requested = false;
+        "B1 wrong: reads do not wait": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0), S(3, 1)]), wait = ReadWait::None;
         "B1 wrong: snapshot ignores grants": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0), S(3, 1)]), snap_grants = false;
-        "B1 wrong: snapshot ignores requested revisions": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0), S(3, 1)]), asked_counts = false;
+        "B1 wrong: snapshot ignores requested revisions": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0), S(3, 1)]), waits_for_requested = false;
         "B1 wrong: snapshot without leadership check": Fails("a completed read should have seen this write (or its response revision is too high)"), rep([W(0), W(1), R(0, 0), S(3, 1)]), snap_index = false;
         "B1 wrong: proposals assumed lost on step-down": Fails("snapshot: not the state at R"), rep([W(0), W(1), R(0, 0), S(3, 1)]), deposed_dead = true;
         "B1 wrong: grant kept across re-election, no guard": Fails("a write's revision is not above an operation that completed before it started"), rep([W(1), W(1), W(1)]), keep_grant = true, guard = false, tries = 3;
@@ -62,7 +62,7 @@ fn reads() -> Vec<Case> {
 }
 
 /// Returns the cases with one transaction and concurrent operations.
-fn transactions() -> Vec<Case> {
+fn transactions() -> Vec<ModelCase> {
     cases! {
         "B2 naive: T, two writes": Fails("order by key: a write of the key is applied below an earlier one"), nat([T, W(1), W(0)]);
         "B2 guard only: T, two writes": Holds, nat([T, W(1), W(0)]), guard = true;
@@ -86,9 +86,9 @@ fn transactions() -> Vec<Case> {
 }
 
 /// Returns the cases for transaction drivers and for the removal of decision records.
-fn drivers() -> Vec<Case> {
+fn drivers() -> Vec<ModelCase> {
     cases! {
-        "B2 correct, T acknowledged after Decide": Holds, rep([T, W(1), R(1, 0), S(3, 0)]), answer_early = true;
+        "B2 correct, T acknowledged after Decide": Holds, rep([T, W(1), R(1, 0), S(3, 0)]), acknowledge_early = true;
         "B2 correct: T with 2 attempts, write": Holds, rep([T, W(1)]), attempts = 2;
         "B2 correct: T with 2 attempts, snapshot, decision removed": Holds, rep([T, S(3, 0)]), attempts = 2, gc = true, tomb = false;
         "B2 parallel prepares, decision kept": Holds, rep([T, S(3, 0)]), attempts = 2, coord_first = false;
@@ -106,7 +106,7 @@ fn drivers() -> Vec<Case> {
 }
 
 /// Returns the cases with several transactions or parallel prepares.
-fn mixed() -> Vec<Case> {
+fn mixed() -> Vec<ModelCase> {
     cases! {
         "B3 correct: two T": Holds, rep([T, T]);
         "B3 correct: two T, two attempts": HoldsSlow, rep([T, T]), attempts = 2;
@@ -119,11 +119,11 @@ fn mixed() -> Vec<Case> {
         "B4 guard, one router, at_least only: T, writes, reads": HoldsSlow, nat([T, W(0), W(1), R(0, 0), R(1, 0)]), routers = 1, guard = true;
         "B5 correct: two T, 2 writes, read, snapshot": HoldsSlow, rep([T, T, W(0), W(1), R(1, 1), S(3, 0)]), tries = 1;
         "B5 correct: T, single-group T, 2 writes, directory, snapshot": HoldsSlow, rep([T, RW(1, 2), W(0), W(2), D(6, 1), S(7, 0)]), tries = 1;
-        "B5 correct: T, 2 writes, 2 reads, snapshot, acknowledged early": HoldsSlow, rep([T, W(0), W(1), R(0, 0), R(1, 1), S(3, 0)]), tries = 1, answer_early = true;
+        "B5 correct: T, 2 writes, 2 reads, snapshot, acknowledged early": HoldsSlow, rep([T, W(0), W(1), R(0, 0), R(1, 1), S(3, 0)]), tries = 1, acknowledge_early = true;
         "P1 parallel: two T, two attempts": HoldsSlow, par([T, T]), attempts = 2, changes = [1, 0];
         "P1 parallel: T, 2 writes": Holds, par([T, W(1), W(0)]);
         "P1 parallel: T, write, 2 reads": Holds, par([T, W(1), R(1, 0), R(0, 1)]);
-        "P1 parallel: two T, snapshot, acknowledged early": Holds, par([T, T, S(3, 0)]), answer_early = true;
+        "P1 parallel: two T, snapshot, acknowledged early": Holds, par([T, T, S(3, 0)]), acknowledge_early = true;
         "P1 parallel: T, 2 writes, watch": HoldsSlow, par([T, W(1), W(0)]), watch = true;
         "P1 parallel: T, write x, move": HoldsSlow, par([T, W(0)]), mv = true;
         "B4 correct: 3 writes, 2 reads, snapshot": Holds, rep([W(0), W(1), W(2), R(0, 0), R(1, 1), S(7, 0)]), tries = 1;
@@ -131,7 +131,7 @@ fn mixed() -> Vec<Case> {
 }
 
 /// Returns the cases for watches.
-fn watches() -> Vec<Case> {
+fn watches() -> Vec<ModelCase> {
     cases! {
         "C1 naive: T, 2 writes": Fails("order by key: a write of the key is applied below an earlier one"), nat([T, W(1), W(0)]), watch = true;
         "C1 naive, on-demand marks only: T, 2 writes": Fails("order by key: a write of the key is applied below an earlier one"), nat([T, W(1), W(0)]), watch = true, f_passive = false;
@@ -144,14 +144,14 @@ fn watches() -> Vec<Case> {
         "C1 guard by key: on-demand marks only": HoldsSlow, rep([T, W(2), W(1)]), guard_key = true, watch = true, f_passive = false;
         "C1 wrong: router does not wait for other streams": Fails("watch: an event at or below a progress revision already reported"), rep([W(0), W(1)]), watch = true, eager_merge = true;
         "C1 wrong: the resolved revision ignores prepared transactions": Fails("watch: an event at or below a progress revision already reported"), rep([T, W(1), W(0)]), watch = true, f_prepared = false;
-        "C1 wrong: mark ignores requested revisions": Fails("watch: an event at or below a progress revision already reported"), rep([W(0), W(1)]), watch = true, f_asked = false, asked_counts = false;
+        "C1 wrong: mark ignores requested revisions": Fails("watch: an event at or below a progress revision already reported"), rep([W(0), W(1)]), watch = true, f_requested = false, waits_for_requested = false;
         "C1 wrong: mark without leadership check": Fails("watch: an event at or below a progress revision already reported"), rep([W(0), W(1)]), watch = true, f_index = false;
         "C1 wrong: guard off, on-demand only, no T": Holds, rep([W(0), W(1), W(2)]), watch = true, guard = false;
     }
 }
 
 /// Returns the cases for vnode moves.
-fn moves() -> Vec<Case> {
+fn moves() -> Vec<ModelCase> {
     cases! {
         "D1 correct: 2 writes of x, read": HoldsSlow, rep([W(0), W(0), R(0, 0)]), mv = true;
         "D1 correct: write x, write y, snapshot": HoldsSlow, rep([W(0), W(1), S(3, 1)]), mv = true;

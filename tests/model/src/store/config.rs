@@ -12,7 +12,7 @@ pub(crate) const Q: usize = 3;
 pub(crate) const NT: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Op {
+pub(crate) enum StoreOp {
     None,
     /// A write of one key.
     W(u8),
@@ -29,7 +29,7 @@ pub(crate) enum Op {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
+pub(crate) enum ReadWait {
     /// Reads do not wait, and see only the applied state.
     None,
     /// Reads wait for grants up to `at_least`, as in the naive protocol.
@@ -39,9 +39,9 @@ pub(crate) enum Wait {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Store {
+pub(crate) struct StoreModel {
     /// The client operations.
-    pub(crate) ops: [Op; NO],
+    pub(crate) ops: [StoreOp; NO],
     /// The number of routers. With one, all clients share the highest revision seen.
     pub(crate) routers: u8,
     /// The maximum number of leader changes in each group.
@@ -53,7 +53,7 @@ pub(crate) struct Store {
     /// The maximum number of in-flight proposals per group.
     pub(crate) qcap: u8,
     // The protocol variants.
-    pub(crate) wait: Wait,
+    pub(crate) wait: ReadWait,
     /// Whether a read reports the maximum of `at_least` and the group's last applied revision. Otherwise the key's
     /// revision replaces the latter.
     pub(crate) reply_max_applied: bool,
@@ -62,7 +62,7 @@ pub(crate) struct Store {
     /// Whether `apply` rejects a write whose revision is not above every revision applied in the group.
     pub(crate) guard: bool,
     /// Whether reads also wait for grants that are requested but not yet received.
-    pub(crate) asked_counts: bool,
+    pub(crate) waits_for_requested: bool,
     /// Whether a snapshot read at R waits for grants at or below R.
     pub(crate) snap_grants: bool,
     /// Whether a snapshot read confirms leadership.
@@ -82,7 +82,7 @@ pub(crate) struct Store {
     /// Whether operations may use a block that was requested before they arrived.
     pub(crate) prefetch: bool,
     /// Whether a transaction is acknowledged directly after Decide.
-    pub(crate) answer_early: bool,
+    pub(crate) acknowledge_early: bool,
     /// Whether the decision is removed once all participants have acknowledged it.
     pub(crate) gc: bool,
     /// Whether participants keep tombstones of aborted attempts.
@@ -102,7 +102,7 @@ pub(crate) struct Store {
     /// Whether prepared transactions hold back the resolved revision.
     pub(crate) f_prepared: bool,
     /// Whether outstanding grants hold back the resolved revision.
-    pub(crate) f_asked: bool,
+    pub(crate) f_requested: bool,
     /// Whether an on-demand progress notification confirms leadership.
     pub(crate) f_index: bool,
     /// Wrong: the router delivers events without waiting for the other stream.
@@ -133,18 +133,18 @@ pub(crate) struct Store {
 }
 
 /// The naive protocol, without the rules that the counterexamples require.
-pub(crate) const NATURAL: Store = Store {
-    ops: [Op::None; NO],
+pub(crate) const NAIVE: StoreModel = StoreModel {
+    ops: [StoreOp::None; NO],
     routers: 2,
     changes: [1, 1],
     tries: 2,
     attempts: 1,
     qcap: 2,
-    wait: Wait::AtLeast,
+    wait: ReadWait::AtLeast,
     reply_max_applied: true,
     guard_key: false,
     guard: false,
-    asked_counts: true,
+    waits_for_requested: true,
     snap_grants: true,
     snap_index: true,
     locks_read: true,
@@ -154,7 +154,7 @@ pub(crate) const NATURAL: Store = Store {
     deposed_dead: false,
     keep_grant: false,
     prefetch: false,
-    answer_early: false,
+    acknowledge_early: false,
     gc: false,
     tomb: true,
     coord_first: false,
@@ -164,7 +164,7 @@ pub(crate) const NATURAL: Store = Store {
     no_recovery: false,
     watch: false,
     f_prepared: true,
-    f_asked: true,
+    f_requested: true,
     f_index: true,
     eager_merge: false,
     f_passive: true,
@@ -181,13 +181,13 @@ pub(crate) const NATURAL: Store = Store {
 };
 
 /// The actual protocol.
-pub(crate) const REPAIRED: Store = Store {
-    wait: Wait::Key,
+pub(crate) const CORRECT: StoreModel = StoreModel {
+    wait: ReadWait::Key,
     reply_max_applied: false,
     guard: true,
     coord_first: true,
     own_floor: 2,
     dedupe_parts: true,
     mv_abort: 1,
-    ..NATURAL
+    ..NAIVE
 };

@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Store {
+impl StoreModel {
     pub(crate) fn group(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let gr = &s.g[g];
         if gr.seq.kind == WR && gr.seq.rev == 0 {
@@ -72,7 +72,7 @@ impl Store {
             n.drv = [[0; 3]; NT];
         }
         for o in 0..NO {
-            if let Op::R(..) | Op::D(..) = self.ops[o]
+            if let StoreOp::R(..) | StoreOp::D(..) = self.ops[o]
                 && n.ops[o].ph == 2
                 && n.ops[o].got as usize == g
             {
@@ -105,7 +105,7 @@ impl Store {
         let mut n = *s;
         let gr = s.g[g];
         for o in 0..NO {
-            if let Op::S(mask, _) = self.ops[o] {
+            if let StoreOp::S(mask, _) = self.ops[o] {
                 let k = if g == 0 { 0 } else { 1 };
                 if s.ops[o].ph == 2
                     && s.ops[o].got >> k & 1 == 0
@@ -139,7 +139,7 @@ impl Store {
     fn propose_spare(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let gr = &s.g[g];
         for o in 0..NO {
-            if matches!(self.ops[o], Op::W(_))
+            if matches!(self.ops[o], StoreOp::W(_))
                 && self.wkey(o as u8) == g
                 && s.ops[o].ph <= 1
                 && s.ops[o].tries < self.tries

@@ -13,7 +13,7 @@
 //! operation, and a starting operation takes it as its floor. `rf[k]` is the point of a read of k, so a later write of
 //! k at or below it is a violation.
 
-use crate::checker::Model;
+use crate::checker::TransitionSystem;
 
 mod action;
 mod apply;
@@ -47,7 +47,7 @@ const UNFRZ: u8 = 12;
 const FORGET: u8 = 13;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Item {
+pub(crate) struct StoreLogEntry {
     /// One of the entry kinds above, or 0 for no entry.
     kind: u8,
     /// The operation, or the deduplication mask of a content entry.
@@ -58,9 +58,9 @@ pub(crate) struct Item {
     rev: u8,
 }
 
-const NO_ITEM: Item = item(0, 0, 0, 0);
-const fn item(kind: u8, op: u8, att: u8, rev: u8) -> Item {
-    Item { kind, op, att, rev }
+const NO_ITEM: StoreLogEntry = item(0, 0, 0, 0);
+const fn item(kind: u8, op: u8, att: u8, rev: u8) -> StoreLogEntry {
+    StoreLogEntry { kind, op, att, rev }
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -82,17 +82,17 @@ pub(crate) struct OpState {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(crate) struct Group {
+pub(crate) struct StoreGroup {
     /// The in-flight proposals.
-    q: [Item; Q],
+    q: [StoreLogEntry; Q],
     /// The number of in-flight proposals.
     qn: u8,
     /// The leader's pending revision request, or the grant that it holds.
-    seq: Item,
+    seq: StoreLogEntry,
     /// A prefetched revision left over from an old block.
     spare: u8,
     /// A write that waits in the state machine for an unlock (variants only).
-    parked: Item,
+    parked: StoreLogEntry,
     /// The number of leader changes so far.
     lc: u8,
     /// The highest revision applied.
@@ -134,7 +134,7 @@ pub(crate) struct State {
     /// The operations.
     ops: [OpState; NO],
     /// The groups.
-    g: [Group; 2],
+    g: [StoreGroup; 2],
     /// The revisions of each key.
     hist: [[u8; H]; NK],
     /// The number of revisions of each key.
@@ -194,11 +194,11 @@ const BAD: [&str; 16] = [
     "an operation is applied by a group that does not own the key",
 ];
 
-impl Store {
+impl StoreModel {
     /// Returns the number of transactions. They are the first operations of a case, so a transaction's index is its
     /// operation's index.
     fn ts(&self) -> usize {
-        self.ops.iter().take_while(|o| **o == Op::T).count()
+        self.ops.iter().take_while(|o| **o == StoreOp::T).count()
     }
 
     fn prepared(s: &State, g: usize) -> bool {
@@ -221,7 +221,7 @@ impl Store {
 
     fn wkey(&self, op: u8) -> usize {
         match self.ops[op as usize] {
-            Op::W(k) | Op::RW(_, k) => k as usize,
+            StoreOp::W(k) | StoreOp::RW(_, k) => k as usize,
             _ => 1,
         }
     }
@@ -278,15 +278,15 @@ impl Store {
         }
         s.g[g].dd |= 1 << op;
         match self.ops[op] {
-            Op::W(k) => self.push(s, g, k as usize, rev),
-            Op::RW(a, b) => {
+            StoreOp::W(k) => self.push(s, g, k as usize, rev),
+            StoreOp::RW(a, b) => {
                 if Self::lastv(s, a as usize) >= rev {
                     s.bad = 14;
                 }
                 s.rf[a as usize] = s.rf[a as usize].max(rev);
                 self.push(s, g, b as usize, rev);
             }
-            Op::T => {
+            StoreOp::T => {
                 self.push(s, g, 0, rev);
                 self.push(s, g, 1, rev);
             }
@@ -297,9 +297,9 @@ impl Store {
 
     fn keys_of(&self, op: usize) -> u8 {
         match self.ops[op] {
-            Op::W(k) => 1 << k,
-            Op::RW(a, b) => 1 << a | 1 << b,
-            Op::T => 3,
+            StoreOp::W(k) => 1 << k,
+            StoreOp::RW(a, b) => 1 << a | 1 << b,
+            StoreOp::T => 3,
             _ => 0,
         }
     }
@@ -314,7 +314,7 @@ impl Store {
         }
     }
 
-    fn enqueue(&self, s: &State, g: usize, it: Item) -> Option<State> {
+    fn enqueue(&self, s: &State, g: usize, it: StoreLogEntry) -> Option<State> {
         let q = &s.g[g];
         if q.qn >= self.qcap || q.q[..q.qn as usize].contains(&it) {
             return None;
@@ -344,7 +344,7 @@ impl Store {
     }
 }
 
-impl Model for Store {
+impl TransitionSystem for StoreModel {
     type State = State;
     type Action = Action;
     fn init(&self) -> State {
@@ -360,7 +360,7 @@ impl Model for Store {
             return Some("a transaction stays prepared forever");
         }
         for o in 0..NO {
-            if matches!(self.ops[o], Op::R(..) | Op::D(..) | Op::S(..)) && s.ops[o].ph != 9 {
+            if matches!(self.ops[o], StoreOp::R(..) | StoreOp::D(..) | StoreOp::S(..)) && s.ops[o].ph != 9 {
                 return Some("a read waits forever");
             }
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Store {
+impl StoreModel {
     pub(crate) fn moving(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let xdd = (0..NO)
             .filter(|o| self.keys_of(*o) & 1 == 1)
@@ -18,7 +18,7 @@ impl Store {
                 out.push((Action::Move(name), n));
             }
         };
-        let it = |kind, len, dd| Item {
+        let it = |kind, len, dd| StoreLogEntry {
             kind,
             op: dd,
             att: 0,
@@ -69,7 +69,7 @@ impl Store {
                 out.push((Action::Move(name), n));
             }
         };
-        let it = |kind| Item {
+        let it = |kind| StoreLogEntry {
             kind,
             op: 0,
             att: 0,

@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Store {
+impl StoreModel {
     pub(crate) fn read(
         &self,
         s: &State,
@@ -15,7 +15,7 @@ impl Store {
         if q.ph < 2 {
             self.read_arrives(s, o, mask, r, out);
         } else if q.ph == 2 && q.aux == 0 {
-            self.read_answers(s, o, mask, r, out);
+            self.read_returns(s, o, mask, r, out);
         }
     }
 
@@ -43,10 +43,10 @@ impl Store {
                 pos += 1;
                 let is_seq = j == gr.qn as usize;
                 let relevant = match self.wait {
-                    Wait::None => false,
-                    Wait::AtLeast => it.rev > 0 && it.rev <= al && (!is_seq || self.asked_counts),
-                    Wait::Key => {
-                        self.keys_of(it.op as usize) & mask != 0 && (!is_seq || self.asked_counts)
+                    ReadWait::None => false,
+                    ReadWait::AtLeast => it.rev > 0 && it.rev <= al && (!is_seq || self.waits_for_requested),
+                    ReadWait::Key => {
+                        self.keys_of(it.op as usize) & mask != 0 && (!is_seq || self.waits_for_requested)
                     }
                 };
                 if relevant {
@@ -65,7 +65,7 @@ impl Store {
         }
     }
 
-    fn read_answers(&self, s: &State, o: usize, mask: u8, r: u8, out: &mut Vec<(Action, State)>) {
+    fn read_returns(&self, s: &State, o: usize, mask: u8, r: u8, out: &mut Vec<(Action, State)>) {
         let q = s.ops[o];
         let k = mask.trailing_zeros() as usize;
         let keys = (0..NK).filter(move |k| mask >> k & 1 == 1);
@@ -111,7 +111,7 @@ impl Store {
         n.seen[i] = n.seen[i].max(rr);
         n.ops[o].ph = 9;
         out.push((
-            Action::ReadAnswers {
+            Action::ReadReturns {
                 op: o as u8,
                 group: g as u8,
                 saw: v,
@@ -176,7 +176,7 @@ impl Store {
             return;
         }
         if !old {
-            if self.snap_grants && self.outstanding_le(s, g, q.aux, self.asked_counts) {
+            if self.snap_grants && self.outstanding_le(s, g, q.aux, self.waits_for_requested) {
                 return;
             }
             if self.locks_read && (0..NK).any(|k| ks >> k & 1 == 1 && self.locked(s, g, k)) {

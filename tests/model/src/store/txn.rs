@@ -2,12 +2,12 @@
 
 use super::*;
 
-impl Store {
+impl StoreModel {
     pub(crate) fn txn(&self, s: &State, t: usize, out: &mut Vec<(Action, State)>) {
         self.starting(s, t, out);
         self.preparing(s, t, out);
         self.driving(s, t, out);
-        self.asking(s, t, out);
+        self.recovering(s, t, out);
         self.ending(s, t, out);
     }
 
@@ -110,7 +110,7 @@ impl Store {
         if d == 1 && (all_yes || self.early_c) {
             let mut n = *s;
             n.drv[t][0] = 2;
-            out.push((Action::AskCommitRev, n));
+            out.push((Action::RequestCommitRev, n));
         }
         if d == 2 {
             let mut n = *s;
@@ -148,7 +148,7 @@ impl Store {
         }
     }
 
-    fn asking(&self, s: &State, t: usize, out: &mut Vec<(Action, State)>) {
+    fn recovering(&self, s: &State, t: usize, out: &mut Vec<(Action, State)>) {
         let d = s.drv[t][0];
         // Recovery starts from a prepared coordinator record without a driver, or from a participant's status query.
         for g in 0..2 {

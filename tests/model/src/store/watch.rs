@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Store {
+impl StoreModel {
     pub(crate) fn watching(&self, s: &State, out: &mut Vec<(Action, State)>) {
         for st in 0..2usize {
             let groups: &[usize] = if st == 1 {
@@ -70,7 +70,7 @@ impl Store {
             if r <= s.g[st].p || !on_demand && !self.f_passive {
                 continue;
             }
-            if on_demand && self.outstanding_le(s, g, r, self.f_asked) {
+            if on_demand && self.outstanding_le(s, g, r, self.f_requested) {
                 continue;
             }
             if self.f_prepared && Self::prepared(s, g) {

@@ -2,16 +2,16 @@
 
 use super::*;
 
-impl Store {
+impl StoreModel {
     pub(crate) fn clients(&self, s: &State, out: &mut Vec<(Action, State)>) {
         for o in 0..NO {
             match self.ops[o] {
-                Op::W(_) | Op::RW(..) => self.write(s, o, out),
-                Op::R(k, r) => self.read(s, o, 1 << k, r, out),
-                Op::D(mask, r) => self.read(s, o, mask, r, out),
-                Op::S(mask, r) => self.snapshot(s, o, mask, r, out),
-                Op::T => self.moved_txn(s, o, out),
-                Op::None => {}
+                StoreOp::W(_) | StoreOp::RW(..) => self.write(s, o, out),
+                StoreOp::R(k, r) => self.read(s, o, 1 << k, r, out),
+                StoreOp::D(mask, r) => self.read(s, o, mask, r, out),
+                StoreOp::S(mask, r) => self.snapshot(s, o, mask, r, out),
+                StoreOp::T => self.moved_txn(s, o, out),
+                StoreOp::None => {}
             }
         }
     }
@@ -45,7 +45,7 @@ impl Store {
             }
             n.g[g].seq = item(WR, o as u8, 0, 0);
             out.push((
-                Action::Ask {
+                Action::RequestRevision {
                     op: o as u8,
                     group: g as u8,
                 },
@@ -79,7 +79,7 @@ impl Store {
             }
             n.g[1].seq = item(WR, o as u8, 0, 0);
             out.push((
-                Action::Ask {
+                Action::RequestRevision {
                     op: o as u8,
                     group: 1,
                 },

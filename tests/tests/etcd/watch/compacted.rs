@@ -6,7 +6,7 @@ use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use caucus_etcd::etcdserverpb::{HashKvRequest, RangeRequest};
 use caucus_etcd::mvccpb::event::EventType;
 use caucus_tests::metrics::Scrape;
-use caucus_tests::stream::Stream;
+use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::wait_until;
 use serde_json::json;
 use tonic::Code;
@@ -19,15 +19,15 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// does not cancel such a watch, which receives the events of that revision even after older history is removed.
 #[test]
 fn watch_can_start_at_the_compacted_revision() {
-    let cluster = Cluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3));
     let revisions = run(async {
-        let mut talk = Talk::begin(node(&cluster, 1)).await;
+        let mut talk = WatchExchange::begin(node(&cluster, 1)).await;
         for value in ["1", "2", "3"] {
             talk.put("/c/a", value).await;
         }
         talk.delete("/c/a").await;
         compact(&mut talk, 3).await;
-        told_from_there(&mut talk).await;
+        watch_from_the_compacted_revision(&mut talk).await;
         reads(&mut talk, node(&cluster, 2)).await;
         talk.revisions
     });
@@ -39,16 +39,16 @@ fn watch_can_start_at_the_compacted_revision() {
         cluster.nodes().into_iter().all(removed)
     });
     run(async {
-        let mut talk = Talk::begin(node(&cluster, 2)).await;
+        let mut talk = WatchExchange::begin(node(&cluster, 2)).await;
         talk.revisions.clone_from(&revisions);
-        told_from_there(&mut talk).await;
+        watch_from_the_compacted_revision(&mut talk).await;
         below_zero(&mut talk).await;
     });
     through_the_gateway(&cluster, revisions[3]);
 }
 
 /// Compacts up to the revision of the write with this index.
-async fn compact(talk: &mut Talk, write: usize) {
+async fn compact(talk: &mut WatchExchange, write: usize) {
     let request = CompactionRequest {
         revision: talk.revisions[write],
         ..CompactionRequest::default()
@@ -65,7 +65,7 @@ fn from(start_revision: i64) -> RequestUnion {
     })
 }
 
-async fn told_from_there(talk: &mut Talk) {
+async fn watch_from_the_compacted_revision(talk: &mut WatchExchange) {
     let compacted = talk.revisions[3];
     talk.ask(from(compacted));
     assert!(talk.next().await.created);
@@ -97,7 +97,7 @@ async fn told_from_there(talk: &mut Talk) {
 }
 
 /// A negative revision is reported as compacted.
-async fn below_zero(talk: &mut Talk) {
+async fn below_zero(talk: &mut WatchExchange) {
     talk.ask(from(-1));
     let refused = talk.next().await;
     assert!(refused.created && refused.canceled, "{refused:?}");
@@ -107,7 +107,7 @@ async fn below_zero(talk: &mut Talk) {
 }
 
 /// Reads and hashes follow the same rule.
-async fn reads(talk: &mut Talk, other: Channel) {
+async fn reads(talk: &mut WatchExchange, other: Channel) {
     let compacted = talk.revisions[3];
     let range = |revision| RangeRequest {
         key: "/c/a".into(),
@@ -128,9 +128,9 @@ async fn reads(talk: &mut Talk, other: Channel) {
     assert_eq!(refused.code(), Code::OutOfRange);
 }
 
-fn through_the_gateway(cluster: &Cluster, compacted: i64) {
+fn through_the_gateway(cluster: &DevCluster, compacted: i64) {
     let create = json!({"create_request": {"key": "L2MvYQ==", "start_revision": compacted}});
-    let opened = Stream::open(
+    let opened = ResponseLines::open(
         &cluster.address(3),
         ("POST", "/v3/watch"),
         &[],

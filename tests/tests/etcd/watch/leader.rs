@@ -10,8 +10,8 @@ async fn open(channel: Channel, wants_leader: bool) -> Streaming<WatchResponse> 
     let create = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(prefix())),
     };
-    let asked = futures::stream::iter([create]);
-    let mut request = Request::new(futures::StreamExt::chain(asked, futures::stream::pending()));
+    let request_stream = futures::stream::iter([create]);
+    let mut request = Request::new(futures::StreamExt::chain(request_stream, futures::stream::pending()));
     if wants_leader {
         let headers = request.metadata_mut();
         headers.insert("hasleader", "true".parse().expect("a value"));
@@ -25,7 +25,7 @@ async fn open(channel: Channel, wants_leader: bool) -> Streaming<WatchResponse> 
 
 #[test]
 fn a_stream_that_requires_a_leader_ends_without_one() {
-    let mut cluster = Cluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -39,7 +39,7 @@ fn a_stream_that_requires_a_leader_ends_without_one() {
     cluster.kill(2);
     cluster.kill(3);
     runtime.block_on(async {
-        let ended = tokio::time::timeout(3 * PATIENCE, requires.message()).await;
+        let ended = tokio::time::timeout(3 * RESPONSE_TIMEOUT, requires.message()).await;
         let status = ended
             .expect("the stream ends")
             .expect_err("the cluster has no leader");

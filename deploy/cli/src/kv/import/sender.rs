@@ -6,7 +6,7 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::Value;
 
-use super::super::lines::Line;
+use super::super::lines::ImportLine;
 use crate::endpoints::{Ask, Endpoints, Error, Problem};
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -14,7 +14,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The result of sending a chunk.
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct ChunkOutcome {
     /// The chunk's keys, which later lines may be waiting for.
     pub(super) keys: Vec<String>,
     /// The number of written lines.
@@ -31,13 +31,13 @@ pub(super) struct Outcome {
 #[derive(Debug)]
 pub(super) struct Sender {
     endpoints: Endpoints,
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
 /// The result of one request.
-enum Attempt {
+enum BatchAttempt {
     /// One result per line, in order.
-    Answered(Vec<Result<(), Problem>>),
+    Responded(Vec<Result<(), Problem>>),
     /// The whole request was rejected with a non-retryable error.
     Refused(Problem),
     /// The outcome is unknown. A retry may succeed, later or at another endpoint.
@@ -45,26 +45,26 @@ enum Attempt {
 }
 
 impl Sender {
-    pub(super) fn new(endpoints: Endpoints, patience: Duration) -> Sender {
+    pub(super) fn new(endpoints: Endpoints, retry_timeout: Duration) -> Sender {
         Sender {
             endpoints,
-            patience,
+            retry_timeout,
         }
     }
 
     /// Sends and retries the lines until all are resolved or the retry timeout expires.
-    pub(super) async fn send(&self, lines: Vec<Line>) -> Outcome {
+    pub(super) async fn send(&self, lines: Vec<ImportLine>) -> ChunkOutcome {
         let keys = lines.iter().map(|line| line.key.clone()).collect();
-        let mut outcome = Outcome {
+        let mut outcome = ChunkOutcome {
             keys,
-            ..Outcome::default()
+            ..ChunkOutcome::default()
         };
         let mut waiting = vec![lines];
         let mut progress = Instant::now();
         let mut pause = PAUSE_MIN;
         while let Some(lines) = waiting.pop() {
             let (left, reason) = match self.attempt(&lines).await {
-                Attempt::Answered(results) => {
+                BatchAttempt::Responded(results) => {
                     let before = outcome.written;
                     let kept = settle(lines, results, &mut outcome);
                     if outcome.written > before {
@@ -72,23 +72,23 @@ impl Sender {
                     }
                     kept
                 }
-                Attempt::Refused(problem) if lines.len() == 1 => {
+                BatchAttempt::Refused(problem) if lines.len() == 1 => {
                     outcome.failed.push((lines[0].number, problem.to_string()));
                     continue;
                 }
                 // One line fails the whole request, so bisect to find it.
-                Attempt::Refused(_) => {
+                BatchAttempt::Refused(_) => {
                     let mut first = lines;
                     let second = first.split_off(first.len() / 2);
                     waiting.extend([second, first]);
                     continue;
                 }
-                Attempt::Later(reason) => (lines, reason),
+                BatchAttempt::Later(reason) => (lines, reason),
             };
             if left.is_empty() {
                 continue;
             }
-            if progress.elapsed() >= self.patience {
+            if progress.elapsed() >= self.retry_timeout {
                 waiting.push(left);
                 let lines = waiting.iter().flatten();
                 outcome
@@ -105,7 +105,7 @@ impl Sender {
         outcome
     }
 
-    async fn attempt(&self, lines: &[Line]) -> Attempt {
+    async fn attempt(&self, lines: &[ImportLine]) -> BatchAttempt {
         let operations: Vec<&str> = lines.iter().map(|line| line.operation.as_str()).collect();
         let body = format!("{{\"operations\":[{}]}}", operations.join(","));
         let ask = Ask::new(Method::POST, "/v1/batch".to_owned())
@@ -115,13 +115,13 @@ impl Sender {
         let endpoint = self.endpoints.in_use();
         match self.endpoints.attempt(endpoint, &ask).await {
             Ok(body) => match results(&body, lines.len()) {
-                Some(results) => Attempt::Answered(results),
-                None => Attempt::Later("the response is not a batch result".to_owned()),
+                Some(results) => BatchAttempt::Responded(results),
+                None => BatchAttempt::Later("the response is not a batch result".to_owned()),
             },
-            Err(Error::Refused(problem)) if !problem.retryable => Attempt::Refused(problem),
+            Err(Error::Refused(problem)) if !problem.retryable => BatchAttempt::Refused(problem),
             Err(error) => {
                 self.endpoints.leave(endpoint);
-                Attempt::Later(error.to_string())
+                BatchAttempt::Later(error.to_string())
             }
         }
     }
@@ -129,10 +129,10 @@ impl Sender {
 
 /// Records the final results, and returns the lines to retry with the last error.
 fn settle(
-    lines: Vec<Line>,
+    lines: Vec<ImportLine>,
     results: Vec<Result<(), Problem>>,
-    outcome: &mut Outcome,
-) -> (Vec<Line>, String) {
+    outcome: &mut ChunkOutcome,
+) -> (Vec<ImportLine>, String) {
     let mut left = Vec::new();
     let mut reason = String::new();
     for (line, result) in lines.into_iter().zip(results) {
@@ -150,8 +150,8 @@ fn settle(
 
 /// Parses the results of a batch. Returns `None` unless there is one result per operation.
 fn results(body: &[u8], count: usize) -> Option<Vec<Result<(), Problem>>> {
-    let mut answer: Value = serde_json::from_slice(body).ok()?;
-    let Value::Array(results) = answer.get_mut("results")?.take() else {
+    let mut response: Value = serde_json::from_slice(body).ok()?;
+    let Value::Array(results) = response.get_mut("results")?.take() else {
         return None;
     };
     let read = |mut result: Value| match result.get_mut("error") {

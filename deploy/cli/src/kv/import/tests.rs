@@ -81,19 +81,19 @@ impl Fake {
     }
 }
 
-async fn import(endpoints: Vec<String>, text: &str, patience: Duration) -> Import {
+async fn import(endpoints: Vec<String>, text: &str, retry_timeout: Duration) -> Import {
     let cluster = Cluster {
         endpoints,
         timeout: 5,
         tls: TlsArgs::default(),
         sign_in: SignIn::default(),
     };
-    let sender = Arc::new(Sender::new(cluster.connect().unwrap(), patience));
-    let limits = Limits {
+    let sender = Arc::new(Sender::new(cluster.connect().unwrap(), retry_timeout));
+    let limits = ImportLimits {
         keys: 4,
         parallel: 3,
     };
-    let import = Import::new(sender, Shape::default(), limits, ProgressBar::hidden());
+    let import = Import::new(sender, KeyRules::default(), limits, ProgressBar::hidden());
     import.read(text.as_bytes()).await.unwrap()
 }
 
@@ -103,14 +103,14 @@ fn lines(keys: impl Iterator<Item = String>) -> String {
         .collect()
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn the_later_line_wins() {
     let fake = Arc::new(Fake::default());
     let url = fake.start().await;
     let text = lines((0..200).map(|n| format!("k{}", n % 7)));
-    let done = import(vec![url], &text, PATIENCE).await;
+    let done = import(vec![url], &text, RETRY_TIMEOUT).await;
     assert_eq!((done.written, done.failed), (200, 0));
     let stored = fake.stored.lock().unwrap();
     let expected = (193..200).map(|n| (format!("k{}", n % 7), json!(n)));
@@ -133,7 +133,7 @@ async fn import_retries_after_retryable_errors() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         format!("http://{}", listener.local_addr().unwrap())
     };
-    let done = import(vec![closed, url], &text, PATIENCE).await;
+    let done = import(vec![closed, url], &text, RETRY_TIMEOUT).await;
     assert_eq!((done.written, done.failed), (20, 0));
     assert!(done.retries >= 4, "{}", done.retries);
     assert!(done.report(Duration::ZERO).is_ok());
@@ -145,7 +145,7 @@ async fn bad_lines_do_not_fail_other_lines() {
     let url = fake.start().await;
     let keys = ["a", "bad", "b", "poison", "c", "d"].map(str::to_owned);
     let text = format!("{}not json\n\n", lines(keys.into_iter()));
-    let done = import(vec![url], &text, PATIENCE).await;
+    let done = import(vec![url], &text, RETRY_TIMEOUT).await;
     assert_eq!((done.written, done.failed), (4, 3));
     assert_eq!(done.report(Duration::ZERO).unwrap_err().code, 1);
 }

@@ -3,7 +3,7 @@
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::config::Log;
+use crate::config::LogConfig;
 
 /// Prefixes of the crates that log. A directive may name them without a level, which enables all levels.
 const CRATES: [&str; 11] = [
@@ -20,7 +20,7 @@ const CRATES: [&str; 11] = [
     "tower",
 ];
 
-impl Log {
+impl LogConfig {
     /// Returns the filter without spaces around its directives, which the library would treat as part of a name.
     pub(crate) fn normalized_filter(&self) -> String {
         let mut directives: Vec<String> = self.directives().map(str::to_owned).collect();

@@ -22,9 +22,9 @@ use caucus_tls::Acceptor;
 use metrics::{counter, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-use self::state::Page;
-pub(super) use self::state::Watched;
-use crate::config::{History, MemoryPlan};
+use self::state::MetricsPage;
+pub(super) use self::state::MetricSources;
+use crate::config::{HistoryConfig, MemoryPlan};
 
 /// The interval at which histogram samples are aggregated, even without scrapes. Each sample uses memory until then.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
@@ -89,20 +89,20 @@ const COUNTS: [f64; 12] = [
 ];
 
 /// The TLS acceptor of each port in `PORTS`.
-pub(super) type Doors = [Option<Arc<Acceptor>>; 2];
+pub(super) type TlsAcceptors = [Option<Arc<Acceptor>>; 2];
 const PORTS: [&str; 2] = ["client", "peer"];
 
 /// The recorder of this process.
 pub(super) struct Telemetry {
     recorder: PrometheusHandle,
-    doors: Doors,
+    doors: TlsAcceptors,
     /// The start time of the process, in seconds of Unix time.
     started_at: f64,
 }
 
 impl Telemetry {
     /// Returns the renderer of `/metrics`. `watched` is set once the node has opened its storage.
-    pub(super) fn text(&self, watched: Option<Watched>) -> MetricsText {
+    pub(super) fn text(&self, watched: Option<MetricSources>) -> MetricsText {
         let (recorder, started_at) = (self.recorder.clone(), self.started_at);
         let doors = self.doors.clone();
         Arc::new(move || {
@@ -113,7 +113,7 @@ impl Telemetry {
             }
             recorder.run_upkeep();
             let counted = recorder.render();
-            let mut page = Page(aliases::of(&counted));
+            let mut page = MetricsPage(aliases::of(&counted));
             page.process(started_at);
             if let Some(watched) = &watched {
                 page.node(watched, &counted);
@@ -125,7 +125,7 @@ impl Telemetry {
 
 /// Installs the recorder. Call this before any metric handle is resolved, on a runtime that lives as long as the
 /// process.
-pub(super) fn install(unix_ms: u64, doors: Doors) -> Result<Telemetry, String> {
+pub(super) fn install(unix_ms: u64, doors: TlsAcceptors) -> Result<Telemetry, String> {
     let recorder = PrometheusBuilder::new()
         .set_buckets(&COUNTS)
         .and_then(|builder| {
@@ -169,7 +169,7 @@ async fn keep_up(recorder: PrometheusHandle) {
 }
 
 /// Sets the gauges that are fixed at startup.
-pub(super) fn record_settings(memory: &MemoryPlan, history: &History) {
+pub(super) fn record_settings(memory: &MemoryPlan, history: &HistoryConfig) {
     gauge!(MEMORY).set(memory.memory_bytes as f64);
     gauge!(CACHE_CAPACITY).set(memory.block_cache_bytes as f64);
     let has_retention = history.keep_seconds > 0 || history.keep_revisions > 0;

@@ -16,7 +16,7 @@ use crate::node::facts::database;
 
 /// The components of a node that provide metrics once its storage is open.
 #[derive(Clone)]
-pub(in crate::node) struct Watched {
+pub(in crate::node) struct MetricSources {
     pub(in crate::node) host: Arc<Host>,
     pub(in crate::node) engine: Arc<dyn Engine>,
 }
@@ -64,9 +64,9 @@ caucus_metrics::table! {
 
 /// A page in the Prometheus text format.
 #[derive(Default)]
-pub(super) struct Page(pub(super) String);
+pub(super) struct MetricsPage(pub(super) String);
 
-impl Page {
+impl MetricsPage {
     /// Appends a metric from the table above.
     fn add(&mut self, name: &str, value: impl Display) {
         let Some(metric) = METRICS.iter().find(|metric| metric.name == name) else {
@@ -102,7 +102,7 @@ impl Page {
     }
 
     /// Appends the node's metrics under etcd's names. `counted` is the recorder's rendered output.
-    pub(super) fn node(&mut self, watched: &Watched, counted: &str) {
+    pub(super) fn node(&mut self, watched: &MetricSources, counted: &str) {
         let groups = watched.host.groups();
         if !groups.is_empty() {
             self.leaders(&watched.host, &groups);
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn process_metrics_are_exported() {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         page.process(1.5);
         for name in [
             "caucus_node_time_seconds",

@@ -11,7 +11,7 @@ mod under_way;
 use prost::Message;
 
 pub use self::under_way::{
-    changes, draining, emptying, heirs, known_heirs, known_moves, known_next_rules, known_planned,
+    changes, draining, emptying, heirs, decode_heirs, decode_moves, decode_next_rules, decode_planned,
     level_number, moves, next_rules, planned, under_way,
 };
 use crate::{
@@ -52,42 +52,42 @@ pub struct Map {
     /// The vnode moves in progress.
     #[prost(message, repeated, tag = "10")]
     pub moves: Vec<Move>,
-    /// See [`crate::UnderWay::rules`]; `None` if no rules were ever changed.
+    /// See [`crate::PendingChanges::rules`]; `None` if no rules were ever changed.
     #[prost(message, optional, tag = "11")]
     pub next_rules: Option<NextRules>,
     // Reserved: 12 compaction revision.
-    /// See [`crate::UnderWay::level`]. Level 1 is encoded as 0.
+    /// See [`crate::PendingChanges::level`]. Level 1 is encoded as 0.
     #[prost(uint32, tag = "13")]
     pub level: u32,
     /// The membership changes in progress.
     #[prost(message, repeated, tag = "14")]
-    pub changes: Vec<Change>,
+    pub changes: Vec<WireReplicaChange>,
     /// Nodes that are being drained.
     #[prost(uint32, repeated, packed = "true", tag = "15")]
     pub draining: Vec<u32>,
-    /// See [`crate::UnderWay::next_replica`].
+    /// See [`crate::PendingChanges::next_replica`].
     #[prost(uint64, tag = "16")]
     pub next_replica: u64,
-    /// See [`crate::UnderWay::heirs`].
+    /// See [`crate::PendingChanges::heirs`].
     #[prost(message, repeated, tag = "19")]
-    pub heirs: Vec<Heir>,
+    pub heirs: Vec<NodeReplacement>,
     /// Groups that are being emptied.
     #[prost(uint32, repeated, packed = "true", tag = "17")]
     pub emptying: Vec<u32>,
-    /// See [`crate::UnderWay::is_paused`].
+    /// See [`crate::PendingChanges::is_paused`].
     #[prost(bool, tag = "18")]
     pub is_paused: bool,
-    /// See [`crate::UnderWay::next_group`].
+    /// See [`crate::PendingChanges::next_group`].
     #[prost(uint32, tag = "20")]
     pub next_group: u32,
-    /// See [`crate::UnderWay::planned`]. These moves have no number yet.
+    /// See [`crate::PendingChanges::planned`]. These moves have no number yet.
     #[prost(message, repeated, tag = "21")]
     pub planned: Vec<Move>,
 }
 
 /// The replacement for a draining node.
 #[derive(Clone, PartialEq, Message)]
-pub struct Heir {
+pub struct NodeReplacement {
     /// The draining node.
     #[prost(uint32, tag = "1")]
     pub of: u32,
@@ -118,7 +118,7 @@ pub struct Move {
 
 /// A membership change of a group.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Change {
+pub struct WireReplicaChange {
     /// The group.
     #[prost(uint32, tag = "1")]
     pub group: u32,
@@ -311,15 +311,15 @@ fn content(bytes: &[u8]) -> Result<MapContent, DecodeError> {
             .collect::<Result<_, _>>()?,
         placement: map.placement.ok_or(unknown("placement", 0))?.try_into()?,
         owners: map.owners.into_iter().map(GroupId).collect(),
-        under_way: crate::UnderWay {
+        under_way: crate::PendingChanges {
             next_replica: ReplicaId(map.next_replica),
             next_group: GroupId(map.next_group),
-            heirs: known_heirs(map.heirs),
-            moves: known_moves(map.moves)?,
-            planned: known_planned(map.planned)?,
+            heirs: decode_heirs(map.heirs),
+            moves: decode_moves(map.moves)?,
+            planned: decode_planned(map.planned)?,
             emptying: map.emptying.into_iter().map(GroupId).collect(),
             is_paused: map.is_paused,
-            rules: known_next_rules(map.next_rules)?,
+            rules: decode_next_rules(map.next_rules)?,
             ..under_way(map.level, map.changes, map.draining)
         },
     })

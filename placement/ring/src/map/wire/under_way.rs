@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Change, DecodeError, Heir, Move, NextRules, unknown};
+use super::{WireReplicaChange, DecodeError, NodeReplacement, Move, NextRules, unknown};
 use crate::{
     FormatLevel, GroupId, NodeId, PlannedMove, ReplicaChange, ReplicaId, Revision, RulesChange,
-    UnderWay, VnodeMove, VnodeSet,
+    PendingChanges, VnodeMove, VnodeSet,
 };
 
-/// Encodes the format level of an [`UnderWay`]. As with its other fields, the default value takes no bytes.
-pub fn level_number(under_way: &UnderWay) -> u32 {
+/// Encodes the format level of an [`PendingChanges`]. As with its other fields, the default value takes no bytes.
+pub fn level_number(under_way: &PendingChanges) -> u32 {
     match under_way.level {
         1 => 0,
         level => level,
@@ -17,11 +17,11 @@ pub fn level_number(under_way: &UnderWay) -> u32 {
 }
 
 /// Encodes the membership changes.
-pub fn changes(under_way: &UnderWay) -> Vec<Change> {
+pub fn changes(under_way: &PendingChanges) -> Vec<WireReplicaChange> {
     let changes = under_way.replicas.iter();
     let number = |replica: Option<ReplicaId>| replica.map_or(0, |replica| replica.0);
     changes
-        .map(|(group, change)| Change {
+        .map(|(group, change)| WireReplicaChange {
             group: group.0,
             number: change.number,
             joins: number(change.joins),
@@ -31,14 +31,14 @@ pub fn changes(under_way: &UnderWay) -> Vec<Change> {
 }
 
 /// Encodes the draining nodes.
-pub fn draining(under_way: &UnderWay) -> Vec<u32> {
+pub fn draining(under_way: &PendingChanges) -> Vec<u32> {
     under_way.draining.iter().map(|node| node.0).collect()
 }
 
 /// Encodes the replacements of draining nodes.
-pub fn heirs(under_way: &UnderWay) -> Vec<Heir> {
+pub fn heirs(under_way: &PendingChanges) -> Vec<NodeReplacement> {
     let heirs = under_way.heirs.iter();
-    let heirs = heirs.map(|(of, heir)| Heir {
+    let heirs = heirs.map(|(of, heir)| NodeReplacement {
         of: of.0,
         heir: heir.0,
     });
@@ -46,14 +46,14 @@ pub fn heirs(under_way: &UnderWay) -> Vec<Heir> {
 }
 
 /// Decodes the output of [`heirs`].
-pub fn known_heirs(heirs: Vec<Heir>) -> BTreeMap<NodeId, NodeId> {
+pub fn decode_heirs(heirs: Vec<NodeReplacement>) -> BTreeMap<NodeId, NodeId> {
     let heirs = heirs.into_iter();
-    let heirs = heirs.map(|told| (NodeId(told.of), NodeId(told.heir)));
+    let heirs = heirs.map(|encoded| (NodeId(encoded.of), NodeId(encoded.heir)));
     heirs.collect()
 }
 
 /// Encodes the vnode moves in progress.
-pub fn moves(under_way: &UnderWay) -> Vec<Move> {
+pub fn moves(under_way: &PendingChanges) -> Vec<Move> {
     let moves = under_way.moves.iter();
     moves
         .map(|(number, known)| Move {
@@ -67,15 +67,15 @@ pub fn moves(under_way: &UnderWay) -> Vec<Move> {
 }
 
 /// Encodes the groups that are being emptied.
-pub fn emptying(under_way: &UnderWay) -> Vec<u32> {
+pub fn emptying(under_way: &PendingChanges) -> Vec<u32> {
     under_way.emptying.iter().map(|group| group.0).collect()
 }
 
 /// Decodes the output of [`moves`].
-pub fn known_moves(moves: Vec<Move>) -> Result<BTreeMap<u64, VnodeMove>, DecodeError> {
-    let known = moves.into_iter().map(|told| {
-        let (number, is_flipped) = (told.number, told.is_flipped);
-        let PlannedMove { from, to, vnodes } = told.try_into()?;
+pub fn decode_moves(moves: Vec<Move>) -> Result<BTreeMap<u64, VnodeMove>, DecodeError> {
+    let known = moves.into_iter().map(|encoded| {
+        let (number, is_flipped) = (encoded.number, encoded.is_flipped);
+        let PlannedMove { from, to, vnodes } = encoded.try_into()?;
         let known = VnodeMove {
             from,
             to,
@@ -88,12 +88,12 @@ pub fn known_moves(moves: Vec<Move>) -> Result<BTreeMap<u64, VnodeMove>, DecodeE
 }
 
 /// Encodes the state of routing rule changes, or returns `None` for the default state.
-pub fn next_rules(under_way: &UnderWay) -> Option<NextRules> {
+pub fn next_rules(under_way: &PendingChanges) -> Option<NextRules> {
     let known = &under_way.rules;
     if *known == crate::NextRules::default() {
         return None;
     }
-    let told = known.change.as_ref().map(|change| NextRules {
+    let encoded = known.change.as_ref().map(|change| NextRules {
         rules: Some((&change.rules).into()),
         vnodes: change.vnodes.to_packed(),
         is_closing: change.is_closing,
@@ -104,27 +104,27 @@ pub fn next_rules(under_way: &UnderWay) -> Option<NextRules> {
     Some(NextRules {
         since: known.since.0,
         refused: known.refused.clone(),
-        ..told.unwrap_or_default()
+        ..encoded.unwrap_or_default()
     })
 }
 
 /// Decodes the output of [`next_rules`].
-pub fn known_next_rules(told: Option<NextRules>) -> Result<crate::NextRules, DecodeError> {
-    let told = told.unwrap_or_default();
-    let vnodes = VnodeSet::from_packed(&told.vnodes);
+pub fn decode_next_rules(encoded: Option<NextRules>) -> Result<crate::NextRules, DecodeError> {
+    let encoded = encoded.unwrap_or_default();
+    let vnodes = VnodeSet::from_packed(&encoded.vnodes);
     let vnodes = vnodes.map_err(|invalid| unknown("next_rules.vnodes", invalid.bytes as u64))?;
-    let rules: Option<crate::Rules> = told.rules.map(TryInto::try_into).transpose()?;
+    let rules: Option<crate::Rules> = encoded.rules.map(TryInto::try_into).transpose()?;
     let change = rules.map(|rules| RulesChange {
         rules,
         vnodes,
-        is_closing: told.is_closing,
-        done: told.done.into_iter().map(GroupId).collect(),
-        since: Revision(told.closed_at),
+        is_closing: encoded.is_closing,
+        done: encoded.done.into_iter().map(GroupId).collect(),
+        since: Revision(encoded.closed_at),
     });
     Ok(crate::NextRules {
         change,
-        since: Revision(told.since),
-        refused: told.refused,
+        since: Revision(encoded.since),
+        refused: encoded.refused,
     })
 }
 
@@ -134,7 +134,7 @@ pub fn planned(moves: &[PlannedMove]) -> Vec<Move> {
 }
 
 /// Decodes the output of [`planned`].
-pub fn known_planned(moves: Vec<Move>) -> Result<Vec<PlannedMove>, DecodeError> {
+pub fn decode_planned(moves: Vec<Move>) -> Result<Vec<PlannedMove>, DecodeError> {
     moves.into_iter().map(TryInto::try_into).collect()
 }
 
@@ -152,20 +152,20 @@ impl From<&PlannedMove> for Move {
 impl TryFrom<Move> for PlannedMove {
     type Error = DecodeError;
 
-    fn try_from(told: Move) -> Result<PlannedMove, DecodeError> {
-        let vnodes = VnodeSet::from_packed(&told.vnodes);
+    fn try_from(encoded: Move) -> Result<PlannedMove, DecodeError> {
+        let vnodes = VnodeSet::from_packed(&encoded.vnodes);
         Ok(PlannedMove {
-            from: GroupId(told.from),
-            to: GroupId(told.to),
+            from: GroupId(encoded.from),
+            to: GroupId(encoded.to),
             vnodes: vnodes.map_err(|invalid| unknown("move.vnodes", invalid.bytes as u64))?,
         })
     }
 }
 
 /// Decodes the output of [`level_number`], `changes` and `draining`.
-pub fn under_way(level: u32, changes: Vec<Change>, draining: Vec<u32>) -> UnderWay {
+pub fn under_way(level: u32, changes: Vec<WireReplicaChange>, draining: Vec<u32>) -> PendingChanges {
     let replica = |id: u64| Some(ReplicaId(id)).filter(|id| id.0 != 0);
-    let change = |change: Change| {
+    let change = |change: WireReplicaChange| {
         let known = ReplicaChange {
             number: change.number,
             joins: replica(change.joins),
@@ -173,10 +173,10 @@ pub fn under_way(level: u32, changes: Vec<Change>, draining: Vec<u32>) -> UnderW
         };
         (GroupId(change.group), known)
     };
-    UnderWay {
+    PendingChanges {
         level: level.max(FormatLevel::Initial.number()),
         draining: draining.into_iter().map(NodeId).collect(),
         replicas: changes.into_iter().map(change).collect(),
-        ..UnderWay::default()
+        ..PendingChanges::default()
     }
 }

@@ -10,8 +10,8 @@
 mod read;
 mod write;
 
-pub use read::{Broken, Database, Pairs};
-pub use write::{Entries, Plan};
+pub use read::{BoltError, Database, BucketIter};
+pub use write::{Entries, BoltLayout};
 
 /// The page size of databases written by this module. Other databases may have larger pages.
 const PAGE_BYTES: usize = 4096;
@@ -63,7 +63,7 @@ mod tests {
         for (count, value) in [(0, 0), (1, 10), (1000, 0), (5000, 100), (300, 20_000)] {
             let (large, small) = (entries(count, value), entries(3, 10));
             let none = Vec::new();
-            let plan = Plan::new(vec![("large", &large), ("none", &none), ("small", &small)]);
+            let plan = BoltLayout::new(vec![("large", &large), ("none", &none), ("small", &small)]);
             let mut file = tempfile::tempfile().unwrap();
             plan.write(&mut file).unwrap();
             assert_eq!(file.metadata().unwrap().len(), plan.bytes());
@@ -83,7 +83,7 @@ mod tests {
         use std::os::unix::fs::FileExt as _;
 
         let entries = entries(3000, 30);
-        let plan = Plan::new(vec![("large", &entries)]);
+        let plan = BoltLayout::new(vec![("large", &entries)]);
         let mut file = tempfile::tempfile().unwrap();
         plan.write(&mut file).unwrap();
         let mut state = 1_u64;

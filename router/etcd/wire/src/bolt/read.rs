@@ -11,7 +11,7 @@ const NODE_BYTES_MAX: u64 = 1 << 30;
 
 /// The file is unreadable, corrupt or not a bbolt database.
 #[derive(Debug, thiserror::Error)]
-pub enum Broken {
+pub enum BoltError {
     /// Reading the file failed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -47,8 +47,8 @@ impl Database {
     ///
     /// # Errors
     ///
-    /// [`Broken`] if the file is unreadable or has no valid meta page.
-    pub fn open(file: File) -> Result<Database, Broken> {
+    /// [`BoltError`] if the file is unreadable or has no valid meta page.
+    pub fn open(file: File) -> Result<Database, BoltError> {
         let length = file.metadata()?.len();
         let mut newest: Option<(u64, Database)> = None;
         // The second meta page follows the first, so try each possible page size.
@@ -91,36 +91,36 @@ impl Database {
         }
         newest
             .map(|(_, database)| database)
-            .ok_or(Broken::NoDatabase)
+            .ok_or(BoltError::NoDatabase)
     }
 
     /// Returns a bucket's entries in key order, or `None` if the bucket does not exist.
     ///
     /// # Errors
     ///
-    /// [`Broken`] if the file is unreadable or corrupt.
-    pub fn bucket(&self, name: &str) -> Result<Option<Pairs<'_>>, Broken> {
-        let mut buckets = Pairs::new(self, self.node(self.root)?);
+    /// [`BoltError`] if the file is unreadable or corrupt.
+    pub fn bucket(&self, name: &str) -> Result<Option<BucketIter<'_>>, BoltError> {
+        let mut buckets = BucketIter::new(self, self.node(self.root)?);
         while let Some((is_bucket, key, value)) = buckets.next_element()? {
             if key != name.as_bytes() || !is_bucket {
                 continue;
             }
-            let node = match long(&value, 0).ok_or(Broken::Page(self.root))? {
+            let node = match long(&value, 0).ok_or(BoltError::Page(self.root))? {
                 // A small bucket is stored inline, in its parent's value.
-                0 => Node {
+                0 => BoltNode {
                     page: self.root,
                     bytes: value.get(16..).unwrap_or_default().to_vec(),
                 },
                 page => self.node(page)?,
             };
-            return Ok(Some(Pairs::new(self, node)));
+            return Ok(Some(BucketIter::new(self, node)));
         }
         Ok(None)
     }
 
-    fn node(&self, page: u64) -> Result<Node, Broken> {
+    fn node(&self, page: u64) -> Result<BoltNode, BoltError> {
         if page >= self.pages {
-            return Err(Broken::Page(page));
+            return Err(BoltError::Page(page));
         }
         let at = page * self.page_bytes;
         let mut header = [0; HEADER_BYTES];
@@ -128,16 +128,16 @@ impl Database {
         let pages = 1 + u64::from(word(&header, 12).unwrap_or(0));
         let length = pages * self.page_bytes;
         if page + pages > self.pages || length > NODE_BYTES_MAX {
-            return Err(Broken::Page(page));
+            return Err(BoltError::Page(page));
         }
         let mut bytes = vec![0; length as usize];
         self.file.read_exact_at(&mut bytes, at)?;
-        Ok(Node { page, bytes })
+        Ok(BoltNode { page, bytes })
     }
 }
 
 #[derive(Debug)]
-struct Node {
+struct BoltNode {
     page: u64,
     bytes: Vec<u8>,
 }
@@ -145,10 +145,10 @@ struct Node {
 /// An element of a branch page or a leaf page.
 enum Element {
     Branch(u64),
-    Entry(bool, Vec<u8>, Vec<u8>),
+    BucketEntry(bool, Vec<u8>, Vec<u8>),
 }
 
-impl Node {
+impl BoltNode {
     fn count(&self) -> usize {
         let count = self.bytes.get(10..12).unwrap_or_default();
         count.try_into().map_or(0, u16::from_le_bytes).into()
@@ -166,7 +166,7 @@ impl Node {
                 let end = value + word(3)?;
                 let (key, value) = (self.bytes.get(key..value)?, self.bytes.get(value..end)?);
                 let is_bucket = word(0)? as u32 & IS_BUCKET != 0;
-                Some(Element::Entry(is_bucket, key.to_vec(), value.to_vec()))
+                Some(Element::BucketEntry(is_bucket, key.to_vec(), value.to_vec()))
             }
             _ => None,
         }
@@ -174,37 +174,37 @@ impl Node {
 }
 
 /// Whether the value is a bucket, the key, and the value.
-type Entry = (bool, Vec<u8>, Vec<u8>);
+type BucketEntry = (bool, Vec<u8>, Vec<u8>);
 
 /// An iterator over a bucket's entries.
 #[derive(Debug)]
-pub struct Pairs<'a> {
+pub struct BucketIter<'a> {
     database: &'a Database,
     /// The nodes from the root down, each with the index of its next element.
-    path: Vec<(Node, usize)>,
+    path: Vec<(BoltNode, usize)>,
     /// The remaining page budget. A tree visits each page once, so exceeding the budget means a cycle.
     pages_left: u64,
 }
 
-impl<'a> Pairs<'a> {
-    fn new(database: &'a Database, root: Node) -> Pairs<'a> {
-        Pairs {
+impl<'a> BucketIter<'a> {
+    fn new(database: &'a Database, root: BoltNode) -> BucketIter<'a> {
+        BucketIter {
             database,
             path: vec![(root, 0)],
             pages_left: database.pages,
         }
     }
-    fn next_element(&mut self) -> Result<Option<Entry>, Broken> {
+    fn next_element(&mut self) -> Result<Option<BucketEntry>, BoltError> {
         while let Some((node, next)) = self.path.last_mut() {
             if *next >= node.count() {
                 self.path.pop();
                 continue;
             }
-            let broken = Broken::Page(node.page);
+            let broken = BoltError::Page(node.page);
             let element = node.element(*next);
             *next += 1;
             match element {
-                Some(Element::Entry(is_bucket, key, value)) => {
+                Some(Element::BucketEntry(is_bucket, key, value)) => {
                     return Ok(Some((is_bucket, key, value)));
                 }
                 Some(Element::Branch(page)) if self.pages_left > 0 => {
@@ -219,8 +219,8 @@ impl<'a> Pairs<'a> {
     }
 }
 
-impl Iterator for Pairs<'_> {
-    type Item = Result<(Vec<u8>, Vec<u8>), Broken>;
+impl Iterator for BucketIter<'_> {
+    type Item = Result<(Vec<u8>, Vec<u8>), BoltError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.next_element().transpose()?;

@@ -44,21 +44,21 @@ impl Entries for Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// The page layout of a database.
-pub struct Plan<'a> {
-    buckets: Vec<(&'a str, Tree<'a>)>,
+pub struct BoltLayout<'a> {
+    buckets: Vec<(&'a str, BucketTree<'a>)>,
     /// The page with the bucket names, which is the last page.
     root: u64,
 }
 
-struct Tree<'a> {
+struct BucketTree<'a> {
     entries: &'a dyn Entries,
-    leaves: Vec<Node>,
+    leaves: Vec<PlannedNode>,
     /// The branch levels, from the leaves up.
-    branches: Vec<Vec<Node>>,
+    branches: Vec<Vec<PlannedNode>>,
 }
 
 /// A page and its overflow pages.
-struct Node {
+struct PlannedNode {
     page: u64,
     pages: u64,
     /// The index of the first element: an entry for a leaf, or a node of the level below for a branch.
@@ -66,13 +66,13 @@ struct Node {
     count: usize,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> BoltLayout<'a> {
     /// Computes the layout. The buckets must be sorted by name.
-    pub fn new(buckets: Vec<(&'a str, &'a dyn Entries)>) -> Plan<'a> {
+    pub fn new(buckets: Vec<(&'a str, &'a dyn Entries)>) -> BoltLayout<'a> {
         let mut next = FIRST_PAGE;
         let buckets = buckets.into_iter();
-        let buckets = buckets.map(|(name, entries)| (name, Tree::plan(entries, &mut next)));
-        Plan {
+        let buckets = buckets.map(|(name, entries)| (name, BucketTree::plan(entries, &mut next)));
+        BoltLayout {
             buckets: buckets.collect(),
             root: next,
         }
@@ -92,12 +92,12 @@ impl<'a> Plan<'a> {
         for number in 0..2 {
             out.write_all(&self.meta(number))?;
         }
-        let free = Page::new(2, FREE).finish(1);
+        let free = BoltPageBuilder::new(2, FREE).finish(1);
         out.write_all(&free)?;
         for (_, tree) in &self.buckets {
             tree.write(out)?;
         }
-        let mut root = Page::new(self.root, LEAF);
+        let mut root = BoltPageBuilder::new(self.root, LEAF);
         for (name, tree) in &self.buckets {
             let mut header = [0; 16];
             header[..8].copy_from_slice(&tree.root().to_le_bytes());
@@ -108,7 +108,7 @@ impl<'a> Plan<'a> {
     }
 
     fn meta(&self, number: u64) -> Vec<u8> {
-        let mut page = Page::new(number, META);
+        let mut page = BoltPageBuilder::new(number, META);
         let meta = &mut page.data;
         for word in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
             meta.extend_from_slice(&word.to_le_bytes());
@@ -126,7 +126,7 @@ impl<'a> Plan<'a> {
 
 /// Packs elements into as few nodes as possible. A node larger than a page gets overflow pages. Each node gets
 /// `at_least` elements, if there are that many.
-fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut u64) -> Vec<Node> {
+fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut u64) -> Vec<PlannedNode> {
     let size = |number| HEADER_BYTES + size(number);
     // The first element of each node. An empty bucket has a page too.
     let mut firsts = vec![0];
@@ -151,7 +151,7 @@ fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut
         let bytes = HEADER_BYTES + (first..end).map(&size).sum::<usize>();
         let (page, pages) = (*next, bytes.div_ceil(PAGE_BYTES) as u64);
         *next += pages;
-        Node {
+        PlannedNode {
             page,
             pages,
             first,
@@ -161,11 +161,11 @@ fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut
     firsts.iter().zip(ends).map(node).collect()
 }
 
-impl<'a> Tree<'a> {
-    fn plan(entries: &'a dyn Entries, next: &mut u64) -> Tree<'a> {
+impl<'a> BucketTree<'a> {
+    fn plan(entries: &'a dyn Entries, next: &mut u64) -> BucketTree<'a> {
         let size = |number| entries.key(number).len() + entries.value_bytes(number);
         let leaves = fill(entries.count(), 1, size, next);
-        let mut tree = Tree {
+        let mut tree = BucketTree {
             entries,
             leaves,
             branches: Vec::new(),
@@ -179,7 +179,7 @@ impl<'a> Tree<'a> {
         tree
     }
 
-    fn top(&self) -> &[Node] {
+    fn top(&self) -> &[PlannedNode] {
         self.branches.last().unwrap_or(&self.leaves)
     }
 
@@ -188,7 +188,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the nodes that a branch level points to.
-    fn below(&self, level: usize) -> &[Node] {
+    fn below(&self, level: usize) -> &[PlannedNode] {
         match level.checked_sub(1) {
             Some(level) => &self.branches[level],
             None => &self.leaves,
@@ -206,7 +206,7 @@ impl<'a> Tree<'a> {
 
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         for leaf in &self.leaves {
-            let mut page = Page::new(leaf.page, LEAF);
+            let mut page = BoltPageBuilder::new(leaf.page, LEAF);
             for number in leaf.first..leaf.first + leaf.count {
                 let bytes = self.entries.value_bytes(number);
                 page.add_to_leaf(0, &self.entries.key(number), bytes);
@@ -216,7 +216,7 @@ impl<'a> Tree<'a> {
         }
         for (level, branches) in self.branches.iter().enumerate() {
             for branch in branches {
-                let mut page = Page::new(branch.page, BRANCH);
+                let mut page = BoltPageBuilder::new(branch.page, BRANCH);
                 for number in branch.first..branch.first + branch.count {
                     let below = self.below(level)[number].page;
                     page.add_to_branch(&self.first_key(level, number), below);
@@ -229,7 +229,7 @@ impl<'a> Tree<'a> {
 }
 
 /// A page under construction. Each element stores the offset from itself to its data.
-struct Page {
+struct BoltPageBuilder {
     page: u64,
     flags: u16,
     /// The elements, each with the offset of its bytes in `data`.
@@ -242,9 +242,9 @@ enum Element {
     Branch { key: u32, page: u64 },
 }
 
-impl Page {
-    fn new(page: u64, flags: u16) -> Page {
-        Page {
+impl BoltPageBuilder {
+    fn new(page: u64, flags: u16) -> BoltPageBuilder {
+        BoltPageBuilder {
             page,
             flags,
             elements: Vec::new(),
@@ -315,7 +315,7 @@ mod tests {
             for count in counts {
                 let entry = |number: usize| (format!("{number:0key_bytes$}").into(), vec![0; 2100]);
                 let entries: Vec<(Vec<u8>, Vec<u8>)> = (0..count).map(entry).collect();
-                let plan = Plan::new(vec![("key", &entries)]);
+                let plan = BoltLayout::new(vec![("key", &entries)]);
                 let mut branches = plan.buckets[0].1.branches.iter().flatten();
                 assert!(branches.all(|branch| branch.count >= 2), "{count} leaves");
                 let mut file = tempfile::tempfile().unwrap();

@@ -10,15 +10,15 @@ use tonic::{Code, Status};
 
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Line<T> {
+enum GatewayLine<T> {
     Result(T),
     Error(StreamError),
 }
 
 pub(super) fn line<T: Serialize>(answer: Result<T, Status>) -> Bytes {
     let line = match answer {
-        Ok(answer) => Line::Result(answer),
-        Err(status) => Line::Error(StreamError::from(&status)),
+        Ok(answer) => GatewayLine::Result(answer),
+        Err(status) => GatewayLine::Error(StreamError::from(&status)),
     };
     let mut text = serde_json::to_vec(&line).unwrap_or_default();
     text.push(b'\n');

@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::answer::{failure, http_status, line, set_json, success};
-use super::messages::{Messages, Unread, too_large};
+use super::messages::{JsonMessageReader, JsonMessageError, too_large};
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
 use crate::json;
 
@@ -77,9 +77,9 @@ where
 {
     let (head, body) = request.into_parts();
     let (tells, mut gone) = oneshot::channel();
-    let mut messages = Messages::new(body, tells);
+    let mut messages = JsonMessageReader::new(body, tells);
     let first = match messages.next::<I>().await {
-        Some(Err(Unread::Malformed(text))) => return failure(&Status::unknown(text)),
+        Some(Err(JsonMessageError::Malformed(text))) => return failure(&Status::unknown(text)),
         first => first,
     };
     if let Ok(Some(())) = gone.try_recv() {
@@ -98,7 +98,7 @@ where
 }
 
 /// Re-encodes the messages as gRPC frames, the only input from which tonic builds a request stream.
-fn requests<I>(first: Option<Result<I, Unread>>, messages: Messages) -> Streaming<I>
+fn requests<I>(first: Option<Result<I, JsonMessageError>>, messages: JsonMessageReader) -> Streaming<I>
 where
     I: Message + DeserializeOwned + Default + 'static,
 {
@@ -110,8 +110,8 @@ where
         };
         match message {
             Ok(message) => Some((Ok(frame(&message)), Some((None, messages)))),
-            Err(Unread::Malformed(_)) => None,
-            Err(Unread::TooLarge(status)) => Some((Err(status), None)),
+            Err(JsonMessageError::Malformed(_)) => None,
+            Err(JsonMessageError::TooLarge(status)) => Some((Err(status), None)),
         }
     });
     let decoder = ProstCodec::<I, I>::raw_decoder(BufferSettings::default());

@@ -20,7 +20,7 @@ use crate::json;
 
 /// The reason why a message could not be read. Either error ends the stream.
 #[derive(Debug)]
-pub(super) enum Unread {
+pub(super) enum JsonMessageError {
     /// The text is not JSON, or does not match the message type.
     Malformed(String),
     /// The message exceeds the size limit.
@@ -35,7 +35,7 @@ pub(super) fn too_large(length: Option<usize>) -> Status {
 }
 
 /// A body with several messages: concatenated, or with white space between them.
-pub(super) struct Messages {
+pub(super) struct JsonMessageReader {
     body: Body,
     buffer: BytesMut,
     value: Value,
@@ -44,7 +44,7 @@ pub(super) struct Messages {
     gone: Option<oneshot::Sender<()>>,
 }
 
-impl Messages {
+impl JsonMessageReader {
     /// `gone` is signalled if the body ends with an error, as it does when the client disconnects.
     pub(super) fn new(body: Body, gone: oneshot::Sender<()>) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl Messages {
 
     /// Returns the next message as soon as it is complete, or `None` at the end of the body or after a disconnect. This
     /// method is cancel safe.
-    pub(super) async fn next<I>(&mut self) -> Option<Result<I, Unread>>
+    pub(super) async fn next<I>(&mut self) -> Option<Result<I, JsonMessageError>>
     where
         I: Message + DeserializeOwned + Default,
     {
@@ -66,24 +66,24 @@ impl Messages {
             Ok(text) => text,
             Err(unread) => return Some(Err(unread)),
         };
-        let message = json::parse::<I>(&text).map_err(Unread::Malformed);
+        let message = json::parse::<I>(&text).map_err(JsonMessageError::Malformed);
         Some(message.and_then(|message| {
             let length = message.encoded_len();
             if length > MAX_MESSAGE_BYTES {
-                return Err(Unread::TooLarge(too_large(Some(length))));
+                return Err(JsonMessageError::TooLarge(too_large(Some(length))));
             }
             Ok(message)
         }))
     }
 
-    async fn text(&mut self) -> Option<Result<Bytes, Unread>> {
+    async fn text(&mut self) -> Option<Result<Bytes, JsonMessageError>> {
         loop {
             if let Some(length) = self.value.end(&mut self.buffer) {
                 self.value = Value::default();
                 return Some(Ok(self.buffer.split_to(length).freeze()));
             }
             if self.buffer.len() > MAX_BODY_BYTES {
-                return Some(Err(Unread::TooLarge(too_large(None))));
+                return Some(Err(JsonMessageError::TooLarge(too_large(None))));
             }
             if self.ended {
                 // The rest is truncated, or is a bare literal that only the end of the body terminates.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::normal::revision_of;
-use super::{STEPS, Step};
+use super::{STEPS, ScriptStep};
 use crate::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::etcdserverpb::request_op::Request;
 use crate::etcdserverpb::{
@@ -60,7 +60,7 @@ const DEPTH: usize = 2;
 /// The average number of steps between compactions.
 const COMPACTION: u64 = 40;
 
-pub(super) fn steps(seed: u64) -> Vec<Step> {
+pub(super) fn steps(seed: u64) -> Vec<ScriptStep> {
     let mut make = Generator {
         state: seed,
         step: 0,
@@ -113,18 +113,18 @@ impl Generator {
         revision_of(self.step.saturating_sub(back + 1))
     }
 
-    fn step(&mut self) -> Step {
+    fn step(&mut self) -> ScriptStep {
         if self.one_in(COMPACTION) {
-            return Step::Compact(self.compact());
+            return ScriptStep::Compact(self.compact());
         }
         if self.one_in(20) {
             return self.bad();
         }
         match self.below(20) {
-            0..6 => Step::Put(self.put()),
-            6..8 => Step::DeleteRange(self.delete_range()),
-            8..13 => Step::Txn(self.outer_txn()),
-            _ => Step::Range(self.range()),
+            0..6 => ScriptStep::Put(self.put()),
+            6..8 => ScriptStep::DeleteRange(self.delete_range()),
+            8..13 => ScriptStep::Txn(self.outer_txn()),
+            _ => ScriptStep::Range(self.range()),
         }
     }
 
@@ -303,7 +303,7 @@ impl Generator {
     }
 
     /// Generates a step that every server rejects. Undefined sort options are omitted, because they crash etcd 3.4.
-    fn bad(&mut self) -> Step {
+    fn bad(&mut self) -> ScriptStep {
         let mut put = self.put();
         let mut range = self.range();
         let mut txn = self.outer_txn();
@@ -320,20 +320,20 @@ impl Generator {
             3 => put.lease = NO_LEASE,
             4 => {
                 range.key.clear();
-                return Step::Range(range);
+                return ScriptStep::Range(range);
             }
             5 => {
                 range.revision = FUTURE;
-                return Step::Range(range);
+                return ScriptStep::Range(range);
             }
-            6 => return Step::DeleteRange(DeleteRangeRequest::default()),
+            6 => return ScriptStep::DeleteRange(DeleteRangeRequest::default()),
             7 => {
                 txn.success.push(RequestOp::default());
-                return Step::Txn(txn);
+                return ScriptStep::Txn(txn);
             }
             8 => {
                 txn.compare.push(Compare::default());
-                return Step::Txn(txn);
+                return ScriptStep::Txn(txn);
             }
             _ => {
                 let read = Request::RequestRange(range);
@@ -341,10 +341,10 @@ impl Generator {
                     request: Some(read),
                 };
                 txn.failure = vec![read; 129];
-                return Step::Txn(txn);
+                return ScriptStep::Txn(txn);
             }
         }
-        Step::Put(put)
+        ScriptStep::Put(put)
     }
 }
 

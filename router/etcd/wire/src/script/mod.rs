@@ -28,7 +28,7 @@ pub const STEPS: usize = 600;
 
 /// One operation of a script. Its revisions refer to steps.
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
+enum ScriptStep {
     Range(RangeRequest),
     Put(PutRequest),
     DeleteRange(DeleteRangeRequest),
@@ -38,7 +38,7 @@ enum Step {
 
 /// A step's request and the server's response, with revisions replaced by steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct TranscriptEntry {
     /// The request, in readable form.
     pub request: String,
     /// The response as JSON, or the error.
@@ -51,7 +51,7 @@ pub struct Transcript {
     /// The seed that generated the script.
     pub seed: u64,
     /// The steps, in order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<TranscriptEntry>,
 }
 
 /// The first difference between two transcripts.
@@ -91,7 +91,7 @@ pub async fn run(channel: Channel, seed: u64) -> Transcript {
         let answer = ask(&mut client, step, number, &mut revisions).await;
         let answer = answer.unwrap_or_else(|status| normal::error(&status));
         revisions.step_ends();
-        entries.push(Entry { request, answer });
+        entries.push(TranscriptEntry { request, answer });
     }
     Transcript { seed, entries }
 }
@@ -105,7 +105,7 @@ pub fn compare(left: &Transcript, right: &Transcript) -> Option<Difference> {
         if a == b {
             continue;
         }
-        let said = |entry: Option<&Entry>| {
+        let said = |entry: Option<&TranscriptEntry>| {
             entry.map_or_else(|| NOTHING.to_owned(), |entry| entry.answer.clone())
         };
         return Some(Difference {
@@ -135,31 +135,31 @@ async fn base(client: &mut KvClient<Channel>) -> i64 {
 
 async fn ask(
     client: &mut KvClient<Channel>,
-    mut step: Step,
+    mut step: ScriptStep,
     number: usize,
     revisions: &mut Revisions,
 ) -> Result<String, Status> {
     revisions.resolve(&mut step);
     match step {
-        Step::Range(request) => {
+        ScriptStep::Range(request) => {
             let answer = client.range(request.clone()).await;
             let mut answer = answer.map(Response::into_inner)?;
             normal::order(&request, &mut answer);
             Ok(revisions.answer(&answer))
         }
-        Step::Put(request) => {
+        ScriptStep::Put(request) => {
             let answer = client.put(request).await?.into_inner();
             revisions.made(number, answer.header.as_ref());
             Ok(revisions.answer(&answer))
         }
-        Step::DeleteRange(request) => {
+        ScriptStep::DeleteRange(request) => {
             let answer = client.delete_range(request).await?.into_inner();
             if answer.deleted > 0 {
                 revisions.made(number, answer.header.as_ref());
             }
             Ok(revisions.answer(&answer))
         }
-        Step::Txn(request) => {
+        ScriptStep::Txn(request) => {
             let answer = client.txn(request.clone()).await;
             let mut answer = answer.map(Response::into_inner)?;
             if normal::wrote(&answer) {
@@ -168,7 +168,7 @@ async fn ask(
             normal::order_txn(&request, &mut answer);
             Ok(revisions.answer(&answer))
         }
-        Step::Compact(request) => {
+        ScriptStep::Compact(request) => {
             let answer = client.compact(request).await?.into_inner();
             Ok(revisions.answer(&answer))
         }
@@ -192,7 +192,7 @@ mod tests {
             seed: 3,
             entries: answers
                 .iter()
-                .map(|answer| Entry {
+                .map(|answer| TranscriptEntry {
                     request: "get".to_owned(),
                     answer: (*answer).to_owned(),
                 })

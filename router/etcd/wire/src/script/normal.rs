@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tonic::Status;
 
-use super::{STEPS, Step};
+use super::{STEPS, ScriptStep};
 use crate::etcdserverpb::compare::TargetUnion;
 use crate::etcdserverpb::range_request::SortTarget;
 use crate::etcdserverpb::request_op::Request;
@@ -62,12 +62,12 @@ impl Revisions {
     }
 
     /// Replaces the placeholders in a request with real revisions.
-    pub(super) fn resolve(&self, step: &mut Step) {
+    pub(super) fn resolve(&self, step: &mut ScriptStep) {
         match step {
-            Step::Range(request) => self.resolve_range(request),
-            Step::Txn(request) => self.resolve_txn(request),
-            Step::Compact(request) => self.replace(&mut request.revision),
-            Step::Put(_) | Step::DeleteRange(_) => {}
+            ScriptStep::Range(request) => self.resolve_range(request),
+            ScriptStep::Txn(request) => self.resolve_txn(request),
+            ScriptStep::Compact(request) => self.replace(&mut request.revision),
+            ScriptStep::Put(_) | ScriptStep::DeleteRange(_) => {}
         }
     }
 
@@ -136,17 +136,17 @@ impl Revisions {
 }
 
 /// Returns a request in readable form, with revisions shown as steps.
-pub(super) fn request(step: &Step) -> String {
+pub(super) fn request(step: &ScriptStep) -> String {
     let name = |_: &str, revision| match step_of(revision) {
         Some(step) => format!("step {step}"),
         None => revision.to_string(),
     };
     match step {
-        Step::Range(request) => format!("range {}", readable(request, &name)),
-        Step::Put(request) => format!("put {}", readable(request, &name)),
-        Step::DeleteRange(request) => format!("delete {}", readable(request, &name)),
-        Step::Txn(request) => format!("txn {}", readable(request, &name)),
-        Step::Compact(request) => format!("compact {}", readable(request, &name)),
+        ScriptStep::Range(request) => format!("range {}", readable(request, &name)),
+        ScriptStep::Put(request) => format!("put {}", readable(request, &name)),
+        ScriptStep::DeleteRange(request) => format!("delete {}", readable(request, &name)),
+        ScriptStep::Txn(request) => format!("txn {}", readable(request, &name)),
+        ScriptStep::Compact(request) => format!("compact {}", readable(request, &name)),
     }
 }
 

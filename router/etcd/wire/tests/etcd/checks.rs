@@ -10,14 +10,14 @@ use tonic::Status;
 
 use caucus_etcd::real::Etcd;
 
-struct Case {
+struct ValidationCase {
     what: &'static str,
     request: Request,
     error: Option<Refusal>,
 }
 
-fn case(what: &'static str, request: Request, error: impl Into<Option<Refusal>>) -> Case {
-    Case {
+fn case(what: &'static str, request: Request, error: impl Into<Option<Refusal>>) -> ValidationCase {
+    ValidationCase {
         what,
         request,
         error: error.into(),
@@ -87,7 +87,7 @@ fn compares(count: usize, key: &'static str) -> Request {
     })
 }
 
-fn single() -> Vec<Case> {
+fn single() -> Vec<ValidationCase> {
     vec![
         case("a read with an empty key", range(""), Refusal::EmptyKey),
         case("a read", range("a"), None),
@@ -108,7 +108,7 @@ fn single() -> Vec<Case> {
     ]
 }
 
-fn shapes() -> Vec<Case> {
+fn shapes() -> Vec<ValidationCase> {
     let empty = Request::RequestTxn(TxnRequest {
         success: vec![RequestOp::default()],
         ..TxnRequest::default()
@@ -172,7 +172,7 @@ fn shapes() -> Vec<Case> {
     ]
 }
 
-fn collisions() -> Vec<Case> {
+fn collisions() -> Vec<ValidationCase> {
     let twice = Refusal::DuplicateKey;
     vec![
         case("two puts", then(vec![put("a"), put("a")]), twice),
@@ -218,7 +218,7 @@ fn collisions() -> Vec<Case> {
     ]
 }
 
-fn nested_collisions() -> Vec<Case> {
+fn nested_collisions() -> Vec<ValidationCase> {
     let twice = Refusal::DuplicateKey;
     let a = || then(vec![put("a")]);
     let gone = || then(vec![delete("a", "")]);
@@ -273,7 +273,7 @@ fn nested_collisions() -> Vec<Case> {
     ]
 }
 
-fn cases() -> Vec<Case> {
+fn cases() -> Vec<ValidationCase> {
     let tables = [single(), shapes(), collisions(), nested_collisions()];
     tables.into_iter().flatten().collect()
 }

@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 const LEASE: i64 = 7;
 const NO_LEASE: i64 = 99;
 
-enum Call {
+enum CoordinationCall {
     Grant(pb::LeaseGrantRequest),
     Revoke(pb::LeaseRevokeRequest),
     TimeToLive(pb::LeaseTimeToLiveRequest),
@@ -34,10 +34,10 @@ enum Call {
     Resign(election::ResignRequest),
 }
 
-use Call::{Campaign, Grant, Leader, Lock, Proclaim, Resign, Revoke, TimeToLive, Unlock};
+use CoordinationCall::{Campaign, Grant, Leader, Lock, Proclaim, Resign, Revoke, TimeToLive, Unlock};
 
 /// The expected result of a request, and the layer that detects an error.
-enum Found {
+enum ExpectedResult {
     /// The request succeeds.
     Fine,
     /// Stateless validation rejects the request.
@@ -46,30 +46,30 @@ enum Found {
     Kept(Refusal),
 }
 
-use Found::{Checked, Fine, Kept};
+use ExpectedResult::{Checked, Fine, Kept};
 
-fn grant(id: i64, ttl: i64) -> Call {
+fn grant(id: i64, ttl: i64) -> CoordinationCall {
     Grant(pb::LeaseGrantRequest { ttl, id })
 }
 
-fn revoke(id: i64) -> Call {
+fn revoke(id: i64) -> CoordinationCall {
     Revoke(pb::LeaseRevokeRequest { id })
 }
 
-fn time_to_live(id: i64) -> Call {
+fn time_to_live(id: i64) -> CoordinationCall {
     TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: true })
 }
 
-fn lock(name: &'static str, lease: i64) -> Call {
+fn lock(name: &'static str, lease: i64) -> CoordinationCall {
     let name = name.into();
     Lock(lock::LockRequest { name, lease })
 }
 
-fn unlock(key: &'static str) -> Call {
+fn unlock(key: &'static str) -> CoordinationCall {
     Unlock(lock::UnlockRequest { key: key.into() })
 }
 
-fn campaign(name: &'static str, lease: i64) -> Call {
+fn campaign(name: &'static str, lease: i64) -> CoordinationCall {
     Campaign(election::CampaignRequest {
         name: name.into(),
         lease,
@@ -86,21 +86,21 @@ fn leader(key: &'static str, rev: i64, lease: i64) -> Option<LeaderKey> {
     })
 }
 
-fn proclaim(leader: Option<LeaderKey>) -> Call {
+fn proclaim(leader: Option<LeaderKey>) -> CoordinationCall {
     let value = "w".into();
     Proclaim(election::ProclaimRequest { leader, value })
 }
 
-fn resign(leader: Option<LeaderKey>) -> Call {
+fn resign(leader: Option<LeaderKey>) -> CoordinationCall {
     Resign(election::ResignRequest { leader })
 }
 
-fn leader_of(name: &'static str) -> Call {
+fn leader_of(name: &'static str) -> CoordinationCall {
     Leader(election::LeaderRequest { name: name.into() })
 }
 
 /// The lease cases, in execution order. Each runs twice, over gRPC and through the gateway.
-fn leases() -> Vec<(&'static str, Call, Found)> {
+fn leases() -> Vec<(&'static str, CoordinationCall, ExpectedResult)> {
     let max = check::MAX_LEASE_TTL_S;
     let too_large = || Checked(Refusal::LeaseTtlTooLarge);
     vec![
@@ -129,7 +129,7 @@ fn leases() -> Vec<(&'static str, Call, Found)> {
     ]
 }
 
-fn locks() -> Vec<(&'static str, Call, Found)> {
+fn locks() -> Vec<(&'static str, CoordinationCall, ExpectedResult)> {
     vec![
         ("a name", lock("l", LEASE), Fine),
         ("no name", lock("", LEASE), Fine),
@@ -149,7 +149,7 @@ fn locks() -> Vec<(&'static str, Call, Found)> {
     ]
 }
 
-fn elections() -> Vec<(&'static str, Call, Found)> {
+fn elections() -> Vec<(&'static str, CoordinationCall, ExpectedResult)> {
     let not_leader = || Kept(Refusal::ElectionNotLeader);
     let none = || Checked(Refusal::LeaderNotProvided);
     vec![
@@ -193,12 +193,12 @@ fn elections() -> Vec<(&'static str, Call, Found)> {
     ]
 }
 
-fn cases() -> Vec<(&'static str, Call, Found)> {
+fn cases() -> Vec<(&'static str, CoordinationCall, ExpectedResult)> {
     let tables = [leases(), locks(), elections()];
     tables.into_iter().flatten().collect()
 }
 
-impl Call {
+impl CoordinationCall {
     fn check(&self) -> Result<(), Refusal> {
         match self {
             Grant(request) => check::lease_grant(request),

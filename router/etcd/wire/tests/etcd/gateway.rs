@@ -50,9 +50,9 @@ impl Drop for Gateway {
     }
 }
 
-struct Asker(Client<HttpConnector, Full<Bytes>>);
+struct GatewayClient(Client<HttpConnector, Full<Bytes>>);
 
-impl Asker {
+impl GatewayClient {
     fn new() -> Self {
         Self(Client::builder(TokioExecutor::new()).build_http())
     }
@@ -115,7 +115,7 @@ fn as_since((status, kind, text): (StatusCode, String, String)) -> (StatusCode, 
 }
 
 /// The requests, in execution order. Both gateways share one store, so each request must be safe to send twice.
-const ASKED: &[(&str, &str)] = &[
+const REQUESTS: &[(&str, &str)] = &[
     ("kv/put", r#"{"key": "YQ==", "value": "Yg=="}"#),
     (
         "kv/range",
@@ -212,9 +212,9 @@ async fn responses_match_etcds_gateway() {
         return;
     };
     let gateway = Gateway::start(Proxy::new(&etcd.channel())).await;
-    let asker = Asker::new();
+    let asker = GatewayClient::new();
     let ours = gateway.address.to_string();
-    for (path, body) in [ASKED, COORDINATION].concat() {
+    for (path, body) in [REQUESTS, COORDINATION].concat() {
         let path = format!("/v3/{path}");
         let theirs = as_since(asker.ask(etcd.address(), Method::POST, &path, body).await);
         let ours = asker.ask(&ours, Method::POST, &path, body).await;
@@ -239,7 +239,7 @@ async fn responses_match_etcds_gateway() {
 async fn malformed_requests_get_a_json_error() {
     let gateway = Gateway::alone().await;
     let address = gateway.address.to_string();
-    let asker = Asker::new();
+    let asker = GatewayClient::new();
     for body in [
         "[]",
         "5",
@@ -269,7 +269,7 @@ async fn oversized_requests_are_rejected() {
         r#"{{"key": "YQ==", "value": "{}"}}"#,
         "YWFh".repeat(MAX_REQUEST_BYTES)
     );
-    let asker = Asker::new();
+    let asker = GatewayClient::new();
     let address = gateway.address.to_string();
     let (status, _, text) = asker
         .ask(&address, Method::POST, "/v3/kv/put", &large)
@@ -285,7 +285,7 @@ async fn snapshot_streams_as_json_lines() {
         return;
     };
     let gateway = Gateway::start(Proxy::new(&etcd.channel())).await;
-    let asker = Asker::new();
+    let asker = GatewayClient::new();
     let address = gateway.address.to_string();
     let path = "/v3/maintenance/snapshot";
     let (status, _, text) = asker.ask(&address, Method::POST, path, "{}").await;

@@ -20,24 +20,24 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use fake::{Fake, REFUSED, Seen};
+use fake::{Fake, REFUSED, FakeWatchEvent};
 use proxy::Proxy;
 
 use crate::fake;
 use crate::proxy;
 
 /// A timeout that only a hung test reaches.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 const CREATE: &str = r#"{"create_request": {"watch_id": "1"}}"#;
 
-struct Gateway {
+struct StreamingGateway {
     address: String,
     task: AbortHandle,
-    seen: UnboundedReceiver<Seen>,
+    seen: UnboundedReceiver<FakeWatchEvent>,
 }
 
-impl Gateway {
+impl StreamingGateway {
     async fn start() -> Self {
         let (sender, seen) = unbounded_channel();
         let fake = Arc::new(Fake { seen: sender });
@@ -47,7 +47,7 @@ impl Gateway {
         Self::over(router, seen).await
     }
 
-    async fn over(router: Router, seen: UnboundedReceiver<Seen>) -> Self {
+    async fn over(router: Router, seen: UnboundedReceiver<FakeWatchEvent>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener
             .local_addr()
@@ -62,12 +62,12 @@ impl Gateway {
         }
     }
 
-    async fn post(&self, path: &str, body: impl Into<Body>) -> Answer {
+    async fn post(&self, path: &str, body: impl Into<Body>) -> GatewayLineReader {
         post(&self.address, path, body.into()).await
     }
 
-    async fn sees(&mut self, expected: Seen) {
-        let seen = timeout(PATIENCE, self.seen.recv()).await;
+    async fn sees(&mut self, expected: FakeWatchEvent) {
+        let seen = timeout(TEST_TIMEOUT, self.seen.recv()).await;
         assert_eq!(
             seen.expect("timed out waiting for the fake server"),
             Some(expected)
@@ -75,35 +75,35 @@ impl Gateway {
     }
 }
 
-impl Drop for Gateway {
+impl Drop for StreamingGateway {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn post(address: &str, path: &str, body: Body) -> Answer {
+async fn post(address: &str, path: &str, body: Body) -> GatewayLineReader {
     let client: Client<HttpConnector, Body> = Client::builder(TokioExecutor::new()).build_http();
     let request = http::Request::post(format!("http://{address}{path}")).body(body);
     let asked = client.request(request.expect("a request"));
-    let answer = timeout(PATIENCE, asked)
+    let answer = timeout(TEST_TIMEOUT, asked)
         .await
         .expect("timed out waiting for the response headers");
     let (head, body) = answer.expect("a head").into_parts();
     assert_eq!(head.headers["content-type"], "application/json");
-    Answer {
+    GatewayLineReader {
         status: head.status.as_u16(),
         body: Body::new(body),
         text: Vec::new(),
     }
 }
 
-struct Answer {
+struct GatewayLineReader {
     status: u16,
     body: Body,
     text: Vec<u8>,
 }
 
-impl Answer {
+impl GatewayLineReader {
     /// Returns the next line without its `header` field, or `None` at the end of the body.
     async fn line(&mut self) -> Option<Value> {
         loop {
@@ -111,7 +111,7 @@ impl Answer {
                 let line: Vec<u8> = self.text.drain(..=end).collect();
                 return Some(without_header(&line));
             }
-            let frame = timeout(PATIENCE, self.body.frame()).await;
+            let frame = timeout(TEST_TIMEOUT, self.body.frame()).await;
             let Some(frame) = frame.expect("timed out waiting for a line") else {
                 // etcd does not terminate an error line with a newline.
                 let rest = std::mem::take(&mut self.text);
@@ -179,7 +179,7 @@ fn large_create(bytes: usize) -> String {
 
 #[tokio::test]
 async fn responses_arrive_while_the_body_is_open() {
-    let mut gateway = Gateway::start().await;
+    let mut gateway = StreamingGateway::start().await;
     let (sender, body) = open_body();
     send(&sender, CREATE);
     let mut answer = gateway.post("/v3/watch", body).await;
@@ -199,12 +199,12 @@ async fn responses_arrive_while_the_body_is_open() {
     drop(sender);
     assert_eq!(answer.line().await, event());
     drop(answer);
-    gateway.sees(Seen::Dropped).await;
+    gateway.sees(FakeWatchEvent::Dropped).await;
 }
 
 #[tokio::test]
 async fn one_body_holds_several_messages() {
-    let gateway = Gateway::start().await;
+    let gateway = StreamingGateway::start().await;
     let two = r#"{"create_request": {"watch_id": 2, "x": "}\"{\\"}}"#;
     for between in ["", "\n", " \r\n\t"] {
         let body = format!("{between}{CREATE}{between}{two}{between}");
@@ -222,7 +222,7 @@ async fn one_body_holds_several_messages() {
 
 #[tokio::test]
 async fn body_may_be_split_at_any_byte() {
-    let gateway = Gateway::start().await;
+    let gateway = StreamingGateway::start().await;
     let (sender, body) = open_body();
     let text = format!(r#"{CREATE}null{{"create_request":{{"watch_id":3,"x":"\"}}é"}}}}"#);
     for byte in text.bytes() {
@@ -238,7 +238,7 @@ async fn body_may_be_split_at_any_byte() {
 
 #[tokio::test]
 async fn keepalives_end_with_their_body() {
-    let gateway = Gateway::start().await;
+    let gateway = StreamingGateway::start().await;
     let body = r#"{"ID": "1"}{"ID": 2}"#;
     let mut answer = gateway.post("/v3/lease/keepalive", body).await;
     assert_eq!(answer.status, 200);
@@ -253,7 +253,7 @@ async fn keepalives_end_with_their_body() {
 
 #[tokio::test]
 async fn an_error_is_the_last_line() {
-    let mut gateway = Gateway::start().await;
+    let mut gateway = StreamingGateway::start().await;
     let refused = format!(r#"{{"cancel_request": {{"watch_id": {REFUSED}}}}}"#);
     let error = error_line(14, 503, "refused", "Service Unavailable");
     let body = format!("{CREATE}{refused}{CREATE}");
@@ -262,7 +262,7 @@ async fn an_error_is_the_last_line() {
     assert_eq!(answer.line().await, created(1));
     assert_eq!(answer.line().await, Some(error.clone()));
     assert_eq!(answer.line().await, None);
-    gateway.sees(Seen::Dropped).await;
+    gateway.sees(FakeWatchEvent::Dropped).await;
     // An error on the first line also sets the HTTP status.
     let mut answer = gateway.post("/v3/watch", refused).await;
     assert_eq!(answer.status, 503);
@@ -282,7 +282,7 @@ async fn an_error_is_the_last_line() {
 
 #[tokio::test]
 async fn oversized_message_ends_the_stream() {
-    let gateway = Gateway::start().await;
+    let gateway = StreamingGateway::start().await;
     // This message is parsed and then found too large. The size includes the tags and lengths of the key and of its
     // enclosing message.
     let found = too_large("2359306 vs. ");
@@ -307,7 +307,7 @@ async fn oversized_message_ends_the_stream() {
 
 #[tokio::test]
 async fn malformed_message_fails_the_call_if_first_and_otherwise_ends_the_requests() {
-    let gateway = Gateway::start().await;
+    let gateway = StreamingGateway::start().await;
     for bad in ["x", "}", "5 ", "[]", r#""a""#, r#"{"create_request": 5}"#] {
         // The error is returned immediately, before the body ends.
         let (sender, body) = open_body();
@@ -328,22 +328,22 @@ async fn malformed_message_fails_the_call_if_first_and_otherwise_ends_the_reques
 
 #[tokio::test]
 async fn client_may_disconnect_before_the_first_response() {
-    let mut gateway = Gateway::start().await;
+    let mut gateway = StreamingGateway::start().await;
     for ended in [false, true] {
         let (sender, body) = open_body();
         send(&sender, r#"{"cancel_request": {}}"#);
         let sender = (!ended).then_some(sender);
         let address = gateway.address.clone();
         let asked = tokio::spawn(async move { post(&address, "/v3/watch", body).await });
-        gateway.sees(Seen::Cancelled).await;
+        gateway.sees(FakeWatchEvent::Cancelled).await;
         asked.abort();
-        gateway.sees(Seen::Dropped).await;
+        gateway.sees(FakeWatchEvent::Dropped).await;
         drop(sender);
     }
 }
 
 /// The path, the request body, the number of response lines, and whether the response then ends.
-const ASKED: [(&str, &str, usize, bool); 11] = [
+const REQUESTS: [(&str, &str, usize, bool); 11] = [
     (
         "watch",
         r#"{"create_request": {"key": "YQ==", "watch_id": 5}}"#,
@@ -394,7 +394,7 @@ async fn streams_match_etcds_gateway() {
     };
     let (_, seen) = unbounded_channel();
     let router = gateway::router(Arc::new(Proxy::new(&etcd.channel())));
-    let gateway = Gateway::over(router, seen).await;
+    let gateway = StreamingGateway::over(router, seen).await;
     for (path, body) in [
         ("kv/put", r#"{"key": "YQ==", "value": "Yg=="}"#),
         ("election/campaign", r#"{"name": "ZQ==", "value": "MQ=="}"#),
@@ -402,7 +402,7 @@ async fn streams_match_etcds_gateway() {
         let path = format!("/v3/{path}");
         assert_eq!(gateway.post(&path, body).await.status, 200);
     }
-    for (path, body, count, ends) in ASKED {
+    for (path, body, count, ends) in REQUESTS {
         let path = format!("/v3/{path}");
         let mut theirs = post(etcd.address(), &path, Body::from(body)).await;
         let mut ours = gateway.post(&path, body).await;

@@ -14,12 +14,12 @@ use pb::{WatchCreateRequest, WatchResponse};
 use tokio::time::timeout;
 use tonic::Streaming;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The revision to which the test compacts.
 const COMPACTED: i64 = 4;
 
-struct Case {
+struct WatchCase {
     what: &'static str,
     requests: Vec<RequestUnion>,
     answers: Vec<WatchResponse>,
@@ -99,15 +99,15 @@ fn compacted() -> WatchResponse {
     }
 }
 
-fn case(what: &'static str, requests: Vec<RequestUnion>, answers: Vec<WatchResponse>) -> Case {
-    Case {
+fn case(what: &'static str, requests: Vec<RequestUnion>, answers: Vec<WatchResponse>) -> WatchCase {
+    WatchCase {
         what,
         requests,
         answers,
     }
 }
 
-fn ranges() -> Vec<Case> {
+fn ranges() -> Vec<WatchCase> {
     let empty = || refused(CancelReason::EmptyRange);
     vec![
         case("a key", vec![range("b", "")], vec![created(0)]),
@@ -134,7 +134,7 @@ fn ranges() -> Vec<Case> {
     ]
 }
 
-fn ids() -> Vec<Case> {
+fn ids() -> Vec<WatchCase> {
     let twice = || refused(CancelReason::DuplicateId);
     vec![
         case(
@@ -171,7 +171,7 @@ fn ids() -> Vec<Case> {
     ]
 }
 
-fn others() -> Vec<Case> {
+fn others() -> Vec<WatchCase> {
     vec![
         case(
             "a future revision",
@@ -206,7 +206,7 @@ fn others() -> Vec<Case> {
     ]
 }
 
-fn cases() -> Vec<Case> {
+fn cases() -> Vec<WatchCase> {
     [ranges(), ids(), others()].into_iter().flatten().collect()
 }
 
@@ -226,7 +226,7 @@ async fn watch(etcd: &Etcd, requests: Vec<RequestUnion>, ended: bool) -> Streami
 }
 
 async fn next(answers: &mut Streaming<WatchResponse>, what: &str) -> WatchResponse {
-    let answer = timeout(PATIENCE, answers.message()).await;
+    let answer = timeout(TEST_TIMEOUT, answers.message()).await;
     let answer = answer.unwrap_or_else(|_| panic!("{what}: no response"));
     let mut answer = answer.expect(what).expect(what);
     assert!(answer.header.take().is_some(), "{what}");

@@ -14,7 +14,7 @@ pub enum Client {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct ReceivedResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -43,7 +43,7 @@ impl Client {
         path: &str,
         headers: &[&str],
         body: impl Into<Bytes>,
-    ) -> Answer {
+    ) -> ReceivedResponse {
         let mut request = Request::builder().method(method);
         request = match self {
             Client::One(_) => request.uri(path).header("host", "test"),
@@ -62,28 +62,28 @@ impl Client {
             Client::Two(sender) => sender.send_request(request).await.unwrap(),
         };
         let (parts, body) = answer.into_parts();
-        Answer {
+        ReceivedResponse {
             status: parts.status,
             headers: parts.headers,
             body: body.collect().await.unwrap().to_bytes(),
         }
     }
 
-    pub async fn get(&mut self, path: &str) -> Answer {
+    pub async fn get(&mut self, path: &str) -> ReceivedResponse {
         self.send("GET", path, &[], "").await
     }
 
-    pub async fn put(&mut self, path: &str, value: &str) -> Answer {
+    pub async fn put(&mut self, path: &str, value: &str) -> ReceivedResponse {
         self.send("PUT", path, &["content-type: text/plain"], value.to_owned())
             .await
     }
 
-    pub async fn batch(&mut self, body: &Value) -> Answer {
+    pub async fn batch(&mut self, body: &Value) -> ReceivedResponse {
         self.send("POST", "/v1/batch", &[], body.to_string()).await
     }
 }
 
-impl Answer {
+impl ReceivedResponse {
     pub fn json(&self) -> Value {
         let text = String::from_utf8_lossy(&self.body);
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {text}"))

@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions, Roster};
+use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions, AuthCache};
 use caucus_frontend::Frontend;
 use caucus_frontend::etcd::{Database, NodeFacts};
 use caucus_frontend::http::traces::Traces;
-use caucus_frontend::http::{Here, HttpOptions, serve};
+use caucus_frontend::http::{ServingNode, HttpOptions, serve};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
@@ -33,7 +33,7 @@ pub const GROUPS: u32 = 3;
 const VNODES: u32 = 64;
 const NODE: NodeId = NodeId(1);
 
-pub struct Door {
+pub struct FrontendServer {
     pub groups: Arc<MemoryGroups>,
     pub router: Router,
     pub maps: Maps,
@@ -107,22 +107,22 @@ fn router(options: RouterOptions, groups: &Arc<MemoryGroups>, maps: &Maps) -> Ro
     Router::new(options, links, placement, maps.clone())
 }
 
-impl Door {
+impl FrontendServer {
     /// Starts a server with a cluster map and healthy groups.
-    pub async fn open() -> Door {
-        let door = Door::without_map(RouterOptions::default(), HttpOptions::default()).await;
-        door.maps.publish(map(1));
-        door
+    pub async fn open() -> FrontendServer {
+        let server = FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
+        server.maps.publish(map(1));
+        server
     }
 
-    pub async fn without_map(options: RouterOptions, http: HttpOptions) -> Door {
+    pub async fn without_map(options: RouterOptions, http: HttpOptions) -> FrontendServer {
         let groups = Arc::new(MemoryGroups::new(map(1)));
         let maps = Maps::default();
         let router = router(options, &groups, &maps);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let stop = CancellationToken::new();
-        let here = Here {
+        let here = ServingNode {
             metrics_text: Arc::new(|| "caucus_test 1\n".to_owned()),
             node: Arc::new(NoFacts),
             traces: Traces::default(),
@@ -130,12 +130,12 @@ impl Door {
         };
         let serving = serve(
             listener,
-            Frontend::new(router.clone(), Roster::without_users(), None),
+            Frontend::new(router.clone(), AuthCache::without_users(), None),
             http,
             here,
             stop.clone(),
         );
-        Door {
+        FrontendServer {
             groups,
             router,
             maps,

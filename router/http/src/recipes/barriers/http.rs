@@ -9,7 +9,7 @@ use caucus_recipes::barriers::{self, Error, PARTIES_MAX};
 use http::{Method, Response};
 use tokio::time::Instant;
 
-use crate::call::{self, Call, TIMEOUT, WAIT_S_MAX, wait};
+use crate::call::{self, RecipeCall, TIMEOUT, WAIT_S_MAX, wait};
 use crate::lease::{show, ttl};
 use crate::openapi::{self, Operation, fields};
 use crate::problem::{Code, Problem, invalid};
@@ -101,7 +101,7 @@ fn until(wait_s: Option<f64>) -> Result<Instant, Problem> {
     Ok(Instant::now() + wait(wait_s.unwrap_or(WAIT_S_MAX))?)
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
         [barrier] => one(call, &call::name(barrier)?).await,
         [barrier, "wait"] => pass(call, &call::name(barrier)?).await,
@@ -112,7 +112,7 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-async fn one(call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn one(call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (router, name) = (call.router, call.idempotency_key(b"")?);
     let revision = match *call.method() {
@@ -131,23 +131,23 @@ async fn one(call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
     Ok(reply::done_at(revision))
 }
 
-async fn pass(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (asked, _, deadline) = call.post::<WaitBody>().await?;
-    let until = until(asked.wait)?;
+async fn pass(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let (requested, _, deadline) = call.post::<WaitBody>().await?;
+    let until = until(requested.wait)?;
     let revision = barriers::wait(call.router, barrier, until, deadline).await?;
     Ok(reply::true_at("open", revision))
 }
 
-async fn enter(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (asked, body, deadline) = call.post::<EnterBody>().await?;
+async fn enter(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let (requested, body, deadline) = call.post::<EnterBody>().await?;
     let name = call.idempotency_key(&body)?;
-    if !(1..=PARTIES_MAX).contains(&asked.parties) {
+    if !(1..=PARTIES_MAX).contains(&requested.parties) {
         return Err(invalid(format!(
             "`parties` must be a number from 1 to {PARTIES_MAX}"
         )));
     }
-    let party = (asked.parties, ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?);
-    let until = until(asked.wait)?;
+    let party = (requested.parties, ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?);
+    let until = until(requested.wait)?;
     let entered = barriers::enter(call.router, barrier, party, name, until, deadline).await?;
     Ok(reply::object_at(entered.revision, |object| {
         object.bytes("key", "key64", &entered.key);
@@ -157,11 +157,11 @@ async fn enter(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
     }))
 }
 
-async fn leave(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (asked, _, deadline) = call.post::<LeaveBody>().await?;
-    let until = until(asked.wait)?;
-    let key = Bytes::from(asked.key);
-    let party = (&key, asked.token);
+async fn leave(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let (requested, _, deadline) = call.post::<LeaveBody>().await?;
+    let until = until(requested.wait)?;
+    let key = Bytes::from(requested.key);
+    let party = (&key, requested.token);
     let revision = barriers::leave(call.router, barrier, party, until, deadline).await?;
     Ok(reply::true_at("left", revision))
 }

@@ -5,8 +5,8 @@ use caucus_recipes::counters::{self, Count, Error};
 use http::{Method, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::call::{self, Call, TIMEOUT};
-use crate::json::Object;
+use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::json::ObjectWriter;
 use crate::openapi::{self, Operation, fields, integer};
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
@@ -87,7 +87,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         .collect()
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let params = call.params(TIMEOUT)?;
     let deadline = call.deadline(&params)?;
     let answer = match call.segments()[..] {
@@ -100,7 +100,7 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
 }
 
 async fn one_counter(
-    mut call: Call<'_>,
+    mut call: RecipeCall<'_>,
     counter: &str,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
@@ -108,9 +108,9 @@ async fn one_counter(
     let count = match *call.method() {
         Method::GET => counters::read(router, counter, deadline).await?,
         Method::PUT => {
-            let (asked, body) = call.json::<SetBody>().await?;
+            let (requested, body) = call.json::<SetBody>().await?;
             let name = call.idempotency_key(&body)?;
-            counters::set(router, counter, asked.value, name, deadline).await?
+            counters::set(router, counter, requested.value, name, deadline).await?
         }
         Method::DELETE => {
             let name = call.idempotency_key(b"")?;
@@ -122,19 +122,19 @@ async fn one_counter(
     Ok(answer(&count, |object| value(object, count.value)))
 }
 
-async fn add(mut call: Call<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+async fn add(mut call: RecipeCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
-    let (asked, body) = call.json::<AddBody>().await?;
+    let (requested, body) = call.json::<AddBody>().await?;
     let name = call.idempotency_key(&body)?;
-    let by = asked.by.unwrap_or(1);
+    let by = requested.by.unwrap_or(1);
     let count = counters::add(call.router, counter, by, name, deadline).await?;
     Ok(answer(&count, |object| value(object, count.value)))
 }
 
-async fn next(mut call: Call<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+async fn next(mut call: RecipeCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
-    let (asked, body) = call.json::<NextBody>().await?;
-    let taken = asked.count.unwrap_or(1);
+    let (requested, body) = call.json::<NextBody>().await?;
+    let taken = requested.count.unwrap_or(1);
     if !(1..=BLOCK_MAX).contains(&taken) {
         return Err(Problem::new(
             Code::InvalidRequest,
@@ -150,11 +150,11 @@ async fn next(mut call: Call<'_>, counter: &str, deadline: Instant) -> Result<An
     }))
 }
 
-fn value(object: &mut Object<'_>, value: i64) {
+fn value(object: &mut ObjectWriter<'_>, value: i64) {
     object.integer("value", value);
 }
 
-fn answer(count: &Count, fields: impl FnOnce(&mut Object<'_>)) -> Answer {
+fn answer(count: &Count, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
     let mut answer = reply::object(StatusCode::OK, |object| {
         fields(object);
         object.number("revision", count.changed.0);

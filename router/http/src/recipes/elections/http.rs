@@ -7,14 +7,14 @@
 
 use bytes::Bytes;
 use caucus_api::shard::Put;
-use caucus_recipes::elections::{self, Candidacy, Error, Leader, Observer};
-use caucus_recipes::queue::Ended;
+use caucus_recipes::elections::{self, Candidacy, Error, ElectionCandidate, Observer};
+use caucus_recipes::queue::AttemptFailure;
 use http::{Method, Response};
 use serde_json::value::RawValue;
 
-use crate::call::{self, Call, TIMEOUT, WAIT_S_MAX, wait};
-use crate::frames::{self, Frames, Source};
-use crate::json::Object;
+use crate::call::{self, RecipeCall, TIMEOUT, WAIT_S_MAX, wait};
+use crate::frames::{self, Frames, MessageSource};
+use crate::json::ObjectWriter;
 use crate::lease::{id, show, ttl};
 use crate::openapi::{self, Operation, fields, message};
 use crate::problem::{Code, Problem, invalid};
@@ -53,7 +53,7 @@ struct CandidateBody<'a> {
     value: Option<&'a RawValue>,
 }
 
-fn candidate() -> openapi::Fields {
+fn candidate() -> openapi::ObjectSchema {
     let candidate = fields().key().numbers("token").texts("lease");
     candidate.value().numbers("revision")
 }
@@ -108,7 +108,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     operations.chain([names]).collect()
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
         [] => {
             call.only(&Method::GET, "GET")?;
@@ -127,33 +127,33 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-async fn campaign(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+async fn campaign(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let body = call.payload.read().await?;
-    let asked: CampaignBody<'_> = body::parse_any(&body)?;
-    let lease = asked.lease.as_deref().map(id).transpose()?;
-    if lease.is_some() && asked.ttl.is_some() {
+    let requested: CampaignBody<'_> = body::parse_any(&body)?;
+    let lease = requested.lease.as_deref().map(id).transpose()?;
+    if lease.is_some() && requested.ttl.is_some() {
         return Err(invalid(
             "`ttl` cannot be combined with `lease`, which has its own TTL",
         ));
     }
-    let put = put_of(asked.value, &body)?;
-    let ask = Candidacy {
-        ttl_s: ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?,
-        wait: Some(wait(asked.wait.unwrap_or(WAIT_S_MAX))?),
+    let put = put_of(requested.value, &body)?;
+    let candidacy = Candidacy {
+        ttl_s: ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
+        wait: Some(wait(requested.wait.unwrap_or(WAIT_S_MAX))?),
         value: put.value,
         content_type: put.content_type,
         lease,
     };
     let name = call.idempotency_key(&body)?;
-    let elected = elections::campaign(call.router, election, &ask, name, deadline).await?;
+    let elected = elections::campaign(call.router, election, &candidacy, name, deadline).await?;
     Ok(reply::object_at(elected.revision, |object| {
         object.bytes("key", "key64", &elected.key);
         object.number("token", elected.token);
         object.text("lease", &show(elected.lease));
         if lease.is_none() {
-            object.number("ttl", ask.ttl_s);
+            object.number("ttl", candidacy.ttl_s);
         }
     }))
 }
@@ -171,32 +171,32 @@ fn put_of(value: Option<&RawValue>, body: &Bytes) -> Result<Put, Problem> {
     })
 }
 
-async fn proclaim(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+async fn proclaim(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let body = call.payload.read().await?;
-    let asked: CandidateBody<'_> = body::parse_any(&body)?;
+    let requested: CandidateBody<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
-    let put = put_of(asked.value, &body)?;
-    let key = Bytes::from(asked.key);
-    let candidate = (&key, asked.token);
+    let put = put_of(requested.value, &body)?;
+    let key = Bytes::from(requested.key);
+    let candidate = (&key, requested.token);
     let proclaimed = elections::proclaim(call.router, election, candidate, put, name, deadline);
     Ok(reply::true_at("proclaimed", proclaimed.await?))
 }
 
-async fn resign(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+async fn resign(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let body = call.payload.read().await?;
-    let asked: CandidateBody<'_> = body::parse_any(&body)?;
+    let requested: CandidateBody<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
-    let key = Bytes::from(asked.key);
-    let candidate = (&key, asked.token);
+    let key = Bytes::from(requested.key);
+    let candidate = (&key, requested.token);
     let resigned = elections::resign(call.router, election, candidate, name, deadline);
     Ok(reply::true_at("resigned", resigned.await?))
 }
 
-async fn leader(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+async fn leader(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let queue = elections::queue(election);
@@ -207,7 +207,7 @@ async fn leader(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
     }))
 }
 
-async fn candidates(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+async fn candidates(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (candidates, revision) = elections::show(call.router, election, deadline).await?;
@@ -219,7 +219,7 @@ async fn candidates(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
     }))
 }
 
-fn write_candidate(object: &mut Object<'_>, candidate: &Leader) {
+fn write_candidate(object: &mut ObjectWriter<'_>, candidate: &ElectionCandidate) {
     object.bytes("key", "key64", &candidate.key);
     object.number("token", candidate.record.create_revision);
     object.text("lease", &show(candidate.record.lease));
@@ -227,20 +227,20 @@ fn write_candidate(object: &mut Object<'_>, candidate: &Leader) {
     object.number("revision", candidate.record.mod_revision);
 }
 
-async fn observe(call: Call<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
+async fn observe(call: RecipeCall<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let observer = Observer::of(call.router, election, deadline).await?;
-    let mut frames = Frames::asked(call.parts);
+    let mut frames = Frames::requested(call.parts);
     // Report immediately that there is no leader.
-    if !observer.has_news() {
+    if !observer.has_unreported_change() {
         frames.message("none", None, |_| {});
     }
     let answer = frames::respond(frames, None, call.shutdown, observer);
     Ok(reply::streamed(answer))
 }
 
-impl Source for Observer {
+impl MessageSource for Observer {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         let (revision, leader) = Observer::next(self).await?;
         let name = if leader.is_some() { "leader" } else { "none" };
@@ -257,10 +257,10 @@ impl Source for Observer {
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
         let code = match error {
-            Error::Store(error) | Error::Ended(Ended::Store(error)) => return error.into(),
-            Error::Ended(Ended::LeaseNotFound) => Code::LeaseNotFound,
-            Error::Ended(Ended::Lost) => Code::SessionExpired,
-            Error::Ended(Ended::Late { .. }) => Code::NotAcquired,
+            Error::Store(error) | Error::AttemptFailure(AttemptFailure::Store(error)) => return error.into(),
+            Error::AttemptFailure(AttemptFailure::LeaseNotFound) => Code::LeaseNotFound,
+            Error::AttemptFailure(AttemptFailure::Lost) => Code::SessionExpired,
+            Error::AttemptFailure(AttemptFailure::Late { .. }) => Code::NotAcquired,
             Error::NotLeader => Code::NotLeading,
             Error::NoLeader => Code::NoLeader,
         };

@@ -12,8 +12,8 @@ use caucus_router::{LeaseError, LeaseStatus};
 use http::{Method, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::call::{Call, TIMEOUT};
-use crate::json::Object;
+use crate::call::{RecipeCall, TIMEOUT};
+use crate::json::ObjectWriter;
 use crate::lease::{id, show, ttl};
 use crate::openapi::{self, Operation, decimal, fields, range};
 use crate::problem::{Code, Problem};
@@ -109,7 +109,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
         [] if call.method() == Method::GET => list(call).await,
         [] => {
@@ -130,11 +130,11 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-async fn grant(mut call: Call<'_>) -> Result<Answer, Problem> {
+async fn grant(mut call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (asked, body) = call.json::<GrantBody>().await?;
-    let ttl = ttl(asked.ttl)?;
-    let lease = asked.lease.as_deref().map(id).transpose()?;
+    let (requested, body) = call.json::<GrantBody>().await?;
+    let ttl = ttl(requested.ttl)?;
+    let lease = requested.lease.as_deref().map(id).transpose()?;
     let name = call.idempotency_key(&body)?;
     let granted = call.router.grant(lease, ttl, name, deadline).await?;
     let mut answer = reply::object(StatusCode::CREATED, |object| {
@@ -146,7 +146,7 @@ async fn grant(mut call: Call<'_>) -> Result<Answer, Problem> {
     Ok(answer)
 }
 
-async fn list(call: Call<'_>) -> Result<Answer, Problem> {
+async fn list(call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let params = call.params(LIST_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let limit = params.number("limit", 1..=LEASES_MAX)?;
@@ -164,7 +164,7 @@ async fn list(call: Call<'_>) -> Result<Answer, Problem> {
     }))
 }
 
-async fn one(call: Call<'_>, lease: u64) -> Result<Answer, Problem> {
+async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
     let router = call.router;
     match *call.method() {
         Method::GET => {
@@ -193,7 +193,7 @@ async fn one(call: Call<'_>, lease: u64) -> Result<Answer, Problem> {
     }
 }
 
-async fn keep_alive(call: Call<'_>, lease: u64) -> Result<Answer, Problem> {
+async fn keep_alive(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let ttl = call.router.keep_alive(lease, deadline).await?;
     Ok(reply::object(StatusCode::OK, |object| {
@@ -201,16 +201,16 @@ async fn keep_alive(call: Call<'_>, lease: u64) -> Result<Answer, Problem> {
     }))
 }
 
-async fn keep_alive_many(mut call: Call<'_>) -> Result<Answer, Problem> {
+async fn keep_alive_many(mut call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let deadline: Instant = call.deadline(&call.params(TIMEOUT)?)?;
-    let (asked, _) = call.json::<KeepAliveBody>().await?;
-    if asked.leases.len() > LEASES_MAX {
+    let (requested, _) = call.json::<KeepAliveBody>().await?;
+    if requested.leases.len() > LEASES_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,
             format!("a request may renew at most {LEASES_MAX} leases"),
         ));
     }
-    let ids: Result<Vec<u64>, Problem> = asked.leases.iter().map(|lease| id(lease)).collect();
+    let ids: Result<Vec<u64>, Problem> = requested.leases.iter().map(|lease| id(lease)).collect();
     let alive = call.router.keep_all_alive(ids?, deadline).await?;
     Ok(reply::object(StatusCode::OK, |object| {
         object.objects("leases", alive, |object, (lease, ttl)| {
@@ -220,12 +220,12 @@ async fn keep_alive_many(mut call: Call<'_>) -> Result<Answer, Problem> {
 }
 
 /// Writes a keepalive result. A lease that no longer exists has TTL 0.
-fn write_alive(object: &mut Object<'_>, lease: u64, ttl: Option<Duration>) {
+fn write_alive(object: &mut ObjectWriter<'_>, lease: u64, ttl: Option<Duration>) {
     object.text("lease", &show(lease));
     object.number("ttl", ttl.map_or(0, |ttl| ttl.as_secs()));
 }
 
-fn write_status(object: &mut Object<'_>, lease: &LeaseStatus) {
+fn write_status(object: &mut ObjectWriter<'_>, lease: &LeaseStatus) {
     object.text("lease", &show(lease.id));
     object.number("ttl", lease.ttl.as_secs());
     object.decimal("rest", lease.rest.as_secs_f64());

@@ -7,12 +7,12 @@
 //! Tokens are create revisions, so a later holder of a lock always has a higher token.
 
 use bytes::Bytes;
-use caucus_recipes::locks::{self, Ask, Error, Kind, PERMITS_MAX};
+use caucus_recipes::locks::{self, AcquireOptions, Error, LockKind, PERMITS_MAX};
 use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, Call, TIMEOUT, wait};
-use crate::json::Object;
+use crate::call::{self, RecipeCall, TIMEOUT, wait};
+use crate::json::ObjectWriter;
 use crate::lease::{id, show, ttl};
 use crate::openapi::{self, Operation, fields, word};
 use crate::problem::{Code, Problem, invalid};
@@ -118,7 +118,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     operations.chain([names]).collect()
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
         [] => {
             call.only(&Method::GET, "GET")?;
@@ -137,56 +137,56 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-async fn acquire(mut call: Call<'_>, lock: &str) -> Result<Answer, Problem> {
-    let (asked, body, deadline) = call.post::<AcquireBody>().await?;
-    let ask = ask(asked)?;
+async fn acquire(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
+    let (requested, body, deadline) = call.post::<AcquireBody>().await?;
+    let acquire_options = acquire_options(requested)?;
     let name = call.idempotency_key(&body)?;
-    let held = locks::acquire(call.router, lock, &ask, name, deadline).await?;
+    let held = locks::acquire(call.router, lock, &acquire_options, name, deadline).await?;
     Ok(reply::object_at(held.revision, |object| {
         object.bytes("key", "key64", &held.key);
         object.number("token", held.token);
         object.text("lease", &show(held.lease));
-        if ask.lease.is_none() {
-            object.number("ttl", ask.ttl_s);
+        if acquire_options.lease.is_none() {
+            object.number("ttl", acquire_options.ttl_s);
         }
-        write_kind(object, ask.kind);
+        write_kind(object, acquire_options.kind);
     }))
 }
 
-fn ask(asked: AcquireBody) -> Result<Ask, Problem> {
-    let lease = asked.lease.as_deref().map(id).transpose()?;
-    if lease.is_some() && (asked.ttl.is_some() || asked.delay > 0) {
+fn acquire_options(requested: AcquireBody) -> Result<AcquireOptions, Problem> {
+    let lease = requested.lease.as_deref().map(id).transpose()?;
+    if lease.is_some() && (requested.ttl.is_some() || requested.delay > 0) {
         return Err(invalid(
             "`ttl` and `delay` cannot be combined with `lease`, which has its own TTL",
         ));
     }
-    if asked.owner.len() > OWNER_BYTES_MAX {
+    if requested.owner.len() > OWNER_BYTES_MAX {
         return Err(invalid(format!(
             "`owner` may have at most {OWNER_BYTES_MAX} bytes"
         )));
     }
-    if asked.delay > DELAY_S_MAX {
+    if requested.delay > DELAY_S_MAX {
         return Err(invalid(format!(
             "`delay` must be at most {DELAY_S_MAX} seconds"
         )));
     }
-    Ok(Ask {
-        kind: kind(&asked.kind, asked.permits)?,
-        ttl_s: ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?,
-        delay_s: asked.delay,
-        wait: wait(asked.wait)?,
-        owner: asked.owner,
+    Ok(AcquireOptions {
+        kind: kind(&requested.kind, requested.permits)?,
+        ttl_s: ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
+        delay_s: requested.delay,
+        wait: wait(requested.wait)?,
+        owner: requested.owner,
         lease,
     })
 }
 
-fn kind(kind: &KindBody, permits: Option<u32>) -> Result<Kind, Problem> {
+fn kind(kind: &KindBody, permits: Option<u32>) -> Result<LockKind, Problem> {
     match (kind, permits) {
-        (KindBody::Mutex, None) => Ok(Kind::Mutex),
-        (KindBody::Read, None) => Ok(Kind::Read),
-        (KindBody::Write, None) => Ok(Kind::Write),
+        (KindBody::Mutex, None) => Ok(LockKind::Mutex),
+        (KindBody::Read, None) => Ok(LockKind::Read),
+        (KindBody::Write, None) => Ok(LockKind::Write),
         (KindBody::Semaphore, Some(permits)) if (1..=PERMITS_MAX).contains(&permits) => {
-            Ok(Kind::Semaphore { permits })
+            Ok(LockKind::Semaphore { permits })
         }
         (_, _) => Err(invalid(format!(
             "`permits` (1 to {PERMITS_MAX}) is required for a semaphore and not allowed for other kinds"
@@ -194,7 +194,7 @@ fn kind(kind: &KindBody, permits: Option<u32>) -> Result<Kind, Problem> {
     }
 }
 
-async fn release(mut call: Call<'_>, lock: &str) -> Result<Answer, Problem> {
+async fn release(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let (held, body, deadline) = call.post::<HeldBody>().await?;
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(held.key);
@@ -202,21 +202,21 @@ async fn release(mut call: Call<'_>, lock: &str) -> Result<Answer, Problem> {
     Ok(reply::true_at("released", revision))
 }
 
-async fn check(mut call: Call<'_>, lock: &str) -> Result<Answer, Problem> {
+async fn check(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let (held, _, deadline) = call.post::<HeldBody>().await?;
     let key = Bytes::from(held.key);
     let revision = locks::check(call.router, lock, &key, held.token, deadline).await?;
     Ok(reply::true_at("held", revision))
 }
 
-async fn force(call: Call<'_>, lock: &str, lease: u64) -> Result<Answer, Problem> {
+async fn force(call: RecipeCall<'_>, lock: &str, lease: u64) -> Result<Answer, Problem> {
     call.only(&Method::DELETE, "DELETE")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let revision = locks::force(call.router, lock, lease, deadline).await?;
     Ok(reply::done_at(revision))
 }
 
-async fn one(call: Call<'_>, lock: &str) -> Result<Answer, Problem> {
+async fn one(call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (attempts, revision) = locks::show(call.router, lock, deadline).await?;
     Ok(reply::object_at(revision, |object| {
@@ -236,12 +236,12 @@ async fn one(call: Call<'_>, lock: &str) -> Result<Answer, Problem> {
     }))
 }
 
-fn write_kind(object: &mut Object<'_>, kind: Kind) {
+fn write_kind(object: &mut ObjectWriter<'_>, kind: LockKind) {
     match kind {
-        Kind::Mutex => object.text("kind", "mutex"),
-        Kind::Read => object.text("kind", "read"),
-        Kind::Write => object.text("kind", "write"),
-        Kind::Semaphore { permits } => {
+        LockKind::Mutex => object.text("kind", "mutex"),
+        LockKind::Read => object.text("kind", "read"),
+        LockKind::Write => object.text("kind", "write"),
+        LockKind::Semaphore { permits } => {
             object.text("kind", "semaphore");
             object.number("permits", u64::from(permits));
         }

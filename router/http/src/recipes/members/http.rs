@@ -5,13 +5,13 @@
 //! apply only to the member that joined at that revision. `GET /v1/members` lists the groups.
 
 use caucus_recipes::Written;
-use caucus_recipes::members::{self, Error, Event, Joining, Member, Watch};
+use caucus_recipes::members::{self, Error, MemberEvent, Joining, GroupMember, MemberWatch};
 use http::{Method, Response, StatusCode};
 
 use crate::body::or_default;
-use crate::call::{self, Call, TIMEOUT};
-use crate::frames::{self, Frames, Source};
-use crate::json::Object;
+use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::frames::{self, Frames, MessageSource};
+use crate::json::ObjectWriter;
 use crate::lease::{id, show, ttl};
 use crate::media;
 use crate::openapi::{self, Operation, fields, message};
@@ -51,7 +51,7 @@ struct ChangeBody {
 const ONE_PARAMS: &[&str] = &["timeout", "joined"];
 
 /// Returns the schema of the output of [`write_member`].
-fn member() -> openapi::Fields {
+fn member() -> openapi::ObjectSchema {
     let member = fields().texts("id lease").numbers("joined changed");
     member.has("metadata", serde_json::json!({}))
 }
@@ -97,7 +97,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
         [] => {
             call.only(&Method::GET, "GET")?;
@@ -117,23 +117,23 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-async fn join(mut call: Call<'_>, group: &str) -> Result<Answer, Problem> {
+async fn join(mut call: RecipeCall<'_>, group: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (asked, body) = call.json::<JoinBody>().await?;
-    let lease = asked.lease.as_deref().map(id).transpose()?;
-    if lease.is_some() && asked.ttl.is_some() {
+    let (requested, body) = call.json::<JoinBody>().await?;
+    let lease = requested.lease.as_deref().map(id).transpose()?;
+    if lease.is_some() && requested.ttl.is_some() {
         return Err(invalid(
             "`ttl` cannot be combined with `lease`, which has its own TTL",
         ));
     }
-    if let Some(id) = &asked.id {
+    if let Some(id) = &requested.id {
         call::check_name(id)?;
     }
-    check_metadata(&asked.metadata)?;
+    check_metadata(&requested.metadata)?;
     let joining = Joining {
-        id: asked.id,
-        metadata: asked.metadata,
-        ttl_s: ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?,
+        id: requested.id,
+        metadata: requested.metadata,
+        ttl_s: ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
         lease,
     };
     let name = call.idempotency_key(&body)?;
@@ -154,7 +154,7 @@ pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
     readable.map_err(|why| invalid(format!("`metadata`: {why}")))
 }
 
-async fn list(call: Call<'_>, group: &str) -> Result<Answer, Problem> {
+async fn list(call: RecipeCall<'_>, group: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (members, revision) = members::list(call.router, group, deadline).await?;
     Ok(reply::object_at(revision, |object| {
@@ -164,7 +164,7 @@ async fn list(call: Call<'_>, group: &str) -> Result<Answer, Problem> {
     }))
 }
 
-async fn one(mut call: Call<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
+async fn one(mut call: RecipeCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
     let params = call.params(ONE_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let joined = params.number("joined", 1..=usize::MAX >> 1)?;
@@ -172,10 +172,10 @@ async fn one(mut call: Call<'_>, group: &str, member: &str) -> Result<Answer, Pr
     let router = call.router;
     let revision = match *call.method() {
         Method::PUT => {
-            let (asked, body) = call.json::<ChangeBody>().await?;
-            check_metadata(&asked.metadata)?;
+            let (requested, body) = call.json::<ChangeBody>().await?;
+            check_metadata(&requested.metadata)?;
             let name = call.idempotency_key(&body)?;
-            let metadata = &asked.metadata;
+            let metadata = &requested.metadata;
             members::change(router, group, member, joined, metadata, name, deadline).await?
         }
         Method::DELETE => {
@@ -187,7 +187,7 @@ async fn one(mut call: Call<'_>, group: &str, member: &str) -> Result<Answer, Pr
     Ok(reply::done_at(revision))
 }
 
-fn write_member(object: &mut Object<'_>, member: &Member) {
+fn write_member(object: &mut ObjectWriter<'_>, member: &GroupMember) {
     object.text("id", &member.id);
     object.json("metadata", member.metadata.get());
     object.text("lease", &show(member.lease));
@@ -195,10 +195,10 @@ fn write_member(object: &mut Object<'_>, member: &Member) {
     object.number("changed", member.changed);
 }
 
-async fn watch(call: Call<'_>, group: &str) -> Result<Response<reply::Body>, Problem> {
+async fn watch(call: RecipeCall<'_>, group: &str) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let watch = Watch::open(call.router, group, deadline).await?;
-    let mut frames = Frames::asked(call.parts);
+    let watch = MemberWatch::open(call.router, group, deadline).await?;
+    let mut frames = Frames::requested(call.parts);
     let (members, revision) = (watch.members(), watch.revision().0);
     frames.message("members", Some(revision), |object| {
         object.objects("members", &members, write_member);
@@ -208,15 +208,15 @@ async fn watch(call: Call<'_>, group: &str) -> Result<Response<reply::Body>, Pro
     Ok(reply::streamed(answer))
 }
 
-impl Source for Watch {
+impl MessageSource for MemberWatch {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
-        let events = Watch::next(self).await?;
+        let events = MemberWatch::next(self).await?;
         let revision = self.revision().0;
         for event in &events {
             let (name, member) = match event {
-                Event::Joined(member) => ("joined", member),
-                Event::Changed(member) => ("changed", member),
-                Event::Left(member) => ("left", member),
+                MemberEvent::Joined(member) => ("joined", member),
+                MemberEvent::Changed(member) => ("changed", member),
+                MemberEvent::Left(member) => ("left", member),
             };
             frames.message(name, Some(revision), |object| {
                 write_member(object, member);

@@ -7,16 +7,16 @@
 //! status, including a critical one.
 
 use caucus_recipes::Written;
-use caucus_recipes::services::check::can_be_asked;
+use caucus_recipes::services::check::is_checkable;
 use caucus_recipes::services::{
-    self, Check, Error, Health, Instance, Probe, Registered, Status, Watch,
+    self, InstanceCheck, Error, Health, Instance, Probe, Registered, Status, ServiceWatch,
 };
 use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, Call, TIMEOUT};
-use crate::frames::{self, Frames, Source};
-use crate::json::{self, Object};
+use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::frames::{self, Frames, MessageSource};
+use crate::json::{self, ObjectWriter};
 use crate::lease::ttl;
 use crate::openapi::{self, Operation, fields, message, text, word};
 use crate::problem::{Code, Problem, invalid};
@@ -144,7 +144,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
         [] => {
             call.only(&Method::GET, "GET")?;
@@ -167,43 +167,43 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-fn instance(asked: RegisterBody) -> Result<(Instance, Health), Problem> {
+fn instance(requested: RegisterBody) -> Result<(Instance, Health), Problem> {
     let fits = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
-    let all_fit = fits(&asked.address) && asked.tags.iter().all(fits);
-    if !all_fit || asked.tags.len() > TAGS_MAX {
+    let all_fit = fits(&requested.address) && requested.tags.iter().all(fits);
+    if !all_fit || requested.tags.len() > TAGS_MAX {
         return Err(invalid(format!(
             "the address and each tag must have 1 to {TEXT_BYTES_MAX} bytes, and at most {TAGS_MAX} \
              tags are allowed"
         )));
     }
-    check_metadata(&asked.metadata)?;
-    let check = asked.check.map(check).transpose()?;
-    if check.is_some() && !can_be_asked(&asked.address) {
+    check_metadata(&requested.metadata)?;
+    let check = requested.check.map(check).transpose()?;
+    if check.is_some() && !is_checkable(&requested.address) {
         return Err(invalid(
             "a checked `address` must be a host name or an IP address, without `http://`, a port or spaces",
         ));
     }
-    let ttl = match (&check, asked.ttl) {
+    let ttl = match (&check, requested.ttl) {
         (None, given) => ttl(given.unwrap_or(TTL_S_DEFAULT))?,
         (Some(check), None) => MISSING_MAX * (check.interval + check.timeout),
         (Some(_), Some(_)) => return Err(invalid("`ttl` cannot be combined with `check`")),
     };
     // A checked instance is critical until its first check. For other instances, the registration counts as a
     // heartbeat.
-    let status = asked.status.unwrap_or(match check {
+    let status = requested.status.unwrap_or(match check {
         Some(_) => Status::Critical,
         None => Status::Passing,
     });
     let instance = Instance {
-        address: asked.address,
-        port: asked.port,
-        tags: asked.tags,
-        metadata: asked.metadata,
+        address: requested.address,
+        port: requested.port,
+        tags: requested.tags,
+        metadata: requested.metadata,
         ttl,
-        critical_after: asked.critical_after,
+        critical_after: requested.critical_after,
         check,
     };
-    let note = match (&instance.check, asked.status) {
+    let note = match (&instance.check, requested.status) {
         (Some(_), None) => "not checked yet",
         (_, _) => "",
     };
@@ -214,8 +214,8 @@ fn instance(asked: RegisterBody) -> Result<(Instance, Health), Problem> {
     Ok((instance, health))
 }
 
-fn check(asked: CheckBody) -> Result<Check, Problem> {
-    let probe = match (asked.http, asked.tcp) {
+fn check(requested: CheckBody) -> Result<InstanceCheck, Problem> {
+    let probe = match (requested.http, requested.tcp) {
         (Some(path), None) if is_path(&path) => Probe::Http(path),
         (None, Some(port)) if port > 0 => Probe::Tcp(port),
         (_, _) => {
@@ -224,16 +224,16 @@ fn check(asked: CheckBody) -> Result<Check, Problem> {
             ));
         }
     };
-    let timeout = asked.timeout.unwrap_or(asked.interval.min(2));
-    let fits = (1..=INTERVAL_S_MAX).contains(&asked.interval);
-    if !fits || !(1..=asked.interval).contains(&timeout) {
+    let timeout = requested.timeout.unwrap_or(requested.interval.min(2));
+    let fits = (1..=INTERVAL_S_MAX).contains(&requested.interval);
+    if !fits || !(1..=requested.interval).contains(&timeout) {
         return Err(invalid(format!(
             "`interval` must be 1 to {INTERVAL_S_MAX} seconds, and `timeout` 1 to `interval`"
         )));
     }
-    Ok(Check {
+    Ok(InstanceCheck {
         probe,
-        interval: asked.interval,
+        interval: requested.interval,
         timeout,
     })
 }
@@ -244,13 +244,13 @@ fn is_path(path: &str) -> bool {
         && path.bytes().all(|b| b.is_ascii_graphic())
 }
 
-async fn one(mut call: Call<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+async fn one(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let router = call.router;
     match *call.method() {
         Method::PUT => {
-            let (asked, _) = call.json::<RegisterBody>().await?;
-            let (instance, health) = instance(asked)?;
+            let (requested, _) = call.json::<RegisterBody>().await?;
+            let (instance, health) = instance(requested)?;
             let done = services::register(router, service, id, &instance, &health, deadline);
             Ok(reply::done_at(done.await?))
         }
@@ -270,23 +270,23 @@ async fn one(mut call: Call<'_>, service: &str, id: &str) -> Result<Answer, Prob
     }
 }
 
-async fn heartbeat(mut call: Call<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+async fn heartbeat(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (asked, _) = call.json::<HeartbeatBody>().await?;
-    if asked.note.len() > TEXT_BYTES_MAX {
+    let (requested, _) = call.json::<HeartbeatBody>().await?;
+    if requested.note.len() > TEXT_BYTES_MAX {
         return Err(invalid(format!(
             "`note` may have at most {TEXT_BYTES_MAX} bytes"
         )));
     }
     let health = Health {
-        status: asked.status.unwrap_or(Status::Passing),
-        note: asked.note,
+        status: requested.status.unwrap_or(Status::Passing),
+        note: requested.note,
     };
     let revision = services::heartbeat(call.router, service, id, &health, deadline).await?;
     Ok(reply::done_at(revision))
 }
 
-async fn list(call: Call<'_>, service: &str) -> Result<Answer, Problem> {
+async fn list(call: RecipeCall<'_>, service: &str) -> Result<Answer, Problem> {
     let params = call.params(LIST_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let healthy = params.flag("healthy")?;
@@ -301,7 +301,7 @@ async fn list(call: Call<'_>, service: &str) -> Result<Answer, Problem> {
     }))
 }
 
-fn write_instance(object: &mut Object<'_>, found: &Registered) {
+fn write_instance(object: &mut ObjectWriter<'_>, found: &Registered) {
     let Registered {
         id,
         instance,
@@ -322,7 +322,7 @@ fn write_instance(object: &mut Object<'_>, found: &Registered) {
         object.number("critical_after", after);
     }
     if let Some(check) = &instance.check {
-        let mut inner = Object::begin(object.field("check"));
+        let mut inner = ObjectWriter::begin(object.field("check"));
         match &check.probe {
             Probe::Http(path) => inner.text("http", path),
             Probe::Tcp(port) => inner.number("tcp", u64::from(*port)),
@@ -334,16 +334,16 @@ fn write_instance(object: &mut Object<'_>, found: &Registered) {
     object.number("revision", *revision);
 }
 
-async fn watch(call: Call<'_>, service: &str) -> Result<Response<reply::Body>, Problem> {
+async fn watch(call: RecipeCall<'_>, service: &str) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let watch = Watch::open(call.router, service, deadline).await?;
-    let mut frames = Frames::asked(call.parts);
+    let watch = ServiceWatch::open(call.router, service, deadline).await?;
+    let mut frames = Frames::requested(call.parts);
     write_all(&mut frames, &watch);
     let answer = frames::respond(frames, None, call.shutdown, watch);
     Ok(reply::streamed(answer))
 }
 
-fn write_all(frames: &mut Frames, watch: &Watch) {
+fn write_all(frames: &mut Frames, watch: &ServiceWatch) {
     let (instances, revision) = watch.instances();
     frames.message("instances", Some(revision.0), |object| {
         object.objects("instances", &instances, write_instance);
@@ -351,7 +351,7 @@ fn write_all(frames: &mut Frames, watch: &Watch) {
     });
 }
 
-impl Source for Watch {
+impl MessageSource for ServiceWatch {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         self.changed().await?;
         write_all(frames, self);

@@ -15,20 +15,20 @@ pub(super) type Prefix = [u8; 7];
 
 /// The keys from `first` to `last`, both included.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Span {
+pub(super) struct KeySpan {
     pub(super) first: Bytes,
     pub(super) last: Bytes,
 }
 
-impl Span {
-    pub(super) fn new(first: &Bytes, last: &Bytes) -> Span {
+impl KeySpan {
+    pub(super) fn new(first: &Bytes, last: &Bytes) -> KeySpan {
         let (first, last) = (first.clone(), last.clone());
-        Span { first, last }
+        KeySpan { first, last }
     }
 
     /// The keys of all storage ids.
-    pub(super) fn all() -> Span {
-        Span::new(&Bytes::new(), &Bytes::from_static(&[u8::MAX; 4]))
+    pub(super) fn all() -> KeySpan {
+        KeySpan::new(&Bytes::new(), &Bytes::from_static(&[u8::MAX; 4]))
     }
 
     /// Extends the span to include two keys.
@@ -44,11 +44,11 @@ impl Span {
 
 /// A bounded set of deleted ranges.
 #[derive(Debug, Default)]
-pub(super) struct Ranges(Vec<Span>);
+pub(super) struct Ranges(Vec<KeySpan>);
 
 impl Ranges {
     /// Adds a range. Successive purges of one log start at the same key and become one range.
-    pub(super) fn add(&mut self, mut span: Span) {
+    pub(super) fn add(&mut self, mut span: KeySpan) {
         if let Some(known) = self.0.iter_mut().find(|known| known.first == span.first) {
             return known.cover(&span.first, &span.last);
         }
@@ -60,11 +60,11 @@ impl Ranges {
         self.0.push(span);
     }
 
-    pub(super) fn spans(&self) -> &[Span] {
+    pub(super) fn spans(&self) -> &[KeySpan] {
         &self.0
     }
 
-    pub(super) fn take(&mut self) -> Vec<Span> {
+    pub(super) fn take(&mut self) -> Vec<KeySpan> {
         std::mem::take(&mut self.0)
     }
 }
@@ -73,7 +73,7 @@ impl Ranges {
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
     /// The number and the span of the point deletes under each prefix that clients scan.
-    pub(super) tombstones: BTreeMap<Prefix, (u64, Span)>,
+    pub(super) tombstones: BTreeMap<Prefix, (u64, KeySpan)>,
     pub(super) freed_bytes: u64,
     /// The deleted ranges, by space.
     pub(super) ranges: [Ranges; Space::ALL.len()],
@@ -85,14 +85,14 @@ impl Deletions {
         batch.freed_bytes() > 0 || batch.ops().any(|op| tombstone(op).is_some())
     }
 
-    pub(super) fn add(&mut self, batch: &WriteBatch, ranges: Vec<(Space, Span)>) {
+    pub(super) fn add(&mut self, batch: &WriteBatch, ranges: Vec<(Space, KeySpan)>) {
         self.freed_bytes += batch.freed_bytes();
         for (prefix, key) in batch.ops().filter_map(tombstone) {
             if let Some((count, span)) = self.tombstones.get_mut(prefix) {
                 *count += 1;
                 span.cover(key, key);
             } else if self.tombstones.len() < PREFIXES_MAX {
-                self.tombstones.insert(*prefix, (1, Span::new(key, key)));
+                self.tombstones.insert(*prefix, (1, KeySpan::new(key, key)));
             }
         }
         for (space, span) in ranges {
@@ -102,10 +102,10 @@ impl Deletions {
 }
 
 /// The range deletes of a batch.
-pub(super) fn ranges(batch: &WriteBatch) -> impl Iterator<Item = (Space, Span)> {
+pub(super) fn ranges(batch: &WriteBatch) -> impl Iterator<Item = (Space, KeySpan)> {
     batch.ops().filter_map(|op| match op {
         Op::DeleteRange { space, start, end } if start < end => {
-            Some((*space, Span::new(start, end)))
+            Some((*space, KeySpan::new(start, end)))
         }
         Op::DeleteRange { .. } | Op::Put { .. } | Op::Delete { .. } => None,
     })

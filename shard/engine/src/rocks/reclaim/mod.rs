@@ -21,11 +21,11 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-use super::store::Store;
+use super::store::RocksStore;
 use crate::error::Result;
 use crate::{Op, Space, WriteBatch};
-use deletions::{Deletions, Span};
-use policy::Policy;
+use deletions::{Deletions, KeySpan};
+use policy::ReclaimPolicy;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -40,31 +40,31 @@ const PAUSE_FACTOR: u32 = 5;
 
 /// A handle to the reclaiming thread. Dropping it joins the thread.
 pub(super) struct Reclaim {
-    shared: Arc<Shared>,
+    shared: Arc<ReclaimShared>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Shared {
-    store: Arc<Store>,
-    queue: Mutex<Queue>,
+struct ReclaimShared {
+    store: Arc<RocksStore>,
+    queue: Mutex<ReclaimQueue>,
     wake: Condvar,
     /// The bytes written to the write-ahead log since the last tick.
     logged_bytes: AtomicU64,
 }
 
 #[derive(Default)]
-struct Queue {
+struct ReclaimQueue {
     /// The deletes since the last tick.
     deletions: Deletions,
     /// The spans deleted on a nearly full disk since the last tick, by space.
-    urgent: [Option<Span>; Space::ALL.len()],
+    urgent: [Option<KeySpan>; Space::ALL.len()],
     is_working: bool,
     is_closing: bool,
 }
 
 impl Reclaim {
-    pub(super) fn start(store: Arc<Store>) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
+    pub(super) fn start(store: Arc<RocksStore>) -> std::io::Result<Self> {
+        let shared = Arc::new(ReclaimShared {
             store,
             queue: Mutex::default(),
             wake: Condvar::new(),
@@ -84,7 +84,7 @@ impl Reclaim {
 
     /// Writes a batch to the store and records what it deletes.
     pub(super) fn write(&self, batch: &WriteBatch) -> Result<()> {
-        let Shared { store, .. } = &*self.shared;
+        let ReclaimShared { store, .. } = &*self.shared;
         // Every start deletes the ranges of unused storage ids, and those are almost always empty.
         let ranges = deletions::ranges(batch);
         let ranges =
@@ -112,7 +112,7 @@ impl Reclaim {
                 Op::DeleteRange { space, start, end } => (space, start, end),
             };
             let urgent = &mut self.shared.lock().urgent[*space as usize];
-            let span = urgent.get_or_insert_with(|| Span::new(first, last));
+            let span = urgent.get_or_insert_with(|| KeySpan::new(first, last));
             span.cover(first, last);
         }
     }
@@ -136,8 +136,8 @@ impl Drop for Reclaim {
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+impl ReclaimShared {
+    fn lock(&self) -> MutexGuard<'_, ReclaimQueue> {
         // No code that can panic runs under this lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -147,7 +147,7 @@ impl Shared {
         #[allow(clippy::disallowed_methods)]
         let started = Instant::now();
         let store = &*self.store;
-        let mut policy = Policy::new(store.reclaim_bytes_min());
+        let mut policy = ReclaimPolicy::new(store.reclaim_bytes_min());
         let mut pause = TICK;
         while !self.wait(pause) {
             let mut queue = self.lock();
@@ -157,7 +157,7 @@ impl Shared {
             let now = started.elapsed();
             policy.observe(now, deletions, self.logged_bytes.swap(0, Relaxed));
             if store.is_low() && policy.take_low_space_sweep(now) {
-                urgent = Space::ALL.map(|_| Some(Span::all()));
+                urgent = Space::ALL.map(|_| Some(KeySpan::all()));
             }
             pause = TICK;
             if urgent.iter().any(Option::is_some) {

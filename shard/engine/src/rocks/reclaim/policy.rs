@@ -4,7 +4,7 @@
 //! waits for a multiple of the previous step's duration, which bounds the share of time that forced work takes.
 
 use super::blob_policy::BlobStep;
-use super::deletions::{Deletions, PREFIXES_MAX, Prefix, Ranges, Span};
+use super::deletions::{Deletions, PREFIXES_MAX, Prefix, Ranges, KeySpan};
 use crate::Space;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -37,7 +37,7 @@ const BYTES_PER_TOMBSTONE_MAX: u64 = 16 << 10;
 pub(super) trait Sizes {
     fn table_bytes(&self, space: Space) -> u64;
     /// The table bytes between the bounds of a span.
-    fn span_bytes(&self, space: Space, span: &Span) -> u64;
+    fn span_bytes(&self, space: Space, span: &KeySpan) -> u64;
     fn blob_bytes(&self) -> u64;
     fn wal_bytes(&self) -> u64;
     /// The step of blob garbage collection that is due.
@@ -97,7 +97,7 @@ impl Reason {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Job {
     /// Compacts sorted spans.
-    Compact(Space, Vec<Span>),
+    Compact(Space, Vec<KeySpan>),
     /// Flushes both spaces, which deletes the write-ahead log.
     Flush,
     CollectBlobs(BlobStep),
@@ -107,7 +107,7 @@ pub(super) enum Job {
 
 /// The result of a step.
 #[derive(Debug, PartialEq)]
-pub(super) enum Outcome {
+pub(super) enum JobOutcome {
     Done,
     /// The rest of the job.
     Continue(Job),
@@ -119,7 +119,7 @@ pub(super) enum Outcome {
 struct Tombstones {
     /// The deletes since the last compaction, and their span.
     count: u64,
-    span: Option<Span>,
+    span: Option<KeySpan>,
     /// The count at which a compaction is considered.
     count_min: u64,
     /// The deletes that have not yet paid for a compaction.
@@ -128,7 +128,7 @@ struct Tombstones {
 }
 
 /// The state of the decision. Times are durations since the store was opened.
-pub(super) struct Policy {
+pub(super) struct ReclaimPolicy {
     /// The minimum amount of dead data that starts a job.
     bytes_min: u64,
     tombstones: BTreeMap<Prefix, Tombstones>,
@@ -151,9 +151,9 @@ pub(super) struct Policy {
     last_step: Range<Duration>,
 }
 
-impl Policy {
-    pub(super) fn new(bytes_min: u64) -> Policy {
-        Policy {
+impl ReclaimPolicy {
+    pub(super) fn new(bytes_min: u64) -> ReclaimPolicy {
+        ReclaimPolicy {
             bytes_min,
             tombstones: BTreeMap::new(),
             freed_bytes: 0,
@@ -199,7 +199,7 @@ impl Policy {
         }
     }
 
-    fn count_tombstones(&mut self, now: Duration, prefix: Prefix, count: u64, span: Span) {
+    fn count_tombstones(&mut self, now: Duration, prefix: Prefix, count: u64, span: KeySpan) {
         if self.tombstones.len() >= PREFIXES_MAX && !self.tombstones.contains_key(&prefix) {
             let mut counts: Vec<_> = self.tombstones.values().map(|known| known.count).collect();
             let median = *counts.select_nth_unstable(PREFIXES_MAX / 2).1;
@@ -243,14 +243,14 @@ impl Policy {
     }
 
     /// Records the time span and the outcome of a step.
-    pub(super) fn finish(&mut self, step: Range<Duration>, outcome: Outcome) {
+    pub(super) fn finish(&mut self, step: Range<Duration>, outcome: JobOutcome) {
         let Some(reason) = self.running.take() else {
             return;
         };
         let rest = match outcome {
-            Outcome::Done => None,
-            Outcome::Continue(job) => Some(job),
-            Outcome::Retry(job) => {
+            JobOutcome::Done => None,
+            JobOutcome::Continue(job) => Some(job),
+            JobOutcome::Retry(job) => {
                 self.not_before.insert(reason, step.end + RETRY_AFTER);
                 job
             }
@@ -312,11 +312,11 @@ impl Policy {
     }
 
     /// A job for spans of the state. Each compaction rewrites the upper levels, so spans that lie close together share one.
-    fn compaction(&self, mut spans: Vec<Span>, sizes: &impl Sizes) -> Option<Job> {
+    fn compaction(&self, mut spans: Vec<KeySpan>, sizes: &impl Sizes) -> Option<Job> {
         spans.sort();
         spans.dedup_by(|next, span| {
             let is_close = next.first <= span.last
-                || sizes.span_bytes(Space::State, &Span::new(&span.last, &next.first))
+                || sizes.span_bytes(Space::State, &KeySpan::new(&span.last, &next.first))
                     <= 8 * self.bytes_min;
             if is_close {
                 span.cover(&next.first, &next.last);
@@ -343,7 +343,7 @@ impl Policy {
         (self.freed_bytes, self.freed_due) = (0, None);
         // The new job covers the rest of a slower one.
         self.jobs.remove(&Reason::Retention);
-        Some(Job::Compact(Space::State, vec![Span::all()]))
+        Some(Job::Compact(Space::State, vec![KeySpan::all()]))
     }
 
     /// Waits for quiet logs: under load RocksDB drops purged entries itself, and forced work would rewrite the live ones.
@@ -370,7 +370,7 @@ impl Policy {
             return None;
         }
         purged.take();
-        Some(Job::Compact(Space::Log, vec![Span::all()]))
+        Some(Job::Compact(Space::Log, vec![KeySpan::all()]))
     }
 }
 

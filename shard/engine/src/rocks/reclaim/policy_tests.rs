@@ -1,8 +1,8 @@
 //! The policy against a simulated clock and fixed sizes.
 
 use super::blob_policy::{self, BlobLimits, BlobStep};
-use super::deletions::{self, Deletions, Span};
-use super::policy::{Job, Outcome, Policy, Sizes};
+use super::deletions::{self, Deletions, KeySpan};
+use super::policy::{Job, JobOutcome, ReclaimPolicy, Sizes};
 use crate::rocks::blobs::BlobFile;
 use crate::{Space, WriteBatch, keys};
 use std::time::Duration;
@@ -21,7 +21,7 @@ impl Sizes for Fixed {
     fn table_bytes(&self, _: Space) -> u64 {
         self.tables
     }
-    fn span_bytes(&self, _: Space, _: &Span) -> u64 {
+    fn span_bytes(&self, _: Space, _: &KeySpan) -> u64 {
         self.span
     }
     fn blob_bytes(&self) -> u64 {
@@ -36,7 +36,7 @@ impl Sizes for Fixed {
 }
 
 struct Simulation {
-    policy: Policy,
+    policy: ReclaimPolicy,
     sizes: Fixed,
     now: Duration,
     /// The duration of each step.
@@ -46,7 +46,7 @@ struct Simulation {
 impl Simulation {
     fn new(sizes: Fixed) -> Simulation {
         let mut simulation = Simulation {
-            policy: Policy::new(8 * MIB),
+            policy: ReclaimPolicy::new(8 * MIB),
             sizes,
             now: Duration::ZERO,
             cost: Duration::ZERO,
@@ -66,7 +66,7 @@ impl Simulation {
             self.policy.observe(self.now, deleted, logged_bytes);
             if let Some(job) = self.policy.next(self.now, &self.sizes) {
                 self.policy
-                    .finish(self.now..self.now + self.cost, Outcome::Done);
+                    .finish(self.now..self.now + self.cost, JobOutcome::Done);
                 self.now += self.cost;
                 jobs.push(job);
             }
@@ -108,7 +108,7 @@ fn bookkeeping_deletes_force_no_work() {
 fn constant_deletes_are_amortized_and_their_rest_is_compacted_promptly() {
     let mut simulation = Simulation::new(Fixed::default());
     assert_eq!(simulation.run(52, &deletes(1000, current), 0).len(), 2);
-    let span = Span::new(&current(0), &current(999));
+    let span = KeySpan::new(&current(0), &current(999));
     assert_eq!(simulation.idle(2), [Job::Compact(Space::State, vec![span])]);
     assert_eq!(simulation.idle(600), []);
 }
@@ -139,7 +139,7 @@ fn tombstones_among_many_live_keys_wait_until_they_are_many() {
 
 #[test]
 fn freed_bytes_are_compacted_at_a_quarter_of_the_tables() {
-    let all = Job::Compact(Space::State, vec![Span::all()]);
+    let all = Job::Compact(Space::State, vec![KeySpan::all()]);
     let tables = 400 * MIB;
     let mut simulation = Simulation::new(Fixed {
         tables,
@@ -165,7 +165,7 @@ fn purged_logs_are_dropped_only_when_they_are_quiet() {
     purge.delete_range(Space::Log, keys::entry_range(1, 0..1000));
     assert_eq!(simulation.run(1, &purge, MIB), []);
     assert_eq!(simulation.run(120, &WriteBatch::new(), MIB / 4), []);
-    let compaction = Job::Compact(Space::Log, vec![Span::all()]);
+    let compaction = Job::Compact(Space::Log, vec![KeySpan::all()]);
     assert_eq!(simulation.idle(600), [Job::Flush, compaction]);
 }
 

@@ -1,12 +1,12 @@
 //! The steps of forced work on RocksDB. Each step rewrites a bounded amount of data.
 
 use super::blob_policy::{self, BlobLimits, BlobStep};
-use super::deletions::Span;
-use super::policy::{Job, Outcome, Sizes};
+use super::deletions::KeySpan;
+use super::policy::{Job, JobOutcome, Sizes};
 use crate::Space;
 use crate::error::Result;
 use crate::keys::{self, state_kind};
-use crate::rocks::store::Store;
+use crate::rocks::store::RocksStore;
 use crate::rocks::{failure, format};
 use bytes::Bytes;
 use rocksdb::{
@@ -28,14 +28,14 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 1200;
 
 /// Waits for a duration, and returns whether the engine is closing.
-type Wait<'a> = dyn Fn(Duration) -> bool + 'a;
+type WaitFn<'a> = dyn Fn(Duration) -> bool + 'a;
 
-impl Sizes for Store {
+impl Sizes for RocksStore {
     fn table_bytes(&self, space: Space) -> u64 {
         self.number(space, properties::LIVE_SST_FILES_SIZE.as_c_str())
     }
 
-    fn span_bytes(&self, space: Space, span: &Span) -> u64 {
+    fn span_bytes(&self, space: Space, span: &KeySpan) -> u64 {
         let range = span.first.clone()..span.last.clone();
         self.sizes(space, &[range]).iter().sum()
     }
@@ -63,12 +63,12 @@ impl Sizes for Store {
 }
 
 /// Whether forced work is safe. A compaction that reaches a corrupt block makes RocksDB reject all writes.
-pub(super) fn is_healthy(store: &Store) -> bool {
+pub(super) fn is_healthy(store: &RocksStore) -> bool {
     !store.is_poisoned() && !store.is_blocked() && store.corruption.known().is_none()
 }
 
 /// Whether a range of the state may hold a key.
-pub(super) fn has_keys(store: &Store, span: &Span) -> bool {
+pub(super) fn has_keys(store: &RocksStore, span: &KeySpan) -> bool {
     let Ok(mut iterator) = iterator(store, &span.last, RUN_ENTRIES_MIN) else {
         return true;
     };
@@ -77,7 +77,7 @@ pub(super) fn has_keys(store: &Store, span: &Span) -> bool {
 }
 
 /// An uncached iterator over the state. It fails when it skips more than `skipped_max` entries at once; zero is no limit.
-fn iterator<'a>(store: &'a Store, end: &[u8], skipped_max: u64) -> Result<DBRawIterator<'a>> {
+fn iterator<'a>(store: &'a RocksStore, end: &[u8], skipped_max: u64) -> Result<DBRawIterator<'a>> {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     options.set_max_skippable_internal_keys(skipped_max);
@@ -88,7 +88,7 @@ fn iterator<'a>(store: &'a Store, end: &[u8], skipped_max: u64) -> Result<DBRawI
 }
 
 /// Frees the space of deletes on a nearly full disk.
-pub(super) fn reclaim_urgently(store: &Store, spans: [Option<Span>; Space::ALL.len()]) {
+pub(super) fn reclaim_urgently(store: &RocksStore, spans: [Option<KeySpan>; Space::ALL.len()]) {
     for (space, span) in Space::ALL.into_iter().zip(spans) {
         if let Some(span) = span
             && let Err(error) = store.reclaim(space, &span.first, &span.last)
@@ -99,7 +99,7 @@ pub(super) fn reclaim_urgently(store: &Store, spans: [Option<Span>; Space::ALL.l
 }
 
 /// Runs the next step of a job.
-pub(super) fn run(store: &Store, job: Job, wait: &Wait<'_>) -> Outcome {
+pub(super) fn run(store: &RocksStore, job: Job, wait: &WaitFn<'_>) -> JobOutcome {
     let outcome = match &job {
         Job::Compact(space, spans) => compact_step(store, *space, spans),
         Job::Flush => flush(store),
@@ -110,32 +110,32 @@ pub(super) fn run(store: &Store, job: Job, wait: &Wait<'_>) -> Outcome {
         if !wait(Duration::ZERO) {
             tracing::warn!(%error, "cannot reclaim deleted space; retrying");
         }
-        Outcome::Retry(Some(job).filter(|job| !matches!(job, Job::CollectBlobs(_))))
+        JobOutcome::Retry(Some(job).filter(|job| !matches!(job, Job::CollectBlobs(_))))
     })
 }
 
 /// Whether the disk has room for a flush and for `bytes` of new tables.
-fn has_room(store: &Store, bytes: u64) -> bool {
+fn has_room(store: &RocksStore, bytes: u64) -> bool {
     let memtables = |space| store.number(space, properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str());
     let needed = bytes + Space::ALL.into_iter().map(memtables).sum::<u64>();
     !store.is_low() && needed <= store.room_bytes()
 }
 
-fn flush(store: &Store) -> Result<Outcome> {
+fn flush(store: &RocksStore) -> Result<JobOutcome> {
     if !has_room(store, 0) {
-        return Ok(Outcome::Retry(Some(Job::Flush)));
+        return Ok(JobOutcome::Retry(Some(Job::Flush)));
     }
     for space in Space::ALL {
         store.flush(space)?;
     }
-    Ok(Outcome::Done)
+    Ok(JobOutcome::Done)
 }
 
 /// The tables that overlap a span, sorted by their last key.
-fn tables(store: &Store, space: Space, span: &Span) -> Result<Vec<LiveFile>> {
+fn tables(store: &RocksStore, space: Space, span: &KeySpan) -> Result<Vec<LiveFile>> {
     let mut tables = store.db().live_files().map_err(failure)?;
     tables.retain(|table| {
-        table.column_family_name == Store::family_name(space)
+        table.column_family_name == RocksStore::family_name(space)
             && table.start_key.as_deref().unwrap_or_default() <= &span.last[..]
             && table.end_key.as_deref().unwrap_or_default() >= &span.first[..]
     });
@@ -144,9 +144,9 @@ fn tables(store: &Store, space: Space, span: &Span) -> Result<Vec<LiveFile>> {
 }
 
 /// Compacts the start of the first span.
-fn compact_step(store: &Store, space: Space, spans: &[Span]) -> Result<Outcome> {
+fn compact_step(store: &RocksStore, space: Space, spans: &[KeySpan]) -> Result<JobOutcome> {
     let Some((span, others)) = spans.split_first() else {
-        return Ok(Outcome::Done);
+        return Ok(JobOutcome::Done);
     };
     let (mut step, mut rest, mut bytes) = (span.clone(), others.to_vec(), 0);
     for table in tables(store, space, span)? {
@@ -154,15 +154,15 @@ fn compact_step(store: &Store, space: Space, spans: &[Span]) -> Result<Outcome> 
         if bytes >= STEP_FACTOR * store.reclaim_bytes_min()
             && let Some(last) = table.end_key.filter(|last| last[..] < span.last[..])
         {
-            rest.insert(0, Span::new(&successor(&last).into(), &span.last));
+            rest.insert(0, KeySpan::new(&successor(&last).into(), &span.last));
             step.last = last.into();
             break;
         }
     }
     Ok(match compact(store, space, &step)? {
-        false => Outcome::Retry(Some(Job::Compact(space, spans.to_vec()))),
-        true if rest.is_empty() => Outcome::Done,
-        true => Outcome::Continue(Job::Compact(space, rest)),
+        false => JobOutcome::Retry(Some(Job::Compact(space, spans.to_vec()))),
+        true if rest.is_empty() => JobOutcome::Done,
+        true => JobOutcome::Continue(Job::Compact(space, rest)),
     })
 }
 
@@ -173,7 +173,7 @@ fn successor(key: &[u8]) -> Vec<u8> {
 /// Moves a span down to the last level, starting with a flush if a memtable overlaps it. Returns whether there was room.
 ///
 /// RocksDB keeps what an open snapshot can read, and compacts such tables of the last level itself after the snapshot.
-fn compact(store: &Store, space: Space, span: &Span) -> Result<bool> {
+fn compact(store: &RocksStore, space: Space, span: &KeySpan) -> Result<bool> {
     let inputs = tables(store, space, span)?;
     if !has_room(store, inputs.iter().map(|table| table.size as u64).sum()) {
         return Ok(false);
@@ -197,7 +197,7 @@ fn compact(store: &Store, space: Space, span: &Span) -> Result<bool> {
 }
 
 /// Lets RocksDB rewrite the tables that refer to the files of a step, and waits until those files are gone.
-fn collect_blobs(store: &Store, step: BlobStep, wait: &Wait<'_>) -> Result<Outcome> {
+fn collect_blobs(store: &RocksStore, step: BlobStep, wait: &WaitFn<'_>) -> Result<JobOutcome> {
     // The margin covers rounding and newly flushed files. RocksDB stops by itself at files with less garbage.
     let _collection = store.collect_blobs(step.share, 0.8 * step.garbage_ratio)?;
     let activity = [
@@ -211,17 +211,17 @@ fn collect_blobs(store: &Store, step: BlobStep, wait: &Wait<'_>) -> Result<Outco
             .all(|name| store.number(Space::State, name.as_c_str()) == 0);
         let files = store.blob_files()?;
         if files.first().is_none_or(|oldest| oldest.number > step.last) {
-            return Ok(Outcome::Done);
+            return Ok(JobOutcome::Done);
         }
         if is_closing || is_idle || !is_healthy(store) {
             break;
         }
     }
-    Ok(Outcome::Retry(None))
+    Ok(JobOutcome::Retry(None))
 }
 
 /// Reads the current keys of one storage id, up to the first long run of tombstones, and compacts that run.
-fn survey(store: &Store, from: &[u8]) -> Result<Outcome> {
+fn survey(store: &RocksStore, from: &[u8]) -> Result<JobOutcome> {
     let storage = from.first_chunk().map_or(1, |id| u32::from_be_bytes(*id));
     let current = keys::kind_range(storage, state_kind::CURRENT);
     let mut position = from.max(&current.start).to_vec();
@@ -232,7 +232,7 @@ fn survey(store: &Store, from: &[u8]) -> Result<Outcome> {
         key.clone_into(&mut position);
         bytes += key.len() + value.len();
         if bytes >= SURVEY_STEP_BYTES {
-            return Ok(Outcome::Continue(Job::Survey(successor(key))));
+            return Ok(JobOutcome::Continue(Job::Survey(successor(key))));
         }
         keys.next();
     }
@@ -242,27 +242,27 @@ fn survey(store: &Store, from: &[u8]) -> Result<Outcome> {
         Ok(()) => next_storage(store, storage)?,
         Err(error) if error.kind() == ErrorKind::Incomplete => {
             let end = first_key(store, &successor(&position), &current.end)?;
-            let run = Span::new(&position.into(), &end.unwrap_or(current.end));
+            let run = KeySpan::new(&position.into(), &end.unwrap_or(current.end));
             if !compact(store, Space::State, &run)? {
-                return Ok(Outcome::Retry(Some(Job::Survey(run.first.into()))));
+                return Ok(JobOutcome::Retry(Some(Job::Survey(run.first.into()))));
             }
             Some(run.last)
         }
         Err(error) => return Err(store.failure(error)),
     };
-    Ok(next.map_or(Outcome::Done, |next| {
-        Outcome::Continue(Job::Survey(next.into()))
+    Ok(next.map_or(JobOutcome::Done, |next| {
+        JobOutcome::Continue(Job::Survey(next.into()))
     }))
 }
 
 /// The start of the next storage id that holds a key.
-fn next_storage(store: &Store, storage: keys::StorageId) -> Result<Option<Bytes>> {
+fn next_storage(store: &RocksStore, storage: keys::StorageId) -> Result<Option<Bytes>> {
     let end = keys::prefix_range(keys::STORAGE_ID_MAX).end;
     let key = first_key(store, &keys::prefix_range(storage).end, &end)?;
     Ok(key.filter(|key| key.len() >= 4).map(|key| key.slice(..4)))
 }
 
-fn first_key(store: &Store, from: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
+fn first_key(store: &RocksStore, from: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
     let mut keys = iterator(store, end, 0)?;
     keys.seek(from);
     keys.status().map_err(|error| store.failure(error))?;

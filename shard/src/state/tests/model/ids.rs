@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_api::shard::{Batch, Outcome, RequestId};
 
-use super::super::super::{Refusal, Verdict};
-use super::Fault;
+use super::super::super::{WriteRejection, WriteVerdict};
+use super::ModelFault;
 
-type Id = (u64, u64);
+type ModelRequestId = (u64, u64);
 
 /// The requests of one entry, kept while any of them is retained.
 #[derive(Default)]
 struct Executed {
     /// The highest revision, including evicted requests.
     revision: u64,
-    remembered: BTreeMap<Id, Outcome>,
+    remembered: BTreeMap<ModelRequestId, Outcome>,
 }
 
-struct Name {
+struct ModelIdempotencyKey {
     time: u64,
     fingerprint: u64,
     outcome: Outcome,
@@ -30,8 +30,8 @@ pub(in super::super) struct Ids {
     now: Executed,
     finished: BTreeMap<u64, u64>,
     /// All ids ever executed.
-    ever: BTreeSet<Id>,
-    names: BTreeMap<Id, Name>,
+    ever: BTreeSet<ModelRequestId>,
+    names: BTreeMap<ModelRequestId, ModelIdempotencyKey>,
     time: u64,
     items_max: usize,
 }
@@ -55,33 +55,33 @@ impl Ids {
         self.names.len()
     }
 
-    pub(super) fn begin(&mut self, batch: &Batch, fault: Option<Fault>) {
+    pub(super) fn begin(&mut self, batch: &Batch, fault: Option<ModelFault>) {
         for progress in &batch.progress {
             let below = self.finished.entry(progress.session).or_default();
             *below = progress.finished_below.max(*below);
             for entry in self.entries.values_mut() {
-                let gone = |id: &Id| id.0 == progress.session && id.1 < *below;
+                let gone = |id: &ModelRequestId| id.0 == progress.session && id.1 < *below;
                 entry.remembered.retain(|id, _| !gone(id));
             }
         }
         let newest = self.names.values().map(|name| name.time).max();
         self.time = match fault {
-            Some(Fault::TimeGoesBack) => batch.time_ms,
+            Some(ModelFault::TimeGoesBack) => batch.time_ms,
             _ => batch.time_ms.max(newest.unwrap_or(0)),
         };
-        if fault != Some(Fault::NeverForgetsNames) {
+        if fault != Some(ModelFault::NeverForgetsNames) {
             self.names
                 .retain(|_, name| name.time >= batch.forget_before_ms);
         }
     }
 
-    pub(super) fn end(&mut self, index: u64, fault: Option<Fault>) {
+    pub(super) fn end(&mut self, index: u64, fault: Option<ModelFault>) {
         self.entries.insert(index, std::mem::take(&mut self.now));
         self.entries.retain(|_, entry| !entry.remembered.is_empty());
         while self.remembered() > self.items_max
             && let Some((_, oldest)) = self.entries.pop_first()
         {
-            if fault != Some(Fault::NoFloor) {
+            if fault != Some(ModelFault::NoFloor) {
                 self.floor = self.floor.max(oldest.revision);
             }
         }
@@ -97,32 +97,32 @@ impl Ids {
         &self,
         id: &RequestId,
         fingerprint: u64,
-        fault: Option<Fault>,
-    ) -> Option<Verdict> {
+        fault: Option<ModelFault>,
+    ) -> Option<WriteVerdict> {
         let name = (id.session, id.sequence);
-        if fault == Some(Fault::ExecutesTwice) {
+        if fault == Some(ModelFault::ExecutesTwice) {
             return None;
         }
         if fingerprint != 0 {
             let known = self.names.get(&name)?;
             return Some(match known.fingerprint == fingerprint {
-                true => Verdict::Done(known.outcome),
-                false => Verdict::Refused(Refusal::NameTaken),
+                true => WriteVerdict::Done(known.outcome),
+                false => WriteVerdict::Refused(WriteRejection::NameTaken),
             });
         }
         let mut entries = self.entries.values().chain([&self.now]);
         if let Some(outcome) = entries.find_map(|entry| entry.remembered.get(&name)) {
-            return Some(Verdict::Done(*outcome));
+            return Some(WriteVerdict::Done(*outcome));
         }
         let finished = self.finished.get(&id.session);
         let expired = finished.is_some_and(|below| id.sequence < *below) || id.stamp < self.floor;
-        expired.then_some(Verdict::Refused(Refusal::Expired))
+        expired.then_some(WriteVerdict::Refused(WriteRejection::Expired))
     }
 
     pub(super) fn executed(&mut self, id: &RequestId, fingerprint: u64, outcome: Outcome) {
         let name = (id.session, id.sequence);
         if fingerprint != 0 {
-            let kept = Name {
+            let kept = ModelIdempotencyKey {
                 time: self.time,
                 fingerprint,
                 outcome,

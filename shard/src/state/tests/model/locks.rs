@@ -4,52 +4,52 @@ use caucus_api::shard::{PreparedTxn, Span, Txn};
 use caucus_api::{LeaseStepKind, TxnOp};
 use caucus_ring::lease_key;
 
-use super::super::super::Refusal;
+use super::super::super::WriteRejection;
 use super::super::super::txn::Holder;
-use super::{Fault, Model};
+use super::{ModelFault, GroupModel};
 
 /// A half-open, possibly unbounded key interval, and whether it is written.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Touch {
+pub(in super::super) struct KeyAccess {
     start: Vec<u8>,
     end: Option<Vec<u8>>,
     pub(in super::super) writes: bool,
 }
 
-fn touch(key: &[u8], writes: bool) -> Touch {
-    Touch {
+fn touch(key: &[u8], writes: bool) -> KeyAccess {
+    KeyAccess {
         start: key.to_vec(),
         end: Some([key, &[0]].concat()),
         writes,
     }
 }
 
-fn stretch(start: &[u8], end: &[u8], writes: bool) -> Touch {
-    Touch {
+fn stretch(start: &[u8], end: &[u8], writes: bool) -> KeyAccess {
+    KeyAccess {
         start: start.to_vec(),
         end: (!end.is_empty()).then(|| end.to_vec()),
         writes,
     }
 }
 
-impl Touch {
+impl KeyAccess {
     pub(super) fn is_write_of(&self, key: &[u8]) -> bool {
         self.writes && self.meets(&touch(key, true))
     }
 
-    fn meets(&self, other: &Touch) -> bool {
+    fn meets(&self, other: &KeyAccess) -> bool {
         let before =
-            |one: &Touch, other: &Touch| one.end.as_ref().is_some_and(|end| *end <= other.start);
+            |one: &KeyAccess, other: &KeyAccess| one.end.as_ref().is_some_and(|end| *end <= other.start);
         !before(self, other) && !before(other, self)
     }
 }
 
 /// Returns the interval for a write of one key.
-pub(super) fn of_key(key: &[u8]) -> Vec<Touch> {
+pub(super) fn of_key(key: &[u8]) -> Vec<KeyAccess> {
     vec![touch(key, true)]
 }
 
-fn of_span(span: Option<&Span>, writes: bool) -> Option<Touch> {
+fn of_span(span: Option<&Span>, writes: bool) -> Option<KeyAccess> {
     let span = span?;
     Some(match span.range {
         true => stretch(&span.start, &span.end, writes),
@@ -58,8 +58,8 @@ fn of_span(span: Option<&Span>, writes: bool) -> Option<Touch> {
 }
 
 /// Returns all intervals that a tree accesses in any branch.
-pub(in super::super) fn all_touched(tree: &Txn) -> Vec<Touch> {
-    let mut all: Vec<Touch> = tree
+pub(in super::super) fn all_touched(tree: &Txn) -> Vec<KeyAccess> {
+    let mut all: Vec<KeyAccess> = tree
         .compares
         .iter()
         .filter_map(|compare| of_span(compare.span.as_ref(), false))
@@ -112,14 +112,14 @@ pub(in super::super) fn all_touched(tree: &Txn) -> Vec<Touch> {
     all
 }
 
-fn held(attempt: &PreparedTxn) -> Vec<Touch> {
+fn held(attempt: &PreparedTxn) -> Vec<KeyAccess> {
     let prepare = attempt.prepare.as_ref();
     let tree = prepare.and_then(|prepare| prepare.txn.as_ref());
     tree.map_or_else(Vec::new, all_touched)
 }
 
 /// Returns the attempt that blocks a read of a key, at a revision or of the current state.
-pub(in super::super) fn reads_wait(model: &Model, key: &[u8], at: Option<u64>) -> Option<u64> {
+pub(in super::super) fn reads_wait(model: &GroupModel, key: &[u8], at: Option<u64>) -> Option<u64> {
     let read = touch(key, false);
     let mut prepared = model
         .attempts
@@ -134,14 +134,14 @@ pub(in super::super) fn reads_wait(model: &Model, key: &[u8], at: Option<u64>) -
     prepared.find(waits).map(|attempt| attempt.attempt)
 }
 
-impl Model {
+impl GroupModel {
     /// Checks that no prepared transaction holds a conflicting lock.
-    pub(super) fn unlocked(&self, wanted: &[Touch]) -> Result<(), Refusal> {
-        if self.has(Fault::IgnoresLocks) {
+    pub(super) fn unlocked(&self, wanted: &[KeyAccess]) -> Result<(), WriteRejection> {
+        if self.has(ModelFault::IgnoresLocks) {
             return Ok(());
         }
-        let shared = !self.has(Fault::NoSharedLocks);
-        let clash = |one: &Touch, other: &Touch| {
+        let shared = !self.has(ModelFault::NoSharedLocks);
+        let clash = |one: &KeyAccess, other: &KeyAccess| {
             (other.writes || (one.writes && shared)) && one.meets(other)
         };
         for attempt in self.attempts.values().filter(|a| a.revision == 0) {
@@ -150,7 +150,7 @@ impl Model {
                 .iter()
                 .any(|one| held.iter().any(|other| clash(one, other)))
             {
-                return Err(Refusal::Locked(Holder {
+                return Err(WriteRejection::Locked(Holder {
                     attempt: attempt.attempt,
                     priority: attempt.priority,
                 }));

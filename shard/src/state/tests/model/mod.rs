@@ -18,14 +18,14 @@ use caucus_api::{ConditionKind, OutcomeKind, WriteAction};
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, parse_lease_key};
 use prost::Message;
 
-use super::super::{Refusal, Verdict};
+use super::super::{WriteRejection, WriteVerdict};
 use ids::Ids;
 pub(super) use locks::reads_wait;
-use ops::World;
+use ops::ModelState;
 
 /// A fault that can be injected into the model. The comparison with the model must detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum ModelFault {
     /// A deleted key stays.
     ForgetsDelete,
     /// A request id executes every time it arrives.
@@ -60,37 +60,37 @@ pub(super) enum Fault {
     NeverCompacted,
 }
 
-impl Fault {
-    pub(super) const ALL: [Fault; 16] = [
-        Fault::ForgetsDelete,
-        Fault::ExecutesTwice,
-        Fault::NeverForgetsNames,
-        Fault::TimeGoesBack,
-        Fault::NoFloor,
-        Fault::IgnoresLocks,
-        Fault::NoSharedLocks,
-        Fault::CommitsLate,
-        Fault::AbortKeepsLocks,
-        Fault::TakesOldRevisions,
-        Fault::NoPast,
-        Fault::AttachesToEnding,
-        Fault::DropsWithKeys,
-        Fault::HalfDone,
-        Fault::TurnsNested,
-        Fault::NeverCompacted,
+impl ModelFault {
+    pub(super) const ALL: [ModelFault; 16] = [
+        ModelFault::ForgetsDelete,
+        ModelFault::ExecutesTwice,
+        ModelFault::NeverForgetsNames,
+        ModelFault::TimeGoesBack,
+        ModelFault::NoFloor,
+        ModelFault::IgnoresLocks,
+        ModelFault::NoSharedLocks,
+        ModelFault::CommitsLate,
+        ModelFault::AbortKeepsLocks,
+        ModelFault::TakesOldRevisions,
+        ModelFault::NoPast,
+        ModelFault::AttachesToEnding,
+        ModelFault::DropsWithKeys,
+        ModelFault::HalfDone,
+        ModelFault::TurnsNested,
+        ModelFault::NeverCompacted,
     ];
 }
 
 /// One change of a key, as a watcher receives it.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Changed {
+pub(super) struct ModelChange {
     pub(super) revision: u64,
     pub(super) key: Bytes,
     pub(super) record: Option<Record>,
     pub(super) previous: Option<Record>,
 }
 
-pub(super) struct Model {
+pub(super) struct GroupModel {
     pub(super) ring: Ring,
     pub(super) rules: Rules,
     pub(super) group: u32,
@@ -102,23 +102,23 @@ pub(super) struct Model {
     pub(super) open: BTreeMap<u64, u64>,
     pub(super) attempts: BTreeMap<u64, PreparedTxn>,
     /// All changes, in log order.
-    pub(super) changes: Vec<Changed>,
+    pub(super) changes: Vec<ModelChange>,
     pub(super) highest: u64,
     pub(super) compacted: u64,
     /// The resolved revision, at or below which no change follows.
     pub(super) resolved: u64,
     pub(super) ids: Ids,
-    pub(super) fault: Option<Fault>,
+    pub(super) fault: Option<ModelFault>,
 }
 
-impl Model {
+impl GroupModel {
     pub(super) fn new(
         ring: Ring,
         rules: Rules,
         (group, owned): (u32, VnodeSet),
         items_max: usize,
-    ) -> Model {
-        Model {
+    ) -> GroupModel {
+        GroupModel {
             ring,
             rules,
             group,
@@ -137,7 +137,7 @@ impl Model {
         }
     }
 
-    fn has(&self, fault: Fault) -> bool {
+    fn has(&self, fault: ModelFault) -> bool {
         self.fault == Some(fault)
     }
 
@@ -164,7 +164,7 @@ impl Model {
     }
 
     /// Applies a batch and returns its verdicts.
-    pub(super) fn batch(&mut self, index: u64, batch: &Batch) -> Vec<Verdict> {
+    pub(super) fn batch(&mut self, index: u64, batch: &Batch) -> Vec<WriteVerdict> {
         let fault = self.fault;
         self.ids.begin(batch, fault);
         let mut verdicts = Vec::new();
@@ -172,7 +172,7 @@ impl Model {
             let revision = batch.first_revision.saturating_add(offset as u64);
             verdicts.push(match Write::decode(bytes.clone()) {
                 Ok(write) => self.write(&write, revision),
-                Err(_) => Verdict::Refused(Refusal::Malformed),
+                Err(_) => WriteVerdict::Refused(WriteRejection::Malformed),
             });
         }
         self.ids.end(index, fault);
@@ -183,7 +183,7 @@ impl Model {
         verdicts
     }
 
-    fn write(&mut self, write: &Write, revision: u64) -> Verdict {
+    fn write(&mut self, write: &Write, revision: u64) -> WriteVerdict {
         let verdict = match &write.action {
             Some(WriteAction::Txn(tree)) => self.transact(write, tree, revision, true),
             Some(WriteAction::Own(tree)) => self.transact(write, tree, revision, false),
@@ -194,33 +194,33 @@ impl Model {
             Some(WriteAction::Abort(abort)) => Ok(self.abort(abort.attempt)),
             Some(WriteAction::Forget(forget)) => Ok(self.forget(forget)),
             // Moves are not modelled.
-            Some(WriteAction::Take(_)) => Err(Refusal::Aborted),
+            Some(WriteAction::Take(_)) => Err(WriteRejection::Aborted),
             Some(WriteAction::Put(_) | WriteAction::Delete(_)) | None => {
                 self.single(write, revision)
             }
         };
-        verdict.unwrap_or_else(Verdict::Refused)
+        verdict.unwrap_or_else(WriteVerdict::Refused)
     }
 
     /// Checks the request's rules version and that the group owns its vnodes.
-    fn routed(&self, write: &Write, vnodes: &VnodeSet) -> Result<(), Refusal> {
+    fn routed(&self, write: &Write, vnodes: &VnodeSet) -> Result<(), WriteRejection> {
         if write.rules_version != self.rules.version() {
-            return Err(Refusal::Rules);
+            return Err(WriteRejection::Rules);
         }
         match vnodes.iter().all(|vnode| self.owned.contains(vnode)) {
             true => Ok(()),
-            false => Err(Refusal::Moved),
+            false => Err(WriteRejection::Moved),
         }
     }
 
-    fn rises(&self, revision: u64) -> Result<(), Refusal> {
-        match revision > self.highest || self.has(Fault::TakesOldRevisions) {
+    fn rises(&self, revision: u64) -> Result<(), WriteRejection> {
+        match revision > self.highest || self.has(ModelFault::TakesOldRevisions) {
             true => Ok(()),
-            false => Err(Refusal::Overtaken),
+            false => Err(WriteRejection::Overtaken),
         }
     }
 
-    fn single(&mut self, write: &Write, revision: u64) -> Result<Verdict, Refusal> {
+    fn single(&mut self, write: &Write, revision: u64) -> Result<WriteVerdict, WriteRejection> {
         self.routed(write, &VnodeSet::single(self.vnode(&write.key)))?;
         let id = write.id.unwrap_or_default();
         if let Some(verdict) = self.ids.seen(&id, write.fingerprint, self.fault) {
@@ -236,7 +236,7 @@ impl Model {
         if let Some(put) = &mut put {
             put.lease_grant = world.may_attach(put, self.fault).map_err(|kind| {
                 let kind = kind as i32;
-                Refusal::Problem(Problem { operation: 0, kind })
+                WriteRejection::Problem(Problem { operation: 0, kind })
             })?;
         }
         let mut after = world.clone();
@@ -273,15 +273,15 @@ impl Model {
             revision,
             ..outcome
         };
-        self.become_of(after, revision);
+        self.install_state(after, revision);
         self.highest = self.highest.max(revision);
         self.ids.executed(&id, write.fingerprint, outcome);
-        Ok(Verdict::Done(outcome))
+        Ok(WriteVerdict::Done(outcome))
     }
 
     /// Returns a copy of all state that a transaction may change.
-    fn world(&self) -> World {
-        World {
+    fn world(&self) -> ModelState {
+        ModelState {
             keys: self.keys.clone(),
             leases: self.leases.clone(),
             open: self.open.clone(),
@@ -289,7 +289,7 @@ impl Model {
     }
 
     /// Commits a modified copy of the state at a revision.
-    fn become_of(&mut self, after: World, revision: u64) {
+    fn install_state(&mut self, after: ModelState, revision: u64) {
         let mut touched: Vec<Bytes> = self.keys.keys().chain(after.keys.keys()).cloned().collect();
         touched.sort();
         touched.dedup();
@@ -298,7 +298,7 @@ impl Model {
             if old == new {
                 continue;
             }
-            if new.is_none() && self.has(Fault::ForgetsDelete) {
+            if new.is_none() && self.has(ModelFault::ForgetsDelete) {
                 continue;
             }
             let past = self.past.entry(key.clone()).or_default();
@@ -307,7 +307,7 @@ impl Model {
                 Some(record) => _ = self.keys.insert(key.clone(), record.clone()),
                 None => _ = self.keys.remove(&key),
             }
-            self.changes.push(Changed {
+            self.changes.push(ModelChange {
                 revision,
                 key,
                 record: new,

@@ -10,25 +10,25 @@ use caucus_api::shard::{
 };
 use caucus_api::{LeaseStepKind, ProblemKind, TxnOp, TxnOpAnswer};
 
-use super::Fault;
-use super::sight::{Sight, number_of};
+use super::ModelFault;
+use super::sight::{ModelView, number_of};
 
 /// The state that a transaction may change.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct World {
+pub(super) struct ModelState {
     pub(super) keys: BTreeMap<Bytes, Record>,
     pub(super) leases: BTreeMap<u64, Lease>,
     pub(super) open: BTreeMap<u64, u64>,
 }
 
-impl World {
+impl ModelState {
     /// Returns the grant revision of a put's lease, if the put may attach to it.
-    pub(super) fn may_attach(&self, put: &Put, fault: Option<Fault>) -> Result<u64, ProblemKind> {
+    pub(super) fn may_attach(&self, put: &Put, fault: Option<ModelFault>) -> Result<u64, ProblemKind> {
         if put.lease == 0 {
             return Ok(0);
         }
         match (self.leases.get(&put.lease), put.lease_open) {
-            (Some(lease), _) if lease.ends && fault != Some(Fault::AttachesToEnding) => {
+            (Some(lease), _) if lease.ends && fault != Some(ModelFault::AttachesToEnding) => {
                 Err(ProblemKind::LeaseNotFound)
             }
             (Some(lease), _) => Ok(lease.grant),
@@ -59,18 +59,18 @@ impl World {
     }
 }
 
-fn is_others(sight: &Sight<'_>, span: Option<&Span>) -> bool {
+fn is_others(sight: &ModelView<'_>, span: Option<&Span>) -> bool {
     span.is_some_and(|span| !span.range && !sight.is_mine(&span.start))
 }
 
 /// Executes one operation. `alone` means that this group's response is the complete response.
 pub(super) fn execute(
-    asked: Option<&TxnOp>,
-    sight: &Sight<'_>,
-    world: &mut World,
+    op: Option<&TxnOp>,
+    sight: &ModelView<'_>,
+    world: &mut ModelState,
     alone: bool,
 ) -> Result<Option<TxnOpAnswer>, ProblemKind> {
-    Ok(match asked {
+    Ok(match op {
         Some(TxnOp::Range(range)) if is_others(sight, range.span.as_ref()) => None,
         Some(TxnOp::Remove(remove)) if is_others(sight, remove.span.as_ref()) => None,
         Some(TxnOp::Place(place)) if !sight.is_mine(&place.key) => None,
@@ -102,11 +102,11 @@ pub(super) fn execute(
 
 /// Checks whether an operation can execute on the given state.
 pub(super) fn check(
-    asked: Option<&TxnOp>,
-    sight: &Sight<'_>,
-    world: &World,
+    op: Option<&TxnOp>,
+    sight: &ModelView<'_>,
+    world: &ModelState,
 ) -> Result<(), ProblemKind> {
-    match asked {
+    match op {
         Some(TxnOp::Range(range)) if range.aside => {}
         // An invalid revision fails in every group, even those that do not own the key.
         Some(TxnOp::Range(range)) => {
@@ -121,12 +121,12 @@ pub(super) fn check(
         Some(TxnOp::Sequence(sequence)) if sight.is_mine(&sequence.counter) => {
             numbers(sequence, world.keys.get(&sequence.counter))?;
         }
-        asked => _ = execute(asked, sight, &mut world.clone(), false)?,
+        op => _ = execute(op, sight, &mut world.clone(), false)?,
     }
     Ok(())
 }
 
-fn put(place: &Place, sight: &Sight<'_>, world: &mut World) -> Result<Placed, ProblemKind> {
+fn put(place: &Place, sight: &ModelView<'_>, world: &mut ModelState) -> Result<Placed, ProblemKind> {
     let old = world.keys.get(&place.key).cloned();
     if old.is_none() && (place.keep_value || place.keep_lease) {
         return Err(ProblemKind::KeyNotFound);
@@ -147,7 +147,7 @@ fn put(place: &Place, sight: &Sight<'_>, world: &mut World) -> Result<Placed, Pr
     })
 }
 
-fn delete(remove: &Remove, sight: &Sight<'_>, world: &mut World) -> Result<Removed, ProblemKind> {
+fn delete(remove: &Remove, sight: &ModelView<'_>, world: &mut ModelState) -> Result<Removed, ProblemKind> {
     let Some(span) = &remove.span else {
         return Ok(Removed::default());
     };
@@ -166,7 +166,7 @@ fn delete(remove: &Remove, sight: &Sight<'_>, world: &mut World) -> Result<Remov
     })
 }
 
-fn compute(change: &Change, sight: &Sight<'_>, world: &mut World) -> Result<Changed, ProblemKind> {
+fn compute(change: &Change, sight: &ModelView<'_>, world: &mut ModelState) -> Result<Changed, ProblemKind> {
     let old = world.keys.get(&change.key).cloned();
     let kept = old.clone().unwrap_or_default();
     let before = match &old {
@@ -218,8 +218,8 @@ fn numbers(sequence: &Sequence, counter: Option<&Record>) -> Result<(u64, i64), 
 
 fn count(
     sequence: &Sequence,
-    sight: &Sight<'_>,
-    world: &mut World,
+    sight: &ModelView<'_>,
+    world: &mut ModelState,
 ) -> Result<Sequenced, ProblemKind> {
     let (first, next) = numbers(sequence, world.keys.get(&sequence.counter))?;
     let mut key = sequence.prefix.to_vec();
@@ -242,8 +242,8 @@ fn count(
 /// Executes a lease step. Returns `None` if the lease is homed in another group.
 fn lease(
     step: &LeaseStep,
-    sight: &Sight<'_>,
-    world: &mut World,
+    sight: &ModelView<'_>,
+    world: &mut ModelState,
 ) -> Result<Option<LeaseStepped>, ProblemKind> {
     let id = step.id;
     match step.kind() {
@@ -276,7 +276,7 @@ fn lease(
         world.leases.insert(id, lease);
         return Ok(Some(stepped));
     }
-    let has_keys = world.has_keys(id) && !sight.model.has(Fault::DropsWithKeys);
+    let has_keys = world.has_keys(id) && !sight.model.has(ModelFault::DropsWithKeys);
     let Some(lease) = world.leases.get_mut(&id) else {
         return Err(ProblemKind::LeaseNotFound);
     };

@@ -5,11 +5,11 @@ use caucus_api::shard::{
     Answer, Compare, Compared, Part, Prepare, PreparedTxn, Problem, Settle, Txn, Write,
 };
 
-use super::super::super::{Refusal, Verdict};
-use super::Model;
+use super::super::super::{WriteRejection, WriteVerdict};
+use super::GroupModel;
 use super::locks::all_touched;
-use super::ops::{self, World};
-use super::sight::{self, Sight};
+use super::ops::{self, ModelState};
+use super::sight::{self, ModelView};
 use super::steps::{Numbered, committed, problem, reads_or_removes, walk};
 
 /// Collects the compares in the order in which groups report their results.
@@ -40,10 +40,10 @@ fn sum(mut own: Vec<Compared>, parts: &[Part]) -> Vec<Compared> {
 
 /// Executes the chosen operations. Returns their responses or the problem to report.
 fn execute(
-    sight: &Sight<'_>,
+    sight: &ModelView<'_>,
     chosen: &[Numbered<'_>],
     parts: &[Part],
-    (before, after): (&World, &mut World),
+    (before, after): (&ModelState, &mut ModelState),
 ) -> Result<Vec<Answer>, Problem> {
     let (mut answers, mut failed, mut wrong) = (Vec::new(), None, Wrong::new());
     for numbered in chosen {
@@ -73,17 +73,17 @@ fn execute(
     }
 }
 
-impl Model {
+impl GroupModel {
     pub(super) fn settle(
         &mut self,
         write: &Write,
         settle: &Settle,
         revision: u64,
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<WriteVerdict, WriteRejection> {
         self.routed(write, &Default::default())?;
-        let prepare = settle.prepare.as_ref().ok_or(Refusal::Malformed)?;
-        let tree = prepare.txn.as_ref().ok_or(Refusal::Malformed)?;
-        let mine = self.share(prepare).ok_or(Refusal::Malformed)?;
+        let prepare = settle.prepare.as_ref().ok_or(WriteRejection::Malformed)?;
+        let tree = prepare.txn.as_ref().ok_or(WriteRejection::Malformed)?;
+        let mine = self.share(prepare).ok_or(WriteRejection::Malformed)?;
         let mut needed = mine.clone();
         needed.insert(self.home(&write.key));
         self.routed(write, &needed)?;
@@ -95,7 +95,7 @@ impl Model {
         self.unlocked(&all_touched(tree))?;
         let before = self.world();
         let mut after = before.clone();
-        let sight = Sight {
+        let sight = ModelView {
             model: self,
             mine: &mine,
             revision,
@@ -115,9 +115,9 @@ impl Model {
         let walk = walk(tree, &mut holds);
         let worlds = (&before, &mut after);
         let answers = execute(&sight, &walk.chosen, &settle.parts, worlds);
-        let answers = answers.map_err(Refusal::Problem)?;
+        let answers = answers.map_err(WriteRejection::Problem)?;
         let path = walk.path;
-        self.become_of(after, revision);
+        self.install_state(after, revision);
         self.remember(write.id, write.fingerprint, revision);
         let decided = PreparedTxn {
             id: write.id,

@@ -10,19 +10,19 @@ use caucus_api::shard::{Compare, Compared, Filter, Item, RangeRead, Ranged, Reco
 use caucus_api::{ProblemKind, TxnOp};
 use caucus_ring::VnodeSet;
 
-use super::ops::World;
-use super::{Fault, Model};
+use super::ops::ModelState;
+use super::{ModelFault, GroupModel};
 
 /// A group's state before a transaction, and the vnodes that the transaction may access.
-pub(super) struct Sight<'m> {
-    pub(super) model: &'m Model,
+pub(super) struct ModelView<'m> {
+    pub(super) model: &'m GroupModel,
     pub(super) mine: &'m VnodeSet,
     pub(super) revision: u64,
 }
 
-type Found = BTreeMap<Bytes, Record>;
+type SpanRecords = BTreeMap<Bytes, Record>;
 
-impl Sight<'_> {
+impl ModelView<'_> {
     pub(super) fn is_mine(&self, key: &[u8]) -> bool {
         self.mine.contains(self.model.vnode(key))
     }
@@ -38,9 +38,9 @@ impl Sight<'_> {
     }
 
     /// Returns the records of a span, either in `world` or at an earlier revision.
-    pub(super) fn find(&self, span: &Span, at: i64, world: &World) -> Result<Found, ProblemKind> {
+    pub(super) fn find(&self, span: &Span, at: i64, world: &ModelState) -> Result<SpanRecords, ProblemKind> {
         let model = self.model;
-        let compacted = match model.has(Fault::NeverCompacted) {
+        let compacted = match model.has(ModelFault::NeverCompacted) {
             true => 0,
             false => model.compacted,
         };
@@ -51,7 +51,7 @@ impl Sight<'_> {
         if at > 0 && at.unsigned_abs() >= self.revision {
             return Err(ProblemKind::FutureRevision);
         }
-        if at <= 0 || model.has(Fault::NoPast) {
+        if at <= 0 || model.has(ModelFault::NoPast) {
             let all = world.keys.iter().filter(|(key, _)| self.covers(span, key));
             return Ok(all
                 .map(|(key, record)| (key.clone(), record.clone()))
@@ -63,7 +63,7 @@ impl Sight<'_> {
     }
 
     /// Evaluates a compare in this group.
-    fn look(&self, compare: &Compare, world: &World) -> Result<Compared, ProblemKind> {
+    fn look(&self, compare: &Compare, world: &ModelState) -> Result<Compared, ProblemKind> {
         let Some(span) = &compare.span else {
             return Ok(Compared::default());
         };
@@ -75,7 +75,7 @@ impl Sight<'_> {
     }
 
     /// Evaluates all compares of a tree in this group.
-    pub(super) fn look_all(&self, tree: &Txn, world: &World) -> Result<Vec<Compared>, ProblemKind> {
+    pub(super) fn look_all(&self, tree: &Txn, world: &ModelState) -> Result<Vec<Compared>, ProblemKind> {
         let own = tree
             .compares
             .iter()
@@ -90,12 +90,12 @@ impl Sight<'_> {
     }
 
     /// Whether a compare holds in a single-group transaction.
-    pub(super) fn holds(&self, compare: &Compare, world: &World) -> Result<bool, ProblemKind> {
+    pub(super) fn holds(&self, compare: &Compare, world: &ModelState) -> Result<bool, ProblemKind> {
         Ok(holds(compare, &self.look(compare, world)?))
     }
 
     /// Returns the response to a range read in a single-group transaction.
-    pub(super) fn read(&self, range: &RangeRead, world: &World) -> Result<Ranged, ProblemKind> {
+    pub(super) fn read(&self, range: &RangeRead, world: &ModelState) -> Result<Ranged, ProblemKind> {
         let Some(span) = &range.span else {
             return Ok(Ranged::default());
         };
@@ -135,7 +135,7 @@ impl Sight<'_> {
     }
 
     /// Returns this group's share of a cross-group range read: every item that may be in the merged response.
-    pub(super) fn share(&self, range: &RangeRead, world: &World) -> Result<Ranged, ProblemKind> {
+    pub(super) fn share(&self, range: &RangeRead, world: &ModelState) -> Result<Ranged, ProblemKind> {
         let mut share = self.share_with_values(range, world)?;
         // The merge needs values only to sort by them.
         if range.keys_only && range.target() != caucus_api::shard::range_read::Target::Value {
@@ -145,7 +145,7 @@ impl Sight<'_> {
         Ok(share)
     }
 
-    fn share_with_values(&self, range: &RangeRead, world: &World) -> Result<Ranged, ProblemKind> {
+    fn share_with_values(&self, range: &RangeRead, world: &ModelState) -> Result<Ranged, ProblemKind> {
         if range.count_only || !first_only(range) {
             let whole = RangeRead {
                 keys_only: false,

@@ -7,11 +7,11 @@ use caucus_api::shard::{
 use caucus_api::{ProblemKind, TxnOp};
 use caucus_ring::VnodeSet;
 
-use super::super::super::{Refusal, Verdict};
-use super::locks::{Touch, all_touched};
-use super::ops::{self, World};
-use super::sight::Sight;
-use super::{Fault, Model};
+use super::super::super::{WriteRejection, WriteVerdict};
+use super::locks::{KeyAccess, all_touched};
+use super::ops::{self, ModelState};
+use super::sight::ModelView;
+use super::{ModelFault, GroupModel};
 
 /// An operation with its number in the tree.
 pub(super) type Numbered<'t> = (u32, Option<&'t TxnOp>);
@@ -69,11 +69,11 @@ pub(super) fn problem((operation, _): Numbered<'_>, kind: ProblemKind) -> Proble
     Problem { operation, kind }
 }
 
-pub(super) fn reads_or_removes((_, asked): &Numbered<'_>) -> bool {
-    matches!(asked, Some(TxnOp::Range(_) | TxnOp::Remove(_)))
+pub(super) fn reads_or_removes((_, op): &Numbered<'_>) -> bool {
+    matches!(op, Some(TxnOp::Range(_) | TxnOp::Remove(_)))
 }
 
-impl Model {
+impl GroupModel {
     /// Executes a single-group transaction. `named` means that it has a request id.
     pub(super) fn transact(
         &mut self,
@@ -81,9 +81,9 @@ impl Model {
         tree: &Txn,
         revision: u64,
         named: bool,
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<WriteVerdict, WriteRejection> {
         if write.rules_version != self.rules.version() {
-            return Err(Refusal::Rules);
+            return Err(WriteRejection::Rules);
         }
         let mut vnodes = VnodeSet::new();
         self.vnodes_of(tree, &mut vnodes)?;
@@ -100,32 +100,32 @@ impl Model {
         self.unlocked(&all_touched(tree))?;
         let before = self.world();
         let mut after = before.clone();
-        let sight = Sight {
+        let sight = ModelView {
             model: self,
             mine: &mine,
             revision,
         };
         let done = match alone(&sight, tree, &before, &mut after) {
-            Err(_) if self.has(Fault::HalfDone) => TxnDone::default(),
-            done => done.map_err(Refusal::Problem)?,
+            Err(_) if self.has(ModelFault::HalfDone) => TxnDone::default(),
+            done => done.map_err(WriteRejection::Problem)?,
         };
-        self.become_of(after, revision);
+        self.install_state(after, revision);
         self.highest = self.highest.max(revision);
         if named {
             self.remember(write.id, write.fingerprint, revision);
         }
-        Ok(Verdict::Txn(done))
+        Ok(WriteVerdict::Txn(done))
     }
 
     /// Collects the vnodes that a single-group transaction accesses.
-    fn vnodes_of(&self, tree: &Txn, all: &mut VnodeSet) -> Result<(), Refusal> {
+    fn vnodes_of(&self, tree: &Txn, all: &mut VnodeSet) -> Result<(), WriteRejection> {
         let spans = |span: Option<&Span>, all: &mut VnodeSet| {
             let Some(span) = span else { return Ok(()) };
             if !span.range {
                 all.insert(self.vnode(&span.start));
                 return Ok(());
             }
-            let named = VnodeSet::from_packed(&span.vnodes).map_err(|_| Refusal::Malformed)?;
+            let named = VnodeSet::from_packed(&span.vnodes).map_err(|_| WriteRejection::Malformed)?;
             all.union_with(&named);
             Ok(())
         };
@@ -138,7 +138,7 @@ impl Model {
                 Some(TxnOp::Remove(remove)) => spans(remove.span.as_ref(), all)?,
                 Some(TxnOp::Place(place)) => _ = all.insert(self.vnode(&place.key)),
                 Some(TxnOp::Change(change)) => _ = all.insert(self.vnode(&change.key)),
-                Some(TxnOp::Znodes(asked)) => _ = all.insert(self.vnode(&asked.root)),
+                Some(TxnOp::Znodes(op)) => _ = all.insert(self.vnode(&op.root)),
                 Some(TxnOp::Sequence(of)) => _ = all.insert(self.vnode(&of.counter)),
                 Some(TxnOp::Txn(inner)) => self.vnodes_of(inner, all)?,
                 Some(TxnOp::Lease(step)) => {
@@ -169,10 +169,10 @@ impl Model {
         write: &Write,
         prepare: &Prepare,
         revision: u64,
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<WriteVerdict, WriteRejection> {
         self.routed(write, &VnodeSet::new())?;
-        let share = self.share(prepare).ok_or(Refusal::Malformed)?;
-        let tree = prepare.txn.as_ref().ok_or(Refusal::Malformed)?;
+        let share = self.share(prepare).ok_or(WriteRejection::Malformed)?;
+        let tree = prepare.txn.as_ref().ok_or(WriteRejection::Malformed)?;
         self.routed(write, &share)?;
         let coordinates = self.coordinates(prepare);
         let attempt = if coordinates {
@@ -196,7 +196,7 @@ impl Model {
             self.unlocked(&all_touched(tree))?;
         }
         let world = self.world();
-        let sight = Sight {
+        let sight = ModelView {
             model: self,
             mine: &share,
             revision,
@@ -221,22 +221,22 @@ impl Model {
             self.attempts.insert(attempt, prepared);
             self.highest = self.highest.max(revision);
         }
-        Ok(Verdict::Prepared {
+        Ok(WriteVerdict::Prepared {
             attempt,
             priority,
             part,
         })
     }
 
-    pub(super) fn decide(&mut self, decide: &Decide, revision: u64) -> Result<Verdict, Refusal> {
+    pub(super) fn decide(&mut self, decide: &Decide, revision: u64) -> Result<WriteVerdict, WriteRejection> {
         let attempt = self.attempts.get(&decide.attempt).cloned();
-        let attempt = attempt.ok_or(Refusal::Aborted)?;
+        let attempt = attempt.ok_or(WriteRejection::Aborted)?;
         if attempt.revision > 0 {
             return Ok(committed(attempt.revision, &attempt.path, None));
         }
         let prepare = attempt.prepare.clone().unwrap_or_default();
         if !self.coordinates(&prepare) {
-            return Err(Refusal::Malformed);
+            return Err(WriteRejection::Malformed);
         }
         self.rises(revision)?;
         let id = attempt.id.unwrap_or_default();
@@ -247,7 +247,7 @@ impl Model {
         {
             // The same request was executed or abandoned since this attempt was prepared.
             self.attempts.remove(&decide.attempt);
-            return Err(Refusal::Aborted);
+            return Err(WriteRejection::Aborted);
         }
         let answers = self.finish(&prepare, &decide.path, revision);
         self.remember(attempt.id, attempt.fingerprint, revision);
@@ -259,15 +259,15 @@ impl Model {
         Ok(committed(revision, &decide.path, answers))
     }
 
-    pub(super) fn commit(&mut self, commit: &Commit) -> Result<Verdict, Refusal> {
+    pub(super) fn commit(&mut self, commit: &Commit) -> Result<WriteVerdict, WriteRejection> {
         let Some(attempt) = self.attempts.get(&commit.attempt).cloned() else {
             return Ok(committed(commit.revision, &commit.path, None));
         };
         let prepare = attempt.prepare.unwrap_or_default();
         if self.coordinates(&prepare) {
-            return Err(Refusal::Malformed);
+            return Err(WriteRejection::Malformed);
         }
-        let revision = match self.has(Fault::CommitsLate) {
+        let revision = match self.has(ModelFault::CommitsLate) {
             true => self.highest.max(commit.revision),
             false => commit.revision,
         };
@@ -290,46 +290,46 @@ impl Model {
         let mut way = path.iter();
         let mut holds = |_: &Txn| way.next().copied().unwrap_or(false);
         let chosen = walk(&tree, &mut holds).chosen;
-        let sight = Sight {
+        let sight = ModelView {
             model: self,
             mine: &mine,
             revision,
         };
         let mut answers = Some(Vec::new());
-        for (_, asked) in chosen {
-            match (ops::execute(asked, &sight, &mut world, false), &mut answers) {
+        for (_, op) in chosen {
+            match (ops::execute(op, &sight, &mut world, false), &mut answers) {
                 (Ok(answer), Some(answers)) => answers.push(Answer { answer }),
                 (Ok(_), None) => {}
                 (Err(_), _) => answers = None,
             }
         }
-        self.become_of(world, revision);
+        self.install_state(world, revision);
         answers
     }
 
-    pub(super) fn abort(&mut self, attempt: u64) -> Verdict {
+    pub(super) fn abort(&mut self, attempt: u64) -> WriteVerdict {
         match self.attempts.get(&attempt) {
             Some(decided) if decided.revision > 0 => {
                 committed(decided.revision, &decided.path, None)
             }
-            Some(_) if self.has(Fault::AbortKeepsLocks) => Verdict::Stepped,
+            Some(_) if self.has(ModelFault::AbortKeepsLocks) => WriteVerdict::Stepped,
             Some(_) | None => {
                 self.attempts.remove(&attempt);
-                Verdict::Stepped
+                WriteVerdict::Stepped
             }
         }
     }
 
-    pub(super) fn forget(&mut self, forget: &Forget) -> Verdict {
+    pub(super) fn forget(&mut self, forget: &Forget) -> WriteVerdict {
         let names = |number: &u64| forget.attempt == *number || forget.others.contains(number);
         self.attempts
             .retain(|number, decided| !names(number) || decided.revision == 0);
-        Verdict::Stepped
+        WriteVerdict::Stepped
     }
 }
 
-pub(super) fn committed(revision: u64, path: &[bool], answers: Option<Vec<Answer>>) -> Verdict {
-    Verdict::Committed {
+pub(super) fn committed(revision: u64, path: &[bool], answers: Option<Vec<Answer>>) -> WriteVerdict {
+    WriteVerdict::Committed {
         revision,
         path: path.to_vec(),
         answers,
@@ -338,12 +338,12 @@ pub(super) fn committed(revision: u64, path: &[bool], answers: Option<Vec<Answer
 
 /// Executes a transaction that involves only this group.
 fn alone(
-    sight: &Sight<'_>,
+    sight: &ModelView<'_>,
     tree: &Txn,
-    before: &World,
-    after: &mut World,
+    before: &ModelState,
+    after: &mut ModelState,
 ) -> Result<TxnDone, Problem> {
-    let turns = sight.model.has(Fault::TurnsNested);
+    let turns = sight.model.has(ModelFault::TurnsNested);
     let mut outer = true;
     let mut holds = |tree: &Txn| {
         let turned = turns && !std::mem::take(&mut outer);
@@ -379,7 +379,7 @@ fn alone(
 }
 
 /// Returns the problems of all operations on any path, trying each operation after its predecessors.
-fn problems(sight: &Sight<'_>, tree: &Txn, world: &World) -> Vec<Problem> {
+fn problems(sight: &ModelView<'_>, tree: &Txn, world: &ModelState) -> Vec<Problem> {
     let mut trial = Trial {
         sight,
         number: 0,
@@ -390,14 +390,14 @@ fn problems(sight: &Sight<'_>, tree: &Txn, world: &World) -> Vec<Problem> {
 }
 
 struct Trial<'s> {
-    sight: &'s Sight<'s>,
+    sight: &'s ModelView<'s>,
     number: u32,
     found: Vec<Problem>,
 }
 
 impl Trial<'_> {
     /// Tries a tree. `doubts` holds the writes that may or may not have happened, including the tree's own on return.
-    fn go(&mut self, tree: &Txn, world: &mut World, doubts: &mut Vec<Touch>) {
+    fn go(&mut self, tree: &Txn, world: &mut ModelState, doubts: &mut Vec<KeyAccess>) {
         for (operations, taken) in [(&tree.then, true), (&tree.otherwise, false)] {
             let (mut here, mut open) = (world.clone(), doubts.clone());
             for operation in operations {
@@ -413,13 +413,13 @@ impl Trial<'_> {
         }
     }
 
-    fn one(&mut self, asked: Option<&TxnOp>, world: &mut World, doubts: &mut Vec<Touch>) {
-        if let Some(TxnOp::Txn(inner)) = asked {
+    fn one(&mut self, op: Option<&TxnOp>, world: &mut ModelState, doubts: &mut Vec<KeyAccess>) {
+        if let Some(TxnOp::Txn(inner)) = op {
             return self.go(inner, world, doubts);
         }
-        let numbered = (self.number, asked);
+        let numbered = (self.number, op);
         self.number += 1;
-        let needed = match asked {
+        let needed = match op {
             Some(TxnOp::Lease(_)) => return,
             Some(TxnOp::Change(change)) => Some(&change.key),
             Some(TxnOp::Sequence(sequence)) => Some(&sequence.counter),
@@ -430,7 +430,7 @@ impl Trial<'_> {
         if needed.is_some_and(is_open) {
             self.found
                 .push(problem(numbered, ProblemKind::DependsOnWay));
-        } else if let Err(kind) = ops::execute(asked, self.sight, world, false) {
+        } else if let Err(kind) = ops::execute(op, self.sight, world, false) {
             self.found.push(problem(numbered, kind));
         }
     }

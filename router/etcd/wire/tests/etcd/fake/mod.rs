@@ -13,14 +13,14 @@ use pb::watch_server::Watch;
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::{Request, Response, Status, Streaming};
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type FakeStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The watch id whose cancellation fails with an error.
 pub(crate) const REFUSED: i64 = 404;
 
 /// An event that the fake observed on a watch stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum FakeWatchEvent {
     /// The cancellation of watch 0 arrived, which gets no response.
     Cancelled,
     /// The response stream was dropped.
@@ -29,11 +29,11 @@ pub(crate) enum Seen {
 
 /// The fake server, which reports the events that it observes.
 pub(crate) struct Fake {
-    pub(crate) seen: UnboundedSender<Seen>,
+    pub(crate) seen: UnboundedSender<FakeWatchEvent>,
 }
 
 /// Reports when it is dropped.
-struct Guard(UnboundedSender<Seen>);
+struct Guard(UnboundedSender<FakeWatchEvent>);
 
 impl Guard {
     fn answer(
@@ -42,7 +42,7 @@ impl Guard {
     ) -> Option<Result<pb::WatchResponse, Status>> {
         let answer = answer(request);
         if matches!(&answer, Ok(answer) if answer.canceled && answer.watch_id == 0) {
-            let _ = self.0.send(Seen::Cancelled);
+            let _ = self.0.send(FakeWatchEvent::Cancelled);
             return None;
         }
         Some(answer)
@@ -51,7 +51,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        let _ = self.0.send(Seen::Dropped);
+        let _ = self.0.send(FakeWatchEvent::Dropped);
     }
 }
 
@@ -94,7 +94,7 @@ macro_rules! partly {
 
 #[tonic::async_trait]
 impl Watch for Fake {
-    type WatchStream = Answers<pb::WatchResponse>;
+    type WatchStream = FakeStream<pb::WatchResponse>;
 
     /// Responds to each request, sends one event when the request stream ends, and then stays open.
     async fn watch(
@@ -121,7 +121,7 @@ partly! {
     lease_time_to_live: pb::LeaseTimeToLiveRequest => pb::LeaseTimeToLiveResponse,
     lease_leases: pb::LeaseLeasesRequest => pb::LeaseLeasesResponse,
     {
-        type LeaseKeepAliveStream = Answers<pb::LeaseKeepAliveResponse>;
+        type LeaseKeepAliveStream = FakeStream<pb::LeaseKeepAliveResponse>;
 
         async fn lease_keep_alive(
             &self,
@@ -147,7 +147,7 @@ partly! {
     leader: election::LeaderRequest => election::LeaderResponse,
     resign: election::ResignRequest => election::ResignResponse,
     {
-        type ObserveStream = Answers<election::LeaderResponse>;
+        type ObserveStream = FakeStream<election::LeaderResponse>;
 
         /// Returns two leaders followed by an error. An election without a name returns only the error.
         async fn observe(

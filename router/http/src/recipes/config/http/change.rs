@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use super::path;
 use crate::batch::Text;
 use crate::body::{self, or_default};
-use crate::call::{Call, TIMEOUT};
+use crate::call::{RecipeCall, TIMEOUT};
 use crate::params::Params;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
@@ -67,7 +67,7 @@ struct DeleteBody {
     if_version: Option<u64>,
 }
 
-pub(super) async fn set(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn set(call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     let content_type = match call.parts.headers.get(CONTENT_TYPE) {
         None => media::BYTES.to_owned(),
@@ -83,12 +83,12 @@ pub(super) async fn set(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
     one(call, &params, path, edit, &body).await
 }
 
-pub(super) async fn delete(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn delete(call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     one(call, &params, path, Edit::Delete, b"").await
 }
 
-pub(super) async fn rollback(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn rollback(call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(ROLLBACK_PARAMS)?;
     let version = params.number("rollback", 1..=usize::MAX >> 1)?;
     let version =
@@ -99,7 +99,7 @@ pub(super) async fn rollback(call: Call<'_>, path: Path) -> Result<Answer, Probl
 
 /// Publishes one path.
 async fn one(
-    call: Call<'_>,
+    call: RecipeCall<'_>,
     params: &Params<'_>,
     path: Path,
     edit: Edit,
@@ -137,7 +137,7 @@ fn is(version: u64) -> Expect {
 }
 
 /// Returns the precondition from `if_version` or from a conditional header, if any.
-fn expected(call: &Call<'_>, params: &Params<'_>) -> Result<Option<Expect>, Problem> {
+fn expected(call: &RecipeCall<'_>, params: &Params<'_>) -> Result<Option<Expect>, Problem> {
     let wanted = params.number("if_version", 0..=usize::MAX >> 1)?;
     let condition = condition::of_write(&call.parts.headers)?.and_then(|condition| condition.kind);
     match (wanted, condition) {
@@ -175,29 +175,29 @@ fn check_texts(publication: &Publication) -> Result<(), Problem> {
 }
 
 /// Handles `POST /v1/config`.
-pub(super) async fn publish(call: Call<'_>) -> Result<Answer, Problem> {
+pub(super) async fn publish(call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let body = call.payload.read().await?;
-    let asked: PublishBody<'_> = body::parse_any(&body)?;
-    let count = asked.set.len() + asked.delete.len();
+    let requested: PublishBody<'_> = body::parse_any(&body)?;
+    let count = requested.set.len() + requested.delete.len();
     if !(1..=EDITS_MAX).contains(&count) || body.len() > REQUEST_BYTES_MAX {
         return Err(invalid(format!(
             "a publication must have 1 to {EDITS_MAX} paths"
         )));
     }
     let mut publication = Publication {
-        author: asked.author,
-        comment: asked.comment,
+        author: requested.author,
+        comment: requested.comment,
         edits: Vec::with_capacity(count),
     };
     check_texts(&publication)?;
-    for set in asked.set {
+    for set in requested.set {
         let (path, wanted) = (path(&set.path)?, set.if_version);
         publication
             .edits
             .push((path, value_of(set, &body)?, wanted.map(is)));
     }
-    for delete in asked.delete {
+    for delete in requested.delete {
         let path = path(&delete.path)?;
         publication
             .edits

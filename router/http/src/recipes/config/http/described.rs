@@ -2,7 +2,7 @@
 
 use super::{change, show, watch};
 use crate::call::TIMEOUT;
-use crate::openapi::{self, Fields, Operation, either, fields, message};
+use crate::openapi::{self, ObjectSchema, Operation, either, fields, message};
 use crate::problem::Code;
 use crate::recipes::listing;
 
@@ -10,12 +10,12 @@ const ALL: &str = "/v1/config";
 const PATH: &str = "/v1/config/{path}";
 
 /// Adds the fields of a version's metadata.
-fn meta(fields: Fields) -> Fields {
+fn meta(fields: ObjectSchema) -> ObjectSchema {
     let meta = fields.numbers("version? time_ms?");
     meta.texts("author? comment?").booleans("deleted?")
 }
 
-fn entry() -> Fields {
+fn entry() -> ObjectSchema {
     let entry = fields().texts("path").value();
     meta(entry).numbers("revision?")
 }

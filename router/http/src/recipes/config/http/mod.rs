@@ -24,7 +24,7 @@ mod watch;
 use caucus_recipes::config::{Error, Path};
 use http::{Method, Response};
 
-use crate::call::Call;
+use crate::call::RecipeCall;
 use crate::key::percent_decode;
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
@@ -32,27 +32,27 @@ use crate::reply;
 
 pub(crate) use self::described::operations;
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let decoded = percent_decode(call.rest)?;
     let text = std::str::from_utf8(&decoded).map_err(|_| bad_path())?;
     if text.is_empty() {
         let answer = match *call.method() {
             Method::POST => change::publish(call).await,
-            Method::GET | Method::HEAD if call.asks("effective") => show::effective(call).await,
+            Method::GET | Method::HEAD if call.has_param("effective") => show::effective(call).await,
             Method::GET | Method::HEAD => listing::names(call, "config", "namespaces").await,
             _ => Err(Problem::method_not_allowed("GET, HEAD, POST")),
         };
         return answer.map(reply::whole);
     }
     let path = Path::parse(text).ok_or_else(bad_path)?;
-    if call.asks("policy") {
+    if call.has_param("policy") {
         return show::policy(call, &path).await.map(reply::whole);
     }
     let answer = match (call.method().as_str(), path.is_value()) {
-        ("GET", _) if call.asks("watch") => return watch::begin(call, path).await,
+        ("GET", _) if call.has_param("watch") => return watch::begin(call, path).await,
         ("GET" | "HEAD", false) => show::list(call, &path).await,
-        ("GET" | "HEAD", true) if call.asks("history") => show::history(call, &path).await,
-        ("GET" | "HEAD", true) if call.asks("diff") => show::diff(call, &path).await,
+        ("GET" | "HEAD", true) if call.has_param("history") => show::history(call, &path).await,
+        ("GET" | "HEAD", true) if call.has_param("diff") => show::diff(call, &path).await,
         ("GET" | "HEAD", true) => show::one(call, &path).await,
         ("PUT", true) => change::set(call, path).await,
         ("DELETE", true) => change::delete(call, path).await,

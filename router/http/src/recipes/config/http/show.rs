@@ -1,12 +1,12 @@
 //! Handlers that read current values and past versions.
 
-use caucus_recipes::config::{self, Difference, Entry, Error, Meta, Path, Policy};
+use caucus_recipes::config::{self, Difference, ConfigEntry, Error, Meta, Path, VersionPolicy};
 use http::{Method, StatusCode};
 
 use super::{bad_path, path};
-use crate::call::Call;
-use crate::condition::{OfRead, Verdict};
-use crate::json::Object;
+use crate::call::RecipeCall;
+use crate::condition::{ReadConditions, PreconditionResult};
+use crate::json::ObjectWriter;
 use crate::params::{self, impossible};
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
@@ -36,12 +36,12 @@ struct PolicyBody {
 }
 
 /// Returns the current value or a given version. The version is the ETag.
-pub(super) async fn one(call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn one(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let params = call.params(ONE_PARAMS)?;
     let deadline = call.deadline(&params)?;
-    let condition = OfRead::parse(&call.parts.headers)?;
+    let condition = ReadConditions::parse(&call.parts.headers)?;
     let mut out = Vec::new();
-    let mut object = Object::begin(&mut out);
+    let mut object = ObjectWriter::begin(&mut out);
     object.text("path", &path.to_string());
     let (version, revision) = match params.number("version", 1..=usize::MAX >> 1)? {
         None => {
@@ -65,9 +65,9 @@ pub(super) async fn one(call: Call<'_>, path: &Path) -> Result<Answer, Problem> 
     };
     object.end();
     let mut answer = match condition.judge(version) {
-        Verdict::Answer => reply::json_at(out, revision),
-        Verdict::NotModified => reply::empty(StatusCode::NOT_MODIFIED),
-        Verdict::Failed => {
+        PreconditionResult::Answer => reply::json_at(out, revision),
+        PreconditionResult::NotModified => reply::empty(StatusCode::NOT_MODIFIED),
+        PreconditionResult::Failed => {
             let path = path.to_string();
             let found = version.unwrap_or(0);
             return Err(Error::OtherVersion { path, found }.into());
@@ -79,7 +79,7 @@ pub(super) async fn one(call: Call<'_>, path: &Path) -> Result<Answer, Problem> 
     Ok(answer)
 }
 
-pub(super) fn write_meta(object: &mut Object<'_>, meta: &Meta) {
+pub(super) fn write_meta(object: &mut ObjectWriter<'_>, meta: &Meta) {
     object.number("version", meta.version);
     object.text("author", &meta.author);
     object.text("comment", &meta.comment);
@@ -89,7 +89,7 @@ pub(super) fn write_meta(object: &mut Object<'_>, meta: &Meta) {
     }
 }
 
-pub(super) async fn history(call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn history(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let params = call.params(HISTORY_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let limit = params.number("limit", 1..=PAGE_MAX)?;
@@ -98,7 +98,7 @@ pub(super) async fn history(call: Call<'_>, path: &Path) -> Result<Answer, Probl
     let found = config::history(call.router, path, before as u64, limit, deadline);
     let (versions, more, revision) = found.await?;
     let mut out = Vec::new();
-    let mut object = Object::begin(&mut out);
+    let mut object = ObjectWriter::begin(&mut out);
     object.text("path", &path.to_string());
     object.objects("versions", &versions, |object, meta| {
         write_meta(object, meta);
@@ -108,7 +108,7 @@ pub(super) async fn history(call: Call<'_>, path: &Path) -> Result<Answer, Probl
     Ok(reply::json_at(out, revision))
 }
 
-pub(super) async fn diff(call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn diff(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let params = call.params(DIFF_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let between = params.text("diff")?.unwrap_or_default();
@@ -120,7 +120,7 @@ pub(super) async fn diff(call: Call<'_>, path: &Path) -> Result<Answer, Problem>
     let (before, _) = config::version(call.router, path, from, deadline).await?;
     let (after, revision) = config::version(call.router, path, to, deadline).await?;
     let mut out = Vec::new();
-    let mut object = Object::begin(&mut out);
+    let mut object = ObjectWriter::begin(&mut out);
     object.text("path", &path.to_string());
     object.number("from", from);
     object.number("to", to);
@@ -145,7 +145,7 @@ pub(super) async fn diff(call: Call<'_>, path: &Path) -> Result<Answer, Problem>
     Ok(reply::json_at(out, revision))
 }
 
-pub(super) async fn list(call: Call<'_>, prefix: &Path) -> Result<Answer, Problem> {
+pub(super) async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
     let params = call.params(LIST_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let limit = params.number("limit", 1..=PAGE_MAX)?;
@@ -168,13 +168,13 @@ pub(super) async fn list(call: Call<'_>, prefix: &Path) -> Result<Answer, Proble
     }))
 }
 
-pub(super) fn write_entries(object: &mut Object<'_>, entries: &[Entry]) {
+pub(super) fn write_entries(object: &mut ObjectWriter<'_>, entries: &[ConfigEntry]) {
     object.objects("entries", entries, |object, entry| {
         write_entry(object, entry);
     });
 }
 
-fn write_entry(object: &mut Object<'_>, entry: &Entry) {
+fn write_entry(object: &mut ObjectWriter<'_>, entry: &ConfigEntry) {
     object.text("path", &entry.path.to_string());
     object.value(&entry.record);
     if let Some(meta) = &entry.meta {
@@ -183,7 +183,7 @@ fn write_entry(object: &mut Object<'_>, entry: &Entry) {
     object.number("revision", entry.record.mod_revision);
 }
 
-pub(super) async fn effective(call: Call<'_>) -> Result<Answer, Problem> {
+pub(super) async fn effective(call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let params = call.params(EFFECTIVE_PARAMS)?;
     let deadline = call.deadline(&params)?;
     // Split before decoding, because a comma inside a path is percent-encoded.
@@ -209,7 +209,7 @@ fn layer(encoded: &str) -> Result<Path, Problem> {
     Ok(path.ok_or_else(bad_path)?.as_prefix())
 }
 
-pub(super) async fn policy(mut call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn policy(mut call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(POLICY_PARAMS)?)?;
     if path.to_string() != path.namespace() {
         return Err(invalid("a policy applies only to a whole namespace"));
@@ -218,11 +218,11 @@ pub(super) async fn policy(mut call: Call<'_>, path: &Path) -> Result<Answer, Pr
     let policy = match *call.method() {
         Method::GET => config::policy(router, namespace, deadline).await?,
         Method::PUT => {
-            let (asked, _) = call.json::<PolicyBody>().await?;
-            let versions_max = asked.versions_max;
-            let policy = Policy {
-                versions_max: versions_max.unwrap_or(Policy::default().versions_max),
-                age_seconds_max: asked.age_seconds_max,
+            let (requested, _) = call.json::<PolicyBody>().await?;
+            let versions_max = requested.versions_max;
+            let policy = VersionPolicy {
+                versions_max: versions_max.unwrap_or(VersionPolicy::default().versions_max),
+                age_seconds_max: requested.age_seconds_max,
             };
             if !(1..=VERSIONS_MAX).contains(&policy.versions_max) {
                 return Err(invalid(format!(

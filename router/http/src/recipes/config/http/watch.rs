@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use caucus_access::Frontend;
-use caucus_recipes::config::{self, Change, Path, Watch};
+use caucus_recipes::config::{self, ConfigChange, Path, ConfigWatch};
 use caucus_ring::Revision;
 use caucus_router::{Error, Reason};
 use http::Response;
 use tokio::time::Instant;
 
 use super::show::{write_entries, write_meta};
-use crate::call::Call;
-use crate::frames::{self, Frames, Source};
+use crate::call::RecipeCall;
+use crate::frames::{self, Frames, MessageSource};
 
 use crate::problem::Problem;
 use crate::reply;
@@ -21,7 +21,7 @@ pub(super) const PARAMS: &[&str] = &["timeout", "watch"];
 /// The maximum number of values per `state` message.
 const STATE_MAX: usize = 1000;
 
-pub(super) async fn begin(call: Call<'_>, path: Path) -> Result<Response<reply::Body>, Problem> {
+pub(super) async fn begin(call: RecipeCall<'_>, path: Path) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(PARAMS)?)?;
     let granted = call.router.granted(deadline).await?;
     let last = frames::last_event_id(call.parts)?.map(Revision);
@@ -29,7 +29,7 @@ pub(super) async fn begin(call: Call<'_>, path: Path) -> Result<Response<reply::
     let resumed = last.filter(|last| *last <= granted);
     let at = resumed.unwrap_or(granted);
     let watching = Watching {
-        watch: Watch::open(call.router, &path, at, deadline).await?,
+        watch: ConfigWatch::open(call.router, &path, at, deadline).await?,
         path,
         router: call.router.clone(),
         state: match resumed {
@@ -37,7 +37,7 @@ pub(super) async fn begin(call: Call<'_>, path: Path) -> Result<Response<reply::
             None => Some(State::at(at)),
         },
     };
-    let frames = Frames::asked(call.parts);
+    let frames = Frames::requested(call.parts);
     let answer = frames::respond(frames, None, call.shutdown, watching);
     Ok(reply::streamed(answer))
 }
@@ -46,7 +46,7 @@ pub(super) async fn begin(call: Call<'_>, path: Path) -> Result<Response<reply::
 /// last message ID receives the publications since then. Without an ID, or if that revision is compacted, it receives
 /// the current values again.
 struct Watching {
-    watch: Watch,
+    watch: ConfigWatch,
     path: Path,
     router: Frontend,
     /// The position in the snapshot; `None` once the snapshot is complete.
@@ -72,13 +72,13 @@ impl State {
 
 impl Watching {
     /// Sends the next page of the snapshot.
-    async fn tell_state(&mut self, state: State, frames: &mut Frames) -> Result<(), Error> {
+    async fn send_state(&mut self, state: State, frames: &mut Frames) -> Result<(), Error> {
         let deadline = Instant::now() + self.router.options().timeout;
         let at = match state.at {
             Some(at) => at,
             None => {
                 let at = self.router.granted(deadline).await?;
-                self.watch = Watch::open(&self.router, &self.path, at, deadline).await?;
+                self.watch = ConfigWatch::open(&self.router, &self.path, at, deadline).await?;
                 at
             }
         };
@@ -108,10 +108,10 @@ impl Watching {
     }
 }
 
-impl Source for Watching {
+impl MessageSource for Watching {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         if let Some(state) = self.state.take() {
-            return Ok(self.tell_state(state, frames).await?);
+            return Ok(self.send_state(state, frames).await?);
         }
         match self.watch.next().await {
             Ok((changes, revision)) => write_changes(frames, &changes, revision),
@@ -131,7 +131,7 @@ impl Source for Watching {
     }
 }
 
-fn write_changes(frames: &mut Frames, changes: &BTreeMap<Path, Change>, revision: Revision) {
+fn write_changes(frames: &mut Frames, changes: &BTreeMap<Path, ConfigChange>, revision: Revision) {
     frames.message("published", Some(revision.0), |object| {
         object.objects("changes", changes, |object, (path, change)| {
             object.text("path", &path.to_string());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::limits::PAGE_BYTES_MAX;
-use caucus_recipes::topics::{self, Begin, Consumer, Error, MESSAGES_MAX};
+use caucus_recipes::topics::{self, StartOffset, Consumer, Error, MESSAGES_MAX};
 use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use super::begin_of;
 use super::messages::{PAGE_MAX, page_answer, write_message};
 use crate::body::or_default;
-use crate::call::{self, Call, TIMEOUT, wait};
-use crate::json::Object;
+use crate::call::{self, RecipeCall, TIMEOUT, wait};
+use crate::json::ObjectWriter;
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
 
@@ -73,7 +73,7 @@ pub(super) struct FetchBody {
 
 pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "limit"];
 
-pub(super) async fn list(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+pub(super) async fn list(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (consumers, next) = topics::consumers(call.router, topic, deadline).await?;
@@ -84,7 +84,7 @@ pub(super) async fn list(call: Call<'_>, topic: &str) -> Result<Answer, Problem>
     }))
 }
 
-fn write_consumer(object: &mut Object<'_>, name: &str, consumer: &Consumer, next: u64) {
+fn write_consumer(object: &mut ObjectWriter<'_>, name: &str, consumer: &Consumer, next: u64) {
     object.text("consumer", name);
     object.boolean("shared", consumer.shared);
     object.number("acked", consumer.acked);
@@ -94,7 +94,7 @@ fn write_consumer(object: &mut Object<'_>, name: &str, consumer: &Consumer, next
     }
 }
 
-pub(super) async fn one(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+pub(super) async fn one(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let router = call.router;
     match *call.method() {
@@ -103,13 +103,13 @@ pub(super) async fn one(mut call: Call<'_>, topic: &str, name: &str) -> Result<A
             Ok(shown(&call, name, &consumer, next))
         }
         Method::PUT => {
-            let (asked, _) = call.json::<ConsumerBody>().await?;
-            let from = match &asked.from {
-                Value::Null => Begin::First,
+            let (requested, _) = call.json::<ConsumerBody>().await?;
+            let from = match &requested.from {
+                Value::Null => StartOffset::First,
                 Value::String(text) => begin_of(text.as_bytes())?,
                 other => begin_of(other.to_string().as_bytes())?,
             };
-            let made = topics::create_consumer(router, topic, name, from, asked.shared, deadline);
+            let made = topics::create_consumer(router, topic, name, from, requested.shared, deadline);
             let (consumer, next) = made.await?;
             let mut answer = shown(&call, name, &consumer, next);
             *answer.status_mut() = StatusCode::CREATED;
@@ -123,7 +123,7 @@ pub(super) async fn one(mut call: Call<'_>, topic: &str, name: &str) -> Result<A
     }
 }
 
-fn shown(call: &Call<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
+fn shown(call: &RecipeCall<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
     reply::object_at(call.router.highest(), |object| {
         write_consumer(object, name, consumer, next);
     })
@@ -131,7 +131,7 @@ fn shown(call: &Call<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer 
 
 /// Dispatches the operations of a consumer.
 pub(super) async fn work(
-    call: Call<'_>,
+    call: RecipeCall<'_>,
     topic: &str,
     name: &str,
     what: &str,
@@ -145,7 +145,7 @@ pub(super) async fn work(
     }
 }
 
-async fn messages(call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+async fn messages(call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
     call.only(&Method::GET, "GET")?;
     let params = call.params(PAGE_PARAMS)?;
     let deadline = call.deadline(&params)?;
@@ -154,16 +154,16 @@ async fn messages(call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Pro
     if consumer.shared {
         return Err(Error::Kind("a shared consumer must use `fetch`").into());
     }
-    let from = Begin::Offset(consumer.acked);
+    let from = StartOffset::Offset(consumer.acked);
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     let (messages, after, next) =
         topics::page(call.router, topic, from, (limit, PAGE_BYTES_MAX), deadline).await?;
     Ok(page_answer(&messages, after, next, call.router.highest()))
 }
 
-async fn ack(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    let (asked, _, deadline) = call.post::<AckBody>().await?;
-    let range = match (asked.offset, asked.from, asked.to) {
+async fn ack(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    let (requested, _, deadline) = call.post::<AckBody>().await?;
+    let range = match (requested.offset, requested.from, requested.to) {
         (Some(offset), None, None) => (offset, offset.saturating_add(1)),
         (None, Some(from), Some(to)) if from <= to => (from, to.saturating_add(1)),
         _ => {
@@ -176,30 +176,30 @@ async fn ack(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Prob
     Ok(acked(&call, &consumer))
 }
 
-async fn seek(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    let (asked, _, deadline) = call.post::<SeekBody>().await?;
-    let consumer = topics::seek(call.router, topic, name, asked.offset, deadline).await?;
+async fn seek(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    let (requested, _, deadline) = call.post::<SeekBody>().await?;
+    let consumer = topics::seek(call.router, topic, name, requested.offset, deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
-fn acked(call: &Call<'_>, consumer: &Consumer) -> Answer {
+fn acked(call: &RecipeCall<'_>, consumer: &Consumer) -> Answer {
     reply::object_at(call.router.highest(), |object| {
         object.number("acked", consumer.acked);
     })
 }
 
-async fn fetch(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+async fn fetch(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
     call.params(TIMEOUT)?;
-    let (asked, _) = call.json::<FetchBody>().await?;
-    call::check_name(&asked.member)?;
-    let count = asked.count.unwrap_or(1);
+    let (requested, _) = call.json::<FetchBody>().await?;
+    call::check_name(&requested.member)?;
+    let count = requested.count.unwrap_or(1);
     if !(1..=MESSAGES_MAX).contains(&count) {
         return Err(invalid(format!(
             "`count` must be a number from 1 to {MESSAGES_MAX}"
         )));
     }
-    let seconds = asked.visible.unwrap_or(VISIBLE_S_DEFAULT);
+    let seconds = requested.visible.unwrap_or(VISIBLE_S_DEFAULT);
     let visible = Duration::try_from_secs_f64(seconds).ok();
     let visible = visible.filter(|_| (0.1..=VISIBLE_S_MAX).contains(&seconds));
     let visible = visible.ok_or_else(|| {
@@ -207,8 +207,8 @@ async fn fetch(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Pr
             "`visible` must be a number of seconds from 0.1 to {VISIBLE_S_MAX}"
         ))
     })?;
-    let until = Instant::now() + wait(asked.wait)?;
-    let ask = (&asked.member[..], count as u64, visible);
+    let until = Instant::now() + wait(requested.wait)?;
+    let ask = (&requested.member[..], count as u64, visible);
     let fetched = topics::fetch(call.router, topic, name, ask, until).await?;
     Ok(reply::object_at(call.router.highest(), |object| {
         object.objects("messages", &fetched.messages, write_message);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{TopicBody, consumers, messages, stream};
 use crate::call::TIMEOUT;
-use crate::openapi::{self, Fields, Operation, fields, message, range, text};
+use crate::openapi::{self, ObjectSchema, Operation, fields, message, range, text};
 use crate::problem::Code;
 use crate::recipes::listing;
 
@@ -42,7 +42,7 @@ fn of_topics() -> Vec<Operation> {
     ]
 }
 
-fn stored() -> Fields {
+fn stored() -> ObjectSchema {
     let stored = fields().numbers("offset time_ms");
     stored.key().value()
 }
@@ -53,7 +53,7 @@ fn page() -> Value {
 }
 
 /// Returns the stream messages of both subscribe routes.
-fn told() -> [Value; 2] {
+fn stream_messages() -> [Value; 2] {
     let gone = fields().numbers("from first");
     [message("message", stored()), message("gone", gone)]
 }
@@ -95,13 +95,13 @@ fn of_messages() -> Vec<Operation> {
             .takes_value()
             .named()
             .gives(201, published()),
-        from(subscribe).streams(told()).fails(OFFSETS),
+        from(subscribe).streams(stream_messages()).fails(OFFSETS),
     ]
 }
 
 const OFFSETS: &[Code] = &[Code::BeyondEnd, Code::OffsetGone];
 
-fn consumer() -> Fields {
+fn consumer() -> ObjectSchema {
     let consumer = fields().texts("consumer").booleans("shared");
     consumer.numbers("acked lag pending?")
 }
@@ -161,7 +161,7 @@ fn of_their_work() -> Vec<Operation> {
         )
         .query(stream::AS_PARAMS)
         .resumed()
-        .streams(told()),
+        .streams(stream_messages()),
         openapi::post("acknowledge", ack, "Acknowledges messages up to an offset")
             .query(TIMEOUT)
             .takes::<consumers::AckBody>()

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caucus_api::limits::PAGE_BYTES_MAX;
-use caucus_recipes::topics::{self, Begin, MESSAGES_MAX, Message, Published, Stored};
+use caucus_recipes::topics::{self, StartOffset, MESSAGES_MAX, Message, Published, StoredMessage};
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
 use serde_json::value::RawValue;
@@ -10,8 +10,8 @@ use serde_json::value::RawValue;
 use super::begin;
 use crate::batch::Text;
 use crate::body::{self, or_default};
-use crate::call::{Call, TIMEOUT};
-use crate::json::Object;
+use crate::call::{RecipeCall, TIMEOUT};
+use crate::json::ObjectWriter;
 use crate::media;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
@@ -70,17 +70,17 @@ fn check_key(key: &[u8]) -> Result<(), Problem> {
     }
 }
 
-pub(super) async fn publish_many(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+pub(super) async fn publish_many(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
     call.only(&Method::POST, "GET, POST")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let body = call.payload.read().await?;
-    let asked: PublishBody<'_> = body::parse(&body)?;
-    if !(1..=MESSAGES_MAX).contains(&asked.messages.len()) {
+    let requested: PublishBody<'_> = body::parse(&body)?;
+    if !(1..=MESSAGES_MAX).contains(&requested.messages.len()) {
         return Err(invalid(format!(
             "a publication must have 1 to {MESSAGES_MAX} messages"
         )));
     }
-    let messages = asked.messages.into_iter();
+    let messages = requested.messages.into_iter();
     let messages = messages.map(|message| message.message(&body));
     let messages: Result<Vec<Message>, Problem> = messages.collect();
     let name = call.idempotency_key(&body)?;
@@ -88,7 +88,7 @@ pub(super) async fn publish_many(call: Call<'_>, topic: &str) -> Result<Answer, 
     Ok(published_answer(&published))
 }
 
-pub(super) async fn publish_one(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+pub(super) async fn publish_one(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
     let params = call.params(ONE_PARAMS)?;
     let deadline = call.deadline(&params)?;
@@ -122,10 +122,10 @@ fn published_answer(published: &Published) -> Answer {
     answer
 }
 
-pub(super) async fn page(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+pub(super) async fn page(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let params = call.params(PAGE_PARAMS)?;
     let deadline = call.deadline(&params)?;
-    let from = begin(&params)?.unwrap_or(Begin::First);
+    let from = begin(&params)?.unwrap_or(StartOffset::First);
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     let key = params.get("key");
@@ -137,7 +137,7 @@ pub(super) async fn page(call: Call<'_>, topic: &str) -> Result<Answer, Problem>
 
 /// Builds a page response. `after` is the start of the next page, and `next` is the topic's next offset.
 pub(super) fn page_answer(
-    messages: &[Stored],
+    messages: &[StoredMessage],
     after: u64,
     next: u64,
     revision: caucus_ring::Revision,
@@ -149,7 +149,7 @@ pub(super) fn page_answer(
     })
 }
 
-pub(super) fn write_message(object: &mut Object<'_>, stored: &Stored) {
+pub(super) fn write_message(object: &mut ObjectWriter<'_>, stored: &StoredMessage) {
     object.number("offset", stored.offset);
     if !stored.message.key.is_empty() {
         object.bytes("key", "key64", &stored.message.key);

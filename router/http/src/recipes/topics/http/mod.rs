@@ -23,12 +23,12 @@ mod described;
 mod messages;
 mod stream;
 
-use caucus_recipes::topics::{self, Begin, Error, Policy};
+use caucus_recipes::topics::{self, StartOffset, Error, Policy};
 use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, Call, TIMEOUT};
-use crate::json::Object;
+use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::json::ObjectWriter;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
@@ -44,7 +44,7 @@ struct TopicBody {
     retention: Policy,
 }
 
-pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let segments = call.segments();
     let topic = match segments.first() {
         Some(topic) => call::name(topic)?,
@@ -72,14 +72,14 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-async fn one(mut call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+async fn one(mut call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let router = call.router;
     match *call.method() {
         Method::GET => {}
         Method::PUT => {
-            let (asked, _) = call.json::<TopicBody>().await?;
-            topics::set_policy(router, topic, &asked.retention, deadline).await?;
+            let (requested, _) = call.json::<TopicBody>().await?;
+            topics::set_policy(router, topic, &requested.retention, deadline).await?;
         }
         Method::DELETE => {
             let revision = topics::remove(router, topic, deadline).await?;
@@ -93,7 +93,7 @@ async fn one(mut call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
         object.number("first", status.first);
         object.number("next", status.next);
         object.number("bytes", status.bytes);
-        let mut kept = Object::begin(object.field("retention"));
+        let mut kept = ObjectWriter::begin(object.field("retention"));
         let policy = status.policy;
         for (name, limit) in [
             ("messages_max", policy.messages_max),
@@ -109,18 +109,18 @@ async fn one(mut call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
 }
 
 /// Parses the start position from the `from` parameter.
-fn begin(params: &Params<'_>) -> Result<Option<Begin>, Problem> {
+fn begin(params: &Params<'_>) -> Result<Option<StartOffset>, Problem> {
     params.get("from").map(begin_of).transpose()
 }
 
-fn begin_of(text: &[u8]) -> Result<Begin, Problem> {
+fn begin_of(text: &[u8]) -> Result<StartOffset, Problem> {
     match text {
-        b"first" => Ok(Begin::First),
-        b"last" => Ok(Begin::Last),
+        b"first" => Ok(StartOffset::First),
+        b"last" => Ok(StartOffset::Last),
         digits => {
             let digits = std::str::from_utf8(digits).ok();
             let offset = digits.and_then(|digits| digits.parse().ok());
-            let offset = offset.map(Begin::Offset);
+            let offset = offset.map(StartOffset::Offset);
             offset.ok_or_else(|| impossible("from", "`first`, `last` or an offset"))
         }
     }

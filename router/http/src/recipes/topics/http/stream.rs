@@ -1,14 +1,14 @@
 //! Streams subscriptions over HTTP.
 
 use bytes::Bytes;
-use caucus_recipes::topics::{self, Begin, Error, Stored, Subscription};
+use caucus_recipes::topics::{self, StartOffset, Error, StoredMessage, Subscription};
 use http::{Method, Response};
 use tokio::time::Instant;
 
 use super::begin;
 use super::messages::write_message;
-use crate::call::Call;
-use crate::frames::{self, Frames, Source};
+use crate::call::RecipeCall;
+use crate::frames::{self, Frames, MessageSource};
 use crate::problem::Problem;
 use crate::reply;
 
@@ -16,7 +16,7 @@ pub(super) const AS_PARAMS: &[&str] = &["timeout", "key"];
 pub(super) const AT_PARAMS: &[&str] = &["timeout", "from", "key"];
 
 pub(super) async fn begin_as(
-    call: Call<'_>,
+    call: RecipeCall<'_>,
     topic: &str,
     name: &str,
 ) -> Result<Response<reply::Body>, Problem> {
@@ -29,33 +29,33 @@ pub(super) async fn begin_as(
         return Err(Error::Kind(why).into());
     }
     let key = params.get("key").map(Bytes::copy_from_slice);
-    let from = resumed(&call)?.unwrap_or(Begin::Offset(consumer.acked));
+    let from = resumed(&call)?.unwrap_or(StartOffset::Offset(consumer.acked));
     stream(call, topic, from, key, deadline).await
 }
 
 pub(super) async fn begin_at(
-    call: Call<'_>,
+    call: RecipeCall<'_>,
     topic: &str,
 ) -> Result<Response<reply::Body>, Problem> {
     call.only(&Method::GET, "GET")?;
     let params = call.params(AT_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let key = params.get("key").map(Bytes::copy_from_slice);
-    let asked = begin(&params)?.unwrap_or(Begin::Last);
-    let from = resumed(&call)?.unwrap_or(asked);
+    let requested = begin(&params)?.unwrap_or(StartOffset::Last);
+    let from = resumed(&call)?.unwrap_or(requested);
     stream(call, topic, from, key, deadline).await
 }
 
 /// Returns the position after the last message that a resuming client received.
-fn resumed(call: &Call<'_>) -> Result<Option<Begin>, Problem> {
+fn resumed(call: &RecipeCall<'_>) -> Result<Option<StartOffset>, Problem> {
     let last = frames::last_event_id(call.parts)?;
-    Ok(last.map(|last| Begin::Offset(last + 1)))
+    Ok(last.map(|last| StartOffset::Offset(last + 1)))
 }
 
 async fn stream(
-    call: Call<'_>,
+    call: RecipeCall<'_>,
     topic: &str,
-    from: Begin,
+    from: StartOffset,
     key: Option<Bytes>,
     deadline: Instant,
 ) -> Result<Response<reply::Body>, Problem> {
@@ -63,7 +63,7 @@ async fn stream(
         subscription: Subscription::open(call.router, topic, from, deadline).await?,
         key,
     };
-    let frames = Frames::asked(call.parts);
+    let frames = Frames::requested(call.parts);
     let answer = frames::respond(frames, None, call.shutdown, subscribed);
     Ok(reply::streamed(answer))
 }
@@ -75,7 +75,7 @@ struct Subscribed {
     key: Option<Bytes>,
 }
 
-impl Source for Subscribed {
+impl MessageSource for Subscribed {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         let messages = match self.subscription.next().await {
             Ok(messages) => messages,
@@ -89,7 +89,7 @@ impl Source for Subscribed {
             Err(error) => return Err(error.into()),
         };
         let key = self.key.as_ref();
-        let is_wanted = |stored: &&Stored| key.is_none_or(|key| stored.message.key == *key);
+        let is_wanted = |stored: &&StoredMessage| key.is_none_or(|key| stored.message.key == *key);
         for stored in messages.iter().filter(is_wanted) {
             frames.message("message", Some(stored.offset), |object| {
                 write_message(object, stored);

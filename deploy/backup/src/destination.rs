@@ -1,0 +1,297 @@
+//! The destination of backups: a folder, or a prefix in a bucket.
+
+use std::collections::BTreeSet;
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
+
+use crate::address::Address;
+use crate::inventory::{Inventory, Unreadable};
+use crate::manifest::{self, Manifest};
+use crate::{Error, BackupName, folder, part, s3};
+
+/// The maximum number of manifests that are read concurrently.
+const READS: usize = 16;
+
+/// A destination. Only folders directly below it that have a backup's name belong to it; all other files are ignored.
+#[derive(Clone)]
+pub struct Destination {
+    store: Arc<dyn ObjectStore>,
+    root: Path,
+    /// The percent-encoded form of the prefix, if it differs. Earlier releases stored backups there.
+    encoded_root: Option<Path>,
+    /// The folder, unless the destination is a bucket.
+    folder: Option<PathBuf>,
+    /// The address as it was given.
+    name: Arc<str>,
+}
+
+impl fmt::Debug for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.store, self.root)
+    }
+}
+
+impl Destination {
+    /// Checks an address without any I/O. Returns the folder, or `None` for a bucket.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::BadPlace`].
+    pub fn check(place: &str) -> Result<Option<PathBuf>, Error> {
+        Ok(match Address::parse(place)? {
+            Address::Folder(folder) => Some(folder),
+            Address::Bucket { .. } => None,
+        })
+    }
+
+    /// Opens a folder, which is created if necessary, or `s3://BUCKET/PREFIX` with the settings in the `AWS_*` environment
+    /// variables. The call blocks on the file system.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::BadPlace`] or [`Error::Open`]. A missing bucket is only noticed by the first request.
+    pub fn open(place: &str) -> Result<Destination, Error> {
+        let failed = |why: String| Error::Open {
+            place: place.to_owned(),
+            why,
+        };
+        match Address::parse(place)? {
+            Address::Bucket { bucket, prefix } => {
+                let variables = std::env::vars_os().filter_map(|(name, value)| {
+                    Some((name.into_string().ok()?, value.to_string_lossy().into()))
+                });
+                let builder = s3::builder(variables).map_err(failed)?;
+                let store = builder.with_bucket_name(bucket).build();
+                let store = store.map_err(|error| failed(explain(&error)))?;
+                Ok(Destination::in_bucket(Arc::new(store), &prefix, place))
+            }
+            Address::Folder(folder) => {
+                std::fs::create_dir_all(&folder).map_err(|error| failed(error.to_string()))?;
+                let store = LocalFileSystem::new_with_prefix(&folder);
+                let store = store.map_err(|error| failed(explain(&error)))?;
+                Ok(Destination {
+                    store: Arc::new(store.with_fsync(true)),
+                    root: Path::default(),
+                    encoded_root: None,
+                    folder: Some(folder),
+                    name: place.into(),
+                })
+            }
+        }
+    }
+
+    pub(crate) fn in_bucket(store: Arc<dyn ObjectStore>, prefix: &str, name: &str) -> Destination {
+        let encoded = Path::from(prefix);
+        let root = Path::parse(prefix).unwrap_or_else(|_| encoded.clone());
+        Destination {
+            store,
+            encoded_root: (encoded != root).then_some(encoded),
+            root,
+            folder: None,
+            name: name.into(),
+        }
+    }
+
+    fn failed(&self, file: &str, error: &(dyn std::error::Error + 'static)) -> Error {
+        Error::File {
+            file: format!("{}/{file}", self.name.trim_end_matches('/')),
+            why: explain(error),
+        }
+    }
+
+    /// Runs a blocking operation on a path in the folder.
+    async fn locally<T: Send + 'static>(
+        &self,
+        (folder, file): (&FilePath, &str),
+        work: impl FnOnce(&FilePath) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let path = folder.join(file);
+        let done = tokio::task::spawn_blocking(move || work(&path)).await;
+        let done = done.unwrap_or_else(|error| Err(error.into()));
+        done.map_err(|error| self.failed(file, &error))
+    }
+
+    async fn get_below(&self, root: &Path, file: &str) -> object_store::Result<Option<Bytes>> {
+        match self.store.get(&join(root, file)).await {
+            Ok(found) => found.bytes().await.map(Some),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn get(&self, file: &str) -> Result<Option<Bytes>, Error> {
+        let found = match (self.get_below(&self.root, file).await, &self.encoded_root) {
+            (Ok(None), Some(encoded)) => unless_denied(self.get_below(encoded, file).await),
+            (found, _) => found,
+        };
+        found.map_err(|error| self.failed(file, &error))
+    }
+
+    /// Writes a file atomically.
+    pub(crate) async fn put(&self, file: &str, bytes: Vec<u8>) -> Result<(), Error> {
+        let path = join(&self.root, file);
+        let put = self.store.put(&path, bytes.into()).await;
+        put.map(drop).map_err(|error| self.failed(file, &error))
+    }
+
+    /// Creates a file; `false` if it exists. In a folder, a reader can see the file before its content.
+    pub(crate) async fn put_new(&self, file: &str, bytes: Vec<u8>) -> Result<bool, Error> {
+        if let Some(folder) = &self.folder {
+            let create = move |path: &FilePath| folder::create_new(path, &bytes);
+            return self.locally((folder, file), create).await;
+        }
+        let (path, payload) = (join(&self.root, file), PutPayload::from(bytes.clone()));
+        let put = self.store.put_opts(&path, payload, PutMode::Create.into());
+        match put.await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            // Without conditional writes, two writers that start at the same moment can both succeed.
+            Err(
+                object_store::Error::NotImplemented { .. }
+                | object_store::Error::NotSupported { .. },
+            ) => match self.store.head(&path).await {
+                Ok(_) => Ok(false),
+                Err(object_store::Error::NotFound { .. }) => {
+                    self.put(file, bytes).await.map(|()| true)
+                }
+                Err(error) => Err(self.failed(file, &error)),
+            },
+            Err(error) => Err(self.failed(file, &error)),
+        }
+    }
+
+    async fn delete_below(&self, root: &Path, file: &str) -> object_store::Result<()> {
+        match self.store.delete(&join(root, file)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    /// Deletes a file, if it exists.
+    pub(crate) async fn delete(&self, file: &str) -> Result<(), Error> {
+        let failed = |error| self.failed(file, &error);
+        self.delete_below(&self.root, file).await.map_err(failed)?;
+        match &self.encoded_root {
+            Some(encoded) => unless_denied(self.delete_below(encoded, file).await).map_err(failed),
+            None => Ok(()),
+        }
+    }
+
+    async fn names_below(&self, root: &Path, below: &str) -> object_store::Result<Vec<String>> {
+        let path = join(root, below);
+        let prefix = Some(&path).filter(|path| !path.as_ref().is_empty());
+        let found = self.store.list_with_delimiter(prefix).await?;
+        let files = found.objects.into_iter().map(|object| object.location);
+        let paths = files.chain(found.common_prefixes);
+        let names = paths.filter_map(|path| path.filename().map(str::to_owned));
+        Ok(names.collect())
+    }
+
+    /// Returns the names directly in a backup's folder, or in the destination if `below` is empty.
+    async fn names(&self, below: &str) -> Result<BTreeSet<String>, Error> {
+        if let Some(folder) = &self.folder {
+            let names = self.locally((folder, below), folder::names).await?;
+            return Ok(names.into_iter().collect());
+        }
+        let failed = |error| self.failed(below, &error);
+        let mut names = self.names_below(&self.root, below).await.map_err(failed)?;
+        if let Some(encoded) = &self.encoded_root {
+            names.extend(unless_denied(self.names_below(encoded, below).await).map_err(failed)?);
+        }
+        Ok(names.into_iter().collect())
+    }
+
+    /// Reads the manifest in a folder; `None` if the backup is unfinished or deleted.
+    async fn manifest(&self, name: String) -> Option<Result<Manifest, Unreadable>> {
+        let file = self.get(&format!("{name}/{}", manifest::FILE)).await;
+        let read = file.transpose()?;
+        let read = read.and_then(|file| Manifest::from_file(&name, &file));
+        Some(read.map_err(|error| Unreadable { name, error }))
+    }
+
+    /// Reads all manifests.
+    ///
+    /// # Errors
+    ///
+    /// The destination cannot be listed. An unreadable manifest is not an error: the inventory reports it.
+    pub async fn list(&self) -> Result<Inventory, Error> {
+        let mut reads = Vec::new();
+        for name in self.names("").await? {
+            if BackupName::parse(&name).is_some() {
+                reads.push(self.manifest(name));
+            }
+        }
+        let found: Vec<_> = futures::stream::iter(reads).buffered(READS).collect().await;
+        Ok(Inventory::new(found.into_iter().flatten()))
+    }
+
+    /// Deletes a backup, even a corrupt one. The manifest is deleted first, so that an interruption leaves no partial
+    /// backup.
+    ///
+    /// # Errors
+    ///
+    /// No backup has this name, or a file cannot be deleted.
+    pub async fn remove(&self, backup: &str) -> Result<(), Error> {
+        if BackupName::parse(backup).is_none() || !self.names(backup).await?.contains(manifest::FILE) {
+            return Err(Error::no_such_backup(backup));
+        }
+        self.delete(&format!("{backup}/{}", manifest::FILE)).await?;
+        self.sweep(backup).await
+    }
+
+    /// Deletes the parts in a backup's folder that has no manifest.
+    pub(crate) async fn sweep(&self, backup: &str) -> Result<(), Error> {
+        if let Some(folder) = &self.folder {
+            let remove = |path: &FilePath| folder::remove(path, part::is_file_name);
+            return self.locally((folder, backup), remove).await;
+        }
+        for file in self.names(backup).await? {
+            if part::is_file_name(&file) {
+                self.delete(&format!("{backup}/{file}")).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn join(root: &Path, file: &str) -> Path {
+    let parts = file.split('/').filter(|part| !part.is_empty());
+    parts.fold(root.clone(), |path, part| path.join(part))
+}
+
+/// A bucket policy may allow only the prefix as it was given. The encoded prefix then counts as empty.
+fn unless_denied<T: Default>(result: object_store::Result<T>) -> object_store::Result<T> {
+    match result {
+        Err(object_store::Error::PermissionDenied { .. }) => Ok(T::default()),
+        // A denied listing has no error variant of its own.
+        Err(error) if error.to_string().contains("403 Forbidden") => Ok(T::default()),
+        result => result,
+    }
+}
+
+/// Describes an error in one line: the message of an S3 error document, or else the error with all its causes.
+fn explain(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut text = error.to_string();
+    let message = text.split_once("<Message>");
+    if let Some((message, _)) = message.and_then(|(_, rest)| rest.split_once("</Message>")) {
+        text = message.to_owned();
+    } else {
+        for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+            let cause = cause.to_string();
+            if !text.contains(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+    }
+    let prefixes = ["Generic S3 error: ", "Generic LocalFileSystem error: "];
+    let bare = prefixes.iter().find_map(|prefix| text.strip_prefix(prefix));
+    let words: Vec<&str> = bare.unwrap_or(&text).split_whitespace().collect();
+    words.join(" ")
+}

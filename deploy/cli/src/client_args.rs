@@ -1,0 +1,25 @@
+//! Options of the commands that send a request to a cluster and print the response.
+
+use crate::endpoints::{Ask, Cluster};
+use crate::fatal::Fatal;
+use crate::output::OutputFormat;
+
+/// The cluster to connect to and the output format.
+#[derive(Debug, clap::Args)]
+pub struct ClientArgs {
+    /// The cluster to connect to.
+    #[command(flatten)]
+    pub(crate) cluster: Cluster,
+
+    /// The output format.
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub(crate) output: OutputFormat,
+}
+
+impl ClientArgs {
+    /// Sends one request and prints the response.
+    pub(crate) async fn print(&self, ask: &Ask) -> Result<(), Fatal> {
+        let response = self.cluster.connect()?.send_for_text(ask).await?;
+        self.output.print(&response)
+    }
+}

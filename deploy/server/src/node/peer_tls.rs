@@ -1,0 +1,263 @@
+//! Mutual TLS between nodes.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_peer::{Listener, Net, Socket, TcpNet, set_up};
+use caucus_tls::{Acceptor, Connector, explain};
+use futures::future::BoxFuture;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
+
+use super::traffic::ByteCounting;
+use crate::config::{PeerTls, Tls};
+
+/// The timeout of a TLS handshake.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// The maximum number of concurrent handshakes.
+const HANDSHAKES_MAX: usize = 64;
+/// The backoff after `accept` fails.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The delay before peeking again at an incomplete record header. A peer that has sent part of so few bytes sends the
+/// rest immediately.
+const REST: Duration = Duration::from_millis(5);
+
+/// Returns the network for outbound peer connections.
+pub(super) fn net(tls: &Tls, plain: TcpNet) -> Result<Arc<dyn Net>, caucus_tls::Error> {
+    match (tls.peers, tls.for_peers()) {
+        (PeerTls::Use | PeerTls::Only, Some((_, files))) => Ok(Arc::new(ByteCounting::new(TlsNet {
+            plain,
+            connector: Arc::new(Connector::open(files, Vec::new())?),
+        }))),
+        (_, _) => Ok(Arc::new(ByteCounting::new(plain))),
+    }
+}
+
+/// Returns the TLS acceptor for peers, unless peer TLS is off.
+pub(super) fn acceptor(tls: &Tls) -> Result<Option<Arc<Acceptor>>, caucus_tls::Error> {
+    let files = tls.for_peers().map(|(files, _)| files);
+    files
+        .map(|files| Ok(Arc::new(Acceptor::open(files)?)))
+        .transpose()
+}
+
+/// Returns the listener of the peer port.
+pub(super) fn listener(
+    tls: &Tls,
+    acceptor: Option<Arc<Acceptor>>,
+    port: TcpListener,
+) -> Box<dyn Listener> {
+    let Some(acceptor) = acceptor else {
+        return Box::new(ByteCounting::new(port));
+    };
+    let (taken, come) = mpsc::channel(HANDSHAKES_MAX);
+    let takes = Arc::new(PeerHandshaker {
+        acceptor,
+        takes_plain: tls.peers != PeerTls::Only,
+    });
+    tokio::spawn(accept_all(port, takes, taken));
+    Box::new(ByteCounting::new(TlsListener { come }))
+}
+
+struct TlsNet {
+    plain: TcpNet,
+    connector: Arc<Connector>,
+}
+
+impl Net for TlsNet {
+    fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+        let (plain, connector) = (self.plain.connect(addr.clone()), self.connector.clone());
+        Box::pin(async move {
+            let stream = timeout(HANDSHAKE_MAX, connector.connect(&addr, plain.await?)).await?;
+            let stream = stream.map_err(|error| worded(&error))?;
+            Ok(Box::new(stream) as Box<dyn Socket>)
+        })
+    }
+}
+
+fn worded(error: &io::Error) -> io::Error {
+    let why = explain(error).unwrap_or_else(|| error.to_string());
+    io::Error::new(error.kind(), why)
+}
+
+type AcceptedPeer = (Box<dyn Socket>, String);
+
+/// A listener that yields connections after their handshake.
+struct TlsListener {
+    come: mpsc::Receiver<io::Result<AcceptedPeer>>,
+}
+
+impl Listener for TlsListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<AcceptedPeer>> {
+        Box::pin(async {
+            let come = self.come.recv().await;
+            come.unwrap_or_else(|| Err(io::Error::other("the port is closed")))
+        })
+    }
+}
+
+struct PeerHandshaker {
+    acceptor: Arc<Acceptor>,
+    takes_plain: bool,
+}
+
+/// Accepts connections until the listener is dropped. A slow handshake does not delay other connections.
+async fn accept_all(port: TcpListener, takes: Arc<PeerHandshaker>, taken: mpsc::Sender<io::Result<AcceptedPeer>>) {
+    let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    while let Ok(permit) = permits.clone().acquire_owned().await {
+        let accepted = tokio::select! {
+            () = taken.closed() => return,
+            accepted = port.accept() => accepted,
+        };
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                if taken.send(Err(error)).await.is_err() {
+                    return;
+                }
+                sleep(PAUSE).await;
+                continue;
+            }
+        };
+        let (takes, taken) = (takes.clone(), taken.clone());
+        tokio::spawn(async move {
+            let _permit = permit;
+            let port = stream.local_addr().ok().map(|address| address.port());
+            let late = |_| {
+                Err(io::Error::other(
+                    "the peer did not complete the handshake in time",
+                ))
+            };
+            match timeout(HANDSHAKE_MAX, takes.take(stream))
+                .await
+                .unwrap_or_else(late)
+            {
+                Ok(socket) => _ = taken.send(Ok((socket, from.to_string()))).await,
+                Err(error) => takes.acceptor.log_refusal("peer", Some(from), port, &error),
+            }
+        });
+    }
+}
+
+impl PeerHandshaker {
+    async fn take(&self, stream: TcpStream) -> io::Result<Box<dyn Socket>> {
+        set_up(&stream)?;
+        if self.takes_plain && !speaks_tls(&stream).await? {
+            return Ok(Box::new(stream));
+        }
+        Ok(Box::new(self.acceptor.accept(stream).await?))
+    }
+}
+
+/// Detects a TLS handshake record by its content type and version. Read as a frame length, these bytes would exceed 64
+/// KiB, and a plaintext link starts with a short frame.
+async fn speaks_tls(stream: &TcpStream) -> io::Result<bool> {
+    let mut begin = [0; 3];
+    loop {
+        match stream.peek(&mut begin).await? {
+            0 => return Ok(false),
+            3 => return Ok(begin[..2] == [0x16, 3] && begin[2] > 0),
+            _ if begin[0] != 0x16 => return Ok(false),
+            _ => sleep(REST).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use time::Duration as Span;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+    use crate::cert;
+
+    /// Connects from a node with one TLS configuration to a node with another. Returns the response byte or the error.
+    async fn dial(from: &Tls, to: &Tls) -> io::Result<u8> {
+        let port = TcpListener::bind("127.0.0.1:0").await?;
+        let address = port.local_addr()?.to_string();
+        let mut listener = listener(to, acceptor(to).expect("files"), port);
+        let serving = tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await.expect("a connection");
+            let mut said = [0; 4];
+            socket
+                .read_exact(&mut said)
+                .await
+                .expect("failed to read the request");
+            socket
+                .write_u8(said[0] + 1)
+                .await
+                .expect("failed to write the response");
+            socket.flush().await.expect("failed to flush the response");
+            // Keep the socket open until the client has read the response.
+            _ = socket.read_u8().await;
+        });
+        let exchange = async {
+            let net = net(from, TcpNet::default()).expect("files");
+            let mut socket = net.connect(address).await?;
+            socket.write_u8(0x16).await?;
+            socket.flush().await?;
+            // The first byte looks like a TLS handshake; only the following bytes rule that out.
+            socket.write_all(&[0, 0, 0]).await?;
+            socket.flush().await?;
+            socket.read_u8().await
+        };
+        let received = exchange.await;
+        serving.abort();
+        received
+    }
+
+    fn settings(dir: &Path, peers: PeerTls) -> Tls {
+        Tls {
+            peers,
+            ..cert::of_nodes(dir)
+        }
+    }
+
+    #[tokio::test]
+    async fn peer_tls_can_be_enabled_by_rolling_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        cert::make(dir.path(), &[], "client", Span::DAY).unwrap();
+        let of = |peers| settings(dir.path(), peers);
+        let steps = [PeerTls::Off, PeerTls::Accept, PeerTls::Use, PeerTls::Only];
+        for step in steps.windows(2) {
+            for (from, to) in [(0, 1), (1, 0), (1, 1)] {
+                let received = dial(&of(step[from]), &of(step[to])).await;
+                assert_eq!(received.unwrap(), 0x17, "{:?} to {:?}", step[from], step[to]);
+            }
+        }
+        // The plaintext client receives a TLS alert.
+        let received = dial(&of(PeerTls::Off), &of(PeerTls::Only)).await;
+        assert_ne!(received.ok(), Some(0x17));
+        assert!(dial(&of(PeerTls::Only), &of(PeerTls::Off)).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn untrusted_or_expired_peer_certificates_are_rejected() {
+        let (ours, theirs, old) = (
+            tempfile::tempdir().unwrap(),
+            tempfile::tempdir().unwrap(),
+            tempfile::tempdir().unwrap(),
+        );
+        cert::make(ours.path(), &[], "client", Span::DAY).unwrap();
+        cert::make(theirs.path(), &[], "client", Span::DAY).unwrap();
+        cert::make(old.path(), &[], "client", -Span::HOUR).unwrap();
+        let only = |dir: &tempfile::TempDir| settings(dir.path(), PeerTls::Only);
+        let error = dial(&only(&theirs), &only(&ours)).await.unwrap_err();
+        assert!(
+            error.to_string().contains("no authority that is trusted"),
+            "{error}"
+        );
+        let error = dial(&only(&old), &only(&old)).await.unwrap_err();
+        assert!(error.to_string().contains("has expired"), "{error}");
+        // The client trusts the server's CA, but the server does not trust the client's.
+        let guest = Tls {
+            peer_ca: ours.path().join("ca.crt"),
+            ..only(&theirs)
+        };
+        assert!(dial(&guest, &only(&ours)).await.is_err());
+    }
+}

@@ -1,0 +1,229 @@
+//! A port that serves only probes and metrics: `listen.probes`, and the client port while the node starts or lacks the
+//! role `router`.
+//!
+//! Monitoring keeps working, and all other requests fail immediately with an explanation.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_frontend::http::{Code, MetricsText};
+use caucus_router::{Readiness, Router};
+use caucus_tls::ClientAcceptor;
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// The maximum number of connections. Only probes are expected here.
+const CONNECTIONS_MAX: usize = 256;
+/// The maximum lifetime of a connection.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(10);
+/// The timeout of a readiness check of the groups.
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The reason that the port does not serve the API.
+#[derive(Clone)]
+pub(super) enum ClosedReason {
+    /// The node has not joined its cluster yet.
+    Starting,
+    /// The node lacks the role `router`. Its internal router still provides the readiness of the groups.
+    NoRouter(Router),
+    /// The port is `listen.probes`. The router is set once the node has started.
+    ProbesOnly(Arc<OnceLock<Router>>),
+}
+
+/// The server that responds in place of the API.
+pub(super) struct ProbeServer {
+    pub(super) closed: ClosedReason,
+    pub(super) metrics_text: MetricsText,
+    /// The acceptor for client connections.
+    pub(super) door: ClientAcceptor,
+}
+
+impl ProbeServer {
+    /// Serves until `end` is cancelled, and then returns the listener.
+    pub(super) async fn serve_until(self, port: TcpListener, end: CancellationToken) -> TcpListener {
+        let porter = Arc::new(self);
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        loop {
+            let accepted = tokio::select! {
+                () = end.cancelled() => return port,
+                accepted = accept(&port, &permits) => accepted,
+            };
+            match accepted {
+                Ok((stream, permit)) => {
+                    tokio::spawn(porter.clone().serve(stream, permit, end.child_token()));
+                }
+                // The usual cause is a lack of file descriptors.
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client connection");
+                    sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        _permit: OwnedSemaphorePermit,
+        end: CancellationToken,
+    ) {
+        let Ok(Ok(stream)) = timeout(CONNECTION_AGE_MAX, self.door.enter(stream)).await else {
+            return;
+        };
+        let mut builder = Builder::new(TokioExecutor::new());
+        // Disable keep-alive, because the real API may serve the next request.
+        builder.http1().timer(TokioTimer::new()).keep_alive(false);
+        builder.http2().timer(TokioTimer::new());
+        let service = service_fn(move |request: Request<Incoming>| {
+            let porter = self.clone();
+            async move { Ok::<_, Infallible>(porter.response(request).await) }
+        });
+        let connection = builder.serve_connection(TokioIo::new(stream), service);
+        let mut connection = std::pin::pin!(connection);
+        let whole = async {
+            tokio::select! {
+                ended = connection.as_mut() => return ended,
+                () = end.cancelled() => connection.as_mut().graceful_shutdown(),
+            }
+            connection.await
+        };
+        if let Ok(Err(error)) = timeout(CONNECTION_AGE_MAX, whole).await {
+            tracing::debug!(%error, "client connection failed");
+        }
+    }
+
+    async fn response(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        let (head, mut body) = request.into_parts();
+        if head.version < Version::HTTP_2 {
+            // Drain the body: closing a connection with unread data would reset it and discard the response.
+            while let Some(Ok(_)) = body.frame().await {}
+        }
+        let is_read = head.method == Method::GET || head.method == Method::HEAD;
+        match head.uri.path() {
+            "/healthz" | "/livez" if is_read => text(StatusCode::OK, "ok\n".to_owned()),
+            "/metrics" if is_read => text(StatusCode::OK, (self.metrics_text)()),
+            "/readyz" if is_read => match self.unready(Router::node_readiness).await {
+                None => response(StatusCode::OK, "application/json", json!({"ready": true})),
+                Some(reason) => response(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "application/json",
+                    json!({"ready": false, "reason": reason}),
+                ),
+            },
+            // The response has etcd's format.
+            "/health" if is_read => match self.unready(Router::readiness).await {
+                None => response(
+                    StatusCode::OK,
+                    "application/json",
+                    json!({"health": "true", "reason": ""}),
+                ),
+                Some(reason) => response(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "application/json",
+                    json!({"health": "false", "reason": reason}),
+                ),
+            },
+            _ => self.refusal(&head),
+        }
+    }
+
+    /// Returns the reason that the node is not ready, or `None` if it is ready.
+    async fn unready<'a, F: Future<Output = Readiness>>(
+        &'a self,
+        check: impl FnOnce(&'a Router, Instant) -> F,
+    ) -> Option<&'static str> {
+        let router = match &self.closed {
+            ClosedReason::Starting => None,
+            ClosedReason::NoRouter(router) => Some(router),
+            ClosedReason::ProbesOnly(router) => router.get(),
+        };
+        match router {
+            Some(router) => check(router, Instant::now() + READY_TIMEOUT)
+                .await
+                .missing(),
+            None => Some("the node is starting"),
+        }
+    }
+
+    fn refusal(&self, head: &http::request::Parts) -> Response<Full<Bytes>> {
+        let detail = match self.closed {
+            ClosedReason::Starting => "this node is starting and has not joined its cluster yet",
+            ClosedReason::ProbesOnly(_) => {
+                "this port serves only probes and metrics; use the client port"
+            }
+            ClosedReason::NoRouter(_) => {
+                "this node does not serve client requests: its node.roles lack `router`; use a node \
+                 with that role"
+            }
+        };
+        let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+        if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+            return grpc_unavailable(detail);
+        }
+        let code = Code::Unavailable;
+        let mut refusal = response(
+            code.status(),
+            "application/problem+json",
+            json!({
+                "type": format!("urn:caucus:problem:{}", code.name()),
+                "title": code.title(),
+                "status": code.status().as_u16(),
+                "detail": detail,
+                "code": code.name(),
+                "retryable": code.is_retryable(),
+                "outcome": "not_applied",
+            }),
+        );
+        let again = HeaderValue::from_static("1");
+        refusal.headers_mut().insert(RETRY_AFTER, again);
+        refusal
+    }
+}
+
+/// Accepts a connection. The permit is acquired first, so that the limit applies before a connection uses any
+/// resources.
+async fn accept(
+    port: &TcpListener,
+    permits: &Arc<Semaphore>,
+) -> io::Result<(TcpStream, OwnedSemaphorePermit)> {
+    let permit = permits.clone().acquire_owned().await;
+    let permit = permit.map_err(|_| io::Error::other("the port is closed"))?;
+    Ok((port.accept().await?.0, permit))
+}
+
+fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
+    response(status, "text/plain; version=0.0.4; charset=utf-8", text)
+}
+
+fn response(status: StatusCode, kind: &'static str, body: impl ToString) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from(body.to_string())));
+    *response.status_mut() = status;
+    let kind = HeaderValue::from_static(kind);
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response
+}
+
+/// Builds a trailers-only gRPC response with the status `Unavailable`, which makes clients fail over to another node.
+fn grpc_unavailable(detail: &'static str) -> Response<Full<Bytes>> {
+    let mut response = response(StatusCode::OK, "application/grpc", "");
+    let status = HeaderValue::from(tonic::Code::Unavailable as i32);
+    response.headers_mut().insert("grpc-status", status);
+    response
+        .headers_mut()
+        .insert("grpc-message", HeaderValue::from_static(detail));
+    response
+}

@@ -1,0 +1,204 @@
+//! The actions that permission checks apply to.
+
+use caucus_accounts::{Access, ClusterPrivilege, EffectivePermissions};
+use caucus_api::shard::{Span, Txn};
+use caucus_api::{TxnOp, ZnodeStepKind, znode};
+
+/// An action to authorize.
+#[derive(Debug, Clone, Copy)]
+pub enum AuthAction<'a> {
+    /// An action that every authenticated user may perform.
+    SignedIn,
+    /// Compacting history.
+    Compact,
+    /// Using a lease regardless of its owner and its keys, which requires write permission on all keys.
+    Lease(u64),
+    /// An action that requires a cluster privilege, independent of keys.
+    ClusterPrivilege(ClusterPrivilege),
+    /// Access to one key.
+    Key(Access, &'a [u8]),
+    /// Access to the key range `[start, end)`. An empty end means no upper bound.
+    Range(Access, &'a [u8], &'a [u8]),
+    /// Every access in any branch of a transaction.
+    Txn(&'a Txn),
+}
+
+impl AuthAction<'_> {
+    pub(crate) fn is_granted(&self, rights: &EffectivePermissions) -> bool {
+        match *self {
+            AuthAction::SignedIn => true,
+            AuthAction::Compact => rights.compacts(),
+            AuthAction::Lease(_) => rights.may_all(Access::Write, &[], &[]),
+            AuthAction::ClusterPrivilege(duty) => rights.has(duty),
+            AuthAction::Key(access, key) => rights.may(access, key),
+            AuthAction::Range(access, start, end) => rights.may_all(access, start, end),
+            AuthAction::Txn(txn) => rights.is_root() || may_transact(rights, txn),
+        }
+    }
+
+    /// Whether the action modifies state.
+    #[inline]
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            AuthAction::SignedIn | AuthAction::ClusterPrivilege(ClusterPrivilege::None | ClusterPrivilege::Status) => false,
+            AuthAction::Key(access, _) | AuthAction::Range(access, ..) => *access != Access::Read,
+            AuthAction::Compact | AuthAction::Lease(_) | AuthAction::ClusterPrivilege(_) | AuthAction::Txn(_) => true,
+        }
+    }
+
+    /// Returns the error message for a user who is denied this action.
+    pub(crate) fn refusal(&self, user: &str) -> String {
+        let shown = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
+        let verb = |access| match access {
+            Access::Read => "read",
+            Access::Write => "write",
+            Access::ReadWrite => "read and write",
+        };
+        match *self {
+            AuthAction::SignedIn => format!("the user `{user}` may not perform this operation"),
+            AuthAction::Compact => format!("the user `{user}` needs a role with the privilege `compact`"),
+            AuthAction::Lease(id) => format!(
+                "the user `{user}` may not use the lease {id:016x}: it belongs to another user, or has keys that `{user}` may not write"
+            ),
+            AuthAction::ClusterPrivilege(duty) => {
+                let duty = format!("{duty:?}").to_lowercase();
+                format!("the user `{user}` needs a role with the privilege `{duty}`")
+            }
+            AuthAction::Key(access, key) => {
+                format!(
+                    "the user `{user}` may not {} `{}`",
+                    verb(access),
+                    shown(key)
+                )
+            }
+            AuthAction::Range(access, start, []) => {
+                format!(
+                    "the user `{user}` may not {} all keys from `{}` onward",
+                    verb(access),
+                    shown(start)
+                )
+            }
+            AuthAction::Range(access, start, end) => {
+                let (start, end) = (shown(start), shown(end));
+                format!(
+                    "the user `{user}` may not {} all keys in the range [`{start}`, `{end}`)",
+                    verb(access)
+                )
+            }
+            AuthAction::Txn(_) => format!(
+                "the user `{user}` lacks permission for a compare or an operation of the transaction"
+            ),
+        }
+    }
+}
+
+fn may_transact(rights: &EffectivePermissions, txn: &Txn) -> bool {
+    let may = |access, span: &Option<Span>| match span {
+        Some(span) if span.range => rights.may_all(access, &span.start, &span.end),
+        Some(span) => rights.may(access, &span.start),
+        None => true,
+    };
+    let also_read = |reads| match reads {
+        true => Access::ReadWrite,
+        false => Access::Write,
+    };
+    let mut compares = txn.compares.iter();
+    let mut operations = txn.then.iter().chain(&txn.otherwise);
+    compares.all(|compare| may(Access::Read, &compare.span))
+        && operations.all(|operation| match &operation.operation {
+            Some(TxnOp::Range(read)) => may(Access::Read, &read.span),
+            Some(TxnOp::Place(place)) => rights.may(also_read(place.previous), &place.key),
+            Some(TxnOp::Remove(remove)) => may(also_read(remove.previous), &remove.span),
+            Some(TxnOp::Txn(inner)) => may_transact(rights, inner),
+            // The response contains the new value, which reveals the old one.
+            Some(TxnOp::Change(change)) => rights.may(Access::ReadWrite, &change.key),
+            Some(TxnOp::Sequence(sequence)) => {
+                rights.may(Access::ReadWrite, &sequence.counter)
+                    && rights.may(Access::Write, &sequence.prefix)
+            }
+            Some(TxnOp::Znodes(requested)) => requested.steps.iter().all(|step| {
+                let access = match step.kind() {
+                    ZnodeStepKind::Check => Access::Read,
+                    _ => Access::Write,
+                };
+                rights.may(access, &znode::key_of_step(&requested.root, step))
+            }),
+            // Leases are authorized separately, because that reads their state (`leases`).
+            Some(TxnOp::Lease(_)) | None => true,
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use caucus_accounts::{Accounts, Change, NewUser, Permission, RoleBinding};
+    use caucus_api::txn::TxnBuilder;
+
+    use super::*;
+
+    fn rights(permissions: &[(&str, Access)]) -> EffectivePermissions {
+        let mut accounts = Accounts::default();
+        let name = || "a".to_owned();
+        let (user, role, password) = (name(), name(), String::new());
+        let user = NewUser {
+            name: user,
+            password,
+        };
+        let mut changes = vec![Change::AddUser(user), Change::AddRole(role)];
+        changes.push(Change::GrantRole(RoleBinding {
+            user: name(),
+            role: name(),
+        }));
+        for (prefix, access) in permissions {
+            changes.push(Change::Permit(Permission::below(
+                "a",
+                prefix.as_bytes(),
+                *access,
+            )));
+        }
+        for change in changes {
+            accounts.apply(change).expect("the change is valid");
+        }
+        accounts.rights("a").expect("the user exists")
+    }
+
+    #[test]
+    fn a_transaction_requires_permissions_for_all_branches() {
+        let rights = rights(&[
+            ("/r/", Access::Read),
+            ("/w/", Access::Write),
+            ("/b/", Access::ReadWrite),
+        ]);
+        let key = |key: &'static str| Bytes::from_static(key.as_bytes());
+        let put = Default::default;
+        let begin = TxnBuilder::new;
+        let allowed = [
+            begin().if_there(&key("/r/1")).put(&key("/w/1"), put()),
+            begin()
+                .read(&key("/b/1"))
+                .otherwise()
+                .remove_below(&key("/w/")),
+            begin().add(&key("/b/1"), 1),
+        ];
+        for txn in allowed {
+            let txn = txn.build();
+            assert!(AuthAction::Txn(&txn).is_granted(&rights), "{txn:?}");
+        }
+        let denied = [
+            begin().if_there(&key("/w/1")),
+            begin().put(&key("/r/1"), put()),
+            begin()
+                .put(&key("/w/1"), put())
+                .otherwise()
+                .read(&key("/w/1")),
+            begin().remove_below(&key("/")),
+            begin().if_none(&key("/")),
+            begin().add(&key("/w/1"), 1),
+            begin().operation(TxnOp::Txn(begin().put(&key("/x"), put()).build())),
+        ];
+        for txn in denied {
+            let txn = txn.build();
+            assert!(!AuthAction::Txn(&txn).is_granted(&rights), "{txn:?}");
+        }
+    }
+}

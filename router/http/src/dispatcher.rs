@@ -1,0 +1,436 @@
+//! Dispatches requests to their handlers.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::routing::get;
+use caucus_access::{AuthAction, Frontend, Peer};
+use caucus_accounts::ClusterPrivilege;
+use futures::future::{BoxFuture, FutureExt};
+use http::header::ORIGIN;
+use http::request::Parts;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::accounts::{self, Encrypted};
+use super::call::RecipeCall;
+use super::payload::Payload;
+use super::problem::{Code, Problem};
+use super::reply::{Answer, Body, streamed, whole};
+use super::cors::AllowedOrigins;
+use super::traces::RequestTracer;
+use super::{
+    Backups, Hooks, MetricsText, Mounts, ServerOptions, backup, batch, compact, kv, listing,
+    openapi, operator, probes, quotas, stream, txn, watch,
+};
+use crate::metrics::HttpMetrics;
+use crate::recipes::Recipe;
+use crate::route::{KEY_PREFIX, Route, route};
+
+/// Dispatches the requests of all connections.
+pub(super) struct Dispatcher {
+    router: Frontend,
+    mounts: Box<dyn Mounts>,
+    cold: TowerToHyperService<axum::Router>,
+    metrics: HttpMetrics,
+    tracer: RequestTracer,
+    sites: AllowedOrigins,
+    body_timeout: Duration,
+    shutdown: CancellationToken,
+}
+
+/// The shared state of the axum handlers.
+#[derive(Clone)]
+pub(super) struct ColdState {
+    pub(super) router: Frontend,
+    pub(super) metrics_text: MetricsText,
+    pub(super) backups: Option<Backups>,
+}
+
+impl Dispatcher {
+    pub(super) fn new(
+        router: Frontend,
+        here: Hooks,
+        options: &ServerOptions,
+        shutdown: CancellationToken,
+    ) -> Arc<Dispatcher> {
+        let cold = ColdState {
+            router: router.as_system(),
+            metrics_text: here.metrics_text,
+            backups: here.backups,
+        };
+        Arc::new(Dispatcher {
+            mounts: here.mounts,
+            router,
+            cold: TowerToHyperService::new(cold_routes(cold)),
+            metrics: HttpMetrics::default(),
+            tracer: RequestTracer::new(here.traces),
+            sites: AllowedOrigins::new(options.origins.clone()),
+            body_timeout: options.body_timeout,
+            shutdown,
+        })
+    }
+
+    /// Whether the node is about to shut down.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.router.is_leaving()
+    }
+
+    pub(super) async fn answer(&self, request: Request<Incoming>, peer: &Peer) -> Response<Body> {
+        let started = Instant::now();
+        let (mut parts, body) = request.into_parts();
+        let route = route(&parts, |parts| self.mounts.select(parts));
+        if route == Route::Auth && peer.is_encrypted {
+            parts.extensions.insert(Encrypted);
+        }
+        let client_frontend = match self.router.identifies_clients() {
+            true => Box::pin(self.router.admit(&parts.headers, peer)).await,
+            false => None,
+        };
+        let context = HttpRequestContext {
+            route,
+            started,
+            client_frontend: client_frontend.as_ref(),
+        };
+        let request_trace = self.tracer.begin(&parts.headers, started);
+        let method = parts.method.clone();
+        let answering = pin!(self.answer_at(context, parts, body));
+        let Some(request_trace) = request_trace else {
+            return answering.await;
+        };
+        let answer = request_trace.trace.watch(answering).await;
+        let (name, took) = ((&method, context.route.name()), started.elapsed());
+        self.tracer.end(&request_trace, name, answer.status(), took);
+        answer
+    }
+
+    /// Boxes each kind of request separately, so that no future is as large as the largest kind.
+    fn answer_at<'a>(
+        &'a self,
+        context: HttpRequestContext<'a>,
+        parts: Parts,
+        body: Incoming,
+    ) -> BoxFuture<'a, Response<Body>> {
+        match context.route {
+            // No origin check is needed: a web page cannot send gRPC without a CORS preflight.
+            Route::Grpc => {
+                let method = parts.method.clone();
+                let called = self
+                    .mounts
+                    .grpc(Request::from_parts(parts, body), context.client_frontend);
+                Box::pin(called.map(move |answer| self.answered(context, &method, streamed(answer))))
+            }
+            _ if parts.headers.contains_key(ORIGIN) => {
+                Box::pin(self.answer_browser(context, parts, body))
+            }
+            Route::Gateway => Box::pin(self.answer_gateway(context, parts, body)),
+            _ => Box::pin(self.answer_own(context, parts, body)),
+        }
+    }
+
+    /// Handles a request with an `Origin` header, applying CORS and rejecting cross-site writes.
+    async fn answer_browser(&self, context: HttpRequestContext<'_>, parts: Parts, body: Incoming) -> Response<Body> {
+        let cross_origin = match self.sites.examine(&parts) {
+            Ok(cross_origin) => cross_origin,
+            Err(problem) => {
+                let payload = Payload::new(body, self.body_timeout);
+                return self.refuse(context, &parts.method, payload, problem).await;
+            }
+        };
+        let permitted = cross_origin.as_ref().and_then(|cross_origin| cross_origin.permit(&parts));
+        let mut answer = match (permitted, context.route) {
+            (Some(permitted), _) => whole(permitted),
+            (None, Route::Gateway) => self.answer_gateway(context, parts, body).await,
+            (None, _) => self.answer_own(context, parts, body).await,
+        };
+        if let Some(cross_origin) = cross_origin {
+            cross_origin.show(answer.headers_mut());
+        }
+        answer
+    }
+
+    async fn answer_own(&self, context: HttpRequestContext<'_>, parts: Parts, body: Incoming) -> Response<Body> {
+        let mut payload = Payload::new(body, self.body_timeout);
+        // Reject unauthenticated clients first.
+        if let Err(problem) = self.allow(context, AuthAction::SignedIn).await {
+            return self.refuse(context, &parts.method, payload, problem).await;
+        }
+        if let Route::Recipe(recipe) = context.route {
+            return self
+                .answer_recipe(context, recipe, &parts, &mut payload)
+                .await;
+        }
+        if is_stream(context.route, &parts) {
+            return self.answer_stream(context, &parts, payload).await;
+        }
+        let router = self.router(context);
+        let answered = match context.route {
+            Route::Key => {
+                let path_key = parts.uri.path().strip_prefix(KEY_PREFIX);
+                kv::handle(router, &parts, path_key, &mut payload).await
+            }
+            Route::Listing => listing::handle(router, &parts).await,
+            Route::Batch => batch::handle(router, &parts, &mut payload).await,
+            Route::Compact => compact::handle(router, &parts, &mut payload).await,
+            Route::Txn => txn::handle(router, &parts, &mut payload).await,
+            Route::Console => self.mounts.console(&parts),
+            Route::Auth | Route::Users | Route::Roles => {
+                accounts::handle(router, &parts, &mut payload).await
+            }
+            Route::Quotas => quotas::handle(router, &parts, &mut payload).await,
+            // This future is by far the largest. Boxing it keeps the common one small.
+            Route::Restore => Box::pin(backup::restore(router, &parts, &mut payload)).await,
+            _ if operator::change::is_requested(&parts) && context.route.is_operated() => {
+                operator::change::handle(router, &parts, &mut payload).await
+            }
+            Route::Watch
+            | Route::Backup
+            | Route::Backups
+            | Route::Recipe(_)
+            | Route::Cluster
+            | Route::Ring
+            | Route::Top
+            | Route::Rebalance
+            | Route::Nodes
+            | Route::Groups
+            | Route::Vnodes
+            | Route::Routes
+            | Route::Healthz
+            | Route::Readyz
+            | Route::Metrics
+            | Route::Openapi
+            | Route::Grpc
+            | Route::Gateway
+            | Route::Other => {
+                let usable = payload.drain().await;
+                return self.answer_cold(context, parts, usable).await;
+            }
+        };
+        let usable = payload.drain().await;
+        let answer = answered.unwrap_or_else(|mut problem| {
+            problem.closes |= !usable;
+            problem.into_response()
+        });
+        self.answered(context, &parts.method, whole(answer))
+    }
+
+    async fn answer_gateway(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: Parts,
+        body: Incoming,
+    ) -> Response<Body> {
+        let method = parts.method.clone();
+        let request = Request::from_parts(parts, body);
+        let limit = self.body_timeout + self.router.options().timeout_max;
+        let answer = self.mounts.json(request, context.client_frontend, limit).await;
+        self.answered(context, &method, streamed(answer))
+    }
+
+    async fn answer_recipe(
+        &self,
+        context: HttpRequestContext<'_>,
+        recipe: Recipe,
+        parts: &Parts,
+        payload: &mut Payload,
+    ) -> Response<Body> {
+        let call = RecipeCall {
+            router: self.router(context),
+            parts,
+            payload,
+            rest: recipe.rest(parts.uri.path()),
+            shutdown: &self.shutdown,
+        };
+        let answered = recipe.handle(call).await;
+        let usable = payload.drain().await;
+        let answer = answered.unwrap_or_else(|mut problem| {
+            problem.closes |= !usable;
+            whole(problem.into_response())
+        });
+        self.answered(context, &parts.method, answer)
+    }
+
+    async fn answer_stream(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        mut payload: Payload,
+    ) -> Response<Body> {
+        let router = self.router(context);
+        let begun = match context.route {
+            Route::Watch => watch::begin(router, parts, &self.shutdown).await,
+            Route::Backup => backup::begin(router, parts).await,
+            _ => stream::begin(router, parts).await,
+        };
+        let usable = payload.drain().await;
+        let answer = match begun {
+            Ok(answer) => streamed(answer),
+            Err(mut problem) => {
+                problem.closes |= !usable;
+                whole(problem.into_response())
+            }
+        };
+        self.answered(context, &parts.method, answer)
+    }
+
+    async fn answer_cold(&self, context: HttpRequestContext<'_>, parts: Parts, usable: bool) -> Response<Body> {
+        let method = parts.method.clone();
+        // These handlers read the cluster's state as the system principal, so check the privilege here.
+        let answer = match self.allow(context, AuthAction::ClusterPrivilege(ClusterPrivilege::Status)).await {
+            Err(problem) => whole(problem.into_response()),
+            Ok(()) if usable => {
+                let request = Request::from_parts(parts, axum::body::Body::empty());
+                let Ok(answer): Result<_, Infallible> = self.cold.call(request).await;
+                streamed(answer)
+            }
+            Ok(()) => {
+                let mut problem =
+                    Problem::new(Code::BodyTooLarge, "this route does not accept a body");
+                problem.closes = true;
+                whole(problem.into_response())
+            }
+        };
+        self.answered(context, &method, answer)
+    }
+
+    /// Authorizes an action, unless the route is public.
+    async fn allow(&self, context: HttpRequestContext<'_>, auth_action: AuthAction<'_>) -> Result<(), Problem> {
+        if context.is_public() {
+            return Ok(());
+        }
+        let deadline = context.started + self.router.options().timeout;
+        Ok(self.router(context).allow(auth_action, deadline).await?)
+    }
+
+    async fn refuse(
+        &self,
+        context: HttpRequestContext<'_>,
+        method: &http::Method,
+        mut payload: Payload,
+        mut problem: Problem,
+    ) -> Response<Body> {
+        problem.closes |= !payload.drain().await;
+        self.answered(context, method, whole(problem.into_response()))
+    }
+
+    /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
+    fn router<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Frontend {
+        context.client_frontend.unwrap_or(&self.router)
+    }
+
+    fn answered(
+        &self,
+        context: HttpRequestContext<'_>,
+        method: &http::Method,
+        answer: Response<Body>,
+    ) -> Response<Body> {
+        let took = context.started.elapsed();
+        self.metrics
+            .record(context.route, method, answer.status(), took);
+        answer
+    }
+}
+
+/// The context of a request in flight.
+#[derive(Clone, Copy)]
+struct HttpRequestContext<'a> {
+    route: Route,
+    started: Instant,
+    /// The client's frontend, if authentication or the audit log is enabled.
+    client_frontend: Option<&'a Frontend>,
+}
+
+impl HttpRequestContext<'_> {
+    /// Whether the route needs no permission: it reveals nothing sensitive, or it is used to log in.
+    fn is_public(&self) -> bool {
+        matches!(
+            self.route,
+            Route::Healthz
+                | Route::Readyz
+                | Route::Metrics
+                | Route::Openapi
+                | Route::Console
+                | Route::Auth
+                | Route::Other
+        )
+    }
+}
+
+/// Whether the response is streamed.
+fn is_stream(route: Route, parts: &Parts) -> bool {
+    match route {
+        Route::Watch | Route::Backup => true,
+        Route::Listing => parts.method == http::Method::GET && stream::is_requested(&parts.headers),
+        _ => false,
+    }
+}
+
+fn cold_routes(cold: ColdState) -> axum::Router {
+    axum::Router::new()
+        .route("/v1/cluster", get(operator::cluster))
+        .route("/v1/ring", get(operator::ring))
+        .route("/v1/top", get(operator::top))
+        .route("/v1/rebalance", get(operator::rebalance))
+        .route("/v1/rebalance/plan", get(operator::plan))
+        .route("/v1/rebalance/explain", get(operator::explain))
+        .route("/v1/nodes", get(operator::nodes))
+        .route("/v1/nodes/{node}", get(operator::node))
+        .route("/v1/nodes/{node}/safe-to-stop", get(operator::safe_to_stop))
+        .route("/v1/groups", get(operator::groups))
+        .route("/v1/groups/{group}", get(operator::group))
+        .route("/v1/routes", get(operator::routes))
+        .route("/v1/vnodes", get(operator::vnodes))
+        .route("/v1/vnodes/{vnode}", get(operator::vnode))
+        .route("/v1/backups", get(backup::list))
+        .route("/healthz", get(probes::healthz))
+        .route("/readyz", get(probes::readyz))
+        .route("/metrics", get(probes::metrics))
+        .route("/v1/openapi.json", get(openapi::document))
+        .route("/v1/docs", get(openapi::page))
+        .route("/v1/docs/{file}", get(openapi::file))
+        .method_not_allowed_fallback(method_not_allowed)
+        .fallback(not_found)
+        .with_state(cold)
+}
+
+async fn method_not_allowed() -> Answer {
+    Problem::method_not_allowed("GET, HEAD").into_response()
+}
+
+async fn not_found(uri: http::Uri) -> Answer {
+    let path: String = uri.path().chars().take(128).collect();
+    Problem::new(Code::NotFound, format!("there is no route `{path}`")).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Every route under `/v1/` is in the OpenAPI document, and every documented operation has a handler.
+    #[test]
+    fn every_route_is_described() {
+        let mut described = BTreeSet::new();
+        for (method, path) in openapi::places() {
+            let uri = path.replace(['{', '}'], "");
+            let request = Request::builder().method(method).uri(uri).body(());
+            let (parts, ()) = request.expect("a request").into_parts();
+            let route = route(&parts, |_| None);
+            assert!(route != Route::Other, "{path}");
+            described.insert(route.name());
+        }
+        let own = crate::route::OWN_ROUTES.iter().copied();
+        let recipes = Recipe::ALL.iter().copied().map(Route::Recipe);
+        for name in own.chain(recipes).map(Route::name) {
+            let is_api = name.starts_with("/v1/");
+            assert!(!is_api || described.contains(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Handles the first message of a connection: a four-letter command or a session handshake.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
+use caucus_zookeeper::{Code, ConnectRequest, ConnectResponse};
+
+use super::failure::ZkFailure;
+use super::session::ZkSession;
+use super::tree::ZnodeTree;
+use super::wire::ZkFraming;
+use super::four_letter;
+
+/// The time to open or resume a session. It is below the limit of the whole handshake, so that an unavailable store is logged
+/// and counted as a server error.
+const SESSION_WAIT_MAX: Duration = Duration::from_secs(8);
+
+pub(super) fn gone(error: io::Error) -> ZkFailure {
+    ZkFailure::Disconnect(error.to_string())
+}
+
+/// Handles the first message. If a session is established, returns it with the highest revision that the client has
+/// seen.
+pub(super) async fn greet(wire: &mut ZkFraming, tree: &ZnodeTree) -> Result<Option<(ZkSession, u64)>, ZkFailure> {
+    let greeting = loop {
+        if let Some(word) = wire.arrived.get(..4)
+            && let Some(answer) = four_letter::answer(tree, word).await
+        {
+            wire.out.extend_from_slice(answer.as_bytes());
+            wire.flush().await.map_err(gone)?;
+            wire.end().await;
+            return Ok(None);
+        }
+        match wire.take() {
+            Ok(Some(greeting)) => break greeting,
+            Ok(None) => {}
+            Err(Malformed) => return Err(Code::MarshallingError.into()),
+        }
+        if !wire.read().await.map_err(gone)? {
+            return Ok(None);
+        }
+    };
+    let mut input = Input::new(greeting);
+    let asked = ConnectRequest::read(&mut input);
+    let asked = asked.map_err(|Malformed| Code::MarshallingError)?;
+    // Clients before 3.4 neither send nor expect the read-only flag.
+    let tells_read_only = !input.is_empty();
+    let seen = asked.last_zxid.max(0).cast_unsigned();
+    let session = session(&asked, tree).await?;
+    if session.is_some() {
+        is_known(seen, tree).await?;
+    }
+    let answer = match &session {
+        None => ConnectResponse {
+            password: Some(Bytes::from_static(&[0; 16])),
+            ..ConnectResponse::default()
+        },
+        Some(session) => ConnectResponse {
+            protocol: 0,
+            timeout_ms: i32::try_from(session.session_timeout.as_millis()).unwrap_or(i32::MAX),
+            session: session.id.cast_signed(),
+            password: Some(session.secret.clone()),
+        },
+    };
+    frame(&mut wire.out, |out| {
+        answer.write(out);
+        if tells_read_only {
+            false.write(out);
+        }
+    });
+    wire.flush().await.map_err(gone)?;
+    if session.is_none() {
+        wire.end().await;
+    }
+    Ok(session.map(|session| (session, seen)))
+}
+
+/// Opens or resumes the requested session. Returns `None` if it has expired.
+async fn session(asked: &ConnectRequest, tree: &ZnodeTree) -> Result<Option<ZkSession>, ZkFailure> {
+    let session_timeout = tree.session_timeout(asked.timeout_ms);
+    let deadline = tree.deadline(session_timeout.min(SESSION_WAIT_MAX));
+    tree.found(deadline).await?;
+    match asked.session.cast_unsigned() {
+        0 => tree.open(session_timeout, deadline).await.map(Some),
+        id => {
+            let secret = asked.password.clone().unwrap_or_default();
+            tree.attach(id, secret, session_timeout, deadline).await
+        }
+    }
+}
+
+/// Rejects a client that has seen a revision that this cluster never granted, because it comes from another cluster. An
+/// expired session is reported instead of this error, or the client would retry forever.
+async fn is_known(seen: u64, tree: &ZnodeTree) -> Result<(), ZkFailure> {
+    if seen <= tree.frontend.highest().0 {
+        return Ok(());
+    }
+    let deadline = tree.deadline(tree.options.session_timeout_min);
+    let newest = tree.frontend.granted(deadline).await?.0;
+    match seen <= newest {
+        true => Ok(()),
+        false => Err(ZkFailure::Disconnect(format!(
+            "the client has seen revision {seen}, but the latest is {newest}: it was connected to \
+             another cluster"
+        ))),
+    }
+}

@@ -1,0 +1,206 @@
+//! Renews the leases of the sessions that are connected to this node.
+//!
+//! A session must outlive its client's last message by the session timeout, even if this node fails right after responding.
+//! A renewal therefore covers only the messages that arrive within [`MARGIN`]; a later message renews the lease before it is
+//! processed. Busy sessions never wait for that, because a background task renews them in batches.
+//!
+//! A client trusts its session as long as it gets responses. If renewals fail, the connection is closed a third of the
+//! timeout before the lease can expire.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::{Instant, interval, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::session::{MARGIN, ZkSession};
+use super::tree::ZnodeTree;
+
+/// The interval between background renewal rounds.
+const ROUND: Duration = Duration::from_secs(1);
+/// The maximum number of sessions renewed per request.
+const TOGETHER_MAX: usize = 5000;
+
+/// The sessions that are attached to this node's connections.
+#[derive(Default)]
+pub(super) struct Sessions {
+    open: Mutex<HashMap<u64, TrackedSession>>,
+}
+
+struct TrackedSession {
+    from: SocketAddr,
+    connection: u64,
+    /// The time without a confirmed renewal after which an active connection is closed.
+    unconfirmed_max: Duration,
+    /// Whether a message has arrived since the last renewal.
+    heard: Arc<AtomicBool>,
+    /// The start time of the last successful renewal.
+    confirmed: Instant,
+    cut: CancellationToken,
+}
+
+/// A connection's registration of its session. Dropping it unregisters the session.
+pub(super) struct SessionRegistration {
+    tree: Arc<ZnodeTree>,
+    session: u64,
+    connection: u64,
+    heard: Arc<AtomicBool>,
+    /// A message that arrives before this time needs no renewal of its own.
+    covered_until: Instant,
+    /// The longest time that a message waits for a renewal; well below the time that a client waits for a ping response.
+    delay_max: Duration,
+}
+
+impl SessionRegistration {
+    /// Records a message from the client. Returns when the lease covers the message, or after a bounded delay.
+    pub(super) async fn record_message(&mut self) {
+        let now = Instant::now();
+        if now >= self.covered_until
+            && let Some(confirmed) = self.tree.sessions.confirmed(self.session)
+        {
+            self.covered_until = confirmed + MARGIN;
+        }
+        if now < self.covered_until {
+            // Reading first avoids a write to shared memory for each message.
+            if !self.heard.load(Ordering::Relaxed) {
+                self.heard.store(true, Ordering::Relaxed);
+            }
+            return;
+        }
+        // Advance this even if the renewal fails: the background task retries, and further messages do not wait.
+        self.covered_until = now + MARGIN;
+        let (tree, session) = (self.tree.clone(), self.session);
+        // A separate task completes the renewal even if the connection ends.
+        let renewal = tokio::spawn(async move { tree.renew(&[session], now).await });
+        _ = timeout(self.delay_max, renewal).await;
+    }
+
+    /// Stops renewing the session. The end of its lease then no longer closes the connection.
+    pub(super) fn release(&self) {
+        let mut open = self.tree.sessions.lock();
+        let kept = open.get(&self.session);
+        if kept.is_some_and(|kept| kept.connection == self.connection) {
+            open.remove(&self.session);
+        }
+    }
+}
+
+impl Drop for SessionRegistration {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl Sessions {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, TrackedSession>> {
+        self.open.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns the start time of a session's last successful renewal.
+    fn confirmed(&self, session: u64) -> Option<Instant> {
+        self.lock().get(&session).map(|kept| kept.confirmed)
+    }
+
+    /// Returns the client addresses of the sessions connected to this node.
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.lock().values().map(|kept| kept.from).collect()
+    }
+}
+
+impl ZnodeTree {
+    /// Registers a connection as the owner of a session, and closes the session's previous connection. `cut` closes the
+    /// new connection.
+    pub(super) fn keep(
+        self: &Arc<ZnodeTree>,
+        session: &ZkSession,
+        (connection, from): (u64, SocketAddr),
+        cut: CancellationToken,
+    ) -> SessionRegistration {
+        let heard = Arc::new(AtomicBool::new(false));
+        let kept = TrackedSession {
+            from,
+            connection,
+            unconfirmed_max: session.ttl.saturating_sub(session.session_timeout / 3),
+            heard: heard.clone(),
+            confirmed: session.renewed,
+            cut,
+        };
+        let before = self.sessions.lock().insert(session.id, kept);
+        if let Some(before) = before {
+            before.cut.cancel();
+        }
+        SessionRegistration {
+            tree: self.clone(),
+            session: session.id,
+            connection,
+            heard,
+            covered_until: session.renewed + MARGIN,
+            delay_max: ROUND.min(session.session_timeout / 6),
+        }
+    }
+
+    /// Renews sessions periodically, until the future is dropped.
+    pub(super) async fn keep_alive(&self) {
+        let mut rounds = interval(ROUND);
+        loop {
+            rounds.tick().await;
+            let now = Instant::now();
+            for some in self.due().chunks(TOGETHER_MAX) {
+                self.renew(some, now).await;
+            }
+            self.close_unconfirmed(Instant::now());
+        }
+    }
+
+    /// Returns the sessions with a message since their last renewal.
+    fn due(&self) -> Vec<u64> {
+        let open = self.sessions.lock();
+        let due = open
+            .iter()
+            .filter(|(_, kept)| kept.heard.swap(false, Ordering::Relaxed));
+        due.map(|(id, _)| *id).collect()
+    }
+
+    /// Renews leases. After a failure, the next round retries.
+    async fn renew(&self, sessions: &[u64], now: Instant) {
+        let frontend = self.frontend.as_system();
+        let deadline = now + 2 * ROUND;
+        match frontend.keep_all_alive(sessions.to_vec(), deadline).await {
+            Ok(found) => self.confirm(&found, now),
+            Err(error) => {
+                tracing::debug!(%error, "session renewal failed; retrying");
+                self.mark_for_renewal(sessions);
+            }
+        }
+    }
+
+    fn confirm(&self, found: &[(u64, Option<Duration>)], asked: Instant) {
+        let mut open = self.sessions.lock();
+        for (id, session_timeout) in found {
+            match (open.get_mut(id), session_timeout) {
+                (Some(kept), Some(_)) => kept.confirmed = kept.confirmed.max(asked),
+                // The session has expired. The client learns this when it reconnects.
+                (Some(kept), None) => kept.cut.cancel(),
+                (None, _) => {}
+            }
+        }
+    }
+
+    fn mark_for_renewal(&self, sessions: &[u64]) {
+        let open = self.sessions.lock();
+        let kept = sessions.iter().filter_map(|id| open.get(id));
+        kept.for_each(|kept| kept.heard.store(true, Ordering::Relaxed));
+    }
+
+    fn close_unconfirmed(&self, now: Instant) {
+        let open = self.sessions.lock();
+        // A silent client keeps its connection for the whole timeout.
+        let in_doubt = open.values().filter(|kept| {
+            kept.heard.load(Ordering::Relaxed) && now - kept.confirmed > kept.unconfirmed_max
+        });
+        in_doubt.for_each(|kept| kept.cut.cancel());
+    }
+}

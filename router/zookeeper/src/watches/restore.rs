@@ -1,0 +1,103 @@
+//! Restores a client's watches after a reconnect, and reports the changes that it missed.
+
+use caucus_zookeeper::{ZkResponse, Code, EventType, Read, Request, SetWatches, Stat};
+use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
+use tokio::time::Instant;
+
+use super::{ZkWatchKind, Notification};
+use crate::client::Client;
+use crate::failure::ZkFailure;
+
+/// The maximum number of znodes checked concurrently.
+const LOOKS_MAX: usize = 64;
+
+/// The state that a client had read when it set a watch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WatchedState {
+    Data,
+    /// The znode did not exist.
+    Absence,
+    Children,
+}
+
+impl WatchedState {
+    fn kind(self) -> ZkWatchKind {
+        match self {
+            WatchedState::Data | WatchedState::Absence => ZkWatchKind::Data,
+            WatchedState::Children => ZkWatchKind::Child,
+        }
+    }
+
+    /// Returns the event that the client missed since revision `seen`, given the znode's current stat.
+    fn since(self, seen: i64, now: Option<&Stat>) -> Option<EventType> {
+        match (self, now) {
+            (WatchedState::Absence, Some(_)) => Some(EventType::NodeCreated),
+            (WatchedState::Absence, None) => None,
+            (WatchedState::Data | WatchedState::Children, None) => Some(EventType::NodeDeleted),
+            (WatchedState::Data, Some(now)) => (now.mzxid > seen).then_some(EventType::NodeDataChanged),
+            (WatchedState::Children, Some(now)) => {
+                (now.pzxid > seen).then_some(EventType::NodeChildrenChanged)
+            }
+        }
+    }
+}
+
+impl Client {
+    /// Restores the watches, and returns the events to send before the response.
+    pub(in super::super) async fn restore_watches(
+        &self,
+        set: SetWatches,
+        deadline: Instant,
+    ) -> Result<Vec<Notification>, ZkFailure> {
+        self.tree.lane.ensure_started(deadline).await?;
+        let seen = set.seen;
+        let all = [
+            (WatchedState::Data, set.data),
+            (WatchedState::Absence, set.exist),
+            (WatchedState::Children, set.child),
+        ];
+        let all = all
+            .into_iter()
+            .flat_map(|(of, paths)| paths.into_iter().map(move |path| (of, path)));
+        let looks = all.map(|(of, path)| self.restore_watch(of, path, seen, deadline));
+        let looks: Vec<_> = looks.collect();
+        let notification = iter(looks).buffered(LOOKS_MAX);
+        let notification: Vec<Option<Notification>> = notification.try_collect().await?;
+        Ok(notification.into_iter().flatten().collect())
+    }
+
+    async fn restore_watch(
+        &self,
+        of: WatchedState,
+        path: String,
+        seen: i64,
+        deadline: Instant,
+    ) -> Result<Option<Notification>, ZkFailure> {
+        let lane = &self.tree.lane;
+        lane.expect(&self.reader, &path, of.kind());
+        let exists = Request::Exists(Read { path, watch: false });
+        let found = self.look(&exists, seen.cast_unsigned(), deadline).await?;
+        let Request::Exists(Read { path, .. }) = exists else {
+            return Ok(None);
+        };
+        let now = match &found.answer {
+            Ok(ZkResponse::Stat(stat)) => Some(stat),
+            Err(Code::NoNode) | Ok(_) => None,
+            Err(_) => {
+                lane.give_up(&self.reader, &path, of.kind());
+                return Ok(None);
+            }
+        };
+        match of.since(seen, now) {
+            Some(what) => {
+                lane.give_up(&self.reader, &path, of.kind());
+                Ok(Some(Notification {
+                    revision: found.shown,
+                    what,
+                    path: path.into(),
+                }))
+            }
+            None => Ok(lane.settle(&self.reader, &path, of.kind(), found.at)),
+        }
+    }
+}

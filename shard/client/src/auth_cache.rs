@@ -1,0 +1,247 @@
+//! This node's cache of users and roles.
+
+use std::collections::HashMap;
+use std::sync::{Arc, RwLock};
+use std::time::Duration;
+
+use arc_swap::{ArcSwapOption, Guard};
+use bytes::Bytes;
+use caucus_accounts::{Accounts, AccountsDelta, EffectivePermissions};
+use futures::future::BoxFuture;
+use prost::Message;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::PlacementError;
+
+/// The delay after a poll that returned nothing new.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The long-poll timeout. It is shorter than the client's request timeout.
+const WAIT: Duration = Duration::from_millis(700);
+
+/// Fetches the changes since a version from the placement leader, as encoded [`AccountsDelta`]. The duration is the long-poll
+/// timeout.
+pub type AccountsSource =
+    Arc<dyn Fn(u64, Duration) -> BoxFuture<'static, Result<Bytes, PlacementError>> + Send + Sync>;
+
+/// The latest users and roles known to this process. Cheap to clone.
+///
+/// Invariant: the version never decreases, and no user has any permission before the placement group's first response.
+#[derive(Clone)]
+pub struct AuthCache {
+    shared: Arc<Inner>,
+}
+
+struct Inner {
+    known: ArcSwapOption<AuthSnapshot>,
+    /// The highest version known to exist.
+    reported: watch::Sender<u64>,
+    source: Option<AccountsSource>,
+    /// The start time of the last successful on-demand refresh. Locked while a refresh is in flight.
+    last_refresh: Mutex<Option<Instant>>,
+    /// Held while a new version is installed.
+    taking: std::sync::Mutex<()>,
+}
+
+/// The users and roles of one version, with lazily computed permissions.
+#[derive(Debug, Default)]
+pub struct AuthSnapshot {
+    accounts: Accounts,
+    rights: RwLock<HashMap<Box<str>, Arc<EffectivePermissions>>>,
+}
+
+impl AuthSnapshot {
+    /// Returns the users and roles.
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// Returns a user's permissions, or `None` if the user does not exist.
+    pub fn rights(&self, user: &str) -> Option<Arc<EffectivePermissions>> {
+        let known = self.rights.read().expect("the lock is not poisoned");
+        if let Some(rights) = known.get(user) {
+            return Some(rights.clone());
+        }
+        drop(known);
+        let rights = Arc::new(self.accounts.rights(user)?);
+        let mut known = self.rights.write().expect("the lock is not poisoned");
+        known.insert(user.into(), rights.clone());
+        Some(rights)
+    }
+}
+
+impl AuthCache {
+    /// Creates a cache that loads from the placement group. The caller must [`run`](Self::run) it.
+    pub fn new(source: AccountsSource) -> AuthCache {
+        AuthCache::with(None, Some(source))
+    }
+
+    /// Creates a cache for a store that never has users.
+    pub fn without_users() -> AuthCache {
+        AuthCache::with(Some(Arc::default()), None)
+    }
+
+    fn with(known: Option<Arc<AuthSnapshot>>, source: Option<AccountsSource>) -> AuthCache {
+        AuthCache {
+            shared: Arc::new(Inner {
+                known: ArcSwapOption::new(known),
+                reported: watch::Sender::new(0),
+                source,
+                last_refresh: Mutex::new(None),
+                taking: std::sync::Mutex::default(),
+            }),
+        }
+    }
+
+    /// Returns the cached version, or `None` before the placement group's first response.
+    pub fn now(&self) -> Guard<Option<Arc<AuthSnapshot>>> {
+        self.shared.known.load()
+    }
+
+    /// Records that a version exists, so that it is fetched soon.
+    pub fn observe(&self, version: u64) {
+        self.shared.reported.send_if_modified(|reported| {
+            let is_newer = *reported < version;
+            *reported = version.max(*reported);
+            is_newer
+        });
+    }
+
+    /// Brings the cache up to date as of this call. Returns `false` if the placement group does not respond in time.
+    pub async fn refresh(&self, deadline: Instant) -> bool {
+        let called = Instant::now();
+        let Some(source) = &self.shared.source else {
+            return true;
+        };
+        let Ok(mut last_refresh) = timeout_at(deadline, self.shared.last_refresh.lock()).await else {
+            return false;
+        };
+        // A concurrent refresh started after this call. Many requests can be denied at once, and they share one
+        // refresh.
+        if last_refresh.is_some_and(|last_refresh| last_refresh >= called) {
+            return true;
+        }
+        let now = Instant::now();
+        let is_answered = timeout_at(deadline, self.ask(source, Duration::ZERO)).await;
+        let is_answered = is_answered.unwrap_or(false);
+        if is_answered {
+            *last_refresh = Some(now);
+        }
+        is_answered
+    }
+
+    /// Fetches changes once. Returns `false` if the request failed.
+    async fn ask(&self, source: &AccountsSource, wait: Duration) -> bool {
+        let known = self.shared.known.load_full();
+        let version = known.map_or(0, |known| known.accounts.version());
+        match source(version, wait).await {
+            Ok(news) => self.take(AccountsDelta::decode(news).unwrap_or_default()),
+            // The leader runs a release without user support, so no users exist.
+            Err(PlacementError::Invalid(_)) if version == 0 => self.take(AccountsDelta::default()),
+            Err(error) => {
+                tracing::debug!(%error, "failed to fetch users and roles");
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Installs an update if it is newer. An update contains at least all changes since a cached version.
+    fn take(&self, news: AccountsDelta) {
+        let _taking = self
+            .shared
+            .taking
+            .lock()
+            .expect("the mutex is not poisoned");
+        let before = self.shared.known.load_full();
+        if before
+            .as_ref()
+            .is_some_and(|before| before.accounts.version() >= news.version())
+        {
+            return;
+        }
+        let mut accounts = before.map_or_else(Accounts::default, |before| before.accounts.clone());
+        accounts.take(news);
+        let known = AuthSnapshot {
+            accounts,
+            rights: RwLock::default(),
+        };
+        self.shared.known.store(Some(Arc::new(known)));
+    }
+
+    /// Keeps the cache up to date until `shutdown`.
+    pub async fn run(self, shutdown: CancellationToken) {
+        shutdown.run_until_cancelled(self.follow()).await;
+    }
+
+    async fn follow(&self) {
+        let Some(source) = &self.shared.source else {
+            return;
+        };
+        let mut reported = self.shared.reported.subscribe();
+        loop {
+            let version = |known: &Arc<AuthSnapshot>| known.accounts.version();
+            let before = self.now().as_ref().map(version);
+            let wait = before.map_or(Duration::ZERO, |_| WAIT);
+            // A cluster that never had a user needs no polling: the node is notified of the first version.
+            if before == Some(0) && reported.wait_for(|reported| *reported > 0).await.is_err() {
+                return;
+            }
+            let begun = Instant::now();
+            let is_answered = self.ask(source, wait).await;
+            let is_news = is_answered && self.now().as_ref().map(version) != before;
+            // Also back off if the long poll returned early without changes.
+            if !is_news && begun.elapsed() < wait.max(PAUSE) {
+                sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use caucus_accounts::{Change, NewUser};
+
+    use super::*;
+
+    fn add(accounts: &Mutex<Accounts>, name: &str) -> u64 {
+        let mut accounts = accounts.lock().unwrap();
+        let user = NewUser {
+            name: name.to_owned(),
+            password: String::new(),
+        };
+        accounts.apply(Change::AddUser(user)).unwrap();
+        accounts.version()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cache_is_empty_until_the_first_response_and_then_follows_updates() {
+        let accounts = Arc::new(Mutex::new(Accounts::default()));
+        let source = accounts.clone();
+        let roster = AuthCache::new(Arc::new(move |since, _wait| {
+            let news = source.lock().unwrap().news(since).encode_to_vec();
+            Box::pin(async move { Ok(news.into()) })
+        }));
+        assert!(roster.now().is_none());
+        let shutdown = CancellationToken::new();
+        let running = tokio::spawn(roster.clone().run(shutdown.clone()));
+        let until = async |wanted| {
+            while roster.now().as_ref().map(|known| known.accounts.version()) != Some(wanted) {
+                sleep(PAUSE).await;
+            }
+        };
+        let first = add(&accounts, "a");
+        until(first).await;
+        let second = add(&accounts, "b");
+        roster.observe(second);
+        until(second).await;
+        let known = roster.now().clone().unwrap();
+        assert!(known.rights("a").is_some() && known.rights("b").is_some());
+        assert!(known.rights("c").is_none());
+        shutdown.cancel();
+        running.await.unwrap();
+    }
+}

@@ -1,0 +1,133 @@
+//! Tests of no-op writes: they take no revision, and a write that changes something is never treated as a no-op.
+
+use bytes::Bytes;
+use caucus_api::shard::{Remove, Request, Sparing, Txn, Write};
+use caucus_api::txn::only;
+use caucus_api::{ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
+use prost::Message;
+
+use super::support::{TestShardCluster, patient};
+use super::transactions::{done, operation, place, text, version_is};
+
+/// Builds a transaction that puts `key` if it is absent, and otherwise deletes `other`.
+fn either(key: &Bytes, other: &Bytes) -> Txn {
+    Txn {
+        compares: vec![version_is(key, 0)],
+        then: vec![place(key, "new")],
+        otherwise: vec![operation(TxnOp::Remove(Remove {
+            span: Some(only(other)),
+            ..Remove::default()
+        }))],
+    }
+}
+
+impl TestShardCluster {
+    fn sparing(
+        &self,
+        key: &Bytes,
+        action: WriteAction,
+        sparing: Sparing,
+        at_least: u64,
+    ) -> Request {
+        let write: Write = self.write(key, action);
+        Request {
+            at_least,
+            sparing: sparing as i32,
+            ..self.request(RequestBody::Write(write.encode_to_vec().into()))
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_op_writes_are_not_executed() {
+    let cluster = TestShardCluster::one().await;
+    let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
+    let txn = || WriteAction::Txn(either(&key, &other));
+    let delete = || WriteAction::Delete(Default::default());
+    let guess = |action| cluster.sparing(&key, action, Sparing::Guess, 0);
+
+    let absent = cluster.ask(guess(delete())).await;
+    assert!(
+        matches!(absent.body, Some(ReplyBody::Spared(_))),
+        "{absent:?}"
+    );
+    let created = cluster.ask(guess(txn())).await;
+    let last = created.revision;
+    assert!(done(created).path[0], "the transaction must create the key");
+    let lost = cluster.ask(guess(txn())).await;
+    assert!(matches!(lost.body, Some(ReplyBody::Spared(_))), "{lost:?}");
+
+    let look = |at| cluster.sparing(&key, txn(), Sparing::Look, at);
+    let looked = done(cluster.ask(look(last)).await);
+    assert_eq!((looked.revision, looked.path[0]), (last, false));
+    let removed = looked.answers.into_iter().next();
+    let removed = removed.and_then(|answer| answer.answer);
+    assert!(matches!(removed, Some(TxnOpAnswer::Removed(removed)) if removed.count == 0));
+
+    let put = cluster.ask(cluster.put(&other, "there")).await;
+    let changes = cluster.ask(look(put.revision)).await;
+    assert!(
+        matches!(changes.body, Some(ReplyBody::Spared(_))),
+        "{changes:?}"
+    );
+    assert_eq!(cluster.read_of(1, &other).await, text("there"));
+    let executed = cluster.ask(guess(txn())).await;
+    assert!(executed.revision > put.revision);
+    assert_eq!(cluster.read_of(1, &other).await, None);
+    let deleted = cluster.ask(guess(delete())).await;
+    assert!(matches!(deleted.body, Some(ReplyBody::Outcome(_))));
+    assert_eq!(cluster.read_of(1, &key).await, None);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn cross_group_no_op_writes_are_not_executed() {
+    let cluster = TestShardCluster::start(3, patient()).await;
+    let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+    // Puts both keys if the first is absent, and otherwise deletes the second.
+    let create = || Txn {
+        compares: vec![version_is(&mine, 0)],
+        then: vec![place(&mine, "a"), place(&theirs, "b")],
+        otherwise: vec![operation(TxnOp::Remove(Remove {
+            span: Some(only(&theirs)),
+            ..Remove::default()
+        }))],
+    };
+    let guess = || Request {
+        sparing: Sparing::Guess as i32,
+        ..cluster.over_both(&mine, create())
+    };
+    assert!(
+        done(cluster.ask(guess()).await).path[0],
+        "the transaction must write both keys"
+    );
+    // Neither the reply nor a no-op check waits for the second group's commit, so wait with a read.
+    assert_eq!(cluster.read_of(2, &theirs).await, text("b"));
+    let removed = done(cluster.ask(guess()).await);
+    assert!(
+        !removed.path[0],
+        "the transaction must delete the second key"
+    );
+    assert_eq!(cluster.read_of(2, &theirs).await, None);
+    // Wait until the decisions are forgotten, because Forget takes revisions too.
+    cluster.wait_for_transactions().await;
+    let last = cluster.oracle.last();
+    let nothing = cluster.ask(guess()).await;
+    assert!(
+        matches!(nothing.body, Some(ReplyBody::Spared(_))),
+        "{nothing:?}"
+    );
+    let look = Request {
+        sparing: Sparing::Look as i32,
+        at_least: last,
+        ..guess()
+    };
+    let looked = done(cluster.ask(look).await);
+    assert_eq!((looked.revision, looked.path[0]), (last, false));
+    assert_eq!(
+        cluster.oracle.last(),
+        last,
+        "a no-op must not take a revision"
+    );
+    cluster.end().await;
+}

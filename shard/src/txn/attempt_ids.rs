@@ -1,0 +1,70 @@
+//! Ids for attempts that their coordinator does not prepare. Each id is a revision that nothing else uses.
+//!
+//! Ids are prefetched in blocks that double in size while they are needed, so that transactions rarely wait for one.
+//! Unused revisions are harmless, but the block size is capped, because a store may retain history by a count of
+//! revisions.
+
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::write::revisions::Revisions;
+
+const BLOCK_IDS_MAX: u32 = 256;
+/// The backoff after a failed oracle request.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// A leader's pool of attempt ids.
+pub(super) struct AttemptIds {
+    revisions: Revisions,
+    stock: Mutex<AttemptIdBlock>,
+}
+
+#[derive(Default)]
+struct AttemptIdBlock {
+    next: u64,
+    left: u32,
+    /// The size of the last block.
+    asked: u32,
+}
+
+impl AttemptIds {
+    pub(super) fn new(revisions: Revisions) -> AttemptIds {
+        AttemptIds {
+            revisions,
+            stock: Mutex::default(),
+        }
+    }
+
+    /// Returns an unused id, or `None` if the oracle grants none before `deadline`.
+    pub(super) async fn name(&self, deadline: Instant) -> Option<u64> {
+        timeout_at(deadline, self.take()).await.ok()
+    }
+
+    async fn take(&self) -> u64 {
+        let mut stock = self.stock.lock().await;
+        if stock.left == 0 {
+            let count = (2 * stock.asked).clamp(1, BLOCK_IDS_MAX);
+            *stock = AttemptIdBlock {
+                next: self.ask(count).await,
+                left: count,
+                asked: count,
+            };
+        }
+        let name = stock.next;
+        stock.next += 1;
+        stock.left -= 1;
+        name
+    }
+
+    /// Requests a block, retrying until it succeeds: the placement group may be briefly without a leader.
+    async fn ask(&self, count: u32) -> u64 {
+        loop {
+            match self.revisions.ask(count).await {
+                Some(first) => return first,
+                None => sleep(PAUSE).await,
+            }
+        }
+    }
+}

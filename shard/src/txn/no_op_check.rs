@@ -1,0 +1,96 @@
+//! The no-op check of cross-group transactions. The groups' leaders predict the outcome before anything is locked or
+//! gets a revision.
+//!
+//! As in a single group, the prediction is not a proof. One request per group almost always suffices: it determines the
+//! branch, and usually whether that branch writes.
+
+use std::time::Duration;
+
+use caucus_api::shard::{Evaluate, Prepare, Unit, Write};
+use caucus_api::txn::changes_if_all_hold;
+use caucus_api::{ReplyBody, TxnOp};
+use tokio::time::{Instant, timeout_at};
+
+use super::TxnCoordinator;
+use super::attempt::split_prepare;
+use crate::state::txn;
+use crate::write::job::WriteJob;
+
+/// The timeout of the check, after which the transaction is executed.
+const NO_OP_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl TxnCoordinator {
+    /// Replies `Spared` if a transaction appears to be a no-op, and executes it otherwise.
+    pub(crate) fn guess(&self, job: WriteJob, write: Write) {
+        let Some((write, prepare)) = split_prepare(write) else {
+            return self.send(job);
+        };
+        let settles = self.settles();
+        // In this case each group performs the check when it receives the Prepare.
+        if settles && prepare.txn.as_ref().is_some_and(changes_if_all_hold) {
+            return self.settle(job, (write, prepare), true);
+        }
+        let execute = move |this: &TxnCoordinator, job, request| match settles {
+            true => this.settle(job, request, false),
+            false => this.send(job),
+        };
+        let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
+            return execute(self, job, (write, prepare));
+        };
+        let this = self.clone();
+        tokio::spawn(async move {
+            let until = job.deadline.min(Instant::now() + NO_OP_CHECK_TIMEOUT);
+            let guess = timeout_at(until, this.changes_nothing(&write, &prepare, until)).await;
+            drop(place);
+            match guess {
+                Ok(Some(true)) => job.caller.answer(ReplyBody::Spared(Unit {}), 0),
+                Ok(Some(false) | None) | Err(_) => execute(&this, job, (write, prepare)),
+            }
+        });
+    }
+
+    /// Whether a transaction appears to be a no-op; `None` if a group gave no usable response.
+    async fn changes_nothing(
+        &self,
+        write: &Write,
+        prepare: &Prepare,
+        deadline: Instant,
+    ) -> Option<bool> {
+        let tree = prepare.txn.as_ref()?;
+        let request = Evaluate {
+            txn: Some(tree.clone()),
+            guess: true,
+            ..Evaluate::default()
+        };
+        let path = match txn::has_compares(tree) {
+            false => txn::path(tree, &[]),
+            true => {
+                let found = self.ask_all(write, prepare, &request, deadline).await.ok()?;
+                let parts = found.into_iter().map(|body| match body {
+                    ReplyBody::Prepared(part) if part.problems.is_empty() => Some(part),
+                    _ => None,
+                });
+                let parts = parts.collect::<Option<Vec<_>>>()?;
+                txn::path(tree, &txn::holds(tree, &txn::merge_parts(&parts)))
+            }
+        };
+        let mut removes = false;
+        for step in txn::chosen(tree, &path) {
+            match &step.operation.operation {
+                Some(TxnOp::Range(_)) => {}
+                Some(TxnOp::Remove(_)) => removes = true,
+                _ => return Some(false),
+            }
+        }
+        if !removes {
+            return Some(true);
+        }
+        let request = Evaluate {
+            answers: true,
+            path,
+            ..request
+        };
+        let told = self.ask_all(write, prepare, &request, deadline).await.ok()?;
+        Some(told.iter().all(|body| matches!(body, ReplyBody::Spared(_))))
+    }
+}

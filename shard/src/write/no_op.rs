@@ -1,0 +1,121 @@
+//! Detects no-op writes, which need no revision.
+//!
+//! The leader checks its applied state without confirming its leadership or waiting for in-flight writes. The check is
+//! only a prediction, and adds almost no cost to writes that do change something. After a no-op verdict, the caller
+//! confirms it with a snapshot read at a previously granted revision.
+
+use caucus_api::shard::{Answer, Prepare, Txn, Write};
+use caucus_api::{TxnOpAnswer, WriteAction};
+use caucus_raft::Group;
+use caucus_ring::VnodeSet;
+
+use crate::state::ReplicaView;
+use crate::state::txn::{self, LocalStore, ExecError, View};
+use crate::state::versions::{self, ReadAt};
+
+/// The maximum bytes that a no-op check reads.
+pub(crate) const NO_OP_CHECK_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of vnodes in a no-op check; scanning more would be slow.
+const VNODES_MAX: usize = 4;
+
+/// Whether a write appears to be a no-op on the local state. If unsure, returns `false`, so that the write is executed
+/// and any problem is reported.
+pub(crate) fn changes_nothing(group: &Group, published: &ReplicaView, write: &Write) -> bool {
+    match &write.action {
+        Some(WriteAction::Delete(_)) if write.condition.is_none() => {
+            is_absent(group, published, write).unwrap_or(false)
+        }
+        Some(WriteAction::Txn(tree)) => {
+            let (version, scope) = (write.rules_version, published.scope());
+            let vnodes = scope.routing(version).ok();
+            let vnodes = vnodes.and_then(|routing| txn::vnodes(tree, routing).ok());
+            let writes = vnodes.and_then(|vnodes| {
+                look(group, published, version, &vnodes, |view| {
+                    would_write(tree, view)
+                })
+            });
+            writes == Some(false)
+        }
+        Some(WriteAction::Prepare(prepare)) if prepare.guess => {
+            fails_here(group, published, write.rules_version, prepare)
+        }
+        Some(_) | None => false,
+    }
+}
+
+/// Whether a compare of a cross-group transaction fails on this group's share alone.
+pub(crate) fn fails_here(
+    group: &Group,
+    published: &ReplicaView,
+    rules_version: u64,
+    prepare: &Prepare,
+) -> bool {
+    let (Some(tree), Some(vnodes)) = (&prepare.txn, txn::share(prepare, group.id())) else {
+        return false;
+    };
+    let fails = |view: &View<'_>| txn::fails(tree, view);
+    look(group, published, rules_version, &vnodes, fails) == Some(true)
+}
+
+fn is_absent(group: &Group, published: &ReplicaView, write: &Write) -> Option<bool> {
+    let vnode = published.scope().vnode(&write.key, write.rules_version);
+    let view = group.view();
+    let (engine, storage) = (view.engine().as_ref(), view.storage());
+    let found = versions::find(engine, storage, vnode.ok()?, &write.key, ReadAt::Now);
+    Some(found.ok()?.is_none())
+}
+
+/// Runs a check on the applied state of some vnodes. Returns `None` if they cannot be read here or the check is too
+/// expensive.
+fn look(
+    group: &Group,
+    published: &ReplicaView,
+    rules_version: u64,
+    vnodes: &VnodeSet,
+    at: impl Fn(&View<'_>) -> Result<bool, ExecError>,
+) -> Option<bool> {
+    let scope = published.scope();
+    let routing = scope.routing(rules_version).ok()?;
+    if vnodes.len() > VNODES_MAX || !vnodes.is_subset(&scope.owned) {
+        return None;
+    }
+    let view = group.view();
+    let occupied = published.occupied();
+    let store = LocalStore {
+        // No snapshot is needed for a prediction.
+        reader: view.engine().as_ref(),
+        storage: view.storage(),
+        routing,
+        vnodes,
+        occupied: &occupied,
+        compacted: published.compacted(),
+        cache: None,
+        records: Some(published.records()),
+        needs_response: true,
+        leases: None,
+    };
+    at(&View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX)).ok()
+}
+
+fn would_write(tree: &Txn, view: &View<'_>) -> Result<bool, ExecError> {
+    let path = match txn::has_compares(tree) {
+        false => txn::path(tree, &[]),
+        true => txn::path(tree, &txn::holds(tree, &txn::survey(tree, view)?)),
+    };
+    txn::would_write(tree, &path, view)
+}
+
+/// Whether a transaction changed anything, judging by its responses.
+pub(crate) fn has_changed(answers: &[Answer]) -> bool {
+    answers.iter().any(|answer| match &answer.answer {
+        Some(
+            TxnOpAnswer::Placed(_)
+            | TxnOpAnswer::Changed(_)
+            | TxnOpAnswer::Sequenced(_)
+            | TxnOpAnswer::Znodes(_)
+            | TxnOpAnswer::Lease(_),
+        ) => true,
+        Some(TxnOpAnswer::Removed(removed)) => removed.count > 0,
+        Some(TxnOpAnswer::Ranged(_)) | None => false,
+    })
+}

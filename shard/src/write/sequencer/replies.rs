@@ -1,0 +1,189 @@
+//! Handles the verdicts of an entry: each write gets a reply, is requeued for a new revision, or waits for a lock.
+
+use caucus_api::shard::{Answer, Outcome, TxnDone};
+use caucus_api::{Failure, OutcomeKind, ReplyBody};
+use caucus_planted as planted;
+use caucus_raft::ProposeError;
+use tokio::time::{Instant, timeout_at};
+
+use crate::metrics::Meters;
+use crate::state::{AppliedBatch, WriteRejection, WriteVerdict};
+use crate::txn::TxnCoordinator;
+use crate::write::inflight::InFlightTicket;
+use crate::write::job::{Step, WriteJob};
+
+/// Waits for the result of an entry. A write whose deadline passes first fails with an unknown outcome and leaves
+/// `None` in its position.
+pub(super) async fn answered<T>(
+    jobs: Vec<WriteJob>,
+    answer: impl Future<Output = T>,
+) -> (Vec<Option<WriteJob>>, T) {
+    let mut jobs: Vec<_> = jobs.into_iter().map(Some).collect();
+    let mut answer = std::pin::pin!(answer);
+    loop {
+        let Some(next) = jobs.iter().flatten().map(|job| job.deadline).min() else {
+            return (jobs, answer.await);
+        };
+        if let Ok(answer) = timeout_at(next, &mut answer).await {
+            return (jobs, answer);
+        }
+        let now = Instant::now();
+        for slot in &mut jobs {
+            if let Some(late) = slot.take_if(|job| job.deadline <= now) {
+                late.caller.fail(Failure::Deadline { unknown: true });
+            }
+        }
+    }
+}
+
+/// Replies to the writes of an entry that are still waiting.
+pub(super) fn finish(
+    jobs: Vec<Option<WriteJob>>,
+    result: Result<caucus_raft::Reply, ProposeError>,
+    ticket: InFlightTicket,
+    txns: &TxnCoordinator,
+    meters: &Meters,
+) {
+    let failure = match result {
+        Ok(reply) => match reply.take::<AppliedBatch>() {
+            Some(applied) => {
+                ticket.settle();
+                return answer(jobs, applied, txns, meters);
+            }
+            None => Failure::Internal("a log entry returned no result".to_owned()),
+        },
+        Err(ProposeError::NotLeader { leader }) => {
+            ticket.settle();
+            Failure::NotLeader { leader }
+        }
+        Err(ProposeError::Unknown) => Failure::Unavailable {
+            reason: "leadership was lost while the write was in flight".to_owned(),
+            unknown: true,
+        },
+        Err(ProposeError::Stopped(reason)) => Failure::Unavailable {
+            reason,
+            unknown: true,
+        },
+    };
+    meters.failed.increment(jobs.len() as u64);
+    for job in jobs.into_iter().flatten() {
+        job.caller.fail(failure.clone());
+    }
+}
+
+fn answer(
+    jobs: Vec<Option<WriteJob>>,
+    mut applied: AppliedBatch,
+    txns: &TxnCoordinator,
+    meters: &Meters,
+) {
+    let verdicts = std::mem::take(&mut applied.verdicts);
+    for (job, verdict) in jobs.into_iter().zip(verdicts) {
+        let Some(mut job) = job else {
+            continue;
+        };
+        // Rejections carry the revision too, because a caller whose request has expired needs it.
+        job.caller.at_least = job.caller.at_least.max(applied.highest);
+        match verdict {
+            // Another attempt executed the request, so the driver reconstructs its response.
+            WriteVerdict::Done(outcome) if matches!(job.step, Some(Step::Settle { .. })) => {
+                reply_committed(job, outcome.revision, Vec::new(), None);
+            }
+            WriteVerdict::Done(outcome) if outcome.kind() == OutcomeKind::Txn => {
+                txns.replay(job, outcome)
+            }
+            WriteVerdict::Done(outcome) => {
+                meters.written.increment(1);
+                let revision = outcome.revision;
+                job.caller.answer_at(
+                    applied.position(revision),
+                    ReplyBody::Outcome(outcome),
+                    revision,
+                );
+            }
+            WriteVerdict::Txn(done) => {
+                meters.written.increment(1);
+                let revision = done.revision;
+                job.caller
+                    .answer_at(applied.position(revision), ReplyBody::Txn(done), revision);
+            }
+            WriteVerdict::Prepared {
+                attempt,
+                priority,
+                part,
+            } => match job.step {
+                Some(Step::Drive) => txns.drive(job, attempt, priority, part),
+                Some(Step::Join { .. } | Step::Settle { .. } | Step::End { .. } | Step::Follow)
+                | None => {
+                    planted::at(planted::TXN_PARTICIPANT_PREPARED);
+                    job.caller.answer(ReplyBody::Prepared(part), 0)
+                }
+            },
+            WriteVerdict::Committed {
+                revision,
+                path,
+                answers,
+            } => {
+                if matches!(job.step, Some(Step::End { commits: true, .. })) {
+                    planted::at(planted::TXN_PARTICIPANT_COMMITTED);
+                }
+                reply_committed(job, revision, path, answers);
+            }
+            WriteVerdict::Stepped => job.caller.answer(ReplyBody::Outcome(Outcome::default()), 0),
+            WriteVerdict::Refused(refusal) => {
+                if let WriteRejection::Locked(holder) = refusal {
+                    // The holder's commit or abort did not precede this write after all.
+                    txns.prepared().ends(holder.attempt, false);
+                }
+                refuse(job, refusal, txns, meters);
+            }
+        }
+    }
+}
+
+/// Replies that a transaction has committed. `None` means that its responses are unavailable.
+fn reply_committed(job: WriteJob, revision: u64, path: Vec<bool>, answers: Option<Vec<Answer>>) {
+    let forgotten = answers.is_none();
+    let done = TxnDone {
+        revision,
+        path,
+        answers: answers.unwrap_or_default(),
+        forgotten,
+        ..TxnDone::default()
+    };
+    job.caller.answer(ReplyBody::Txn(done), revision);
+}
+
+pub(super) fn refuse(job: WriteJob, refusal: WriteRejection, txns: &TxnCoordinator, meters: &Meters) {
+    let failure = match refusal {
+        WriteRejection::Overtaken | WriteRejection::Later => return txns.send(job),
+        WriteRejection::Locked(holder) => {
+            meters.write_locked.increment(1);
+            match job.step {
+                // Wait-die: the transaction holds locks elsewhere, so the younger one aborts to prevent a deadlock.
+                Some(Step::Join { priority, .. } | Step::Settle { priority })
+                    if priority >= holder.priority =>
+                {
+                    Failure::Conflict
+                }
+                Some(_) | None => return txns.when_unlocked(job, holder.attempt),
+            }
+        }
+        WriteRejection::Problem(problem) => {
+            let done = TxnDone {
+                problem: Some(problem),
+                ..TxnDone::default()
+            };
+            return job.caller.answer(ReplyBody::Txn(done), 0);
+        }
+        WriteRejection::Aborted => Failure::Conflict,
+        WriteRejection::Moved => Failure::Moved { epoch: 0 },
+        WriteRejection::Expired => Failure::Expired,
+        WriteRejection::Rules => Failure::Rules,
+        WriteRejection::Malformed => Failure::Invalid("failed to decode the write".to_owned()),
+        WriteRejection::NameTaken => Failure::NameTaken,
+        WriteRejection::Full => Failure::Busy("cross-group transactions".to_owned()),
+    };
+    meters.refused.increment(1);
+    job.caller.fail(failure);
+}

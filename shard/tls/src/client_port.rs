@@ -1,0 +1,126 @@
+//! Accepts plaintext or TLS connections on the client port.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
+
+use crate::Acceptor;
+use crate::certificate::common_name;
+
+/// The first byte of a TLS handshake record. No HTTP request begins with it.
+const HANDSHAKE: u8 = 0x16;
+/// The complete response to a plaintext HTTP request on a TLS port, after which the connection is closed.
+const TLS_REQUIRED_RESPONSE: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 44\r\n\
+    connection: close\r\n\r\nthis port speaks TLS: ask with https:// here";
+
+/// Accepts client connections, either in plaintext or over TLS.
+#[derive(Debug, Clone, Default)]
+pub struct ClientAcceptor(Option<Arc<Acceptor>>);
+
+impl ClientAcceptor {
+    /// Creates an acceptor that allows only TLS.
+    pub fn tls(acceptor: Acceptor) -> ClientAcceptor {
+        ClientAcceptor(Some(Arc::new(acceptor)))
+    }
+
+    /// Returns the TLS acceptor, if TLS is enabled.
+    pub fn acceptor(&self) -> Option<&Arc<Acceptor>> {
+        self.0.as_ref()
+    }
+
+    /// Accepts a connection, and logs the reason if its handshake fails. The caller must apply a timeout.
+    pub async fn enter(&self, stream: TcpStream) -> io::Result<Stream> {
+        let Some(acceptor) = &self.0 else {
+            return Ok(Stream::Plain(stream));
+        };
+        let from = stream.peer_addr().ok();
+        let port = stream.local_addr().ok().map(|address| address.port());
+        let accepted = ClientAcceptor::handshake(acceptor, stream).await;
+        accepted.inspect_err(|error| acceptor.log_refusal("client", from, port, error))
+    }
+
+    async fn handshake(acceptor: &Acceptor, mut stream: TcpStream) -> io::Result<Stream> {
+        let mut first = [0];
+        if stream.peek(&mut first).await? > 0 && first[0] != HANDSHAKE {
+            stream.write_all(TLS_REQUIRED_RESPONSE).await?;
+            stream.shutdown().await?;
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the client sent plaintext to a TLS port",
+            ));
+        }
+        let stream = acceptor.accept(stream).await?;
+        Ok(Stream::Tls(Box::new(stream.into())))
+    }
+}
+
+/// A connection between a client and a node.
+#[derive(Debug)]
+pub enum Stream {
+    /// A plaintext connection.
+    Plain(TcpStream),
+    /// A TLS connection.
+    Tls(Box<TlsStream<TcpStream>>),
+}
+
+impl Stream {
+    /// Returns whether the connection is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        matches!(self, Stream::Tls(_))
+    }
+
+    /// Returns the common name of the client certificate, or `None` unless mutual TLS is configured.
+    pub fn certified_name(&self) -> Option<String> {
+        let Stream::Tls(stream) = self else {
+            return None;
+        };
+        let (_, session) = stream.get_ref();
+        common_name(session.peer_certificates()?.first()?)
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Stream::Plain(stream) => Pin::new(stream).poll_read(context, into),
+            Stream::Tls(stream) => Pin::new(stream).poll_read(context, into),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+        }
+    }
+}
