@@ -59,10 +59,10 @@ pub(crate) enum Command {
     Doctor(doctor::Args),
     /// Show and manage nodes: their state, replicas and leaders.
     #[command(subcommand)]
-    Node(cluster::Node),
+    Node(cluster::NodeCommand),
     /// Show and manage data groups: their leaders, replicas and replication progress.
     #[command(subcommand)]
-    Group(cluster::Group),
+    Group(cluster::GroupCommand),
     /// Show and move vnodes, the ranges of the ring that groups own.
     #[command(subcommand)]
     Vnode(cluster::Vnode),

@@ -26,7 +26,7 @@ type RevisionWaiter = oneshot::Sender<Result<Revision, Error>>;
 
 /// The waiting callers, and the applied index of the oracle's replica in its last response.
 #[derive(Default)]
-pub(crate) struct Granted {
+pub(crate) struct OracleBatcher {
     waiting: Mutex<OracleWaiters>,
     applied: AtomicU64,
     /// Samples of the last granted revision over time.

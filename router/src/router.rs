@@ -20,7 +20,7 @@ use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use crate::attempt::RouteTarget;
-use crate::granted::Granted;
+use crate::granted::OracleBatcher;
 use crate::leases::{OPENINGS_MAX, Opened, is_not_open};
 use crate::metrics::RouterMetrics;
 use crate::near::Near;
@@ -74,7 +74,7 @@ pub(crate) struct RouterShared {
     pub(crate) options: RouterOptions,
     links: NodeLinks,
     pub(crate) placement: PlacementClient,
-    pub(crate) granted: Granted,
+    pub(crate) granted: OracleBatcher,
     pub(crate) near: Near,
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
@@ -164,7 +164,7 @@ impl Router {
                 options,
                 links,
                 placement,
-                granted: Granted::default(),
+                granted: OracleBatcher::default(),
                 near: Near::default(),
                 maps,
                 followers: GroupFollowers::default(),

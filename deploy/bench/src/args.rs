@@ -332,12 +332,12 @@ impl Args {
                 "the pods workload requires --operation, and no other workload accepts it",
             );
         }
-        if options.watches > 0 && options.operation != Some(kubernetes::Operation::Update) {
+        if options.watches > 0 && options.operation != Some(kubernetes::PodOperation::Update) {
             return refuse("--watches applies only to --operation update");
         }
         let is_finite = options
             .operation
-            .is_some_and(kubernetes::Operation::is_finite);
+            .is_some_and(kubernetes::PodOperation::is_finite);
         if options.first_key > 0 && (!is_finite || options.first_key >= self.keys) {
             return refuse("--first-key applies only to fill and churn, and must be below --keys");
         }

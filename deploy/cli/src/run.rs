@@ -50,12 +50,12 @@ pub fn cluster(args: cluster::Args) -> Result<(), Fatal> {
 }
 
 /// Runs `caucus node`.
-pub fn node(command: cluster::Node) -> Result<(), Fatal> {
+pub fn node(command: cluster::NodeCommand) -> Result<(), Fatal> {
     block_on_main_thread(cluster::node(command))
 }
 
 /// Runs `caucus group`.
-pub fn group(command: cluster::Group) -> Result<(), Fatal> {
+pub fn group(command: cluster::GroupCommand) -> Result<(), Fatal> {
     block_on_main_thread(cluster::group(command))
 }
 

@@ -24,4 +24,4 @@ mod reports;
 mod running;
 
 pub use parts::{Error, NodeParts, RandomSource, Roles, NodeSettings, NodeHooks};
-pub use running::{Node, Serving};
+pub use running::{RunningNode, Serving};

@@ -63,7 +63,7 @@ impl Registration {
         }
     }
 
-    /// Retries until the placement group responds; see [`crate::Node::register`].
+    /// Retries until the placement group responds; see [`crate::RunningNode::register`].
     pub(crate) async fn register(&self) -> Result<(NodeId, Bytes), Error> {
         loop {
             if let Some(known) = self.attempt(TIMEOUT).await? {

@@ -38,7 +38,7 @@ use crate::{Error, NodeParts, NodeSettings, NodeHooks};
 const PEER_LINKS_MAX: usize = 4096;
 
 /// A node whose peer port is open. Its placement replica runs, if it has one.
-pub struct Node {
+pub struct RunningNode {
     settings: NodeSettings,
     hooks: NodeHooks,
     registration: Registration,
@@ -85,19 +85,19 @@ impl Serving {
     }
 }
 
-impl Node {
+impl RunningNode {
     /// Opens the stored state and the peer port, and starts the placement replica. An initial member without stored
     /// state waits until data loss has been ruled out.
     ///
     /// # Errors
     ///
     /// The stored state is unusable, or the system provides no random bytes. [`Error::Refused`] as for
-    /// [`Node::register`].
-    pub fn start(parts: NodeParts) -> BoxFuture<'static, Result<Node, Error>> {
-        Box::pin(Node::start_parts(parts))
+    /// [`RunningNode::register`].
+    pub fn start(parts: NodeParts) -> BoxFuture<'static, Result<RunningNode, Error>> {
+        Box::pin(RunningNode::start_parts(parts))
     }
 
-    async fn start_parts(parts: NodeParts) -> Result<Node, Error> {
+    async fn start_parts(parts: NodeParts) -> Result<RunningNode, Error> {
         let NodeParts {
             settings,
             hooks,
@@ -150,7 +150,7 @@ impl Node {
             Registration::new(&settings, parts.storage_id, client.clone(), peers.clone());
         let place = (&host, &registration);
         placement.set(start_placement_replica(&settings, &hooks, place, &shutdown).await?);
-        Ok(Node {
+        Ok(RunningNode {
             settings,
             hooks,
             registration,
@@ -232,7 +232,7 @@ impl Node {
     }
 
     /// Transfers the leadership of all local groups to other nodes, and returns the number of leaderships that remain
-    /// after `limit`. Call this before [`Node::stop`] if other nodes keep running.
+    /// after `limit`. Call this before [`RunningNode::stop`] if other nodes keep running.
     pub fn transfer_all_leaderships(&self, limit: Duration) -> BoxFuture<'_, usize> {
         self.leaving.cancel();
         self.host.transfer_all_leaderships(Instant::now() + limit)

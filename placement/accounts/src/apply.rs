@@ -30,7 +30,7 @@ pub enum RoleFormat {
 
 /// The reason why a change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AccountRefusal {
     /// The name is empty, is too long or contains control characters.
     #[error("a name must have 1 to 255 bytes and no control characters")]
     BadName,
@@ -71,38 +71,38 @@ pub enum Refusal {
     TooMany,
 }
 
-impl Refusal {
+impl AccountRefusal {
     /// All variants.
-    pub const ALL: [Refusal; 12] = [
-        Refusal::BadName,
-        Refusal::UserExists,
-        Refusal::NoUser,
-        Refusal::RoleExists,
-        Refusal::NoRole,
-        Refusal::NotGranted,
-        Refusal::NotPermitted,
-        Refusal::NoRootUser,
-        Refusal::NoRootRole,
-        Refusal::RootRequired,
-        Refusal::EmptyRange,
-        Refusal::TooMany,
+    pub const ALL: [AccountRefusal; 12] = [
+        AccountRefusal::BadName,
+        AccountRefusal::UserExists,
+        AccountRefusal::NoUser,
+        AccountRefusal::RoleExists,
+        AccountRefusal::NoRole,
+        AccountRefusal::NotGranted,
+        AccountRefusal::NotPermitted,
+        AccountRefusal::NoRootUser,
+        AccountRefusal::NoRootRole,
+        AccountRefusal::RootRequired,
+        AccountRefusal::EmptyRange,
+        AccountRefusal::TooMany,
     ];
 
     /// Returns the stable, machine-readable error code.
     pub fn word(self) -> &'static str {
         match self {
-            Refusal::BadName => "bad_name",
-            Refusal::UserExists => "user_exists",
-            Refusal::NoUser => "user_not_found",
-            Refusal::RoleExists => "role_exists",
-            Refusal::NoRole => "role_not_found",
-            Refusal::NotGranted => "role_not_granted",
-            Refusal::NotPermitted => "permission_not_granted",
-            Refusal::NoRootUser => "no_root_user",
-            Refusal::NoRootRole => "no_root_role",
-            Refusal::RootRequired => "root_stays",
-            Refusal::EmptyRange => "empty_range",
-            Refusal::TooMany => "too_many_accounts",
+            AccountRefusal::BadName => "bad_name",
+            AccountRefusal::UserExists => "user_exists",
+            AccountRefusal::NoUser => "user_not_found",
+            AccountRefusal::RoleExists => "role_exists",
+            AccountRefusal::NoRole => "role_not_found",
+            AccountRefusal::NotGranted => "role_not_granted",
+            AccountRefusal::NotPermitted => "permission_not_granted",
+            AccountRefusal::NoRootUser => "no_root_user",
+            AccountRefusal::NoRootRole => "no_root_role",
+            AccountRefusal::RootRequired => "root_stays",
+            AccountRefusal::EmptyRange => "empty_range",
+            AccountRefusal::TooMany => "too_many_accounts",
         }
     }
 }
@@ -113,7 +113,7 @@ impl Accounts {
     /// # Errors
     ///
     /// Returns the reason for rejecting the change. The state is unchanged.
-    pub fn apply(&mut self, change: Change) -> Result<bool, Refusal> {
+    pub fn apply(&mut self, change: Change) -> Result<bool, AccountRefusal> {
         self.apply_in(RoleFormat::WithPrivileges, change)
     }
 
@@ -122,13 +122,13 @@ impl Accounts {
     /// # Errors
     ///
     /// Returns the reason for rejecting the change. The state is unchanged.
-    pub fn apply_in(&mut self, format: RoleFormat, change: Change) -> Result<bool, Refusal> {
+    pub fn apply_in(&mut self, format: RoleFormat, change: Change) -> Result<bool, AccountRefusal> {
         let version = self.head.version + 1;
         let has_changed = match change {
             Change::EnableAuth(secret) => {
-                let root = self.user(ROOT).ok_or(Refusal::NoRootUser)?;
+                let root = self.user(ROOT).ok_or(AccountRefusal::NoRootUser)?;
                 if !has_root(&root.roles) {
-                    return Err(Refusal::NoRootRole);
+                    return Err(AccountRefusal::NoRootRole);
                 }
                 let was_off = !self.head.is_on;
                 if was_off {
@@ -139,7 +139,7 @@ impl Accounts {
             Change::DisableAuth(()) => std::mem::take(&mut self.head.is_on),
             Change::AddUser(user) => self.add_user(user, version)?,
             Change::SetPassword(NewUser { name, password }) => {
-                let mut user = self.user(&name).ok_or(Refusal::NoUser)?.clone();
+                let mut user = self.user(&name).ok_or(AccountRefusal::NoUser)?.clone();
                 // A certificate-only user does not get a password.
                 if !user.password.is_empty() {
                     user.password = password;
@@ -150,9 +150,9 @@ impl Accounts {
             Change::SetUser(settled) => self.settle(settled, version)?,
             Change::DeleteUser(name) => {
                 if self.head.is_on && name == ROOT {
-                    return Err(Refusal::RootRequired);
+                    return Err(AccountRefusal::RootRequired);
                 }
-                self.user(&name).ok_or(Refusal::NoUser)?;
+                self.user(&name).ok_or(AccountRefusal::NoUser)?;
                 self.part(&name, version).users.remove(&name).is_some()
             }
             Change::GrantRole(RoleBinding { user, role }) => self.grant(user, role, version)?,
@@ -160,7 +160,7 @@ impl Accounts {
             Change::AddRole(name) => {
                 check_name(&name)?;
                 if self.role(&name).is_some() {
-                    return Err(Refusal::RoleExists);
+                    return Err(AccountRefusal::RoleExists);
                 }
                 self.put_role(name, Role::default(), format, version)?
             }
@@ -168,7 +168,7 @@ impl Accounts {
             Change::DeleteRole(name) => self.delete_role(&name, version)?,
             Change::Permit(permission) => {
                 let name = permission.role.clone();
-                let mut role = self.role(&name).ok_or(Refusal::NoRole)?.clone();
+                let mut role = self.role(&name).ok_or(AccountRefusal::NoRole)?.clone();
                 permit(&mut role, permission)?;
                 self.put_role(name, role, format, version)?
             }
@@ -181,11 +181,11 @@ impl Accounts {
         Ok(has_changed)
     }
 
-    fn add_user(&mut self, added: NewUser, version: u64) -> Result<bool, Refusal> {
+    fn add_user(&mut self, added: NewUser, version: u64) -> Result<bool, AccountRefusal> {
         let NewUser { name, password } = added;
         check_name(&name)?;
         if self.user(&name).is_some() {
-            return Err(Refusal::UserExists);
+            return Err(AccountRefusal::UserExists);
         }
         let user = User {
             password,
@@ -200,7 +200,7 @@ impl Accounts {
         set: NewRole,
         format: RoleFormat,
         version: u64,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, AccountRefusal> {
         check_name(&set.name)?;
         let wanted = set.role.unwrap_or_default();
         let mut role = Role {
@@ -215,7 +215,7 @@ impl Accounts {
         self.put_role(set.name, role, format, version)
     }
 
-    fn settle(&mut self, settled: UserSpec, version: u64) -> Result<bool, Refusal> {
+    fn settle(&mut self, settled: UserSpec, version: u64) -> Result<bool, AccountRefusal> {
         let UserSpec {
             name,
             password,
@@ -225,10 +225,10 @@ impl Accounts {
         roles.sort_unstable();
         roles.dedup();
         if roles.iter().any(|role| !self.can_be_granted(role)) {
-            return Err(Refusal::NoRole);
+            return Err(AccountRefusal::NoRole);
         }
         if self.head.is_on && name == ROOT && !has_root(&roles) {
-            return Err(Refusal::RootRequired);
+            return Err(AccountRefusal::RootRequired);
         }
         let before = self.user(&name);
         let user = match (before, password) {
@@ -245,10 +245,10 @@ impl Accounts {
         self.put_user(name, user, version)
     }
 
-    fn grant(&mut self, name: String, role: String, version: u64) -> Result<bool, Refusal> {
-        let mut user = self.user(&name).ok_or(Refusal::NoUser)?.clone();
+    fn grant(&mut self, name: String, role: String, version: u64) -> Result<bool, AccountRefusal> {
+        let mut user = self.user(&name).ok_or(AccountRefusal::NoUser)?.clone();
         if !self.can_be_granted(&role) {
-            return Err(Refusal::NoRole);
+            return Err(AccountRefusal::NoRole);
         }
         if let Err(place) = user.roles.binary_search(&role) {
             user.roles.insert(place, role);
@@ -256,21 +256,21 @@ impl Accounts {
         self.put_user(name, user, version)
     }
 
-    fn revoke(&mut self, name: String, role: &str, version: u64) -> Result<bool, Refusal> {
+    fn revoke(&mut self, name: String, role: &str, version: u64) -> Result<bool, AccountRefusal> {
         if self.head.is_on && name == ROOT && role == ROOT {
-            return Err(Refusal::RootRequired);
+            return Err(AccountRefusal::RootRequired);
         }
-        let mut user = self.user(&name).ok_or(Refusal::NoUser)?.clone();
+        let mut user = self.user(&name).ok_or(AccountRefusal::NoUser)?.clone();
         let place = user.roles.iter().position(|has| has == role);
-        user.roles.remove(place.ok_or(Refusal::NotGranted)?);
+        user.roles.remove(place.ok_or(AccountRefusal::NotGranted)?);
         self.put_user(name, user, version)
     }
 
-    fn delete_role(&mut self, name: &str, version: u64) -> Result<bool, Refusal> {
+    fn delete_role(&mut self, name: &str, version: u64) -> Result<bool, AccountRefusal> {
         if self.head.is_on && name == ROOT {
-            return Err(Refusal::RootRequired);
+            return Err(AccountRefusal::RootRequired);
         }
-        self.role(name).ok_or(Refusal::NoRole)?;
+        self.role(name).ok_or(AccountRefusal::NoRole)?;
         self.part(name, version).roles.remove(name);
         let had = self.all_users();
         let had = had.filter(|(_, user)| user.roles.iter().any(|has| has == name));
@@ -288,16 +288,16 @@ impl Accounts {
         forbidden: &PermissionRevocation,
         format: RoleFormat,
         version: u64,
-    ) -> Result<bool, Refusal> {
-        let mut role = self.role(&forbidden.role).ok_or(Refusal::NoRole)?.clone();
+    ) -> Result<bool, AccountRefusal> {
+        let mut role = self.role(&forbidden.role).ok_or(AccountRefusal::NoRole)?.clone();
         let place = role.permissions.iter().position(|permission| {
             permission.key == forbidden.key && permission.range_end == forbidden.range_end
         });
-        role.permissions.remove(place.ok_or(Refusal::NotPermitted)?);
+        role.permissions.remove(place.ok_or(AccountRefusal::NotPermitted)?);
         self.put_role(forbidden.role.clone(), role, format, version)
     }
 
-    fn set_quota(&mut self, quota: Quota) -> Result<bool, Refusal> {
+    fn set_quota(&mut self, quota: Quota) -> Result<bool, AccountRefusal> {
         let quotas = &mut self.head.quotas;
         let known = quotas.binary_search_by(|known| known.prefix.cmp(&quota.prefix));
         match (known, quota.keys == 0 && quota.bytes == 0) {
@@ -305,7 +305,7 @@ impl Accounts {
             (Ok(place), false) => quotas[place] = quota,
             (Ok(place), true) => _ = quotas.remove(place),
             (Err(_), true) => return Ok(false),
-            (Err(_), false) if quotas.len() >= QUOTAS_MAX => return Err(Refusal::TooMany),
+            (Err(_), false) if quotas.len() >= QUOTAS_MAX => return Err(AccountRefusal::TooMany),
             (Err(place), false) => quotas.insert(place, quota),
         }
         Ok(true)
@@ -316,13 +316,13 @@ impl Accounts {
         role == ROOT || self.role(role).is_some()
     }
 
-    fn put_user(&mut self, name: String, user: User, version: u64) -> Result<bool, Refusal> {
+    fn put_user(&mut self, name: String, user: User, version: u64) -> Result<bool, AccountRefusal> {
         let before = self.user(&name);
         if before == Some(&user) {
             return Ok(false);
         }
         if before.is_none() && self.all_users().count() >= USERS_MAX {
-            return Err(Refusal::TooMany);
+            return Err(AccountRefusal::TooMany);
         }
         self.part(&name, version).users.insert(name, user);
         Ok(true)
@@ -334,7 +334,7 @@ impl Accounts {
         mut role: Role,
         format: RoleFormat,
         version: u64,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, AccountRefusal> {
         let before = self.role(&name);
         role.compact = match format {
             RoleFormat::Legacy => None,
@@ -346,7 +346,7 @@ impl Accounts {
         }
         let count: usize = self.parts.iter().map(|part| part.roles.len()).sum();
         if before.is_none() && count >= ROLES_MAX {
-            return Err(Refusal::TooMany);
+            return Err(AccountRefusal::TooMany);
         }
         self.part(&name, version).roles.insert(name, role);
         Ok(true)
@@ -364,20 +364,20 @@ fn has_root(roles: &[String]) -> bool {
     roles.iter().any(|role| role == ROOT)
 }
 
-fn check_name(name: &str) -> Result<(), Refusal> {
+fn check_name(name: &str) -> Result<(), AccountRefusal> {
     let is_long = name.is_empty() || name.len() > NAME_BYTES_MAX;
     match is_long || name.chars().any(char::is_control) {
-        true => Err(Refusal::BadName),
+        true => Err(AccountRefusal::BadName),
         false => Ok(()),
     }
 }
 
 /// Adds a permission to the role, replacing any permission for the same range.
-fn permit(role: &mut Role, permission: Permission) -> Result<(), Refusal> {
+fn permit(role: &mut Role, permission: Permission) -> Result<(), AccountRefusal> {
     let Permission { key, range_end, .. } = &permission;
     let is_open = range_end[..] == [0];
     if key.is_empty() || !range_end.is_empty() && !is_open && range_end <= key {
-        return Err(Refusal::EmptyRange);
+        return Err(AccountRefusal::EmptyRange);
     }
     let permission = Permission {
         role: String::new(),
@@ -391,7 +391,7 @@ fn permit(role: &mut Role, permission: Permission) -> Result<(), Refusal> {
     });
     match known {
         Ok(place) => role.permissions[place] = permission,
-        Err(_) if role.permissions.len() >= PERMISSIONS_MAX => return Err(Refusal::TooMany),
+        Err(_) if role.permissions.len() >= PERMISSIONS_MAX => return Err(AccountRefusal::TooMany),
         Err(place) => role.permissions.insert(place, permission),
     }
     role.duty = ClusterPrivilege::try_from(role.duty).unwrap_or(ClusterPrivilege::None) as i32;

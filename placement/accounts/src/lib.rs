@@ -36,7 +36,7 @@ mod state;
 mod tests;
 
 pub use apply::{
-    NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, Refusal, RoleFormat, USERS_MAX,
+    NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, AccountRefusal, RoleFormat, USERS_MAX,
 };
 pub use change::{Change, ChangeEnvelope, PermissionRevocation, NewRole, NewUser, RoleBinding, UserSpec};
 pub use permissions::EffectivePermissions;

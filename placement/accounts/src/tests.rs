@@ -37,9 +37,9 @@ fn guarded() -> Accounts {
 fn root_cannot_be_locked_out() {
     let mut accounts = Accounts::default();
     let on = || Change::EnableAuth("secret".into());
-    assert_eq!(accounts.apply(on()), Err(Refusal::NoRootUser));
+    assert_eq!(accounts.apply(on()), Err(AccountRefusal::NoRootUser));
     accounts.apply(Change::AddUser(named(ROOT))).unwrap();
-    assert_eq!(accounts.apply(on()), Err(Refusal::NoRootRole));
+    assert_eq!(accounts.apply(on()), Err(AccountRefusal::NoRootRole));
     let mut accounts = guarded();
     let bare = UserSpec {
         name: ROOT.to_owned(),
@@ -50,7 +50,7 @@ fn root_cannot_be_locked_out() {
         Change::RevokeRole(role_of(ROOT, ROOT)),
         Change::SetUser(bare.clone()),
     ] {
-        assert_eq!(accounts.apply(change), Err(Refusal::RootRequired));
+        assert_eq!(accounts.apply(change), Err(AccountRefusal::RootRequired));
     }
     assert_eq!(accounts.apply(Change::DisableAuth(())), Ok(true));
     assert_eq!(accounts.apply(Change::SetUser(bare)), Ok(true));
@@ -128,7 +128,7 @@ fn deleting_a_role_revokes_it_from_all_users() {
             .all(|(_, user)| !user.roles.contains(&"r".to_owned()))
     );
     let again = accounts.apply(Change::GrantRole(role_of("a", "r")));
-    assert_eq!(again, Err(Refusal::NoRole));
+    assert_eq!(again, Err(AccountRefusal::NoRole));
 }
 
 #[test]

@@ -133,7 +133,7 @@ pub enum Refusal {
     NotInitialized,
     /// A change to users or roles was rejected.
     #[error(transparent)]
-    Accounts(#[from] caucus_accounts::Refusal),
+    Accounts(#[from] caucus_accounts::AccountRefusal),
     /// The cluster already exists with a different id or different settings.
     #[error("the cluster already exists, with id {cluster_id} and different settings")]
     AlreadyInitialized {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::rand;
-use caucus_accounts::{Change, ChangeEnvelope, ClusterPrivilege, Refusal};
+use caucus_accounts::{Change, ChangeEnvelope, ClusterPrivilege, AccountRefusal};
 use caucus_api::placement::operate::Operation;
 use caucus_client::AuthSnapshot;
 use caucus_router::{Denial, Error, Outcome, Reason};
@@ -29,7 +29,7 @@ pub enum AccountSelector<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccountChangeError {
     /// The current state of the accounts does not allow the change.
-    Refused(Refusal),
+    Refused(AccountRefusal),
     /// Any other rejection, with an error code and a message.
     Other(String, String),
     /// The request was denied, or it failed and may have been applied.
@@ -100,7 +100,7 @@ impl Frontend {
             outcome: Outcome::Unknown,
         })?;
         if !operated.refusal.is_empty() {
-            let known = Refusal::ALL.into_iter();
+            let known = AccountRefusal::ALL.into_iter();
             let known = known.clone().find(|known| known.word() == operated.refusal);
             return Err(match known {
                 Some(refusal) => AccountChangeError::Refused(refusal),

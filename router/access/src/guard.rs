@@ -33,13 +33,17 @@ impl Frontend {
         self.enter(of_write(&write), deadline).await?;
         self.allow_leases_of_write(&write, deadline).await?;
         self.check_quota(&write, deadline).await?;
-        let did = match &write.action {
+        let draft = self.draft_of_write(&write);
+        let work = self.shared.router.write(write, name, deadline);
+        self.audited(draft, work.await).await
+    }
+
+    fn draft_of_write(&self, write: &Write) -> Option<audit::AuditDraft> {
+        let action = match &write.action {
             Some(WriteAction::Delete(_)) => "delete",
             _ => "put",
         };
-        let draft = self.draft(did, || audit::keys([&write.key[..]].into_iter()));
-        let work = self.shared.router.write(write, name, deadline);
-        self.audited(draft, work.await).await
+        self.draft(action, || audit::keys([&write.key[..]].into_iter()))
     }
 
     /// Deletes a key if it exists. The deletion requires write permission.
@@ -174,7 +178,8 @@ impl Frontend {
 
     /// Authorizes each operation separately: denied operations fail, and the others are executed.
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
-        if (self.is_system() || !self.identifies_clients()) && !self.has_quotas() {
+        let is_unchecked = self.is_system() || !(self.identifies_clients() || self.is_audited());
+        if is_unchecked && !self.has_quotas() {
             return self.shared.router.batch(ops, deadline).await;
         }
         let mut answers = Vec::with_capacity(ops.len());
@@ -196,12 +201,17 @@ impl Frontend {
             }
             answers.push(verdict.err());
         }
-        let mut done = self
-            .shared
-            .router
-            .batch(allowed, deadline)
-            .await
-            .into_iter();
+        let drafts = allowed.iter().map(|op| match op {
+            Op::Write(write) => self.draft_of_write(write),
+            Op::Get { .. } => None,
+        });
+        let drafts: Vec<_> = drafts.collect();
+        let results = self.shared.router.batch(allowed, deadline).await;
+        let mut done = Vec::with_capacity(results.len());
+        for (draft, result) in drafts.into_iter().zip(results) {
+            done.push(self.audited(draft, result).await);
+        }
+        let mut done = done.into_iter();
         let answers = answers.into_iter();
         let answers = answers.map(|refused| match refused {
             Some(refused) => Some(Err(refused)),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use caucus_access::{AccountSelector, AccountChangeError};
 use caucus_accounts::{
-    Access, Change, PermissionRevocation, NewUser, Permission, ROOT, Refusal as AccountsRefusal, RoleBinding,
+    Access, Change, PermissionRevocation, NewUser, Permission, ROOT, AccountRefusal, RoleBinding,
 };
 use caucus_client::AuthSnapshot;
 use caucus_etcd::etcdserverpb::auth_server::Auth;
@@ -57,16 +57,16 @@ fn unchanged(why: AccountChangeError) -> Status {
         }
     };
     match refusal {
-        AccountsRefusal::UserExists => Refusal::UserExists.into(),
-        AccountsRefusal::NoUser => Refusal::UserNotFound.into(),
-        AccountsRefusal::RoleExists => Refusal::RoleExists.into(),
-        AccountsRefusal::NoRole => Refusal::RoleNotFound.into(),
-        AccountsRefusal::NotGranted => Refusal::RoleNotGranted.into(),
-        AccountsRefusal::NotPermitted => Refusal::PermissionNotGranted.into(),
-        AccountsRefusal::NoRootUser => Refusal::RootUserNotExist.into(),
-        AccountsRefusal::NoRootRole => Refusal::RootRoleNotExist.into(),
-        AccountsRefusal::RootRequired | AccountsRefusal::EmptyRange => Refusal::InvalidAuthManagement.into(),
-        AccountsRefusal::BadName | AccountsRefusal::TooMany => Status::invalid_argument(format!("caucus: {refusal}")),
+        AccountRefusal::UserExists => Refusal::UserExists.into(),
+        AccountRefusal::NoUser => Refusal::UserNotFound.into(),
+        AccountRefusal::RoleExists => Refusal::RoleExists.into(),
+        AccountRefusal::NoRole => Refusal::RoleNotFound.into(),
+        AccountRefusal::NotGranted => Refusal::RoleNotGranted.into(),
+        AccountRefusal::NotPermitted => Refusal::PermissionNotGranted.into(),
+        AccountRefusal::NoRootUser => Refusal::RootUserNotExist.into(),
+        AccountRefusal::NoRootRole => Refusal::RootRoleNotExist.into(),
+        AccountRefusal::RootRequired | AccountRefusal::EmptyRange => Refusal::InvalidAuthManagement.into(),
+        AccountRefusal::BadName | AccountRefusal::TooMany => Status::invalid_argument(format!("caucus: {refusal}")),
     }
 }
 

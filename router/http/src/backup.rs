@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 pub(super) use self::contents::begin;
 use super::call::TIMEOUT;
-use super::front::ColdState;
+use super::dispatcher::ColdState;
 use super::openapi::{self, Operation, fields, text};
 use super::operator::no_map;
 use super::params::Params;

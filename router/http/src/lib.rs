@@ -21,7 +21,7 @@ mod condition;
 mod connection;
 mod explain;
 mod frames;
-mod front;
+mod dispatcher;
 mod coalescing;
 mod history;
 mod hooks;

@@ -7,7 +7,7 @@ use caucus_router::Readiness;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 
-use super::front::ColdState;
+use super::dispatcher::ColdState;
 use super::json;
 use super::openapi::{Operation, fields, get, number, text};
 use super::reply::{self, Answer};

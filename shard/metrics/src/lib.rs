@@ -20,7 +20,7 @@ pub struct Metric {
     /// The metric name.
     pub name: &'static str,
     /// The metric type.
-    pub kind: Kind,
+    pub kind: MetricKind,
     /// The unit of measurement.
     pub unit: metrics::Unit,
     /// The label names.
@@ -31,7 +31,7 @@ pub struct Metric {
 
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     /// A value that only increases.
     Counter,
     /// A value that can increase and decrease.
@@ -40,14 +40,14 @@ pub enum Kind {
     Histogram,
 }
 
-impl Kind {
+impl MetricKind {
     /// Returns the type for the name of a `describe_*` macro of the `metrics` crate.
     #[doc(hidden)]
-    pub const fn described_by(name: &str) -> Kind {
+    pub const fn described_by(name: &str) -> MetricKind {
         match name.as_bytes() {
-            b"describe_counter" => Kind::Counter,
-            b"describe_gauge" => Kind::Gauge,
-            b"describe_histogram" => Kind::Histogram,
+            b"describe_counter" => MetricKind::Counter,
+            b"describe_gauge" => MetricKind::Gauge,
+            b"describe_histogram" => MetricKind::Histogram,
             _ => panic!("unknown metric type"),
         }
     }
@@ -56,10 +56,10 @@ impl Kind {
     /// counters do. Names taken from other systems that break the convention are untyped.
     pub fn under(self, name: &str) -> &'static str {
         match (self, name.ends_with("_total")) {
-            (Kind::Counter, true) => "counter",
-            (Kind::Gauge, false) => "gauge",
-            (Kind::Histogram, false) => "histogram",
-            (Kind::Counter | Kind::Gauge | Kind::Histogram, _) => "untyped",
+            (MetricKind::Counter, true) => "counter",
+            (MetricKind::Gauge, false) => "gauge",
+            (MetricKind::Histogram, false) => "histogram",
+            (MetricKind::Counter | MetricKind::Gauge | MetricKind::Histogram, _) => "untyped",
         }
     }
 }
@@ -77,7 +77,7 @@ macro_rules! table {
         /// All metrics of this table.
         const METRICS: &[$crate::Metric] = &[$($crate::Metric {
             name: $name,
-            kind: $crate::Kind::described_by(stringify!($kind)),
+            kind: $crate::MetricKind::described_by(stringify!($kind)),
             unit: $crate::metrics::Unit::$unit,
             labels: &[$($($label),+)?],
             meaning: $meaning.trim_ascii_start(),
@@ -99,11 +99,11 @@ mod tests {
     #[test]
     fn prometheus_type_matches_the_name_suffix() {
         for (kind, name, expected) in [
-            (Kind::Counter, "a_total", "counter"),
-            (Kind::Counter, "a_bytes", "untyped"),
-            (Kind::Gauge, "a_bytes", "gauge"),
-            (Kind::Gauge, "a_total", "untyped"),
-            (Kind::Histogram, "a_seconds", "histogram"),
+            (MetricKind::Counter, "a_total", "counter"),
+            (MetricKind::Counter, "a_bytes", "untyped"),
+            (MetricKind::Gauge, "a_bytes", "gauge"),
+            (MetricKind::Gauge, "a_total", "untyped"),
+            (MetricKind::Histogram, "a_seconds", "histogram"),
         ] {
             assert_eq!(kind.under(name), expected, "{name}");
         }

@@ -58,7 +58,7 @@ pub(crate) struct Confirmer {
     pub(crate) view: StateView,
     pub(crate) leader_checks: Arc<LeaderChecks>,
     pub(crate) leadership: watch::Receiver<Leadership>,
-    pub(crate) meters: Arc<metrics::Group>,
+    pub(crate) meters: Arc<metrics::GroupMeters>,
     /// The highest term of which an entry is known to be applied here.
     pub(crate) applied_term: AtomicU64,
     pub(crate) state: Mutex<State>,

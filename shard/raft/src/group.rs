@@ -65,7 +65,7 @@ pub struct Group {
     pub(crate) space_reports: Arc<SpaceReports>,
     confirmer: Arc<Confirmer>,
     leadership: watch::Receiver<Leadership>,
-    meters: Arc<metrics::Group>,
+    meters: Arc<metrics::GroupMeters>,
     leaders: Arc<AtomicU64>,
 }
 
@@ -79,7 +79,7 @@ impl Group {
         leader_checks: Arc<LeaderChecks>,
         (acked, space_reports): (Arc<Acked>, Arc<SpaceReports>),
     ) -> Group {
-        let meters = Arc::new(metrics::Group::new());
+        let meters = Arc::new(metrics::GroupMeters::new());
         let leaders = Arc::default();
         let changes = (meters.clone(), Arc::clone(&leaders));
         let leadership = follow_leadership(log.clone(), raft.clone(), damage, changes);
@@ -321,7 +321,7 @@ impl Group {
 
 fn failure(
     error: ClientWriteError<crate::types::TypeConfig>,
-    meters: &metrics::Group,
+    meters: &metrics::GroupMeters,
 ) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {
@@ -347,7 +347,7 @@ fn follow_leadership(
     log: Arc<Log>,
     raft: Raft,
     damage: CorruptionMonitor,
-    (meters, leaders): (Arc<metrics::Group>, Arc<AtomicU64>),
+    (meters, leaders): (Arc<metrics::GroupMeters>, Arc<AtomicU64>),
 ) -> watch::Receiver<Leadership> {
     let (group, replica) = (log.place.group, log.place.replica);
     let mut server = raft.server_metrics();

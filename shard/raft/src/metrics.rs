@@ -103,7 +103,7 @@ impl Apply {
     }
 }
 
-pub(crate) struct Group {
+pub(crate) struct GroupMeters {
     pub(crate) proposed: Counter,
     pub(crate) refused: Counter,
     pub(crate) unknown: Counter,
@@ -114,9 +114,9 @@ pub(crate) struct Group {
     pub(crate) leader_changes: Counter,
 }
 
-impl Group {
-    pub(crate) fn new() -> Group {
-        Group {
+impl GroupMeters {
+    pub(crate) fn new() -> GroupMeters {
+        GroupMeters {
             proposed: metrics::counter!(PROPOSALS, "result" => "applied"),
             refused: metrics::counter!(PROPOSALS, "result" => "refused"),
             unknown: metrics::counter!(PROPOSALS, "result" => "unknown"),

@@ -48,7 +48,7 @@ pub(crate) struct Voters {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Entry {
+pub(crate) struct WireEntry {
     #[prost(message, required, tag = "1")]
     pub(crate) log_id: LogId,
     /// The command. An entry with neither a command nor a membership is blank.
@@ -121,7 +121,7 @@ pub(crate) struct AppendRequest {
     #[prost(message, optional, tag = "4")]
     pub(crate) prev: Option<LogId>,
     #[prost(message, repeated, tag = "5")]
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<WireEntry>,
     #[prost(message, optional, tag = "6")]
     pub(crate) commit: Option<LogId>,
 }
@@ -343,14 +343,14 @@ impl Applied {
     }
 }
 
-impl From<&types::Entry> for Entry {
-    fn from(entry: &types::Entry) -> Entry {
+impl From<&types::Entry> for WireEntry {
+    fn from(entry: &types::Entry) -> WireEntry {
         let (command, membership) = match &entry.payload {
             EntryPayload::Blank => (None, None),
             EntryPayload::Normal(payload) => (Some(payload.0.clone()), None),
             EntryPayload::Membership(membership) => (None, Some(membership.into())),
         };
-        Entry {
+        WireEntry {
             log_id: entry.log_id.into(),
             command,
             membership,
@@ -358,8 +358,8 @@ impl From<&types::Entry> for Entry {
     }
 }
 
-impl From<Entry> for types::Entry {
-    fn from(entry: Entry) -> types::Entry {
+impl From<WireEntry> for types::Entry {
+    fn from(entry: WireEntry) -> types::Entry {
         let payload = match (entry.command, entry.membership) {
             (_, Some(membership)) => EntryPayload::Membership(membership.into()),
             (Some(command), None) => EntryPayload::Normal(Payload(command)),
@@ -384,7 +384,7 @@ mod tests {
             committed: true,
         };
         assert_eq!(vote.encode_to_vec(), [8, 3, 16, 7, 24, 1]);
-        let entry = Entry {
+        let entry = WireEntry {
             log_id: LogId { term: 2, index: 9 },
             command: Some(Bytes::from_static(b"ab")),
             membership: None,
@@ -434,8 +434,8 @@ mod tests {
                 log_id: LogId { term: 1, index: 5 }.into(),
                 payload,
             };
-            let bytes = Entry::from(&entry).encode_to_vec();
-            let back: types::Entry = Entry::decode(&bytes[..]).unwrap().into();
+            let bytes = WireEntry::from(&entry).encode_to_vec();
+            let back: types::Entry = WireEntry::decode(&bytes[..]).unwrap().into();
             assert_eq!(back, entry);
         }
     }

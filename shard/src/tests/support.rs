@@ -162,7 +162,7 @@ impl PlacementReporter for ActivationRecorder {
     }
 }
 
-pub(super) struct Node {
+pub(super) struct TestNode {
     pub(super) addr: String,
     pub(super) engine: MemoryEngine,
     pub(super) shard: Shard,
@@ -173,7 +173,7 @@ pub(super) struct Node {
 }
 
 pub(super) struct TestShardCluster {
-    pub(super) nodes: BTreeMap<u32, Node>,
+    pub(super) nodes: BTreeMap<u32, TestNode>,
     pub(super) oracle: MockOracle,
     pub(super) asks: mpsc::UnboundedReceiver<HeldOracleRequest>,
     options: Options,
@@ -268,7 +268,7 @@ impl TestShardCluster {
             cluster_name: NAME.to_owned(),
             links_max: 64,
         };
-        let started = Node {
+        let started = TestNode {
             addr,
             engine,
             shard,

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use caucus_engine::keys::{self, log_kind};
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Reader as _, Space};
-use caucus_node::{Error, Node, NodeParts, NodeSettings, NodeHooks};
+use caucus_node::{Error, RunningNode, NodeParts, NodeSettings, NodeHooks};
 use caucus_router::Router;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -321,7 +321,7 @@ async fn live(
     alive: &Mutex<Option<ProcessHandles>>,
     program: &Program,
 ) -> Result<(), Error> {
-    let node = Node::start(parts).await?;
+    let node = RunningNode::start(parts).await?;
     let (number, cluster_id) = node.register().await?;
     *identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
         node: NonZeroU32::new(number.0),

@@ -69,6 +69,9 @@ fn roles_are_enforced_on_every_node_and_audited() {
         let wrong = ask(node, "ann:wp", ("GET", "/v1/kv/%2Fapp%2Fa"), &Value::Null);
         wrong.assert_problem(401, "not_signed_in");
     }
+    let batch = json!({"operations": [{"delete": {"key": "/app/a"}}]});
+    let batch = ask(&mut cluster.client(1), "ann:pw", ("POST", "/v1/batch"), &batch);
+    assert_eq!(batch.status, 200, "{}", batch.text());
     let lock = format!("lock x --endpoints {endpoints} --user ann:pw -- true");
     run(&lock[..]).fails(1, &["permission_denied"]);
     as_root("role set app --readwrite /app/ --readwrite /@lock/x/").succeeds();
@@ -86,6 +89,7 @@ fn roles_are_enforced_on_every_node_and_audited() {
         };
         assert!(!text.contains("secret") && !text.contains("pw"), "{text}");
         let all = has("put", "ann", "done")
+            && has("delete", "ann", "done")
             && has("read", "ann", "denied")
             && has("role_set", "root", "done");
         all.then_some(())

@@ -31,7 +31,7 @@ pub(crate) struct Options {
 
     /// The operation to measure. Required by the pods workload.
     #[arg(long, value_enum)]
-    pub(crate) operation: Option<Operation>,
+    pub(crate) operation: Option<PodOperation>,
 
     /// The index of the first key that the operations fill and churn write; the last index is --keys minus 1.
     #[arg(long, default_value_t = 0)]
@@ -45,7 +45,7 @@ pub(crate) struct Options {
 /// The operation that the pods workload measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Operation {
+pub(crate) enum PodOperation {
     /// Write each key once, `--batch-size` per transaction. With 1, each write is a conditional create.
     Fill,
     /// Create and delete each key once, `--batch-size` per transaction.
@@ -62,9 +62,9 @@ pub(crate) enum Operation {
     List,
 }
 
-impl Operation {
+impl PodOperation {
     /// Whether the operation ends after the last key instead of after `--duration`.
     pub(crate) fn is_finite(self) -> bool {
-        matches!(self, Operation::Fill | Operation::Churn)
+        matches!(self, PodOperation::Fill | PodOperation::Churn)
     }
 }

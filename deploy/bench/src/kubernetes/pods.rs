@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::api_server::list;
 use super::client::{Client, ConditionalWrite, SETUP_TIMEOUT, delete, put, within};
 use super::model::ObjectKind;
-use super::options::Operation;
+use super::options::PodOperation;
 use super::run::unprepared;
 use super::schedule::Schedule;
 use super::watches::KindWatch;
@@ -38,7 +38,7 @@ const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug, Serialize)]
 pub(crate) struct PodsReport {
     workload: &'static str,
-    operation: Operation,
+    operation: PodOperation,
     /// The time from the end of the warm-up until the last response and the last event.
     duration_s: f64,
     requests: u64,
@@ -69,7 +69,7 @@ impl PodsReport {
 /// The state that the tasks of a run share. All tasks run on one thread.
 struct PodsRun {
     args: Arc<Args>,
-    operation: Operation,
+    operation: PodOperation,
     directory: String,
     clients: Vec<Client>,
     /// The schedule, whose series `writes` records all requests.
@@ -81,7 +81,7 @@ struct PodsRun {
 }
 
 /// Runs the operation until it is complete, `--duration` has passed, or the process is interrupted.
-pub(crate) async fn drive(args: Arc<Args>, operation: Operation) -> Result<PodsReport, Error> {
+pub(crate) async fn drive(args: Arc<Args>, operation: PodOperation) -> Result<PodsReport, Error> {
     let phases = async {
         let interrupt = signal(SignalKind::interrupt());
         let mut interrupt = interrupt.map_err(|error| Error::Thread(error.to_string()))?;
@@ -93,7 +93,7 @@ pub(crate) async fn drive(args: Arc<Args>, operation: Operation) -> Result<PodsR
             _ = interrupt.recv() => {
                 pods.schedule.end();
                 // An outstanding write may be the slowest one, so only lists are abandoned.
-                if operation != Operation::List {
+                if operation != PodOperation::List {
                     load.await;
                 }
             }
@@ -105,7 +105,7 @@ pub(crate) async fn drive(args: Arc<Args>, operation: Operation) -> Result<PodsR
 }
 
 impl PodsRun {
-    async fn prepare(args: Arc<Args>, operation: Operation) -> Result<Rc<PodsRun>, RequestFailure> {
+    async fn prepare(args: Arc<Args>, operation: PodOperation) -> Result<Rc<PodsRun>, RequestFailure> {
         let directory = ObjectKind::PODS.directory(&args.key_prefix);
         let endpoints = || args.endpoints.iter().cycle();
         let mut clients = Vec::new();
@@ -174,7 +174,7 @@ impl PodsRun {
 
     /// One closed loop. It makes at least one request, so `--duration 0` measures a single list.
     async fn client(&self, number: usize) {
-        if self.operation == Operation::List && number > 0 {
+        if self.operation == PodOperation::List && number > 0 {
             sleep(PAUSE.mul_f64(number as f64)).await;
         }
         // Successive requests of a client use successive connections, and therefore all endpoints.
@@ -204,7 +204,7 @@ impl PodsRun {
             connection += 1;
             &self.clients[connection % self.clients.len()]
         };
-        if self.operation == Operation::List {
+        if self.operation == PodOperation::List {
             let page_size = self.args.kubernetes.page_size;
             let listed = list(client, &self.directory, page_size, |keys| self.count(keys));
             return within(due, LIST_TIMEOUT, listed).await.map(drop);
@@ -217,20 +217,20 @@ impl PodsRun {
     async fn call(&self, client: &Client) -> Result<usize, RequestFailure> {
         let any_key = || self.key(fastrand::usize(..self.args.keys));
         let range = match self.operation {
-            Operation::Fill | Operation::Churn => return self.write_batch(client).await,
-            Operation::Update => {
+            PodOperation::Fill | PodOperation::Churn => return self.write_batch(client).await,
+            PodOperation::Update => {
                 let updated = client.overwrite(any_key(), self.args.value_size).await;
                 return updated.map(|()| 1);
             }
-            Operation::Get => RangeRequest {
+            PodOperation::Get => RangeRequest {
                 key: any_key(),
                 ..RangeRequest::default()
             },
-            Operation::FirstPage | Operation::List => RangeRequest {
+            PodOperation::FirstPage | PodOperation::List => RangeRequest {
                 limit: self.args.kubernetes.page_size.into(),
                 ..prefix_range(&self.directory)
             },
-            Operation::Count => RangeRequest {
+            PodOperation::Count => RangeRequest {
                 count_only: true,
                 ..prefix_range(&self.directory)
             },
@@ -261,7 +261,7 @@ impl PodsRun {
         } else {
             client.batch(keys.iter().map(create)).await?;
         }
-        if self.operation == Operation::Churn {
+        if self.operation == PodOperation::Churn {
             client.batch(keys.iter().map(delete)).await?;
         }
         Ok(keys.len())

@@ -54,7 +54,7 @@ pub enum Show {
 
 /// `caucus node`.
 #[derive(Debug, Subcommand)]
-pub enum Node {
+pub enum NodeCommand {
     /// List all nodes.
     List(ClientArgs),
     /// Show a node and its replicas.
@@ -127,7 +127,7 @@ pub struct NodeChangeArgs {
 
 /// `caucus group`.
 #[derive(Debug, Subcommand)]
-pub enum Group {
+pub enum GroupCommand {
     /// List all data groups.
     List(ClientArgs),
     /// Show a group, its replicas and the number of entries by which each lags behind the leader.
@@ -227,19 +227,19 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 /// Runs `caucus node`.
-pub(crate) async fn node(command: Node) -> Result<(), Fatal> {
+pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
     match command {
-        Node::List(target) => print(target, "/v1/nodes".to_owned()).await,
-        Node::Show { node, target } => print(target, format!("/v1/nodes/{node}")).await,
-        Node::SafeToStop { node, wait, target } => health::safe_to_stop(node, &target, &wait).await,
-        Node::Drain { change, wait } => {
+        NodeCommand::List(target) => print(target, "/v1/nodes".to_owned()).await,
+        NodeCommand::Show { node, target } => print(target, format!("/v1/nodes/{node}")).await,
+        NodeCommand::SafeToStop { node, wait, target } => health::safe_to_stop(node, &target, &wait).await,
+        NodeCommand::Drain { change, wait } => {
             change.make(Method::POST, "/drain").await?;
             match wait {
                 true => change.emptied().await,
                 false => Ok(()),
             }
         }
-        Node::Replace { change, with, wait } => {
+        NodeCommand::Replace { change, with, wait } => {
             let ask = change.ask(Method::POST, "/replace");
             let ask = ask.body(json!({ "with": with }).to_string());
             print_response(&change.target, &ask.repeatable()).await?;
@@ -249,8 +249,8 @@ pub(crate) async fn node(command: Node) -> Result<(), Fatal> {
             change.emptied().await?;
             change.make(Method::DELETE, "").await
         }
-        Node::Undrain(change) | Node::Add(change) => change.make(Method::POST, "/add").await,
-        Node::Remove { change, dead, wait } => {
+        NodeCommand::Undrain(change) | NodeCommand::Add(change) => change.make(Method::POST, "/add").await,
+        NodeCommand::Remove { change, dead, wait } => {
             let how = if dead { "?dead" } else { "" };
             change.make(Method::DELETE, how).await?;
             if !dead || !wait {
@@ -309,17 +309,17 @@ async fn wait_for(
 }
 
 /// Runs `caucus group`.
-pub(crate) async fn group(command: Group) -> Result<(), Fatal> {
+pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
     match command {
-        Group::List(target) => print(target, "/v1/groups".to_owned()).await,
-        Group::Show { group, target } => print(target, format!("/v1/groups/{group}")).await,
-        Group::TransferLeader { group, to, target } => {
+        GroupCommand::List(target) => print(target, "/v1/groups".to_owned()).await,
+        GroupCommand::Show { group, target } => print(target, format!("/v1/groups/{group}")).await,
+        GroupCommand::TransferLeader { group, to, target } => {
             let path = format!("/v1/groups/{group}/transfer-leader");
             let body = to.map_or_else(|| json!({}), |to| json!({ "to": to }));
             let ask = Ask::new(Method::POST, path).body(body.to_string());
             print_response(&target, &ask.repeatable()).await
         }
-        Group::MoveReplica {
+        GroupCommand::MoveReplica {
             group,
             from,
             to,
@@ -329,12 +329,12 @@ pub(crate) async fn group(command: Group) -> Result<(), Fatal> {
             let wanted = json!({ "from": from, "to": to });
             change_replicas(&target, group, &wanted, wait).await
         }
-        Group::Add { count, target } => {
+        GroupCommand::Add { count, target } => {
             let ask = Ask::new(Method::POST, "/v1/groups".to_owned());
             // The request is not idempotent: a retry would add the groups twice.
             print_response(&target, &ask.body(json!({ "count": count }).to_string())).await
         }
-        Group::Remove {
+        GroupCommand::Remove {
             group,
             undo,
             wait,
@@ -348,8 +348,8 @@ pub(crate) async fn group(command: Group) -> Result<(), Fatal> {
                 false => Ok(()),
             }
         }
-        Group::AddReplica(request) => request.change("to").await,
-        Group::RemoveReplica(request) => request.change("from").await,
+        GroupCommand::AddReplica(request) => request.change("to").await,
+        GroupCommand::RemoveReplica(request) => request.change("from").await,
     }
 }
 

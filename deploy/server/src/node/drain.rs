@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use caucus_node::Node;
+use caucus_node::RunningNode;
 use caucus_router::Router;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +42,7 @@ impl Stop {
     /// is cancelled.
     pub(super) async fn drain_when_requested(
         &self,
-        node: &Node,
+        node: &RunningNode,
         router: &Router,
         closing: &CancellationToken,
     ) {

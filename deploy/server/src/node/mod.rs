@@ -29,7 +29,7 @@ use caucus_frontend::access::{Audit, AuthCache};
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{ServingNode, HttpOptions, MetricsText, serve};
 use caucus_frontend::recipes::services;
-use caucus_node::{Node, NodeParts, Roles, Serving, NodeSettings, NodeHooks};
+use caucus_node::{RunningNode, NodeParts, Roles, Serving, NodeSettings, NodeHooks};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
 use caucus_raft::Host;
@@ -90,7 +90,7 @@ pub(crate) enum NodeError {
     Storage(#[from] caucus_engine::Error),
     /// An error from the node itself.
     #[error(transparent)]
-    Node(#[from] caucus_node::Error),
+    RunningNode(#[from] caucus_node::Error),
     /// The storage has failed. A restart may help.
     #[error("the node has failed and must be restarted: {0}")]
     Failed(String),
@@ -108,9 +108,9 @@ impl NodeError {
             NodeError::Tls(_)
             | NodeError::Audit { .. }
             | NodeError::Backup(_)
-            | NodeError::Node(caucus_node::Error::Refused(_)) => true,
+            | NodeError::RunningNode(caucus_node::Error::Refused(_)) => true,
             NodeError::Storage(error) => matches!(error, caucus_engine::Error::Format { .. }),
-            NodeError::Node(_) | NodeError::Failed(_) | NodeError::System(_) => false,
+            NodeError::RunningNode(_) | NodeError::Failed(_) | NodeError::System(_) => false,
         }
     }
 }
@@ -136,7 +136,7 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
     ));
     let engine = storage::open(&config, &data_dir)?;
     let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
-    let node = Node::start(NodeParts {
+    let node = RunningNode::start(NodeParts {
         settings: settings(&config, data_dir.node().or_else(|| config.node_id())),
         engine: engine.clone(),
         marks: storage::marks(&config),

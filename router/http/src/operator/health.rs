@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use caucus_api::health::{Liveness, Problem, Status};
+use caucus_api::health::{Liveness, HealthProblem, Status};
 use caucus_ring::NodeId;
 use http::Uri;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::seen::ObservedCluster;
 use super::{answer, missing};
-use crate::front::ColdState;
+use crate::dispatcher::ColdState;
 use crate::params::Params;
 use crate::problem::Code;
 use crate::reply::Answer;
@@ -25,7 +25,7 @@ const REPORT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Returns the `status` and `problems` fields of `GET /v1/cluster`.
 pub(super) fn status_and_problems(seen: &ObservedCluster) -> (&'static str, Value) {
     let problems = seen.view().problems();
-    let describe = |found: &Problem| {
+    let describe = |found: &HealthProblem| {
         json!({
             "status": found.status.name(),
             "kind": found.kind.name(),

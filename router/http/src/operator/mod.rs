@@ -41,7 +41,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::seen::ObservedCluster;
-use super::front::ColdState;
+use super::dispatcher::ColdState;
 use super::params::Params;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::change::done;
 use super::{answer, key, seen};
 use crate::body;
-use crate::front::ColdState;
+use crate::dispatcher::ColdState;
 use crate::openapi::{self, fields, number, word};
 use crate::params::Params;
 use crate::payload::Payload;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{answer, ring, seen};
-use crate::front::ColdState;
+use crate::dispatcher::ColdState;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
 use crate::reply::Answer;

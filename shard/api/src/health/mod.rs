@@ -44,7 +44,7 @@ impl Status {
     }
 
     /// The status of a cluster with these problems.
-    pub fn of(problems: &[Problem]) -> Status {
+    pub fn of(problems: &[HealthProblem]) -> Status {
         let all = problems.iter().map(|problem| problem.status);
         all.max().unwrap_or(Status::Healthy)
     }
@@ -97,7 +97,7 @@ kinds! {
 
 /// A problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct HealthProblem {
     /// The severity.
     pub status: Status,
     /// The cause.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_ring::{Group, GroupId, Node};
 
 use super::view::{Liveness, View, voters};
-use super::{Access, Kind, Problem, Status, listed};
+use super::{Access, Kind, HealthProblem, Status, listed};
 use crate::placement::{About, HealthSummary};
 
 /// A smaller lag is normal under load, because reports are up to a second apart.
@@ -14,7 +14,7 @@ pub(super) const BEHIND_ENTRIES: u64 = 20_000;
 
 impl View<'_> {
     /// All problems, the most severe first.
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<HealthProblem> {
         if !self.has_reports {
             return no_quorum([self.map.placement()]);
         }
@@ -49,7 +49,7 @@ impl View<'_> {
         }
     }
 
-    fn silence(&self, node: &Node) -> Option<Problem> {
+    fn silence(&self, node: &Node) -> Option<HealthProblem> {
         let (number, address) = (node.id, &node.peer_address);
         let (problem, advice) = match self.liveness(node.id) {
             Liveness::Reporting => return None,
@@ -77,7 +77,7 @@ impl View<'_> {
         Some(degraded(Kind::NodeSilent, problem, advice))
     }
 
-    fn full_disk(&self, node: &Node, about: &About) -> Option<Problem> {
+    fn full_disk(&self, node: &Node, about: &About) -> Option<HealthProblem> {
         if !about.low_space {
             return None;
         }
@@ -92,7 +92,7 @@ impl View<'_> {
             ),
         };
         let (number, free_mib) = (node.id, about.free_bytes >> 20);
-        Some(Problem {
+        Some(HealthProblem {
             status,
             kind: Kind::DiskFull,
             problem: format!("the disk of node {number} is full ({free_mib} MiB free){effect}"),
@@ -102,7 +102,7 @@ impl View<'_> {
     }
 
     /// One problem for each cause, however many replicas it affects.
-    fn of_replicas(&self, node: &Node, about: &About) -> Vec<Problem> {
+    fn of_replicas(&self, node: &Node, about: &About) -> Vec<HealthProblem> {
         let mut stopped: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
         let (mut unreachable, mut behind, mut lag_max) = (Vec::new(), Vec::new(), 0);
         for group in self.groups() {
@@ -134,7 +134,7 @@ impl View<'_> {
             );
             degraded(Kind::ReplicaStopped, problem, advice)
         });
-        let mut found: Vec<Problem> = stopped.collect();
+        let mut found: Vec<HealthProblem> = stopped.collect();
         if !unreachable.is_empty() {
             found.push(self.unreachable(node, unreachable));
         }
@@ -148,7 +148,7 @@ impl View<'_> {
         found
     }
 
-    fn unreachable(&self, node: &Node, groups: Vec<u32>) -> Problem {
+    fn unreachable(&self, node: &Node, groups: Vec<u32>) -> HealthProblem {
         let (number, groups) = (node.id, listed("group", groups));
         let is_lost = |group: &&Group| {
             let is_led = self.leader(group).is_some_and(|(l, _)| l.node == node.id);
@@ -165,7 +165,7 @@ impl View<'_> {
                 ),
             ),
         };
-        Problem {
+        HealthProblem {
             status,
             kind: Kind::NodeUnreachable,
             problem: format!("node {number} does not respond to the leader of {groups}{effect}"),
@@ -176,7 +176,7 @@ impl View<'_> {
         }
     }
 
-    fn mixed_releases(&self) -> Option<Problem> {
+    fn mixed_releases(&self) -> Option<HealthProblem> {
         let mut releases: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
         for node in self.map.nodes() {
             if let Some(about) = self.about(node.id) {
@@ -196,7 +196,7 @@ impl View<'_> {
 }
 
 /// The problems that a node reports of itself.
-fn of_report(node: &Node, about: &About) -> Vec<Problem> {
+fn of_report(node: &Node, about: &About) -> Vec<HealthProblem> {
     let number = node.id;
     let mut found = Vec::new();
     if !about.corruption.is_empty() {
@@ -228,7 +228,7 @@ fn of_report(node: &Node, about: &About) -> Vec<Problem> {
 }
 
 /// One problem for the placement group, and one for the data groups of each set of nodes.
-fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<Problem> {
+fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<HealthProblem> {
     let mut by_nodes: BTreeMap<(bool, BTreeSet<u32>), Vec<u32>> = BTreeMap::new();
     for group in groups {
         let nodes = voters(group).map(|voter| voter.node.0).collect();
@@ -245,7 +245,7 @@ fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<Problem> {
             (true, _) => (listed("group", groups) + " have", "requests for their keys"),
         };
         let nodes = listed("node", nodes);
-        Problem {
+        HealthProblem {
             status: Status::Unavailable,
             kind: Kind::NoQuorum,
             problem: format!("{subject} no leader with a quorum: {effect} fail"),
@@ -257,8 +257,8 @@ fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<Problem> {
     problems.collect()
 }
 
-fn degraded(kind: Kind, problem: String, advice: String) -> Problem {
-    Problem {
+fn degraded(kind: Kind, problem: String, advice: String) -> HealthProblem {
+    HealthProblem {
         status: Status::Degraded,
         kind,
         problem,

@@ -5,7 +5,7 @@ use caucus_ring::{
     ReplicaId, ReplicaRole, Roles, Rules,
 };
 
-use super::{Access, Kind, Problem, Status, View};
+use super::{Access, Kind, HealthProblem, Status, View};
 use crate::placement::{About, Contact, HealthSummary, NodeSeen, ReplicaAbout};
 
 const GROUP: GroupId = GroupId(1);
@@ -98,7 +98,7 @@ impl Reports {
     }
 
     /// The problems; the summary must agree with them.
-    fn problems(&self) -> Vec<Problem> {
+    fn problems(&self) -> Vec<HealthProblem> {
         let map = map(self.0.len() as u32);
         let view = View::new(&map, Some(&self.0));
         let (problems, summary) = (view.problems(), view.summary());
@@ -114,10 +114,10 @@ impl Reports {
     }
 }
 
-type Change = fn(&mut Reports);
+type Fault = fn(&mut Reports);
 
 /// Faults of node 3: the change, the kind and text of the problem, and the reason not to stop another node.
-const FAULTS: [(Change, Kind, &str, &str); 10] = [
+const FAULTS: [(Fault, Kind, &str, &str); 10] = [
     (
         |r| r.node(3).silent_ms = 2000,
         Kind::NodeSilent,
@@ -205,7 +205,7 @@ fn faulty_voter_degrades_the_cluster_and_blocks_stopping_other_nodes() {
 
 #[test]
 fn a_group_needs_a_reachable_leader_with_a_quorum_and_space() {
-    let cases: [(&str, Change, Access); 8] = [
+    let cases: [(&str, Fault, Access); 8] = [
         (
             "the placement leader cannot reach the leader",
             |r| {

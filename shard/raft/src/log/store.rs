@@ -347,7 +347,7 @@ impl Log {
         let mut batch = WriteBatch::new();
         for entry in entries {
             let id = wire::LogId::from(entry.log_id);
-            let encoded = wire::Entry::from(&entry).encode_to_vec();
+            let encoded = wire::WireEntry::from(&entry).encode_to_vec();
             let (record, chain) = encode_record(inner.last_chain, &[&encoded]);
             let bytes = record.len();
             batch.put(

@@ -194,7 +194,7 @@ fn encode_append(
         stream,
         vote: rpc.vote.into(),
         prev: rpc.prev_log_id.map(Into::into),
-        entries: rpc.entries.iter().map(wire::Entry::from).collect(),
+        entries: rpc.entries.iter().map(wire::WireEntry::from).collect(),
         commit: rpc.leader_commit.map(Into::into),
     }
 }

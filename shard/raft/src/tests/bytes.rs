@@ -44,7 +44,7 @@ fn entries() -> Vec<Vec<u8>> {
         nodes: [(1, 10), (2, 20), (3, 30)].into(),
         log_id: Some(LogId { term: 1, index: 1 }),
     };
-    let member = wire::Entry {
+    let member = wire::WireEntry {
         log_id: LogId { term: 1, index: 0 },
         command: None,
         membership: Some(membership.clone()),
@@ -56,7 +56,7 @@ fn entries() -> Vec<Vec<u8>> {
     vec![
         member.encode_to_vec(),
         applied.encode_to_vec(),
-        wire::Entry::from(&entry(1, 0, b"a command")).encode_to_vec(),
+        wire::WireEntry::from(&entry(1, 0, b"a command")).encode_to_vec(),
         Vec::new(),
     ]
 }
@@ -68,10 +68,10 @@ proptest! {
     fn decoding_corrupt_entries_and_messages_does_not_panic(which in 0..4_usize, damage in damage(), random in prop::collection::vec(any::<u8>(), 0..60)) {
         for bytes in [damaged(entries()[which].clone(), &damage), random] {
             let bytes = &bytes[..];
-            if let Ok(entry) = wire::Entry::decode(bytes) {
+            if let Ok(entry) = wire::WireEntry::decode(bytes) {
                 // The entry must round-trip, because it is forwarded to other replicas.
                 let entry = types::Entry::from(entry);
-                let again = wire::Entry::from(&entry);
+                let again = wire::WireEntry::from(&entry);
                 prop_assert_eq!(types::Entry::from(again), entry);
             }
             if let Ok(applied) = Applied::decode(bytes) {

@@ -125,7 +125,7 @@ pub(super) fn of(text: &str) -> String {
 }
 
 /// Returns the type of an alias. A legacy counter name without the `_total` suffix is untyped: see
-/// [`caucus_metrics::Kind::under`].
+/// [`caucus_metrics::MetricKind::under`].
 pub(super) fn type_of<'a>(name: &str, kind: &'a str) -> &'a str {
     match kind {
         "counter" if !name.ends_with("_total") => "untyped",
