@@ -65,7 +65,11 @@ impl Grants {
     /// Records that this replica was the leader in `term` after the pending requests arrived. Calls `applied` only for
     /// a new term, and after its confirmation. Returns `false` if this confirmation does not allow any grant.
     #[must_use]
-    pub(crate) fn confirmed(&mut self, term: u64, applied: impl FnOnce() -> AppliedCeiling) -> bool {
+    pub(crate) fn confirmed(
+        &mut self,
+        term: u64,
+        applied: impl FnOnce() -> AppliedCeiling,
+    ) -> bool {
         if self.memory.is_some_and(|memory| memory.term == term) {
             return true;
         }
@@ -75,7 +79,7 @@ impl Grants {
             memory.term = term;
             return true;
         }
-        self.memory = None;
+        let previous = self.memory.take();
         let applied = applied();
         if applied.at.term != term {
             // A later leader's entries are already applied. Its ceiling is above revisions that it has yet to grant, so
@@ -83,6 +87,10 @@ impl Grants {
             return false;
         }
         let ceiling = applied.ceiling.0.max(EMPTY);
+        debug_assert!(
+            planted::any() || previous.is_none_or(|previous| previous.last <= ceiling),
+            "a term must start at or above all earlier grants (protocols.md §1)"
+        );
         self.memory = Some(Memory {
             term,
             last: ceiling,
@@ -102,6 +110,10 @@ impl Grants {
         }
         let first = memory.last + 1;
         memory.last += u64::from(count);
+        debug_assert!(
+            memory.last <= memory.limit,
+            "grants must stay within the ceiling (protocols.md §1)"
+        );
         Some(Block { first, count })
     }
 

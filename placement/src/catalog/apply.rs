@@ -6,13 +6,14 @@ use caucus_ring::FormatLevel;
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{
-    CommandOutput, Catalog, ChangedRecords, Command, Effect, CatalogOutcome, Refusal, ceiling, groups, init, leaving,
-    level, moves, nodes, plan, replicas, rules,
+    Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Effect, Refusal, ceiling,
+    groups, init, leaving, level, moves, nodes, plan, replicas, rules,
 };
 
 impl Catalog {
     /// Applies one entry of the log. Deterministic; never panics.
     pub fn apply(&mut self, command: Command) -> CatalogOutcome {
+        let (epoch_before, ceiling_before) = (self.epoch, self.ceiling);
         let verdict = match command {
             Command::InitCluster(init) => init::init_cluster(&mut self.cluster, init),
             Command::RegisterNode(node) => self.on_cluster(|c| nodes::register(c, node)),
@@ -50,7 +51,19 @@ impl Catalog {
                 effects: Vec::new(),
             },
         };
-        debug_assert_eq!(self.check(), Ok(()));
+        debug_assert!(
+            self.ceiling >= ceiling_before,
+            "the ceiling must never decrease (protocols.md §1)"
+        );
+        debug_assert!(
+            self.epoch >= epoch_before,
+            "the epoch of the cluster map must never decrease (protocols.md §4)"
+        );
+        debug_assert_eq!(
+            self.check(),
+            Ok(()),
+            "the catalog must stay consistent (protocols.md §10, §11)"
+        );
         outcome
     }
 
@@ -94,7 +107,10 @@ impl Catalog {
         Ok((CommandOutput::Accounts { version }, changed))
     }
 
-    fn on_cluster(&mut self, verb: impl FnOnce(&mut CatalogCluster) -> HandlerResult) -> HandlerResult {
+    fn on_cluster(
+        &mut self,
+        verb: impl FnOnce(&mut CatalogCluster) -> HandlerResult,
+    ) -> HandlerResult {
         let cluster = self.cluster.as_mut().ok_or(Refusal::NotInitialized)?;
         let done = verb(cluster)?;
         plan::prune(cluster);

@@ -315,7 +315,8 @@ impl GroupWatches {
                 };
                 // Usually all watches have the same vnode set, so one check covers them all.
                 let same_vnodes = watched.vnodes.len() == 1;
-                let receives = |packed: &Bytes| vnode.is_none_or(|vnode| watched.receives(packed, vnode));
+                let receives =
+                    |packed: &Bytes| vnode.is_none_or(|vnode| watched.receives(packed, vnode));
                 if same_vnodes && !watched.vnodes.keys().all(receives) {
                     return;
                 }
@@ -343,6 +344,12 @@ impl GroupWatches {
                 continue;
             };
             let events = std::mem::take(&mut group_watch.ready);
+            debug_assert!(
+                events
+                    .iter()
+                    .all(|event| event.revision > group_watch.spec.after),
+                "a watch must not repeat events that it has caught up on (protocols.md §7)"
+            );
             let through = through.max(group_watch.spec.after);
             match group_watch
                 .spec

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use caucus_planted as planted;
 use tokio::sync::mpsc;
 
-use super::event::{End, GroupWatchEnd, Event, WatchUpdate};
+use super::event::{End, Event, GroupWatchEnd, WatchUpdate};
 use super::group_follower::Command;
 use super::group_watches::GroupWatchId;
 use super::sender::{Credit, Offered, WatchMessage, WatchSender};
@@ -118,6 +118,18 @@ impl Merger {
         };
         let through = through.unwrap_or(0);
         let events = self.pending.up_to(through);
+        debug_assert!(
+            events.is_sorted_by_key(|event| event.revision),
+            "a watch must deliver events in revision order (protocols.md §7)"
+        );
+        debug_assert!(
+            planted::any()
+                || events.last().is_none_or(|last| self
+                    .parts
+                    .iter()
+                    .all(|part| part.position >= last.revision)),
+            "an event must wait until all groups have reached it (protocols.md §7)"
+        );
         let later = self.wanted.split_off(&through.saturating_add(1));
         let reached = std::mem::replace(&mut self.wanted, later);
         if events.is_empty() && reached.is_empty() {

@@ -110,6 +110,10 @@ impl TxnTable {
         set: ReadWriteSet,
         prepared: &PreparedTxns,
     ) {
+        debug_assert!(
+            !self.all.contains_key(&attempt.attempt),
+            "a Prepare must not replace the record of an attempt (protocols.md §6)"
+        );
         let key = keys::attempt(txn.storage(), attempt.attempt);
         txn.create(key, attempt.encode_to_vec());
         let attempt = Arc::new(attempt);
@@ -136,6 +140,10 @@ impl TxnTable {
 
     /// Records a decision, even for an attempt that was not prepared here.
     pub(super) fn record(&mut self, txn: &mut Txn, decided: PreparedTxn) {
+        debug_assert!(
+            decided.revision > 0,
+            "a decision must record its commit revision (protocols.md §6)"
+        );
         let attempt = decided.attempt;
         let key = keys::attempt(txn.storage(), attempt);
         let decided = Arc::new(decided);
@@ -158,6 +166,14 @@ impl TxnTable {
     /// Unblocks readers once the changes are in the engine.
     pub(super) fn publish(&mut self, prepared: &PreparedTxns) {
         if !self.ended.is_empty() {
+            debug_assert!(
+                !self.all.is_empty() || self.locks.is_empty(),
+                "locks must be released with their attempt (protocols.md §6)"
+            );
+            debug_assert!(
+                planted::any() || self.undecided().all(|one| self.locks.holds(one.attempt)),
+                "an undecided attempt must hold its locks (protocols.md §6)"
+            );
             prepared.end(self.ended.drain(..));
         }
     }

@@ -1,14 +1,10 @@
 //! Applies transactions, either in a single group or in steps across groups (protocols.md §6).
 //!
-//! ```text
-//!  coordinator   Prepare ───────────────▶ Decide (and commit) ──────────▶ Forget
-//!                   │ attempt = its revision     ▲ all voted yes  │           ▲ all confirmed
-//!  participant      └──▶ Prepare ────────────────┘                └▶ Commit ──┘
-//! ```
+//! A participant applies Prepare, and then Commit or Abort. The coordinator decides in one Settle entry (see `settle`),
+//! and drops the decision with Forget. Aborts need no record (presumed abort).
 //!
-//! The coordinator prepares first, and the revision of that Prepare is the attempt id. Decide applies only while
-//! exactly that Prepare is in the state. A missing record in the coordinator therefore means aborted (presumed abort),
-//! and aborts need no record. From format level 5, the coordinator does not prepare; see `settle`.
+//! Up to format level 4, the coordinator prepares first, and the revision of that Prepare is the attempt id. Decide
+//! applies only while exactly that Prepare is in the state. `txn/legacy.rs` drives this protocol.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -20,13 +16,14 @@ use caucus_api::shard::{
     Write,
 };
 use caucus_engine::Error;
+use caucus_planted as planted;
 use caucus_raft::Txn;
 use caucus_ring::VnodeSet;
 
 use super::leases::LeaseChanges;
 use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::replica_view::Routing;
-use super::txn::{self, LocalStore, ReadWriteSet, ExecError, View};
+use super::txn::{self, ExecError, LocalStore, ReadWriteSet, View};
 use super::versions::ReadAt;
 
 /// The maximum number of cross-group transactions that a group holds at a time.
@@ -96,7 +93,11 @@ impl GroupState {
     }
 
     /// Applies [`lacks_lease`](Self::lacks_lease) to all puts of a transaction.
-    pub(super) fn lacks_leases(&self, tree: &api::Txn, routing: &Routing) -> Option<WriteRejection> {
+    pub(super) fn lacks_leases(
+        &self,
+        tree: &api::Txn,
+        routing: &Routing,
+    ) -> Option<WriteRejection> {
         txn::attaching(tree).find_map(|put| self.lacks_lease(routing, put))
     }
 
@@ -153,6 +154,10 @@ impl GroupState {
         written: TxnWrites,
         revision: u64,
     ) -> Result<(), Error> {
+        debug_assert!(
+            revision > self.highest,
+            "applied revisions must increase, except in a Commit (protocols.md §2)"
+        );
         let mut effects = self.effects(txn);
         effects.install_all(routing, written.keys, revision)?;
         effects.install_leases(routing, written.leases);
@@ -440,6 +445,10 @@ impl GroupState {
         path: &[bool],
         revision: u64,
     ) -> Result<Option<Vec<Answer>>, Error> {
+        debug_assert!(
+            planted::any() || revision > attempt.floor,
+            "a commit revision must exceed the floor of its Prepare (protocols.md §6)"
+        );
         let prepare = attempt.prepare.as_ref();
         let parts = prepare
             .and_then(|prepare| Some((prepare.txn.as_ref()?, txn::share(prepare, self.group)?)));

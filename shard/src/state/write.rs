@@ -6,6 +6,7 @@ use bytes::Bytes;
 use caucus_api::shard::{self, Outcome, Put, Record, Write};
 use caucus_api::{ConditionKind, OutcomeKind, WriteAction, znode};
 use caucus_engine::keys;
+use caucus_planted as planted;
 use caucus_raft::Txn;
 use caucus_ring::Vnode;
 use prost::Message;
@@ -15,10 +16,10 @@ use super::leases::LeaseChanges;
 use super::ownership::Ownership;
 use super::packing::PackedValues;
 use super::record;
-use super::write_cache::{CachedRecord, RecordHead, WriteCache};
 use super::replica_view::Routing;
 use super::txn::znode::is_kept;
 use super::values::{self, SEPARATE_BYTES_MIN, StoredRecord};
+use super::write_cache::{CachedRecord, RecordHead, WriteCache};
 use crate::watch::FeedChange;
 
 /// The state that a write changes.
@@ -43,6 +44,10 @@ impl Effects<'_> {
         revision: u64,
         lease_grant: u64,
     ) -> Result<Outcome, caucus_engine::Error> {
+        debug_assert!(
+            self.vnodes.owns(vnode),
+            "a write must execute only in a vnode that the group serves (protocols.md §2)"
+        );
         let at = keys::current(self.txn.storage(), vnode.0, &write.key);
         let old = self.old(vnode, &write.key, &at)?;
         let head = old.as_ref().map(|old| old.head);
@@ -157,6 +162,15 @@ impl Effects<'_> {
     ) -> Result<(), caucus_engine::Error> {
         self.published.load().wrote(vnode, key);
         let old_head = old.as_ref().map(|old| old.head);
+        // Unit tests apply corrupt records, and logs that no leader would produce.
+        debug_assert!(
+            cfg!(test) || planted::any() || self.vnodes.is_here(vnode),
+            "a key must change only in the group that holds its vnode (protocols.md §11)"
+        );
+        debug_assert!(
+            cfg!(test) || planted::any() || old_head.is_none_or(|old| old.mod_revision < revision),
+            "the revisions of a key must increase (protocols.md §2)"
+        );
         let stored = match old {
             Some(CachedRecord { stored: None, .. }) => self.txn.get(&at)?,
             Some(old) => old.stored,

@@ -80,13 +80,7 @@ impl TxnCoordinator {
     }
 
     /// Retries a request with the priority of its first attempt.
-    async fn retry(
-        &self,
-        mut job: WriteJob,
-        mut write: Write,
-        prepare: Prepare,
-        priority: u64,
-    ) {
+    async fn retry(&self, mut job: WriteJob, mut write: Write, prepare: Prepare, priority: u64) {
         if job.deadline <= Instant::now() + CONFLICT_PAUSE {
             return job.caller.fail(Failure::Deadline { unknown: false });
         }
@@ -157,11 +151,13 @@ impl TxnCoordinator {
                 let failure = Failure::Deadline { unknown: false };
                 self.abort(write, prepare, attempt, failure).await
             }
-            Err(_) if planted::is(planted::TOLD_BEFORE_DECIDED) => AttemptOutcome::Answer(TxnDone {
-                revision: attempt,
-                forgotten: true,
-                ..TxnDone::default()
-            }),
+            Err(_) if planted::is(planted::TOLD_BEFORE_DECIDED) => {
+                AttemptOutcome::Answer(TxnDone {
+                    revision: attempt,
+                    forgotten: true,
+                    ..TxnDone::default()
+                })
+            }
             Err(failure) => AttemptOutcome::Lost(unknown(failure)),
         }
     }
@@ -240,7 +236,13 @@ impl TxnCoordinator {
     }
 
     /// Aborts an undecided attempt. The failure is definite only once the abort is in the log.
-    async fn abort(&self, write: &Write, prepare: &Prepare, attempt: u64, failure: Failure) -> AttemptOutcome {
+    async fn abort(
+        &self,
+        write: &Write,
+        prepare: &Prepare,
+        attempt: u64,
+        failure: Failure,
+    ) -> AttemptOutcome {
         let aborted = step(write, WriteAction::Abort(Abort { attempt }));
         let deadline = Instant::now() + END_WAIT;
         match self.propose_step(aborted, deadline).await {
@@ -265,6 +267,11 @@ impl TxnCoordinator {
     ) -> AttemptOutcome {
         planted::at(planted::TXN_DECIDED);
         let (revision, path) = (decided.revision, decided.path.clone());
+        // Unit tests use an oracle that can grant stale revisions.
+        debug_assert!(
+            cfg!(test) || planted::any() || revision > attempt,
+            "a commit revision must be granted after the attempt id (protocols.md §6)"
+        );
         let forgotten = decided.forgotten;
         // The commits continue after the client's deadline.
         let (this, context) = (
@@ -292,7 +299,9 @@ impl TxnCoordinator {
         }
         let answers = match tokio::time::timeout_at(deadline, committing).await {
             Ok(Ok(answers)) => answers,
-            Ok(Err(_)) | Err(_) => return AttemptOutcome::Lost(Failure::Deadline { unknown: true }),
+            Ok(Err(_)) | Err(_) => {
+                return AttemptOutcome::Lost(Failure::Deadline { unknown: true });
+            }
         };
         let all: Option<Vec<Vec<Answer>>> = answers.into_iter().collect();
         let done = TxnDone {

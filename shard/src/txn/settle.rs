@@ -19,7 +19,8 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::{
-    CONFLICT_PAUSE, END_WAIT, AttemptOutcome, PrepareFailure, definite, reserve, step, split_prepare, unknown,
+    AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, definite, reserve, split_prepare,
+    step, unknown,
 };
 use super::evaluate::refused;
 use super::live::AttemptGuard;
@@ -113,7 +114,9 @@ impl TxnCoordinator {
     ) -> Option<AttemptOutcome> {
         let led = self.parts.replica.group.leadership();
         if !led.here {
-            return Some(AttemptOutcome::Failed(Failure::NotLeader { leader: led.leader }));
+            return Some(AttemptOutcome::Failed(Failure::NotLeader {
+                leader: led.leader,
+            }));
         }
         let name = self.parts.names.name(deadline).await;
         let Some(live) = name.and_then(|name| self.take(name)) else {
@@ -134,13 +137,25 @@ impl TxnCoordinator {
                 Err(no) => {
                     self.abort_others(write, prepare, live.attempt);
                     return match no {
-                        PrepareFailure::Problem(problem) => Some(AttemptOutcome::Answer(refused(problem))),
-                        PrepareFailure::Failure(failure) => Some(AttemptOutcome::Failed(definite(failure))),
+                        PrepareFailure::Problem(problem) => {
+                            Some(AttemptOutcome::Answer(refused(problem)))
+                        }
+                        PrepareFailure::Failure(failure) => {
+                            Some(AttemptOutcome::Failed(definite(failure)))
+                        }
                         PrepareFailure::Spared => None,
                     };
                 }
             }
         }
+        debug_assert!(
+            parts.len() == self.others_of(prepare).count(),
+            "a decision requires a yes vote from every participant (protocols.md §6)"
+        );
+        debug_assert!(
+            self.parts.replica.driven.has(prepare.attempt),
+            "a driver must own its attempt until the decision (protocols.md §6)"
+        );
         planted::at(planted::TXN_ALL_PREPARED);
         Some(
             self.decide(write, prepare, parts, (live, led.term), deadline)
@@ -157,7 +172,9 @@ impl TxnCoordinator {
     ) -> Vec<Result<Part, PrepareFailure>> {
         let deadline = deadline - reserve(deadline);
         let asks = self.others_of(prepare).map(|group| async move {
-            let asked = self.part_of(write, prepare, group).map_err(PrepareFailure::Failure)?;
+            let asked = self
+                .part_of(write, prepare, group)
+                .map_err(PrepareFailure::Failure)?;
             let encoded = step(write, WriteAction::Prepare(asked)).encode_to_vec();
             self.ask_to_prepare(group, encoded.into(), deadline).await
         });
@@ -221,7 +238,9 @@ impl TxnCoordinator {
             answered => {
                 self.abort_others(write, prepare, live.attempt);
                 match answered {
-                    Ok(ReplyBody::Txn(done)) if done.problem.is_some() => AttemptOutcome::Answer(done),
+                    Ok(ReplyBody::Txn(done)) if done.problem.is_some() => {
+                        AttemptOutcome::Answer(done)
+                    }
                     // Another attempt of the same request committed first.
                     Ok(ReplyBody::Txn(done)) => {
                         let again = self.read_again(write, prepare, done.revision, deadline);

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use caucus_planted as planted;
 use caucus_ring::Vnode;
 use tokio::sync::watch;
 
@@ -118,6 +119,11 @@ impl Feed {
     pub(crate) fn push(&self, changes: impl Iterator<Item = FeedChange>, resolved: u64) {
         let mut inner = self.lock();
         for change in changes {
+            // Unit tests apply logs that no leader would produce.
+            debug_assert!(
+                cfg!(test) || planted::any() || change.revision > inner.position,
+                "no change may arrive at or below the resolved revision (protocols.md §7)"
+            );
             inner.held_bytes += change.size();
             inner.held.push(Arc::new(change));
         }
@@ -158,6 +164,13 @@ impl Feed {
         if inner.lost.is_some() || after < inner.from {
             return Since::Older;
         }
+        debug_assert!(
+            inner
+                .ring
+                .back()
+                .is_none_or(|last| last.revision <= inner.position),
+            "the feed must hold back changes above the resolved revision (protocols.md §7)"
+        );
         let first = inner
             .ring
             .partition_point(|change| change.revision <= after);

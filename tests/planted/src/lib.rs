@@ -64,6 +64,13 @@ pub const fn is(_bug: Bug) -> bool {
     false
 }
 
+/// Whether any bug is planted in this process. Assertions use this to leave a planted bug for the checkers to find.
+#[cfg(not(feature = "planted"))]
+#[inline(always)]
+pub const fn any() -> bool {
+    false
+}
+
 /// Marks a fail point at which a test can crash or stall the process.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
@@ -111,6 +118,11 @@ mod compiled_in {
     /// Whether this bug is planted in this process.
     pub fn is(bug: Bug) -> bool {
         PLANTED.load(Ordering::Relaxed) == slot(Some(bug))
+    }
+
+    /// Whether any bug is planted in this process. Assertions use this to leave a planted bug for the checkers to find.
+    pub fn any() -> bool {
+        PLANTED.load(Ordering::Relaxed) != slot(None)
     }
 
     /// Replaces the planted bug of this process, or clears it with `None`.

@@ -201,6 +201,16 @@ impl Adapter {
 
     fn apply_one(&mut self, entry: Entry, wanted: bool) -> io::Result<Reply> {
         let id = wire::LogId::from(entry.log_id);
+        // The storage test suite of openraft applies entries with gaps.
+        debug_assert!(
+            cfg!(test)
+                || planted::any()
+                || self
+                    .applied
+                    .last
+                    .is_none_or(|last| last.index + 1 == id.index),
+            "entries must be applied in index order, without gaps (protocols.md §9)"
+        );
         let gathered = self
             .gathered
             .get_or_insert_with(|| Gathered::new(&self.view));

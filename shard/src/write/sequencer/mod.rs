@@ -14,10 +14,10 @@
 //! and its sender retries with the same id. A write whose deadline passes fails immediately if it is in a batch, and
 //! when it is dequeued otherwise.
 
-mod replies;
+mod batch_order;
 #[cfg(feature = "planted")]
 mod planted;
-mod batch_order;
+mod replies;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -246,6 +246,13 @@ impl Sequencer {
         (first_revision, ticket): (u64, InFlightTicket),
         slot: Option<Slot>,
     ) {
+        debug_assert!(
+            caucus_planted::any()
+                || jobs
+                    .iter()
+                    .all(|job| job.term.is_none_or(|own| own == term)),
+            "a step must be proposed only in its own term (protocols.md §6, §8)"
+        );
         let sessions = jobs.iter().map(|job| job.session).collect();
         let (time_ms, forget_before_ms) = self.replica.idempotency_time(term);
         let replace_max = match self.replica.group.view().engine().space() {

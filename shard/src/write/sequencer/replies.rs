@@ -47,6 +47,10 @@ pub(super) fn finish(
     let failure = match result {
         Ok(reply) => match reply.take::<AppliedBatch>() {
             Some(applied) => {
+                debug_assert!(
+                    applied.verdicts.len() == jobs.len(),
+                    "each write of a batch must get exactly one verdict (protocols.md §2)"
+                );
                 ticket.settle();
                 return answer(jobs, applied, txns, meters);
             }
@@ -154,7 +158,12 @@ fn reply_committed(job: WriteJob, revision: u64, path: Vec<bool>, answers: Optio
     job.caller.answer(ReplyBody::Txn(done), revision);
 }
 
-pub(super) fn refuse(job: WriteJob, refusal: WriteRejection, txns: &TxnCoordinator, meters: &Meters) {
+pub(super) fn refuse(
+    job: WriteJob,
+    refusal: WriteRejection,
+    txns: &TxnCoordinator,
+    meters: &Meters,
+) {
     let failure = match refusal {
         WriteRejection::Overtaken | WriteRejection::Later => return txns.send(job),
         WriteRejection::Locked(holder) => {
