@@ -1,19 +1,17 @@
-//! One attempt of a cross-group transaction, from Prepared to the response.
+//! The steps of an attempt that all format levels share: collecting a vote, committing, and reporting the outcome.
 
 use std::time::Duration;
 
-use caucus_api::shard::{Abort, Answer, Commit, Decide, Part, Prepare, Problem, TxnDone, Write};
+use caucus_api::shard::{Answer, Commit, Part, Prepare, Problem, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use futures::future::join_all;
 use prost::Message;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::TxnCoordinator;
-use super::live::AttemptGuard;
 use crate::caller::Caller;
 use crate::state::txn;
-use crate::write::job::WriteJob;
 
 /// The part of a request's time that is reserved for the steps after the last Prepare.
 const DECIDE_RESERVE: Duration = Duration::from_millis(500);
@@ -42,23 +40,6 @@ pub(super) enum PrepareFailure {
 }
 
 impl TxnCoordinator {
-    pub(super) async fn run(&self, job: WriteJob, live: AttemptGuard, priority: u64, part: Part) {
-        let Some((write, prepare)) = decode(&job) else {
-            return job.caller.fail(Failure::Internal(
-                "failed to decode a previously validated transaction".to_owned(),
-            ));
-        };
-        let begun = Instant::now();
-        let end = self.attempt(&write, &prepare, &live, priority, part, job.deadline);
-        match end.await {
-            AttemptOutcome::Failed(Failure::Conflict) => {
-                self.parts.replica.meters.conflicts.increment(1);
-                self.retry(job, write, prepare, priority).await;
-            }
-            end => self.report_outcome(job.caller, end, begun),
-        }
-    }
-
     /// Reports a transaction's outcome to its caller. `begun` is its start time.
     pub(super) fn report_outcome(&self, caller: Caller, end: AttemptOutcome, begun: Instant) {
         let meters = &self.parts.replica.meters;
@@ -77,112 +58,6 @@ impl TxnCoordinator {
             }
             AttemptOutcome::Lost(failure) => caller.fail(failure),
         }
-    }
-
-    /// Retries a request with the priority of its first attempt.
-    async fn retry(&self, mut job: WriteJob, mut write: Write, prepare: Prepare, priority: u64) {
-        if job.deadline <= Instant::now() + CONFLICT_PAUSE {
-            return job.caller.fail(Failure::Deadline { unknown: false });
-        }
-        sleep(CONFLICT_PAUSE).await;
-        write.action = Some(WriteAction::Prepare(Prepare {
-            priority,
-            ..prepare
-        }));
-        job.encoded = write.encode_to_vec().into();
-        self.send(job);
-    }
-
-    async fn attempt(
-        &self,
-        write: &Write,
-        prepare: &Prepare,
-        live: &AttemptGuard,
-        priority: u64,
-        own: Part,
-        deadline: Instant,
-    ) -> AttemptOutcome {
-        let attempt = live.attempt;
-        let Some(tree) = &prepare.txn else {
-            return AttemptOutcome::Failed(Failure::Invalid(
-                "the request has no transaction".to_owned(),
-            ));
-        };
-        planted::at(planted::TXN_COORDINATOR_PREPARED);
-        let mut parts = vec![own];
-        let others = self
-            .prepare_others(write, prepare, attempt, priority, deadline)
-            .await;
-        for part in others {
-            match part {
-                Ok(part) => parts.push(part),
-                Err(PrepareFailure::Problem(problem)) => {
-                    return self.refuse(write, prepare, attempt, problem).await;
-                }
-                Err(PrepareFailure::Failure(failure)) => {
-                    return self.abort(write, prepare, attempt, failure).await;
-                }
-                Err(PrepareFailure::Spared) => {
-                    return self.abort(write, prepare, attempt, Failure::Conflict).await;
-                }
-            }
-        }
-        let path = txn::path(tree, &txn::holds(tree, &txn::merge_parts(&parts)));
-        let problems = parts.iter().flat_map(|part| &part.problems);
-        if let Some(problem) = txn::first_problem(tree, &path, problems) {
-            return self.refuse(write, prepare, attempt, problem).await;
-        }
-        planted::at(planted::TXN_ALL_PREPARED);
-        let decided = step(
-            write,
-            WriteAction::Decide(Decide {
-                attempt,
-                path: path.clone(),
-            }),
-        );
-        match self.propose_step(decided, deadline).await {
-            Ok(ReplyBody::Txn(done)) => self.finish(write, prepare, attempt, done, deadline).await,
-            Ok(_) => AttemptOutcome::Lost(Failure::Internal(
-                "unexpected response to a commit decision".to_owned(),
-            )),
-            // Another task has aborted the attempt.
-            Err(Failure::Conflict) => AttemptOutcome::Failed(Failure::Conflict),
-            Err(Failure::Deadline { unknown: false }) => {
-                let failure = Failure::Deadline { unknown: false };
-                self.abort(write, prepare, attempt, failure).await
-            }
-            Err(_) if planted::is(planted::TOLD_BEFORE_DECIDED) => {
-                AttemptOutcome::Answer(TxnDone {
-                    revision: attempt,
-                    forgotten: true,
-                    ..TxnDone::default()
-                })
-            }
-            Err(failure) => AttemptOutcome::Lost(unknown(failure)),
-        }
-    }
-
-    async fn prepare_others(
-        &self,
-        write: &Write,
-        prepare: &Prepare,
-        attempt: u64,
-        priority: u64,
-        deadline: Instant,
-    ) -> Vec<Result<Part, PrepareFailure>> {
-        let joined = step(
-            write,
-            WriteAction::Prepare(Prepare {
-                attempt,
-                priority,
-                ..prepare.clone()
-            }),
-        );
-        let encoded: bytes::Bytes = joined.encode_to_vec().into();
-        let deadline = deadline - reserve(deadline);
-        let asks = self.others_of(prepare);
-        let asks = asks.map(|group| self.ask_to_prepare(group, encoded.clone(), deadline));
-        join_all(asks).await
     }
 
     /// Sends a Prepare to a group and returns its vote.
@@ -216,44 +91,6 @@ impl TxnCoordinator {
             .iter()
             .map(|participant| participant.group);
         groups.filter(move |group| *group != own)
-    }
-
-    /// Aborts an attempt that has an invalid operation.
-    async fn refuse(
-        &self,
-        write: &Write,
-        prepare: &Prepare,
-        attempt: u64,
-        problem: Problem,
-    ) -> AttemptOutcome {
-        match self.abort(write, prepare, attempt, Failure::Conflict).await {
-            AttemptOutcome::Failed(_) => AttemptOutcome::Answer(TxnDone {
-                problem: Some(problem),
-                ..TxnDone::default()
-            }),
-            end => end,
-        }
-    }
-
-    /// Aborts an undecided attempt. The failure is definite only once the abort is in the log.
-    async fn abort(
-        &self,
-        write: &Write,
-        prepare: &Prepare,
-        attempt: u64,
-        failure: Failure,
-    ) -> AttemptOutcome {
-        let aborted = step(write, WriteAction::Abort(Abort { attempt }));
-        let deadline = Instant::now() + END_WAIT;
-        match self.propose_step(aborted, deadline).await {
-            Ok(ReplyBody::Txn(done)) => {
-                return self.finish(write, prepare, attempt, done, deadline).await;
-            }
-            Ok(_) => {}
-            Err(failure) => return AttemptOutcome::Lost(unknown(failure)),
-        }
-        self.abort_others(write, prepare, attempt);
-        AttemptOutcome::Failed(definite(failure))
     }
 
     /// Completes a decided attempt: commits in all groups, collects the responses, and forgets the decision.
@@ -381,10 +218,6 @@ pub(super) fn step(write: &Write, action: WriteAction) -> Write {
         condition: None,
         ..write.clone()
     }
-}
-
-pub(super) fn decode(job: &WriteJob) -> Option<(Write, Prepare)> {
-    split_prepare(Write::decode(job.encoded.clone()).ok()?)
 }
 
 /// Splits a write into its envelope and its Prepare, if it is a cross-group transaction.

@@ -2,23 +2,25 @@
 //! module also parks writes that wait for a lock.
 //!
 //! ```text
-//!  sequencer ─▶ local Prepare ─▶ remote Prepare ─▶ local Decide ─▶ remote Commit ─▶ respond ─▶ local Forget
-//!                                     │ no, or no response
-//!                                     └▶ local Abort ─▶ remote Abort ─▶ a new attempt, or a failure
+//!  attempt id ─▶ remote Prepare ─▶ local Settle ─▶ respond ─▶ remote Commit ─▶ local Forget
+//!                    │ no               │ no
+//!                    └▶ remote Abort ◀──┘ ─▶ a new attempt, or a failure
 //! ```
 //!
-//! This is the protocol up to format level 4. From level 5 the coordinator does not prepare; see `settle`.
+//! The coordinator does not prepare: one Settle entry checks its keys, executes its part and records the decision.
+//! `settle` drives an attempt up to the decision, and `attempt` completes it. `legacy` serves format levels up to 4.
 //!
 //! In-memory state is only a cache: [`recover`](TxnCoordinator::recover) finds transactions in the state that no driver
 //! on this leader owns, and resolves them (protocols.md §6). A commit is reported to the client only after it is
 //! applied in the coordinator's log.
 
 mod attempt;
+mod attempt_ids;
 mod evaluate;
 mod forget;
-mod no_op_check;
+mod legacy;
 mod live;
-mod attempt_ids;
+mod no_op_check;
 mod read_only;
 mod recovery;
 mod replay;
@@ -27,7 +29,7 @@ mod settle;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::shard::{Outcome, Part, Reply, RequestId, Txn, TxnDone, Write};
+use caucus_api::shard::{Outcome, Reply, RequestId, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use caucus_ring::ClusterMap;
@@ -36,10 +38,10 @@ use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
+use self::attempt_ids::AttemptIds;
 use self::forget::Forgetting;
 use self::live::AttemptGuard;
 pub(crate) use self::live::LiveAttempts;
-use self::attempt_ids::AttemptIds;
 use crate::caller::{Caller, queue_is_full};
 use crate::read::{ReadJob, ReadRequest};
 use crate::replica::LocalReplica;
@@ -153,16 +155,6 @@ impl TxnCoordinator {
                 }),
             }
         });
-    }
-
-    /// Drives a locally prepared transaction, unless another task already drives it.
-    pub(crate) fn drive(&self, job: WriteJob, attempt: u64, priority: u64, part: Part) {
-        let Some(live) = self.take(attempt) else {
-            // A duplicate request. Its outcome is known once the running attempt has ended.
-            return self.when_unlocked(job, attempt);
-        };
-        let this = self.clone();
-        tokio::spawn(async move { this.run(job, live, priority, part).await });
     }
 
     /// Reconstructs the response to a transaction that was already executed.
