@@ -155,7 +155,7 @@ fn restored_whole(folder: &str, wanted: &[Value]) {
     let old = node.get(&format!("/v1/watch?prefix=/&from={highest}"));
     assert!(old.text().contains("\"compacted\""), "{}", old.text());
 
-    run_at(&endpoints, &format!("restore {folder}")[..]).fails(1, &["there are keys already"]);
+    run_at(&endpoints, &format!("restore {folder}")[..]).fails(1, &["already contains keys"]);
     let beside = format!("restore {folder} --prefix /typed --to-prefix /beside");
     run_at(&endpoints, &beside[..]).succeeds();
     run_at(&endpoints, "kv get /beside").succeeds();
@@ -242,7 +242,7 @@ fn full_disk_is_reported_and_leaves_no_partial_backup() {
 fn invalid_backup_arguments_fail_early() {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name).display().to_string();
-    run(&format!("backup list {}", at("none"))).fails(2, &["there is no such folder"]);
+    run(&format!("backup list {}", at("none"))).fails(2, &["no such folder"]);
     run(&format!("restore {}", folder.path().display())).fails(2, &["there is no backup there"]);
     run(&format!("backup verify {}", folder.path().display())).fails(2, &["there is no backup"]);
     run("backup list ftp://a/b").fails(2, &["ftp://a/b", "s3://BUCKET/PREFIX"]);

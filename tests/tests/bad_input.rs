@@ -311,7 +311,7 @@ fn conditions() -> Vec<BadRequestCase> {
         with("invalid If-None-Match", "if-none-match", "nothing"),
         with("both conditions", "if-none-match", "*")
             .header("if-match", "\"1\"")
-            .allowed("not both"),
+            .allowed("mutually exclusive"),
         read("unquoted ETag, get", "GET", "abc"),
         read("unquoted ETag, delete", "DELETE", "abc"),
     ]

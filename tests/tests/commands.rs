@@ -296,7 +296,7 @@ fn cli_runs_transactions_and_reads_history() {
     assert_eq!(first["succeeded"], json!(true), "{first}");
     let second = at(&cluster, &[&swap[..], &["-o", "json"]].concat());
     assert_eq!(second.code, Some(1), "{}", second.stderr);
-    assert!(second.stderr.contains("does not"), "{}", second.stderr);
+    assert!(second.stderr.contains("did not hold"), "{}", second.stderr);
     let second: Value = serde_json::from_str(&second.stdout).expect("the output is JSON");
     assert_eq!(
         second["results"][0]["changed"]["value"],

@@ -185,7 +185,7 @@ fn refuses(cluster: &mut DevCluster, ledgers: &[Ledger], kind: &str, damage: Nod
     if is_served && kind == ".log" {
         let said = || fs::read_to_string(cluster.dir().join(format!("node-{VICTIM}.err")));
         wait_until("a replica to be quarantined", LIMIT, || {
-            said().is_ok_and(|said| said.contains("is in doubt"))
+            said().is_ok_and(|said| said.contains("is quarantined"))
         });
     }
     let last = cluster.nodes().filter(|node| is_served || *node != VICTIM);

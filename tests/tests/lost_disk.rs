@@ -28,7 +28,7 @@ fn wiped_member_does_not_form_a_quorum_with_a_lagging_member() {
     wait_until("the wiped member to wait for the others", LIMIT, || {
         let said = servers.said(LOSES_ITS_DISK);
         assert_eq!(servers.ended(LOSES_ITS_DISK), None, "{said}");
-        said.contains("nothing is stored here")
+        said.contains("nothing is stored on this node")
     });
     servers.signal(UP_TO_DATE, Signal::CONT);
     assert_eq!(servers.await_end(LOSES_ITS_DISK), Some(2));

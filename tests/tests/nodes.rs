@@ -214,7 +214,7 @@ fn plans_are_applied_and_undone(cluster: &DevCluster) {
     );
     at(cluster, &format!("{apply} --wait")).succeeds();
     assert!(vnodes(3).len() < before);
-    at(cluster, &apply).fails(1, &["stale_plan", "make another one"]);
+    at(cluster, &apply).fails(1, &["stale_plan", "make a new plan"]);
     at(cluster, &format!("{apply} --undo --wait")).succeeds();
     assert_eq!(vnodes(3).len(), before);
     at(cluster, "rebalance apply --wait").succeeds();

@@ -4,7 +4,7 @@ use caucus_tests::process;
 use caucus_tests::sources;
 
 /// A string that every binary contains, which proves that the search works.
-const IN_ANY_BINARY: &str = "the Raft log cannot be synced";
+const IN_ANY_BINARY: &str = "failed to sync the Raft log";
 
 fn names() -> impl Iterator<Item = &'static str> {
     let bugs = caucus_planted::ALL.into_iter().map(|bug| bug.name);

@@ -360,7 +360,7 @@ fn skipped_fsyncs_are_detected() {
 
     let dev = cluster.try_up();
     wait_until("replicas to be quarantined", LIMIT, || {
-        dev.stderr().contains("is in doubt")
+        dev.stderr().contains("is quarantined")
     });
     cluster.kill_all();
 

@@ -68,7 +68,7 @@ fn cluster_works_with_mutual_tls() {
     caucus(&endpoints, &shown, &["ready"]).succeeds();
     let doctor = caucus(&endpoints, &shown, &["doctor", "--watch", "1"]);
     assert!(
-        doctor.stdout.contains("none of the nodes' expires soon"),
+        doctor.stdout.contains("no node certificate expires soon"),
         "{doctor:?}"
     );
     let source = [
@@ -140,8 +140,8 @@ fn outsiders(cluster: &DevCluster, endpoints: &str, files: &Files<'_>, dir: &Pat
     let refused = |shown: &[String], why: &str| {
         caucus(endpoints, shown, &["kv", "get", "a"]).fails(1, &[why]);
     };
-    refused(&[], "signed by no authority that is trusted here");
-    refused(&files.options()[..2], "wants a certificate");
+    refused(&[], "not signed by a trusted CA");
+    refused(&files.options()[..2], "requires a client certificate");
     run(&[
         "cert",
         "--dir",
@@ -150,14 +150,14 @@ fn outsiders(cluster: &DevCluster, endpoints: &str, files: &Files<'_>, dir: &Pat
     .succeeds();
     refused(
         &Files(dir).options(),
-        "signed by no authority that is trusted here",
+        "not signed by a trusted CA",
     );
     let mut stranger = files.options();
     stranger.truncate(2);
     stranger.extend_from_slice(&Files(dir).options()[2..]);
     refused(
         &stranger,
-        "trusts no authority that has signed our certificate",
+        "does not trust the CA that signed our certificate",
     );
 
     let plain = Client::new(&cluster.address(1)).get("/v1/kv/a");

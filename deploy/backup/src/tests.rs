@@ -326,7 +326,7 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
         failed.expect_err("the restore should fail").to_string()
     };
     assert!(told(None).await.contains("--key-file"));
-    assert!(told(Some(&wrong)).await.contains("not the one"));
+    assert!(told(Some(&wrong)).await.contains("wrong key"));
 
     let files = std::fs::read_dir(&backup).unwrap();
     for file in files.map(|file| file.unwrap().path()) {
@@ -338,7 +338,7 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
             std::fs::write(&file, flipped).unwrap();
             let told = told(Some(&right)).await;
             assert!(
-                told.contains("damaged") && told.contains(&name),
+                told.contains("corrupt") && told.contains(&name),
                 "{name}, byte {at}: {told}"
             );
         }

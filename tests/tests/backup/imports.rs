@@ -39,7 +39,7 @@ fn a_dry_run_fails_where_the_import_would() {
     for dry_run in ["", "--dry-run"] {
         let import = |words: &str| import(&format!("--snapshot {words} {dry_run}"));
         import(&large).fails(1, &["`/key`", "2000000 bytes"]);
-        import(&good).fails(1, &["there are keys already"]);
+        import(&good).fails(1, &["already contains keys"]);
         import(&format!("{good} --prefix /none")).fails(2, &["no keys with the prefix"]);
     }
 

@@ -54,7 +54,7 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
     assert_eq!(ask("kv get /a").succeeds(), "2");
     for dry_run in ["", "--dry-run"] {
         let restore = |options: &str| ask(&format!("restore {folder} {options} {dry_run}"));
-        restore("").fails(1, &["there are keys already", "--to-prefix"]);
+        restore("").fails(1, &["already contains keys", "--to-prefix"]);
         restore("--prefix /none").fails(2, &["no keys with the prefix `/none`"]);
         restore(&format!("--to-prefix {}", "x".repeat(5000))).fails(1, &["5002 bytes"]);
     }

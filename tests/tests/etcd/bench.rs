@@ -83,7 +83,7 @@ fn the_pods_workload_counts_the_keys_of_each_operation() {
 fn invalid_kubernetes_options_fail_before_connecting() {
     for (options, message) in [
         ("kubernetes", "requires --nodes"),
-        ("kubernetes --nodes 1 --rate 5", "no --rate"),
+        ("kubernetes --nodes 1 --rate 5", "not support --rate"),
         ("kubernetes --nodes 1 --duration 0", "greater than 0"),
         ("kubernetes --nodes 1 --target zookeeper", "gRPC"),
         ("pods", "requires --operation"),
@@ -93,7 +93,7 @@ fn invalid_kubernetes_options_fail_before_connecting() {
             "only to --operation update",
         ),
         ("pods --operation fill --first-key 10000", "below --keys"),
-        ("pods --operation fill --rate 5", "no --rate"),
+        ("pods --operation fill --rate 5", "not support --rate"),
         ("put --nodes 1", "only to the kubernetes workload"),
     ] {
         run(&format!("bench {options} --endpoints 127.0.0.1:1")).fails(1, &[message]);

@@ -150,5 +150,5 @@ fn back(programs: &Programs, etcd: &str, folder: &Path) {
     };
     let there = bare(programs.listed(etcd));
     assert!(bare(programs.listed(&endpoints)) == there, "{there:#}");
-    run_at(&endpoints, &import[..]).fails(1, &["there are keys already"]);
+    run_at(&endpoints, &import[..]).fails(1, &["already contains keys"]);
 }

@@ -49,11 +49,11 @@ fn roles_are_enforced_on_every_node_and_audited() {
     let mut cluster = cluster.with(&format!("audit.file={}", audit.display()));
     cluster.up();
     let endpoints = cluster.endpoints();
-    run_at(&endpoints, "auth enable").fails(1, &["there has to be a user `root` first"]);
+    run_at(&endpoints, "auth enable").fails(1, &["create the user `root` before enabling"]);
     run_at(&endpoints, "kv put /other/a 1").succeeds();
     enable_auth(&endpoints);
 
-    run_at(&endpoints, "kv get /other/a").fails(1, &["sign in first"]);
+    run_at(&endpoints, "kv get /other/a").fails(1, &["authentication is required"]);
     let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
     as_root("role set app --readwrite /app/ --read /shared/").succeeds();
     as_root("user set ann --roles app --new-password pw").succeeds();

@@ -11,7 +11,7 @@ async fn a_changed_key_starts_a_full_backup() {
     let mut store = FakeStore::default();
     let first = advance(&place, &mut store, &backup_options(false, Some(&a))).await;
     // Without a change in between, each full backup needs a name of its own.
-    for (key, warning) in [(Some(&b), "another key"), (None, "NOT encrypted")] {
+    for (key, warning) in [(Some(&b), "a different key"), (None, "NOT encrypted")] {
         let made = crate::create(&place, &store, &backup_options(false, key)).await;
         let made = made.unwrap();
         assert_eq!(made.backups[0].kind, Kind::Full);

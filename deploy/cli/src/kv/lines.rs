@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn invalid_lines_have_helpful_errors() {
         for (text, word) in [
-            ("{\"key\":\"a\"", "whole on its line"),
+            ("{\"key\":\"a\"", "incomplete on its line"),
             ("[1]", "not a list"),
             ("7", "map"),
             ("{\"value\":1}", "`key`"),

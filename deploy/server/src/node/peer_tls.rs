@@ -248,7 +248,7 @@ mod tests {
         let only = |dir: &tempfile::TempDir| settings(dir.path(), PeerTls::Only);
         let error = dial(&only(&theirs), &only(&ours)).await.unwrap_err();
         assert!(
-            error.to_string().contains("no authority that is trusted"),
+            error.to_string().contains("not signed by a trusted CA"),
             "{error}"
         );
         let error = dial(&only(&old), &only(&old)).await.unwrap_err();
