@@ -7,6 +7,7 @@ mod pages;
 mod sandbox;
 mod scripts;
 mod skips;
+mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};
 
