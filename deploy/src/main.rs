@@ -1,20 +1,20 @@
 //! `caucus`: one binary for nodes, operators and users.
 //!
 //! ```text
-//!   server, join ── config ── node      a node, with the roles of its configuration
-//!   dev ── caucus server × N            a cluster on one machine, a process each
-//!   doctor ── config, endpoints         looks at a node's machine and at a cluster
-//!   kv, txn, watch, import, bench ── endpoints clients of a running cluster
-//!   auth, user, role                          who may do what
-//!   lease, lock, elect, config, service, topic  the same
-//!   completions, man                    nothing runs
+//!   server, join ── config ── node      a node with the configured roles
+//!   dev ── caucus server × N            a cluster on one machine, one process per node
+//!   doctor ── config, endpoints         diagnoses a node's machine and a cluster
+//!   kv, txn, watch, import, bench ── endpoints  clients of a running cluster
+//!   auth, user, role                            access control
+//!   lease, lock, elect, config, service, topic  clients for the recipes
+//!   completions, man                    shell completions and man pages
 //! ```
 //!
 //! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-import` and
 //! `caucus-bench`, behind blocking functions, so that their code is compiled in those crates.
 //!
-//! Data goes to standard output and talk to standard error. Exit code 2: the command line, the
-//! configuration or the machine has to change first; 1: it was tried and failed.
+//! Data goes to standard output and diagnostics go to standard error. Exit code 2 means that the command line, the
+//! configuration or the machine must be fixed first. Exit code 1 means that the operation failed.
 
 mod arguments;
 mod cli;

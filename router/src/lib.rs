@@ -1,8 +1,9 @@
-//! The way to the groups: finds the group of a key and its leader, sends, retries, merges.
+//! Request routing: finds the group that owns a key and its leader, sends the request, retries it and merges the
+//! results.
 //!
 //! ```text
 //!  Router ─▶ route (key ▶ vnode ▶ group ▶ leader) ─▶ NodeLinks ─▶ groups
-//!    ▲ retry (pure): again, elsewhere, later, or give up ◀──────────┘
+//!    ▲ retry (pure): resend, redirect, back off or fail ◀───────────┘
 //! ```
 //!
 //! ```
@@ -17,25 +18,24 @@
 //! let placement = PlacementClient::new(peers, PlacementOptions::default(), Vec::new());
 //! let router = Router::new(RouterOptions::default(), links, placement, Maps::default());
 //!
-//! // There is no cluster map, so the write can't have gone anywhere.
+//! // There is no cluster map, so the write was never sent.
 //! let deadline = tokio::time::Instant::now() + Duration::from_millis(20);
 //! let refused = router.write(Write::default(), None, deadline).await.unwrap_err();
 //! assert_eq!(refused.outcome, Outcome::NotApplied);
 //! # });
 //! ```
 //!
-//! What must hold for every client is here: reads, writes, transactions, listings, batches, leases and watches over all
-//! groups. Protocols and recipes use them from outside, through `caucus-access`.
+//! This crate implements the guarantees common to all clients: reads, writes, transactions, listings, batches, leases
+//! and watches across groups. Protocols and recipes use it through `caucus-access`.
 //!
-//! A router keeps nothing that can't be lost: a cluster map that never goes to a smaller epoch, hints
-//! of who leads, and the highest revision that it has seen in any reply. Every read asks for at
-//! least that revision, so what a client sees through one router never goes back.
+//! A router holds only soft state: a cluster map whose epoch never decreases, leader hints, and the highest revision
+//! seen in any reply. Every read requires at least that revision, so reads through one router are monotonic.
 //!
-//! Every write carries a request id that groups remember, the same at each attempt; so it is sent
-//! again whenever an attempt fails, and is applied once. Every request has a deadline. A write that
-//! is given up says whether it may have been applied.
+//! Every write carries a request id that stays the same across attempts. Groups deduplicate by that id, so a failed
+//! attempt can be retried and the write is applied at most once. Every request has a deadline. The error of a failed
+//! write says whether the write may have been applied.
 //!
-//! Deliberately absent: caches of values, and knowledge of Raft.
+//! The router deliberately caches no values and does not depend on Raft.
 
 mod attempt;
 mod batch;

@@ -79,11 +79,12 @@ impl From<LeaseError> for ContentsError {
 }
 
 impl Frontend {
-    /// Encoded entries (`caucus_api::backup`), and the revision that they lead to. The last entry says whether all is there.
+    /// Returns the backup's revision and a stream of encoded entries (`caucus_api::backup`). The last entry reports
+    /// success or failure.
     ///
     /// # Errors
     ///
-    /// [`ContentsError::Compacted`] if the past that is wanted is forgotten, or the groups don't answer.
+    /// [`ContentsError::Compacted`] if the requested history is compacted, or another error if the groups do not respond.
     pub async fn contents(
         &self,
         wanted: BackupSelection,

@@ -4,7 +4,7 @@
 //!  request ─▶ entry: token, password, certificate ─▶ Frontend of a principal
 //!                                                       │ get, write, txn, watches, … (guard, leases)
 //!                                                       ▼
-//!                                        asks ─▶ Rights by the roster ─▶ Router
+//!                                      action ─▶ permissions from the roster ─▶ Router
 //! ```
 //!
 //! Protocols and recipes reach the router only through the methods of this crate, so a new route cannot skip the permission

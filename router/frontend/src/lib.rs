@@ -1,13 +1,13 @@
-//! The faces of the router: HTTP, etcd's and ZooKeeper's API, and recipes.
+//! The router's protocol servers: the HTTP, etcd and ZooKeeper APIs, and the recipes.
 //!
 //! ```text
 //!  clients ─▶ http ─┬─ /v1/kv, /v1/txn, /v1/watch, … ─┐
 //!                   ├─ /v1/locks, … ─▶ recipes ───────┼─▶ Router ─▶ groups
 //!                   ├─ gRPC, /v3/… ──▶ etcd ──────────┤
-//!  ZooKeeper's clients ─▶ zookeeper ───────────────────┘
+//!  ZooKeeper clients ─▶ zookeeper ────────────────────┘
 //! ```
 //!
-//! A refusal has a code, a status, and says whether it helps to try again:
+//! An HTTP error has a code, a status and a retryable flag:
 //!
 //! ```
 //! use caucus_frontend::http::Code;
@@ -17,13 +17,14 @@
 //! assert!(Code::NotAcquired.is_retryable());
 //! ```
 //!
-//! A face reads the requests of one protocol and answers in its words. Routes, retries and outcomes are the router's
-//! (`caucus-router`), which knows no protocol and no recipe. All faces of a node share one [`Frontend`].
+//! A protocol server decodes the requests and encodes the responses of one protocol. Routing, retries and outcomes
+//! belong to the router (`caucus-router`), which is independent of protocols and recipes. All protocol servers of a
+//! node share one [`Frontend`].
 //!
-//! This crate has the listeners, the TLS handshakes and the dispatch by protocol. The protocols are in `caucus-http`,
-//! `caucus-etcd-server` and `caucus-zookeeper-server`, which do not depend on each other.
+//! This crate contains the listeners, the TLS handshakes and the dispatch by protocol. The protocols are in
+//! `caucus-http`, `caucus-etcd-server` and `caucus-zookeeper-server`, which do not depend on each other.
 //!
-//! Deliberately absent: state that can't be lost.
+//! This crate deliberately holds no durable state.
 
 mod dispatch;
 pub mod metrics;

@@ -1,11 +1,11 @@
-//! Recipes: things that people coordinate with, made of keys, transactions, leases and watches; each in a
-//! directory of its own, `/@kind/name/`, and so in one group.
+//! Recipes: coordination primitives built from keys, transactions, leases and watches. Each object has its own
+//! directory, `/@kind/name/`, and therefore lives in one group.
 //!
-//! There is no second state machine: what a recipe has done can be read, watched and listed as keys. What
-//! it says of the outcome is decided by one transaction.
+//! Recipes have no state machine of their own: their state can be read, watched and listed as keys. A single
+//! transaction decides each reported outcome.
 //!
-//! A recipe is a folder with its rules and, in `caucus-http`, its forms in JSON, and one line in the table of
-//! `Recipe`. Only that crate knows of HTTP; `caucus-etcd-server` calls the rules too.
+//! A recipe is a folder with its logic and, in `caucus-http`, its JSON representation, plus one line in the `Recipe`
+//! table. Only that crate depends on HTTP; `caucus-etcd-server` calls the same logic.
 
 pub mod barriers;
 pub mod config;

@@ -27,11 +27,11 @@ const TOP: &[u8] = b"\0/root";
 /// The infix between the root and the path in the index key of an automatically deleted (container or TTL) znode.
 const DUE: &[u8] = b"\0/due";
 
-/// Groups know of nodes from this format level on.
+/// The format level from which groups support znodes.
 pub const LEVEL: u32 = 4;
-/// What is said below it.
+/// The error message below that level.
 pub const TOO_OLD: &str =
-    "some nodes are of a release without ZooKeeper's protocol: see `caucus cluster upgrade`";
+    "the cluster's format level does not support the ZooKeeper protocol: upgrade all nodes, then run `caucus cluster upgrade`";
 
 /// Znode permission bits, with ZooKeeper's values.
 pub mod permission {

@@ -158,7 +158,7 @@ fn record_corruption_is_detected() {
     for bit in 0..second.len() * 8 {
         let mut damaged = second.to_vec();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        let error = decode_record(&damaged.into()).expect_err("damaged");
+        let error = decode_record(&damaged.into()).expect_err("the record is corrupt");
         let version = matches!(error, RecordError::Version { .. });
         assert!(version == (bit < 8) && (version || error == RecordError::Checksum));
     }

@@ -474,7 +474,7 @@ async fn participant_waits_while_the_coordinator_is_deciding() {
         .unwrap();
     // The second status request follows the response to the first.
     for _ in 0..2 {
-        within("a question", asks.recv()).await.unwrap();
+        within("an oracle request", asks.recv()).await.unwrap();
     }
     cluster.oracle.set(OracleMode::Grant);
     last.grant();

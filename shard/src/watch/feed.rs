@@ -309,7 +309,7 @@ mod tests {
         push(&feed, &[9], 5);
         // The transaction commits at 7.
         push(&feed, &[7], 9);
-        assert_eq!(since(&feed, 5), None, "8 isn't here");
+        assert_eq!(since(&feed, 5), None, "revision 8 is not in the feed");
         assert_eq!(since(&feed, 9), Some((vec![], 9)));
         push(&feed, &[10], 10);
         assert_eq!(since(&feed, 9), Some((vec![10], 10)));

@@ -26,7 +26,7 @@ impl TestCa {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params
             .distinguished_name
-            .push(DnType::CommonName, "test authority");
+            .push(DnType::CommonName, "test CA");
         let key = KeyPair::generate().unwrap();
         let dir = tempfile::tempdir().unwrap();
         fs::write(

@@ -134,7 +134,7 @@ async fn close(scene: Arc<Scene>, router: Router) {
 fn differences(world: &SimWorld) -> Option<String> {
     let mut states: BTreeMap<u32, (usize, u64, Content)> = BTreeMap::new();
     for host in world.nodes() {
-        // A damaged host may have lost its node or some replicas, but the remaining replicas must match the others.
+        // A host with a corrupt disk may have lost its node or some replicas, but the remaining replicas must match the others.
         let is_damaged = world.hosts[host].damage().is_some();
         let Some(alive) = world.hosts[host].alive() else {
             match is_damaged {

@@ -381,7 +381,7 @@ fn lose_power(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
     world.hosts[host].crash(true, keep);
 }
 
-/// Whether a disk may be damaged. A run damages at most one disk, and only in its second half, because the node may be
+/// Whether a disk may be corrupted. A run corrupts at most one disk, and only in its second half, because the node may be
 /// lost permanently and the cluster still needs to be exercised.
 fn may_damage(world: &SimWorld) -> bool {
     let is_damaged = world.hosts.iter().any(|host| host.damage().is_some());
