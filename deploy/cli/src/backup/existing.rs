@@ -9,7 +9,7 @@ use crate::fatal::Fatal;
 /// An open destination.
 pub(super) struct ExistingDestination {
     pub(super) place: Destination,
-    /// The backup that the address ends with, if it has the form `PLACE/BACKUP`.
+    /// The backup that the address ends with, if it has the form `DESTINATION/BACKUP`.
     pub(super) backup: Option<String>,
 }
 

@@ -40,6 +40,7 @@ pub enum Command {
     /// List the backups in a destination, by cluster and then by revision.
     List {
         /// The folder or address that contains the backups.
+        #[arg(value_name = "DESTINATION")]
         place: String,
         /// The output format.
         #[arg(short, long, value_enum, default_value = "table")]
@@ -48,6 +49,7 @@ pub enum Command {
     /// Verify backups by reading them in full, and report the first corrupt one.
     Verify {
         /// The folder or address that contains the backups.
+        #[arg(value_name = "DESTINATION")]
         place: String,
         /// The names of the backups, as `list` shows them [default: all].
         backups: Vec<String>,
@@ -63,6 +65,7 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 pub struct CreateArgs {
     /// A folder, `s3://BUCKET/PREFIX`, or `-` for a `tar` archive on standard output.
+    #[arg(value_name = "DESTINATION")]
     place: String,
     /// Create a full backup, so that earlier ones can be deleted.
     #[arg(long)]
@@ -78,6 +81,7 @@ pub struct CreateArgs {
 #[derive(Debug, clap::Args)]
 pub struct DeleteArgs {
     /// The folder or address that contains the backups.
+    #[arg(value_name = "DESTINATION")]
     place: String,
     /// The names of the backups, as `list` shows them. Incremental backups that build on them can no longer be restored.
     #[arg(required_unless_present_any = ["older_than", "all"])]

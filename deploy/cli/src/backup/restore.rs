@@ -25,6 +25,7 @@ use crate::fatal::Fatal;
 )]
 pub struct RestoreArgs {
     /// The folder or address that contains the backups.
+    #[arg(value_name = "DESTINATION")]
     place: String,
     /// The name of the backup to restore, as `caucus backup list` shows it [default: the newest].
     backup: Option<String>,

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Args {
     /// The action: `status` reports problems with advice, and exits with 1 if there are any; `upgrade` finalizes a
     /// rolling upgrade.
-    #[arg(value_enum)]
+    #[arg(value_enum, value_name = "ACTION")]
     what: Option<Show>,
 
     /// The wait options of `status`.

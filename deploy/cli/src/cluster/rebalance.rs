@@ -17,7 +17,7 @@ use crate::text;
 /// Options of `caucus rebalance`.
 #[derive(Debug, clap::Args)]
 pub struct Rebalance {
-    #[arg(value_enum, default_value = "status")]
+    #[arg(value_enum, default_value = "status", value_name = "ACTION")]
     what: RebalanceAction,
     /// For `apply`: a file with the output of `caucus rebalance plan -o json`, or `-` for standard input. By default, a
     /// new plan is computed.
