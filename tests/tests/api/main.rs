@@ -1,0 +1,18 @@
+//! The HTTP API and the coordination recipes, tested against real clusters.
+
+mod auth;
+mod bad_input;
+mod compaction;
+mod config;
+mod console;
+mod elections;
+mod idempotency;
+mod leases;
+mod locks;
+mod openapi;
+mod packages;
+mod registry;
+mod topics;
+mod transactions;
+mod verbatim;
+mod watch;

@@ -1,0 +1,34 @@
+//! Released command-line options remain available on the same commands.
+
+use caucus_tests::process::run;
+
+/// The released options, with one command and option per line.
+const OPTIONS: &str = include_str!("options.txt");
+
+#[test]
+fn every_option_is_in_the_help_of_its_command() {
+    let promised: Vec<(&str, &str)> = OPTIONS
+        .lines()
+        .filter_map(|line| match line.rsplit_once(' ') {
+            Some((command, option)) if option.starts_with("--") => Some((command, option)),
+            _ if line.starts_with("--") => Some(("", line)),
+            // The line names a command without an option.
+            _ => None,
+        })
+        .collect();
+    assert!(promised.len() > 300, "{}", promised.len());
+    for of_one in promised.chunk_by(|a, b| a.0 == b.0) {
+        let command = of_one[0].0;
+        let words: Vec<&str> = command.split_whitespace().chain(["--help"]).collect();
+        let help = run(&words).stdout;
+        for (_, option) in of_one {
+            let shown = help.lines().any(|line| {
+                let mut words = line.split_whitespace();
+                // `-o, --output <OUTPUT>`
+                let name = words.find(|word| !word.ends_with(','));
+                name == Some(option)
+            });
+            assert!(shown, "`caucus {command}` has no {option}:\n{help}");
+        }
+    }
+}

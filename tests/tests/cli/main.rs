@@ -1,0 +1,7 @@
+//! The `caucus` command, and the examples in the manual.
+
+mod commands;
+mod compatibility;
+mod doctor;
+mod recipes;
+mod verbatim;

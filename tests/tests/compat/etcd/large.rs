@@ -1,0 +1,61 @@
+//! Range deletions that exceed the amount of data that one transaction may replace.
+
+use std::time::Duration;
+
+use caucus_etcd::etcdserverpb::DeleteRangeRequest;
+use caucus_etcd::etcdserverpb::kv_client::KvClient;
+use caucus_tests::{DevCluster, Options};
+use serde_json::json;
+
+use crate::etcd::requests::{put, range};
+use crate::etcd::{node, run};
+
+/// The request timeout. A deletion of this size takes a while on a slow machine.
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// The number of large values. Together they exceed what one transaction may replace.
+const LARGE: usize = 60;
+const LARGE_BYTES: usize = 1_200_000;
+
+#[test]
+fn a_range_of_any_size_is_deleted() {
+    let cluster = DevCluster::start(Options::nodes(3));
+    let fill = || {
+        run(async {
+            let mut client = KvClient::new(node(&cluster, 1));
+            for n in 0..LARGE {
+                let large = put(&format!("/large/one/{n:03}"), vec![b'x'; LARGE_BYTES]);
+                client.put(large).await.expect("written");
+            }
+        });
+    };
+    fill();
+    run(async {
+        let client = KvClient::new(node(&cluster, 2));
+        let mut client = client.max_decoding_message_size(256 << 20);
+        let delete = DeleteRangeRequest {
+            key: "/large/one/".into(),
+            range_end: "/large/one0".into(),
+            prev_kv: true,
+        };
+        let mut delete = tonic::Request::new(delete);
+        delete.set_timeout(LIMIT);
+        let deleted = client.delete_range(delete).await;
+        let deleted = deleted.expect("the large deletion succeeds").into_inner();
+        assert_eq!(deleted.deleted, LARGE as i64);
+        assert_eq!(deleted.prev_kvs.len(), LARGE);
+        let left = client.range(range("/large/", "/large0")).await;
+        assert_eq!(
+            left.expect("the range request failed").into_inner().count,
+            0
+        );
+    });
+    fill();
+    let mut client = cluster.client(3);
+    let removal = json!({"then": [{"delete": {"prefix": "/large/one/"}}]});
+    let path = format!("/v1/txn?timeout={}", LIMIT.as_secs());
+    let done = client.request("POST", &path, &[], removal.to_string().as_bytes());
+    let done = done.expect("the node responds");
+    assert_eq!(done.status, 200, "{}", done.text());
+    assert_eq!(done.json()["results"][0]["delete"]["deleted"], LARGE);
+}

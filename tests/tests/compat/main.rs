@@ -1,0 +1,5 @@
+//! Compatibility with etcd, ZooKeeper and their clients.
+
+mod etcd;
+mod go_client;
+mod zookeeper;

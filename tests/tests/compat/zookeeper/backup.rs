@@ -1,0 +1,104 @@
+//! A znode tree is restored from a backup with its versions and sequence numbers, and without the ephemeral znodes of
+//! ended sessions.
+
+use caucus_tests::process::run_at;
+use caucus_tests::{DevCluster, Options};
+use caucus_zookeeper::client::Client;
+use caucus_zookeeper::{ZkResponse, Path, Request, SetData};
+
+use crate::zookeeper::calls::{call, create, delete, read};
+use crate::zookeeper::{SESSION_MS, address, run};
+
+async fn write(address: &str) {
+    let mut client = Client::open(address, SESSION_MS).await.expect("a session");
+    for (path, flags) in [("/a", 0), ("/a/s-", 2), ("/a/e", 1), ("/b", 0)] {
+        let created = call(&mut client, create(path, flags)).await;
+        assert!(created.is_ok(), "{created:?}");
+    }
+    let set = Request::SetData(SetData {
+        path: "/a".to_owned(),
+        data: Some(b"kept"[..].into()),
+        version: 0,
+    });
+    assert!(call(&mut client, set).await.is_ok());
+}
+
+async fn look(address: &str) {
+    let mut client = Client::open(address, SESSION_MS).await.expect("a session");
+    let found = call(&mut client, Request::GetData(read("/a"))).await;
+    let Ok(ZkResponse::Data(Some(data), stat)) = found else {
+        panic!("{found:?}");
+    };
+    assert_eq!(
+        (&data[..], stat.version, stat.children),
+        (&b"kept"[..], 1, 1)
+    );
+    let names = call(&mut client, Request::GetChildren(read("/a"))).await;
+    assert_eq!(names, Ok(ZkResponse::Names(vec!["s-0000000000".to_owned()])));
+    let next = call(&mut client, create("/a/s-", 2)).await;
+    assert_eq!(next, Ok(ZkResponse::Path("/a/s-0000000002".to_owned())));
+    // Every znode can be deleted again, so each parent's child list is correct.
+    for path in ["/a/s-0000000000", "/a/s-0000000002", "/a"] {
+        assert_eq!(
+            call(&mut client, delete(path)).await,
+            Ok(ZkResponse::Empty),
+            "{path}"
+        );
+    }
+    let sync = Request::Sync(Path {
+        path: "/".to_owned(),
+    });
+    assert!(call(&mut client, sync).await.is_ok());
+}
+
+#[test]
+fn tree_is_restored_from_a_backup() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let folder = folder.path().join("backups").display().to_string();
+    let cluster = DevCluster::start(Options::nodes(3));
+    run(write(&address(&cluster, 1)));
+    let endpoints = cluster.endpoints();
+    run_at(&endpoints, &format!("backup create {folder}")[..]).succeeds();
+    run(async {
+        let first = address(&cluster, 1);
+        let mut client = Client::open(&first, SESSION_MS).await.expect("a session");
+        assert!(call(&mut client, delete("/b")).await.is_ok());
+    });
+    // This backup is incremental.
+    run_at(&endpoints, &format!("backup create {folder}")[..]).succeeds();
+    drop(cluster);
+    let cluster = DevCluster::start(Options::nodes(1));
+    run_at(&cluster.endpoints(), &format!("restore {folder}")[..]).succeeds();
+    refuses_parts_of_a_tree(&cluster, &folder);
+    run(look(&address(&cluster, 1)));
+}
+
+/// The backup contains `/b` up to its last change, and the cluster does not contain it.
+fn refuses_parts_of_a_tree(cluster: &DevCluster, folder: &str) {
+    let backups = caucus_tests::process::run(&format!("backup list {folder} -o json")).json();
+    let first = backups[0]["backup"].as_str().expect("a name");
+    let restore = |options: &str| {
+        let restore = format!("restore {folder} {first} {options}");
+        run_at(&cluster.endpoints(), &restore[..])
+    };
+    for options in [
+        "--prefix /@zk/main/b",
+        "--prefix /@zk/main/b --dry-run",
+        "--prefix /@zk/main/a --to-prefix /@zk/main/c",
+        "--prefix /@zk/main/a --to-prefix /@zk/other/a",
+        "--prefix /@zk/main/ --to-prefix /@zk/main/below/",
+    ] {
+        restore(options).fails(2, &["as a whole", "--prefix /@zk/main/"]);
+    }
+    // The nodes reject it too, which covers the CLI of an earlier release.
+    let begin = serde_json::json!({ "above": 0, "prefix": "/@zk/main/b" });
+    let begun = cluster.client(1).post("/v1/restore/begin", &begin);
+    assert_eq!(begun.problem_code(), "invalid_request");
+    // Both alternatives that the error names work.
+    restore("--prefix /@zk/main/ --to-prefix /@zk/copy/").succeeds();
+    restore("--prefix /@zk/main/b --to-prefix /plain").succeeds();
+    for key in ["/@zk/copy/b", "/plain"] {
+        let value = run_at(&cluster.endpoints(), &["kv", "get", key]).succeeds();
+        assert_eq!(value, "/b");
+    }
+}

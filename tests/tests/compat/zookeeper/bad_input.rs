@@ -1,0 +1,130 @@
+//! Malformed input closes its own connection and does not affect other clients.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use caucus_tests::random::Random;
+use caucus_tests::{DevCluster, Options, parts};
+use caucus_zookeeper::client::Client;
+use caucus_zookeeper::jute::{Jute as _, frame};
+use caucus_zookeeper::{ZkResponse, ConnectRequest, Read, Request, WatchOf};
+
+use crate::zookeeper::calls::read;
+use crate::zookeeper::{SESSION_MS, address, run};
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Sends bytes and returns everything that the server sends until it closes the connection.
+fn response(address: &str, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(address).expect("a connection");
+    stream
+        .set_read_timeout(Some(RESPONSE_TIMEOUT))
+        .expect("failed to set the read timeout");
+    let mut answer = Vec::new();
+    // The server may close the connection before everything is sent or read.
+    _ = stream.write_all(bytes);
+    _ = stream.shutdown(std::net::Shutdown::Write);
+    _ = stream.read_to_end(&mut answer);
+    answer
+}
+
+fn hello() -> Vec<u8> {
+    let connect = ConnectRequest {
+        timeout_ms: SESSION_MS,
+        ..ConnectRequest::default()
+    };
+    let mut out = Vec::new();
+    frame(&mut out, |out| connect.write(out));
+    out
+}
+
+fn asked(request: &Request) -> Vec<u8> {
+    let mut out = hello();
+    frame(&mut out, |out| {
+        1.write(out);
+        request.kind().write(out);
+        request.write(out);
+    });
+    out
+}
+
+#[test]
+fn malformed_input_does_not_affect_other_clients() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let here = address(&cluster, 1);
+    parts!(
+        lengths(&here),
+        operations(&here),
+        corrupt_requests(&here),
+        many(&here)
+    );
+    assert_eq!(response(&here, b"ruok"), b"imok");
+}
+
+fn lengths(here: &str) {
+    for length in [-1, i32::MIN, i32::MAX, 2_000_000] {
+        let mut bytes = length.to_be_bytes().to_vec();
+        bytes.extend([0; 100]);
+        assert_eq!(response(here, &bytes), b"", "{length}");
+        // The result is the same within a session.
+        let after = [hello(), bytes].concat();
+        assert_eq!(
+            response(here, &after).len(),
+            response(here, &hello()).len(),
+            "{length}"
+        );
+    }
+}
+
+fn operations(here: &str) {
+    let mut unknown = hello();
+    frame(&mut unknown, |out| {
+        7.write(out);
+        99.write(out);
+    });
+    // The reply header has the xid, an irrelevant zxid and the error code "unimplemented".
+    let answer = response(here, &unknown);
+    assert_eq!(answer[answer.len() - 16..][..4], [0, 0, 0, 7]);
+    assert_eq!(answer[answer.len() - 4..], (-6_i32).to_be_bytes());
+    let odd = WatchOf {
+        path: "/".to_owned(),
+        kind: 17,
+    };
+    let answer = response(here, &asked(&Request::AddWatch(odd)));
+    assert_eq!(answer[answer.len() - 4..], (-8_i32).to_be_bytes());
+}
+
+/// Sends valid requests with randomly corrupted bytes.
+fn corrupt_requests(here: &str) {
+    let mut random = Random::new(7);
+    let good = asked(&Request::GetData(Read {
+        path: "/zookeeper".to_owned(),
+        watch: true,
+    }));
+    for _ in 0..200 {
+        let mut bytes = good.clone();
+        for _ in 0..=random.below(4) {
+            let at = random.below(bytes.len() as u64) as usize;
+            bytes[at] = random.below(256) as u8;
+        }
+        bytes.truncate(bytes.len() - random.below(8) as usize);
+        response(here, &bytes);
+    }
+    assert_eq!(response(here, b"ruok"), b"imok");
+}
+
+/// A client that pipelines far more requests than the server keeps in flight receives every response, in order.
+fn many(here: &str) {
+    run(async {
+        let mut client = Client::open(here, SESSION_MS).await.expect("a session");
+        for _ in 0..5_000 {
+            client.ask(Request::GetChildren(read("/")));
+        }
+        client.flush().await.expect("failed to send the requests");
+        for _ in 0..5_000 {
+            let answer = client.answer().await.expect("the server responds").answer;
+            assert_eq!(answer, Ok(ZkResponse::Names(vec!["zookeeper".to_owned()])));
+        }
+    });
+}

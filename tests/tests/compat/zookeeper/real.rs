@@ -1,0 +1,97 @@
+//! A real standalone ZooKeeper server on its own port.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use caucus_tests::process::ChildProcess;
+use caucus_tests::wait::wait_for;
+use caucus_tests::{ports, say_skipped};
+use tempfile::TempDir;
+
+use crate::zookeeper::SUPER;
+
+const LIMIT: Duration = Duration::from_secs(120);
+/// Returns the class path of ZooKeeper and Curator. Reports a skip and returns `None` if the jars are missing.
+pub(super) fn jars() -> Option<String> {
+    jars_in("CAUCUS_TEST_ZOOKEEPER")
+}
+
+/// Returns the class path of the jars in the folder that `variable` names. `deploy/local/test` fetches the jars and
+/// sets the variable.
+pub(super) fn jars_in(variable: &str) -> Option<String> {
+    let folder = std::env::var_os(variable).map(PathBuf::from);
+    let folder = folder.filter(|folder| folder.join("done").exists());
+    if folder.is_none() {
+        say_skipped("the Java test programs are missing; run `deploy/local/test` to fetch them");
+    }
+    folder.map(|folder| folder.join("*").display().to_string())
+}
+
+/// A running ZooKeeper server.
+pub(super) struct Server {
+    port: u16,
+    _process: ChildProcess,
+    // Dropped after the process.
+    _dir: TempDir,
+}
+
+impl Server {
+    pub(super) fn start() -> Option<Server> {
+        let jars = jars()?;
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        let port = ports::free_base(1);
+        let file = dir.path().join("zoo.cfg");
+        let configuration = format!(
+            "tickTime=2000\nadmin.enableServer=false\n4lw.commands.whitelist=ruok\nextendedTypesEnabled=true\n\
+             dataDir={}\nclientPort={port}\n",
+            dir.path().join("data").display()
+        );
+        std::fs::write(&file, configuration).expect("failed to write the configuration file");
+        let mut command = Command::new("setpriv");
+        command
+            .args([
+                "--pdeathsig",
+                "KILL",
+                "java",
+                "-Xmx256m",
+                "-XX:+UseSerialGC",
+            ])
+            .arg(format!(
+                "-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER}"
+            ))
+            .args([
+                "-XX:TieredStopAtLevel=1",
+                "-Dzookeeper.extendedTypesEnabled=true",
+                "-cp",
+                &jars,
+            ])
+            .arg("org.apache.zookeeper.server.ZooKeeperServerMain")
+            .arg(&file)
+            .stdin(Stdio::null());
+        let server = Server {
+            _process: ChildProcess::start(command, dir.path(), "zookeeper"),
+            port,
+            _dir: dir,
+        };
+        wait_for("ZooKeeper", LIMIT, || server.serves().then_some(()));
+        Some(server)
+    }
+
+    pub(super) fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
+    fn serves(&self) -> bool {
+        let mut answer = String::new();
+        let asked = TcpStream::connect(self.address()).and_then(|mut stream| {
+            // A connection that arrives during startup never gets a response.
+            stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+            stream.write_all(b"ruok")?;
+            stream.read_to_string(&mut answer)
+        });
+        asked.is_ok() && answer == "imok"
+    }
+}

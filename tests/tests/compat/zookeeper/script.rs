@@ -1,0 +1,397 @@
+//! Generates requests for two sessions and describes the results in a server-independent form.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use caucus_tests::random::Random;
+use caucus_zookeeper::client::{Client, ZkReply};
+use caucus_zookeeper::{
+    Acl, ZkResponse, Auth, Create, CreateTtl, MultiStepResult, Path, Read, Request, SetAcl, SetData, Stat,
+    Versioned, WatchOf, WatcherEvent,
+};
+
+use crate::zookeeper::SESSION_MS;
+
+pub(super) const SEEDS: u64 = 12;
+const STEPS: usize = 600;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+const PATHS: [&str; 9] = [
+    "/a",
+    "/a/b",
+    "/a/b/c",
+    "/a/d",
+    "/e",
+    "/e/f",
+    "/g",
+    "/zookeeper",
+    "/",
+];
+const ODD: [&str; 10] = [
+    "",
+    "a",
+    "/a/",
+    "//",
+    "/a//b",
+    "/./a",
+    "/x/../a",
+    "/a/\u{1}",
+    "/none/x/",
+    "/zookeeper/quota",
+];
+
+/// A request and a description of its response.
+pub(super) struct ScriptExchange {
+    asked: String,
+    told: String,
+}
+
+struct Script {
+    random: Random,
+    /// The step that created each zxid.
+    steps: HashMap<i64, usize>,
+    sessions: [i64; 2],
+}
+
+/// Runs a script with one session on each of two addresses.
+pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<ScriptExchange> {
+    let [first, second] = &addresses;
+    let mut clients = [
+        Client::open(first, SESSION_MS).await.expect("a session"),
+        Client::open(second, SESSION_MS).await.expect("a session"),
+    ];
+    clear(first).await;
+    let mut script = Script {
+        random: Random::new(seed),
+        steps: HashMap::new(),
+        sessions: [0, 1].map(|at: usize| clients[at].session().session),
+    };
+    let mut lines = Vec::new();
+    for step in 0..STEPS {
+        let at = script.random.below(2) as usize;
+        let request = script.request();
+        let asked = format!("{step}: client {at}: {request:?}");
+        let reply = call(&mut clients[at], request.clone()).await;
+        if is_write(&request) && is_done(&reply) {
+            script.steps.entry(reply.zxid).or_insert(step);
+        }
+        let mut told = script.words(&reply);
+        // Both sessions receive all pending events before the response to this sync.
+        for (number, client) in clients.iter_mut().enumerate() {
+            let early = client.told();
+            let sync = Request::Sync(Path {
+                path: "/".to_owned(),
+            });
+            call(client, sync).await;
+            let late = client.told();
+            if number == at {
+                told += &format!(" | before: {}", events(early, &request));
+                told += &format!(" | after: {}", events(late, &request));
+            } else {
+                told += &format!(" | other: {}", events([early, late].concat(), &request));
+            }
+        }
+        lines.push(ScriptExchange { asked, told });
+    }
+    for mut client in clients {
+        call(&mut client, Request::Close).await;
+    }
+    lines
+}
+
+async fn call(client: &mut Client, request: Request) -> ZkReply {
+    let asked = format!("{request:?}");
+    let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.call(request)).await;
+    let answer = answer.unwrap_or_else(|_| panic!("no response to {asked}"));
+    answer.unwrap_or_else(|error| panic!("{asked}: {error}"))
+}
+
+/// Returns the first difference between two runs of a script.
+pub(super) fn difference(seed: u64, theirs: &[ScriptExchange], ours: &[ScriptExchange]) -> Option<String> {
+    let both = theirs.iter().zip(ours);
+    let (theirs, ours) = both
+        .into_iter()
+        .find(|(theirs, ours)| theirs.told != ours.told)?;
+    Some(format!(
+        "seed {seed}, {}\n theirs {}\n ours   {}",
+        theirs.asked, theirs.told, ours.told
+    ))
+}
+
+fn is_done(reply: &ZkReply) -> bool {
+    match &reply.answer {
+        Ok(ZkResponse::Multi(done)) => !done.iter().any(|done| matches!(done, MultiStepResult::Refused(_))),
+        answer => answer.is_ok(),
+    }
+}
+
+/// Describes events. The events of a `multi` have no defined order, so they are sorted.
+fn events(mut events: Vec<WatcherEvent>, request: &Request) -> String {
+    if matches!(request, Request::Multi(_)) {
+        events.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
+    }
+    let words = events
+        .iter()
+        .map(|event| format!("{} {}", event.kind, event.path));
+    words.collect::<Vec<_>>().join(", ")
+}
+
+fn is_write(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Create(_)
+            | Request::Create2(_)
+            | Request::CreateContainer(_)
+            | Request::CreateTtl(_)
+            | Request::Delete(_)
+            | Request::SetData(_)
+            | Request::SetAcl(_)
+            | Request::Multi(_)
+    )
+}
+
+/// Returns a request that authenticates with a user name and password.
+pub(super) fn show(proof: &'static str) -> Request {
+    Request::Auth(Auth {
+        kind: 0,
+        scheme: "digest".to_owned(),
+        proof: Some(proof.as_bytes().into()),
+    })
+}
+
+/// Deletes all znodes except the built-in ones.
+async fn clear(address: &str) {
+    let mut client = Client::open(address, SESSION_MS).await.expect("a session");
+    let client = &mut client;
+    call(client, show("super:secret")).await;
+    let mut rest = vec!["/".to_owned()];
+    let mut all = Vec::new();
+    while let Some(path) = rest.pop() {
+        let read = Read {
+            path: path.clone(),
+            watch: false,
+        };
+        let reply = call(client, Request::GetChildren(read)).await;
+        if let Ok(ZkResponse::Names(names)) = reply.answer {
+            let slash = if path == "/" { "" } else { "/" };
+            let below = names
+                .iter()
+                .map(|name| format!("{path}{slash}{name}").replacen("//", "/", 1));
+            rest.extend(below.filter(|path| path != "/zookeeper"));
+        }
+        all.push(path);
+    }
+    for path in all.into_iter().skip(1).rev() {
+        let delete = Request::Delete(Versioned { path, version: -1 });
+        let gone = call(client, delete).await.answer;
+        assert!(gone.is_ok(), "{gone:?}");
+    }
+}
+
+impl Script {
+    fn path(&mut self) -> String {
+        let list: &[&str] = match self.random.below(12) {
+            0 => &ODD,
+            _ => &PATHS,
+        };
+        list[self.random.below(list.len() as u64) as usize].to_owned()
+    }
+
+    fn version(&mut self) -> i32 {
+        match self.random.below(3) {
+            0 => self.random.below(3) as i32,
+            _ => -1,
+        }
+    }
+
+    fn acl(&mut self) -> Vec<Acl> {
+        let entry = |permissions, scheme: &str, id: &str| Acl {
+            permissions,
+            scheme: scheme.to_owned(),
+            id: id.to_owned(),
+        };
+        match self.random.below(20) {
+            0 => vec![entry(31, "digest", "ann:7RJfAeIvrl4zdj6sS2fXrQHDvHM=")],
+            1 => vec![entry(31, "auth", "")],
+            2 => vec![entry(1, "world", "anyone"), entry(30, "ip", "127.0.0.1")],
+            3 => vec![entry(31, "magic", "x")],
+            4 => Vec::new(),
+            5 => vec![entry(31, "world", "anyone"), entry(31, "world", "anyone")],
+            _ => vec![entry(31, "world", "anyone")],
+        }
+    }
+
+    fn create(&mut self) -> Create {
+        let flags = match self.random.below(8) {
+            0 => 1,
+            1 => 2,
+            2 => 3,
+            3 => 9,
+            _ => 0,
+        };
+        let data = match self.random.below(5) {
+            0 => None,
+            1 => Some(Vec::new()),
+            _ => Some(b"data".to_vec()),
+        };
+        Create {
+            path: self.path(),
+            data: data.map(Into::into),
+            acl: self.acl(),
+            flags,
+        }
+    }
+
+    fn write(&mut self) -> Request {
+        match self.random.below(10) {
+            0..=2 => Request::Create(self.create()),
+            3 => Request::Create2(self.create()),
+            4..=6 => Request::Delete(Versioned {
+                path: self.path(),
+                version: self.version(),
+            }),
+            7 => Request::Check(Versioned {
+                path: self.path(),
+                version: self.version(),
+            }),
+            _ => Request::SetData(SetData {
+                path: self.path(),
+                data: Some(b"more data"[..].into()),
+                version: self.version(),
+            }),
+        }
+    }
+
+    fn read(&mut self) -> Read {
+        Read {
+            path: self.path(),
+            watch: self.random.below(2) == 0,
+        }
+    }
+
+    fn watch(&mut self, kinds: std::ops::Range<i32>) -> WatchOf {
+        let count = kinds.end - kinds.start;
+        WatchOf {
+            path: PATHS[self.random.below(PATHS.len() as u64) as usize].to_owned(),
+            kind: kinds.start + self.random.below(count as u64) as i32,
+        }
+    }
+
+    fn request(&mut self) -> Request {
+        let path = |script: &mut Script| Path {
+            path: script.path(),
+        };
+        match self.random.below(40) {
+            0..=15 => match self.write() {
+                // A check is valid only inside a `multi`.
+                Request::Check(asked) => Request::Multi(vec![Request::Check(asked)]),
+                write => write,
+            },
+            16..=18 => {
+                let count = self.random.below(4);
+                Request::Multi((0..count).map(|_| self.write()).collect())
+            }
+            19 => {
+                let steps = [
+                    Request::GetData(self.read()),
+                    Request::GetChildren(self.read()),
+                ];
+                Request::MultiRead(steps.into())
+            }
+            20..=23 => Request::Exists(self.read()),
+            24..=27 => Request::GetData(self.read()),
+            28..=29 => Request::GetChildren(self.read()),
+            30..=31 => Request::GetChildren2(self.read()),
+            32 => Request::GetAcl(path(self)),
+            33 => Request::SetAcl(SetAcl {
+                path: self.path(),
+                acl: self.acl(),
+                version: self.version(),
+            }),
+            34 => Request::GetEphemerals(Path {
+                path: "/".to_owned(),
+            }),
+            35 => Request::GetAllChildrenNumber(Path {
+                path: PATHS[self.random.below(8) as usize].to_owned(),
+            }),
+            36 => Request::AddWatch(self.watch(0..2)),
+            37 => Request::RemoveWatches(self.watch(1..4)),
+            38 => {
+                let flags = if self.random.below(2) == 0 { 5 } else { 6 };
+                let create = Create {
+                    flags,
+                    ..self.create()
+                };
+                Request::CreateTtl(CreateTtl {
+                    create,
+                    ttl_ms: 1_000_000,
+                })
+            }
+            _ => match self.random.below(4) {
+                0 => show("ann:secret"),
+                _ => Request::CreateContainer(Create {
+                    flags: 4,
+                    ..self.create()
+                }),
+            },
+        }
+    }
+
+    /// Describes a reply. Each zxid is replaced by the step that created it, and timestamps are omitted.
+    fn words(&self, reply: &ZkReply) -> String {
+        match &reply.answer {
+            Ok(answer) => self.answer(answer),
+            Err(code) => format!("{code:?}"),
+        }
+    }
+
+    fn answer(&self, answer: &ZkResponse) -> String {
+        let sorted = |names: &[String]| {
+            let mut names = names.to_vec();
+            names.sort();
+            names
+        };
+        match answer {
+            ZkResponse::Stat(stat) => self.stat(stat),
+            ZkResponse::Created(path, stat) => format!("{path:?} {}", self.stat(stat)),
+            ZkResponse::Data(data, stat) => format!("{data:?} {}", self.stat(stat)),
+            ZkResponse::Acl(acl, stat) => format!("{acl:?} {}", self.stat(stat)),
+            ZkResponse::Names(names) => format!("{:?}", sorted(names)),
+            ZkResponse::Children(names, stat) => format!("{:?} {}", sorted(names), self.stat(stat)),
+            ZkResponse::Multi(done) => {
+                let words = done.iter().map(|done| match done {
+                    MultiStepResult::ZkResponse(kind, answer) => format!("{kind} {}", self.answer(answer)),
+                    MultiStepResult::Refused(code) => format!("{code:?}"),
+                });
+                words.collect::<Vec<_>>().join("; ")
+            }
+            answer => format!("{answer:?}"),
+        }
+    }
+
+    fn stat(&self, stat: &Stat) -> String {
+        let step = |zxid: i64| match self.steps.get(&zxid) {
+            Some(step) => format!("at {step}"),
+            None => "before".to_owned(),
+        };
+        let owner = match self
+            .sessions
+            .iter()
+            .position(|id| *id == stat.ephemeral_owner)
+        {
+            Some(at) => format!("client {at}"),
+            None => stat.ephemeral_owner.to_string(),
+        };
+        format!(
+            "created {}, changed {}, children {}, versions {} {} {}, of {owner}, {} bytes, {} children",
+            step(stat.czxid),
+            step(stat.mzxid),
+            step(stat.pzxid),
+            stat.version,
+            stat.cversion,
+            stat.aversion,
+            stat.data_length,
+            stat.children
+        )
+    }
+}
