@@ -11,6 +11,18 @@ if ! command -v cargo >/dev/null; then
     exit 2
 fi
 
+# rustup selects the toolchain in rust-toolchain.toml, but may be configured not to install it. Without rustup, cargo only
+# checks `rust-version`.
+if command -v rustup >/dev/null && ! cargo --version >/dev/null 2>&1; then
+    caucus_toolchain=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
+    echo "installing Rust $caucus_toolchain" >&2
+    if ! rustup toolchain install --profile minimal --no-self-update "$caucus_toolchain" >&2; then
+        RUSTUP_TOOLCHAIN=$(rustup default | cut -d' ' -f1)
+        export RUSTUP_TOOLCHAIN
+        echo "warning: cannot install Rust $caucus_toolchain; using the default toolchain $RUSTUP_TOOLCHAIN" >&2
+    fi
+fi
+
 caucus_missing_packages() {
     # RocksDB is C++, its binding is generated through libclang.
     command -v c++ >/dev/null || echo g++
@@ -156,6 +168,21 @@ caucus_install_test_tools() {
     printf 'warning: cannot install %s; the tests that need it will be skipped\n' "${missing[@]}" >&2
 }
 
+# Puts cargo-deny on PATH. Compiling it takes many minutes, so a prebuilt binary is preferred.
+caucus_install_cargo_deny() {
+    local version=0.19.0 prefix
+    command -v cargo-deny >/dev/null && return
+    prefix=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/cargo-deny-$version
+    if [ ! -x "$prefix/bin/cargo-deny" ]; then
+        echo "installing cargo-deny $version into $prefix" >&2
+        if ! command -v micromamba >/dev/null \
+            || ! micromamba create -q -y -p "$prefix" -c conda-forge "cargo-deny=$version" >&2; then
+            cargo install --locked --root "$prefix" --version "$version" cargo-deny >&2 || return
+        fi
+    fi
+    export PATH=$PATH:$prefix/bin
+}
+
 caucus_as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
@@ -243,14 +270,20 @@ fi
 # Property tests draw the same cases in every run, unless the caller selects another seed.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
-# For programs that are only tested, and are compiled beside those that run: few optimizations take half the time. Nodes under
-# test wait for most of theirs, and unit tests are short.
-caucus_quick=(--features caucus/planted)
-for caucus_crate in caucus caucus-{accounts,api,client,engine,node,peer,placement,planted,raft,router,sdk,shard,tls} \
-    caucus-{bench,cli,import,server} caucus-{access,console,etcd,etcd-server,frontend,http,recipes,zookeeper,zookeeper-server}; do
-    caucus_quick+=(--config "profile.release.package.$caucus_crate.opt-level=0")
+# Cargo options for all binaries under test, including `caucus` and the simulator: they enable debug assertions in the crates
+# that contain one. A tidy test checks this list.
+caucus_assertions=()
+for caucus_crate in caucus-{etcd,placement,raft,router,shard}; do
+    caucus_assertions+=(--config "profile.release.package.$caucus_crate.debug-assertions=true")
 done
-# Debug assertions slow unoptimized code further, so only the crates that contain one enable them. A tidy test checks this list.
-for caucus_crate in caucus-{etcd,placement,raft,router}; do
-    caucus_quick+=(--config "profile.release.package.$caucus_crate.debug-assertions=true")
+
+# Cargo options for the test binaries and `caucus-planted`. Unoptimized code compiles in half the time, and is fast enough
+# because unit tests are short and nodes under test mostly wait.
+caucus_quick=(--features caucus/planted "${caucus_assertions[@]}")
+for caucus_crate in caucus caucus-sim $(sed -n 's/^\(caucus-[a-z-]*\) = { path = .*/\1/p' Cargo.toml); do
+    case $caucus_crate in
+    # These crates are CPU-bound in tests, or their optimized build can be reused.
+    caucus-history | caucus-metrics | caucus-power | caucus-ring) ;;
+    *) caucus_quick+=(--config "profile.release.package.$caucus_crate.opt-level=0") ;;
+    esac
 done

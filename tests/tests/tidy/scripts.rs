@@ -26,8 +26,9 @@ runner=() binaries=() status=0
 while [ $# -gt 0 ] && [ "$1" != -- ]; do
     case $1 in
     --no-run) exit ;;
+    --lib) binaries+=("$HOME"/deps/caucus*) ;;
     --bin | --test) binaries+=("$HOME/deps/${2//-/_}-0a1b") ;;
-    *.runner=*) list=${1#*=[}; list=${list%]}; eval "runner=(${list/, / })" ;;
+    *.runner=*) list=${1#*=[}; list=${list%]}; eval "runner=(${list//, / })" ;;
     esac
     shift
 done
@@ -44,7 +45,7 @@ fn ci_machine() -> Sandbox {
     sandbox.command("dpkg-query", "echo installed");
     sandbox.command("go", "echo go1.999.0");
     sandbox.command("mvn", r#"mkdir -p "${4#*=}""#);
-    for name in ["promtool", "renice", "sleep"] {
+    for name in ["cargo-deny", "promtool", "renice", "sleep"] {
         sandbox.command(name, "");
     }
     sandbox.script("tests/bench/lint", "");
@@ -65,6 +66,56 @@ fn the_gate_runs_every_test_binary_once_without_a_filter() {
     let mut run = ci_machine().run(".ci/run").succeeds();
     run.calls.sort();
     assert_eq!(run.calls, BINARIES);
+    let mut lines = run.output.lines();
+    let durations = lines.find(|line| line.starts_with("== test binaries: "));
+    let durations = durations.expect("the gate reports durations");
+    assert_eq!(durations.split(", ").count(), BINARIES.len(), "{durations}");
+}
+
+#[test]
+fn the_quick_gate_runs_only_unit_tests_and_tidy() {
+    let sandbox = ci_machine();
+    for name in ["caucus", "tidy"] {
+        let body = format!(r#"echo {name} "$RUST_TEST_THREADS" >>"$HOME/calls""#);
+        sandbox.script(&format!("deps/{name}-0a1b"), &body);
+    }
+    for unused in ["deploy/local/test", "bin/go", "bin/cargo-deny"] {
+        sandbox.script(unused, r#"echo "$0" >>"$HOME/calls""#);
+    }
+    let run = sandbox.run(".ci/run --quick").succeeds();
+    assert_eq!(run.calls, ["caucus 2", "tidy 2"]);
+    sandbox.script("deps/tidy-0a1b", "echo broken; exit 1");
+    sandbox.run(".ci/run --quick").fails_with("broken");
+}
+
+#[test]
+fn the_gate_prints_help_and_rejects_unknown_options() {
+    let sandbox = ci_machine();
+    let help = sandbox.run(".ci/run --help").succeeds();
+    assert!(help.output.contains("--quick") && help.calls.is_empty());
+    let run = sandbox.run(".ci/run --fast");
+    assert!(run.fails_with("unknown option '--fast'").calls.is_empty());
+}
+
+#[test]
+fn the_gate_terminates_a_binary_at_its_time_limit() {
+    let sandbox = ci_machine();
+    sandbox.script("deps/zookeeper-0a1b", "exec tail -f /dev/null");
+    let run = sandbox.run("CAUCUS_TEST_LIMIT_SECONDS=1 .ci/run");
+    run.fails_with("zookeeper exceeded its time limit of 1 s");
+}
+
+#[test]
+fn setup_compiles_cargo_deny_only_without_a_prebuilt_binary() {
+    const RECORD: &str = r#"echo "${0##*/} $1" >>"$HOME/calls""#;
+    let sandbox = Sandbox::new();
+    let install = || setup(&sandbox, "caucus_install_cargo_deny").succeeds();
+    sandbox.command("cargo", RECORD);
+    assert_eq!(install().calls, ["cargo install"]);
+    sandbox.command("micromamba", RECORD);
+    assert_eq!(install().calls, ["micromamba create"]);
+    sandbox.command("cargo-deny", "");
+    assert!(install().calls.is_empty());
 }
 
 #[test]
@@ -73,14 +124,17 @@ fn the_gate_fails_on_a_skip_or_a_failure_in_any_step() {
         "deps/zookeeper-0a1b",
         "deps/consistency-0a1b",
         "deps/simulation-0a1b",
+        "bin/cargo-deny",
         "tests/bench/lint",
         "tests/bench/compare",
     ];
     let sandbox = ci_machine();
     for place in places {
-        sandbox.script(place, SKIP);
-        let run = sandbox.run(".ci/run");
-        run.fails_with("strict mode does not allow skipped tests:\nSKIPPED");
+        if place != "bin/cargo-deny" {
+            sandbox.script(place, SKIP);
+            let run = sandbox.run(".ci/run");
+            run.fails_with("strict mode does not allow skipped tests:\nSKIPPED");
+        }
         sandbox.script(place, "echo broken; exit 1");
         sandbox.run(".ci/run").fails_with("broken");
         sandbox.script(place, "");
