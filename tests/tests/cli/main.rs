@@ -3,5 +3,6 @@
 mod commands;
 mod compatibility;
 mod doctor;
+mod manual;
 mod recipes;
 mod verbatim;
