@@ -34,6 +34,7 @@ pub(crate) fn fill(bytes: &mut [u8]) {
 /// # Safety
 ///
 /// `buffer` must be valid for writes of `length` bytes.
+#[allow(unsafe_code, reason = "replaces a function of the C library")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
     // SAFETY: the caller guarantees that `buffer` is valid for `length` bytes.
