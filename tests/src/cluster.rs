@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
 use caucus_power::random::Random;
@@ -24,31 +25,56 @@ const JOINED_MAX: u32 = 3;
 
 /// The maximum number of concurrent clusters in a test binary. Clusters are mostly idle, but more of them would delay
 /// each other's elections.
-const CLUSTERS_MAX: u32 = 2;
-static TAKEN: Mutex<u32> = Mutex::new(0);
+const CLUSTERS_MAX: usize = 2;
+static PERMITS: Mutex<Permits> = Mutex::new(Permits {
+    holders: Vec::new(),
+    waiters: Vec::new(),
+});
 static PERMIT_RELEASED: Condvar = Condvar::new();
 
-fn taken() -> MutexGuard<'static, u32> {
-    TAKEN.lock().unwrap_or_else(PoisonError::into_inner)
+/// The threads that hold permits, with one entry per permit, and the threads that wait for one.
+struct Permits {
+    holders: Vec<ThreadId>,
+    waiters: Vec<ThreadId>,
+}
+
+impl Permits {
+    fn lock() -> MutexGuard<'static, Permits> {
+        PERMITS.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Some tests need two clusters. If every holder waits for another permit, one exceeds the limit to end the deadlock.
+    fn admit(&self, thread: ThreadId) -> bool {
+        let is_deadlocked = self.holders.iter().all(|id| self.waiters.contains(id));
+        self.holders.len() < CLUSTERS_MAX || (is_deadlocked && self.holders.contains(&thread))
+    }
 }
 
 /// A permit to run a cluster.
 #[derive(Debug)]
-pub(crate) struct ClusterPermit(());
+pub(crate) struct ClusterPermit(ThreadId);
 
 impl ClusterPermit {
     /// Blocks until a permit is available.
     pub(crate) fn take() -> ClusterPermit {
-        let turns = PERMIT_RELEASED.wait_while(taken(), |taken| *taken >= CLUSTERS_MAX);
-        *turns.unwrap_or_else(PoisonError::into_inner) += 1;
-        ClusterPermit(())
+        let thread = std::thread::current().id();
+        let mut permits = Permits::lock();
+        permits.waiters.push(thread);
+        let permits = PERMIT_RELEASED.wait_while(permits, |permits| !permits.admit(thread));
+        let mut permits = permits.unwrap_or_else(PoisonError::into_inner);
+        permits.waiters.retain(|id| *id != thread);
+        permits.holders.push(thread);
+        ClusterPermit(thread)
     }
 }
 
 impl Drop for ClusterPermit {
     fn drop(&mut self) {
-        *taken() -= 1;
-        PERMIT_RELEASED.notify_one();
+        let mut permits = Permits::lock();
+        if let Some(index) = permits.holders.iter().position(|id| *id == self.0) {
+            permits.holders.swap_remove(index);
+        }
+        PERMIT_RELEASED.notify_all();
     }
 }
 

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Without the `planted` feature, the checks are constants and the binary contains none of this code, which
-//! `tests/tests/planted.rs` verifies. A process has at most one planted bug at a time, so that a failure can be
+//! `tests/tests/faults/planted.rs` verifies. A process has at most one planted bug at a time, so that a failure can be
 //! attributed to it.
 
 mod bugs;

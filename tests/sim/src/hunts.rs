@@ -29,8 +29,8 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
 
 /// The bugs that no simulation has exposed, each with the test that covers it instead.
 const ELSEWHERE: &[(Bug, &str)] = &[
-    (planted::LOST_DISK_VOTES, "tests/tests/lost_disk.rs"),
-    (planted::LOST_TAIL_ACCEPTED, "tests/tests/damage.rs"),
+    (planted::LOST_DISK_VOTES, "tests/tests/faults/lost_disk.rs"),
+    (planted::LOST_TAIL_ACCEPTED, "tests/tests/faults/corruption.rs"),
     (planted::CONTENT_NOT_FENCED, "model N"),
 ];
 

@@ -11,7 +11,7 @@ use crate::assert_none;
 const IGNORED: [&str; 3] = [
     "shard/engine/tests/crash_recovery/rocks.rs: a_process_that_dies",
     "tests/tests/consistency/soak.rs: soak",
-    "tests/tests/power_loss.rs: soak",
+    "tests/tests/faults/power_loss.rs: soak",
 ];
 
 /// Files whose functions report skips for tests elsewhere.

@@ -10,7 +10,7 @@ use caucus_tests::servers::Servers;
 use caucus_tests::{kv, ports};
 use serde_json::{Value, json};
 
-use crate::repository;
+use crate::health::repository;
 
 /// The number of directories, enough to reach every group.
 const DIRECTORIES: usize = 24;

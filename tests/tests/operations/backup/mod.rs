@@ -1,10 +1,7 @@
 //! Backup and restore on real clusters: under load, to a different cluster size, point-in-time, and scheduled.
 
-#[path = "backup/destinations.rs"]
 mod destinations;
-#[path = "backup/imports.rs"]
 mod imports;
-#[path = "backup/total_loss.rs"]
 mod total_loss;
 
 use std::path::Path;

@@ -12,7 +12,7 @@ use caucus_tests::{kv, say_skipped};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::surfaces::{Expected, Surfaces};
+use crate::health::surfaces::{Expected, Surfaces};
 
 /// Surfaces are read through this node, which no fault stops.
 const OBSERVER: u32 = 1;

@@ -9,7 +9,7 @@ use caucus_tests::process::{ChildProcess, caucus, run_at};
 use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::{LIMIT, wait_for};
 
-use crate::repository;
+use crate::health::repository;
 
 /// A fake for `ssh HOST systemctl restart caucus`. It returns as soon as the new process exists, which is earlier than
 /// systemd does.

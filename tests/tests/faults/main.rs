@@ -1,0 +1,11 @@
+//! Node crashes, power loss, disk faults and fail points.
+
+mod corruption;
+mod fail_points;
+mod full_disk;
+mod lost_disk;
+mod mixed_workload;
+mod node_crashes;
+mod planted;
+mod power_loss;
+mod slow_disk;

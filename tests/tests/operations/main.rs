@@ -1,0 +1,14 @@
+//! Cluster administration: deployment, membership, backups, TLS and monitoring.
+
+mod backup;
+mod bootstrap;
+mod deployment;
+mod health;
+mod membership;
+mod metrics;
+mod monitoring;
+mod restart;
+mod routes;
+mod startup;
+mod tls;
+mod traces;
