@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# assemble.sh BINARY DIR: puts the binary and all that goes with it into DIR, as an archive and as a package of Debian.
+# assemble.sh BINARY DIR: writes an archive and a Debian package of the binary and its supporting files to DIR.
 #
-# `dpkg-deb` is on every Debian, and there is little to say to it. What builds packages from cargo's manifest would want the
-# man pages and the completions, which the binary writes, before it builds the binary.
+# The script calls `dpkg-deb` directly. Tools that package from cargo's manifest need the man pages and completions before
+# the build, but the binary generates them.
 set -euo pipefail
 binary=$(realpath "$1") out=$(realpath "$2")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -10,7 +10,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 umask 022
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-# Where Debian's tools look for it.
+# Debian's tools expect this path.
 tree=$work/debian/caucus
 mkdir -p "$tree"
 put() { install -D --mode="$1" --no-target-directory "$2" "$tree/$3"; }
@@ -41,7 +41,7 @@ name=caucus-$version-$(uname -m)
 tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 --sort=name --transform "s|^\.|$name|" -C "$tree" .
 
 mkdir "$tree/DEBIAN"
-# It has to be there; nothing in it is read.
+# dpkg-shlibdeps requires this file, but does not use its contents.
 touch "$work/debian/control"
 libraries=$(cd "$work" && dpkg-shlibdeps -O debian/caucus/usr/bin/caucus)
 architecture=$(dpkg --print-architecture)

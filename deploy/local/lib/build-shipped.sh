@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# build-shipped.sh [--quick]: builds the program that is shipped, and prints where it is.
+# build-shipped.sh [--quick]: builds the release binary and prints its path.
 #
-# The compiler is told which code runs (profile-guided optimization): the program is built to count that, a cluster of it gets
-# the load of `tests/bench/compare`, and it is built again for what was counted. `--quick` builds it once, without that.
+# The build uses profile-guided optimization (PGO): it runs the workload of `tests/bench/compare` on an instrumented binary,
+# then rebuilds with the recorded profile. `--quick` builds once, without PGO.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/setup.sh"
 
 say() { echo "shipped: $*" >&2; }
-# Named as a target, the machine's own compiles build scripts without these flags.
+# With an explicit --target, cargo does not apply these flags to build scripts.
 host=$(rustc -vV | sed -n 's/^host: //p')
 read -ra flags <<<"${RUSTFLAGS:-}"
 build() {
-    # In this form they may have spaces: one is a path.
+    # The encoded form allows spaces, which a path may contain.
     local all=("${flags[@]}" "$1") IFS=$'\037'
     CARGO_ENCODED_RUSTFLAGS=${all[*]} cargo build --profile shipped --package caucus --target "$host" "${@:2}" >&2
 }
@@ -22,7 +22,7 @@ if [ "${1:-}" = --quick ]; then
     exit
 fi
 
-# What merges the counts has to be of the compiler's LLVM.
+# llvm-profdata must match the compiler's LLVM version.
 llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 tools=$(rustc --print sysroot)/lib/rustlib/$host/bin
 merge=$tools/llvm-profdata
@@ -35,29 +35,29 @@ if [ ! -x "$merge" ] && ! merge=$(command -v "llvm-profdata-$llvm"); then
 fi
 command -v python3 >/dev/null || caucus_install python3
 
-say "1 of 3: a program that counts"
+say "1 of 3: building an instrumented binary"
 counting=$(realpath -m "$CARGO_TARGET_DIR")/counting
-# Where the counts go is part of the program.
+# The profile directory is compiled into the binary.
 counts=$counting/counts
 build "-Cprofile-generate=$counts" --target-dir "$counting"
 program=$counting/$host/shipped/caucus
 
-# The same program needs no second load.
+# An unchanged binary reuses its profile.
 profile=$counting/$(sha256sum "$program" | cut -c1-16).profdata
 if [ ! -e "$profile" ]; then
-    say "2 of 3: a cluster of it under load"
+    say "2 of 3: recording a profile under load"
     rm -rf "$counts" "$counting"/*.profdata
     load=0
-    # What it measures says nothing of what is shipped.
+    # The results of an instrumented binary are meaningless, so they are discarded.
     tests/bench/compare --only caucus --parts protocols,scenarios --untuned --rounds 1 --duration 3 --warmup 0 \
         --data-dir "$counting/data" --caucus "$program" >/dev/null || load=$?
-    # It ends with 1 if a target isn't reached.
+    # Exit code 1 only means that a performance target was missed.
     [ "$load" -le 1 ] || exit "$load"
     "$merge" merge --output "$profile.part" "$counts"
     mv "$profile.part" "$profile"
     rm -rf "$counts"
 fi
 
-say "3 of 3: a program for what was counted"
+say "3 of 3: building the optimized binary"
 build "-Cprofile-use=$profile"
 echo "$CARGO_TARGET_DIR/$host/shipped/caucus"

@@ -1,21 +1,21 @@
 #!/usr/bin/env bash
-# Compiles RocksDB's library once for this machine, in minutes, and prints the folder that holds it.
+# Compiles the RocksDB library once per machine, and prints its directory.
 #
-# The crate that brings RocksDB compiles its 343 C++ files one by one, and spends most of an hour reading the same
-# headers again and again. Here 25 files are compiled as one: the crate's own sources, in its order, with its flags
-# (`build.rs` of librocksdb-sys) but for those that are explained below. The crate takes the result by ROCKSDB_LIB_DIR.
+# librocksdb-sys compiles 343 C++ files separately, and spends most of an hour parsing the same headers. This unity build
+# compiles 25 files at a time and takes minutes. It uses the sources, order and flags of the crate's `build.rs`, except as
+# noted below. The crate finds the result through ROCKSDB_LIB_DIR.
 #
-# The library lives outside the checkout, in a folder named after all that it depends on. The folder appears whole
-# or not at all. What an interrupted run has finished is taken up by the next one.
+# The library is cached outside the checkout, in a directory named after its inputs. The directory appears atomically, and
+# an interrupted build resumes.
 set -euo pipefail
 
-# The version whose flags these are.
+# The crate version from which the flags were taken.
 known=0.19.0+11.8.1
 files_a_part=25
 
 say() { echo "RocksDB: $*" >&2; }
 
-# Prints the sources' folder of a package that cargo has fetched.
+# Prints the source directory of a package that cargo has fetched.
 source_of() {
     cargo metadata --format-version 1 | tr ',' '\n' \
         | sed -n "s|.*\"manifest_path\":\"\(.*/$1[^/]*\)/Cargo.toml\".*|\1|p" | head -n 1
@@ -26,7 +26,7 @@ crate=$(source_of librocksdb-sys)
 lz4=$(source_of lz4-sys)
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$crate/Cargo.toml" | head -n 1)
 if [ "$version" != "$known" ]; then
-    say "version $version is new to deploy/local/lib/rocksdb.sh: compare its flags with $crate/build.rs"
+    say "version $version is unknown to deploy/local/lib/rocksdb.sh: compare its flags with $crate/build.rs"
     exit 1
 fi
 
@@ -41,17 +41,16 @@ aarch64-*) flags=() ;;
     exit 1
     ;;
 esac
-# The crate hands the processor that Rust compiles for to C++ as well.
+# The crate also passes Rust's target CPU to the C++ compiler.
 if [[ ${RUSTFLAGS:-} =~ target-cpu=([^ ]+) ]]; then
     case $target in
     x86_64-*) flags+=("-march=${BASH_REMATCH[1]}") ;;
     *) flags+=("-mcpu=${BASH_REMATCH[1]}") ;;
     esac
 fi
-# Optimized as RocksDB's own makefile does it: the crate's -O3 takes a sixth longer.
-# For programs, not for shared libraries: under the crate's -fPIC any function might be replaced when it is loaded, so GCC
-# inlines none that isn't declared so. And without the counters of `PerfContext`, which nobody reads here, and which each
-# comparison of two keys would touch.
+# -O2 matches RocksDB's makefile; the crate's -O3 takes a sixth longer to compile.
+# -fPIE replaces the crate's -fPIC, which allows symbol interposition, so that GCC inlines only functions declared inline.
+# -DNPERF_CONTEXT removes counters that Caucus does not read and that every key comparison would update.
 flags+=(
     -O2 -fPIE -ffunction-sections -fdata-sections -std=c++20 -w -include cstdint
     -DNDEBUG=1 -DNPERF_CONTEXT -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
@@ -68,7 +67,7 @@ fi
 
 parts=$cache/$name.parts
 mkdir -p "$parts"
-# Two builds at once: the second waits, and finds the work done.
+# A concurrent build waits here, and then finds the finished library.
 exec 9>"$parts/lock"
 flock 9
 if [ -e "$cache/$name/librocksdb.a" ]; then
@@ -83,7 +82,7 @@ awk -v n=$files_a_part -v dir="$parts" '
 ' "$crate/rocksdb_lib_sources.txt"
 printf '#include "%s"\n' "$crate/build_version.cc" >"$parts/version.cc"
 
-# One more at a time than fits into memory would end all of them.
+# Limit the jobs to the available memory.
 jobs=$(nproc)
 fit=$(awk '/^MemAvailable/ { print int($2 / 1500000) }' /proc/meminfo)
 [ "$fit" -ge "$jobs" ] || jobs=$((fit > 1 ? fit : 1))
@@ -107,7 +106,7 @@ progress() {
     say "$finished of $total parts compiled$left"
 }
 
-say "compiled once for this machine, $jobs parts at a time"
+say "compiling once for this machine, $jobs parts at a time"
 running=0
 for part in "$parts"/*.cc; do
     [ ! -e "${part%.cc}.o" ] || continue

@@ -1,5 +1,4 @@
-# Sourced by `run`, `test` and `.ci/run`: makes a fresh Debian able to build, with as little as that needs.
-# Leaves the working directory at the top of the repository.
+# Sourced by the build and test scripts. Installs the minimal build prerequisites on Debian, and changes to the repository root.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
@@ -24,9 +23,9 @@ if command -v rustup >/dev/null && ! cargo --version >/dev/null 2>&1; then
 fi
 
 caucus_missing_packages() {
-    # RocksDB is C++, its binding is generated through libclang.
+    # RocksDB is written in C++, and its bindings are generated with libclang.
     command -v c++ >/dev/null || echo g++
-    # libclang-cpp.so, which comes with other packages, is another library.
+    # libclang-cpp.so, which other packages install, is a different library.
     if ! ldconfig -p 2>/dev/null | grep -Eq 'libclang(-[0-9.]+)?\.so' \
         && ! compgen -G '/usr/lib/llvm-*/lib/libclang.so*' >/dev/null \
         && ! compgen -G '/usr/lib/llvm-*/lib/libclang-[0-9]*.so*' >/dev/null; then
@@ -87,21 +86,21 @@ caucus_install_venv() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || caucus_install python3-venv
 }
 
-# And they drive ZooKeeper, to show that the checkers find what is known of it.
+# The tests check that the checkers detect ZooKeeper's known anomalies.
 caucus_install_zookeeper() {
     command -v java >/dev/null && [ -e /usr/share/java/zookeeper.jar ] && return
-    # Not `zookeeper`, which wants a desktop for its Java.
+    # The `zookeeper` package would install a Java runtime with desktop dependencies.
     caucus_install libzookeeper-java default-jre-headless
 }
 
-# Its newest release to compare with, its clients, and Kafka, which needs it.
+# The compatibility tests use the latest ZooKeeper, its clients and Kafka.
 caucus_install_java() {
     /usr/bin/python3 -c 'import kazoo' 2>/dev/null || caucus_install python3-kazoo || true
     command -v mvn >/dev/null && command -v javac >/dev/null && return
     caucus_install maven default-jdk-headless
 }
 
-# Fetches what the pom.xml of a folder names, once for this machine. Says where it is.
+# Downloads the dependencies of a directory's pom.xml once per machine, and prints their location.
 caucus_jars() {
     local made place
     place=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/jars-$(cksum <"$1/pom.xml" | cut -d' ' -f1)
@@ -111,13 +110,13 @@ caucus_jars() {
         (cd "$1" && mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies \
             "-DoutputDirectory=$made") >&2 || return
         touch "$made/done"
-        # Somebody else may have been first.
+        # A concurrent run may have finished first.
         mv -T "$made" "$place" 2>/dev/null || rm -rf "$made"
     fi
     echo "$place"
 }
 
-# The tests make syncs fail and clocks go wrong, and go without where that can't be had.
+# The tests inject fsync failures and clock skew.
 caucus_install_faults() {
     command -v strace >/dev/null && compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null \
         && return
@@ -130,16 +129,16 @@ caucus_install_prometheus() {
     command -v promtool >/dev/null
 }
 
-# And they install the package below a root of its own.
+# The deployment tests install the Debian package into a temporary root.
 caucus_install_packaging() {
     command -v dpkg-shlibdeps >/dev/null && command -v systemd-analyze >/dev/null && return
     caucus_install dpkg-dev systemd
 }
 
-# And they use the console in a real browser.
+# The console tests run in a real browser.
 caucus_install_browser() {
     command -v npm >/dev/null && command -v chromium >/dev/null && return
-    # Whoever has another Node.js than Debian's has npm with it.
+    # A Node.js installation other than Debian's includes npm.
     if command -v npm >/dev/null; then caucus_install chromium; else caucus_install chromium nodejs npm; fi
 }
 
@@ -236,7 +235,7 @@ if [ "${#caucus_packages[@]}" -gt 0 ]; then
     caucus_install "${caucus_packages[@]}" || exit
 fi
 
-# Most of an hour is saved by it. Cargo alone, without this file, compiles RocksDB the slow way.
+# The prebuilt RocksDB library saves most of an hour. The configuration file lets plain cargo commands use it too.
 caucus_config=.cargo/config.toml
 caucus_mark='# Written by deploy/local/lib/setup.sh, so that cargo by itself takes the same RocksDB.'
 # Existing checkouts have a marker with this script's former path.
@@ -250,19 +249,19 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
                 "$caucus_mark" "$ROCKSDB_LIB_DIR" >$caucus_config
         fi
     else
-        echo "RocksDB is compiled as its crate does it, which takes most of an hour on two cores" >&2
+        echo "warning: falling back to the RocksDB build of librocksdb-sys, which takes most of an hour on two cores" >&2
         # Hardware CRC32C, as in rocksdb.sh.
         export CXXFLAGS_x86_64_unknown_linux_gnu='-msse4.2 -mpclmul'
     fi
 fi
 
-# Cargo's own configuration may have put it elsewhere; the scripts go by the variable.
+# Cargo's configuration may select another target directory. The scripts rely on this variable.
 if [ -z "${CARGO_TARGET_DIR:-}" ]; then
     CARGO_TARGET_DIR=$(cargo metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
     export CARGO_TARGET_DIR
 fi
 
-# Part of cargo's fingerprint: where one command has them, all must, or what is written in C is compiled again.
+# These variables are part of cargo's fingerprint. All scripts must set them alike, or the C code is recompiled.
 if command -v ccache >/dev/null; then
     export CC="ccache cc" CXX="ccache c++"
 fi

@@ -37,7 +37,7 @@ async fn failing_operation_changes_no_group() {
 /// Otherwise a cross-group transaction would be half executed. Each operation sees the effects of its predecessors,
 /// whichever group they are in.
 #[tokio::test]
-async fn an_impossible_operation_leaves_nothing_of_its_transaction_in_any_group() {
+async fn an_invalid_operation_aborts_its_transaction_in_every_group() {
     let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let inner = |operations| {

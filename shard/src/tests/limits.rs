@@ -9,7 +9,7 @@ use super::oracle::OracleMode;
 use super::support::{TestShardCluster, failure, outcome, patient, value, within};
 
 #[tokio::test]
-async fn a_full_queue_of_writes_is_busy() {
+async fn a_full_write_queue_returns_busy() {
     let options = Options {
         queue_writes_max: 2,
         ..patient()

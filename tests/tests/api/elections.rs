@@ -92,7 +92,7 @@ fn bad_input(client: &mut Client) {
 
 /// Leader tokens increase while nodes are killed, and an observer sees every leader in that order.
 #[test]
-fn leaders_follow_each_other_while_nodes_are_killed() {
+fn leaders_never_overlap_across_crashes() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let mut token = 0;
     let mut tokens = Vec::new();

@@ -17,7 +17,7 @@ fn named(client: &mut Client, what: (&str, &str), name: &str, body: &[u8]) -> Ht
 }
 
 #[test]
-fn a_name_is_executed_once() {
+fn a_request_with_an_idempotency_key_is_executed_once() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let path = kv::path("/count/a");
     let increment = format!("{path}/increment");

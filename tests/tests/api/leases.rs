@@ -243,7 +243,7 @@ fn bad_input(client: &mut Client) {
 /// Invariant 9: whichever node is killed, a lease that receives keepalives survives and its TTL is not shortened. After
 /// revocation, none of its keys is visible.
 #[test]
-fn leases_outlive_nodes_that_are_killed() {
+fn leases_survive_node_crashes() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let lease = grant(&mut client, 3);

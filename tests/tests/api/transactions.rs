@@ -82,7 +82,7 @@ fn spawn(
 }
 
 #[test]
-fn the_bank_keeps_its_money_while_nodes_are_killed() {
+fn total_balance_is_constant_across_crashes() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     for number in 0..ACCOUNTS {
@@ -244,7 +244,7 @@ fn invalid_transaction_changes_nothing() {
 /// All pages of a listing at a revision come from one snapshot, regardless of concurrent writes. After a compaction,
 /// further pages are rejected, and retained data is still readable.
 #[test]
-fn pages_of_one_revision_until_it_is_compacted() {
+fn pagination_reads_one_revision_until_compaction() {
     let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let key = |n: u64| format!("/pages/{n:02}/key");

@@ -367,7 +367,7 @@ fn owed(
 }
 
 #[test]
-fn nothing_is_lost_or_told_twice_while_nodes_are_killed() {
+fn events_are_delivered_exactly_once_across_crashes() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let first = kv::put(&mut client, &key(0), &json!("first"));

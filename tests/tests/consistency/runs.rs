@@ -4,7 +4,7 @@ use crate::nemesis::NemesisFault;
 use crate::{RUN, run};
 
 #[test]
-fn nodes_are_killed_and_cut_off() {
+fn histories_are_linearizable_under_crashes_and_partitions() {
     run(1, &[NemesisFault::Kill, NemesisFault::CutNode, NemesisFault::Resets], RUN);
 }
 

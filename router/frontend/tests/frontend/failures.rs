@@ -40,7 +40,7 @@ async fn a_write_is_retried_with_the_same_id_and_applied_once() {
 }
 
 #[tokio::test]
-async fn final_failures_are_told_with_their_outcome() {
+async fn final_failures_report_their_outcome() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;
     for (failure, status, code) in [

@@ -340,7 +340,7 @@ fn check_real_time(events: &[RecordedOperation]) {
 }
 
 #[test]
-fn one_order_explains_every_answer() {
+fn responses_are_strictly_serializable() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let moments = Arc::new(AtomicU64::new(0));
     // Use worker threads, because killing a node blocks this thread.
