@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::catalog::{Catalog, Command, InitCluster, RulesStep, ClusterSettings};
+use crate::catalog::{Catalog, ClusterSettings, Command, InitCluster, RulesStep};
 use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};

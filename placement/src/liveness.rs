@@ -232,7 +232,8 @@ mod tests {
     #[test]
     fn a_lower_term_never_overwrites() {
         let mut liveness = NodeLiveness::new(Options::default(), seconds(0));
-        let leads = |liveness: &NodeLiveness| liveness.leader(GroupId(1)).map(|l| (l.node.0, l.term));
+        let leads =
+            |liveness: &NodeLiveness| liveness.leader(GroupId(1)).map(|l| (l.node.0, l.term));
         assert_eq!(leads(&liveness), None);
         for (node, term, expected) in [
             (1, 5, (1, 5)),

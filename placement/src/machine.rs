@@ -11,7 +11,7 @@ use caucus_engine::{Error, keys};
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
 use caucus_ring::Revision;
 
-use crate::catalog::{CommandOutput, Catalog, ChangedRecords, Command, Refusal};
+use crate::catalog::{Catalog, ChangedRecords, Command, CommandOutput, Refusal};
 use crate::view::CatalogView;
 
 /// The [`keys::meta`] record of the catalog without its ceiling. The number must never change.

@@ -80,7 +80,12 @@ impl OracleShared {
     }
 
     /// Serves a request that has been queued for `waited`. Returns `None` if the limit is too low.
-    fn grant(&self, grants: &mut Grants, wanted: OracleRequest, waited: Duration) -> Option<Granted> {
+    fn grant(
+        &self,
+        grants: &mut Grants,
+        wanted: OracleRequest,
+        waited: Duration,
+    ) -> Option<Granted> {
         let granted = match wanted {
             OracleRequest::Block(count) => {
                 let block = grants.grant(count)?;
@@ -132,7 +137,11 @@ impl Oracle {
     }
 
     /// Serves a request whose leadership confirmation is already done. Returns `None` if the request needs a round.
-    pub(crate) fn grant_at_once(&self, wanted: OracleRequest, confirmed: Confirmed) -> Option<Granted> {
+    pub(crate) fn grant_at_once(
+        &self,
+        wanted: OracleRequest,
+        confirmed: Confirmed,
+    ) -> Option<Granted> {
         let mut grants = self.stock.grants();
         if !grants.has_plenty(confirmed.term) {
             return None;
@@ -330,6 +339,8 @@ async fn ended(raising: &mut Option<(Raise, JoinHandle<bool>)>) -> (Raise, bool)
 fn denied(error: ConfirmError) -> OracleError {
     match error {
         ConfirmError::NotLeader { leader } => OracleError::NotLeader { leader },
-        ConfirmError::NoQuorum | ConfirmError::Stopped(_) => OracleError::Unavailable(error.to_string()),
+        ConfirmError::NoQuorum | ConfirmError::Stopped(_) => {
+            OracleError::Unavailable(error.to_string())
+        }
     }
 }

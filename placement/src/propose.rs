@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_raft::{Group, ProposeError};
 use tokio::time::timeout;
 
-use crate::catalog::{CommandOutput, Command, Refusal};
+use crate::catalog::{Command, CommandOutput, Refusal};
 use crate::machine::ApplyResult;
 
 /// After this timeout, the leader is assumed to have lost its quorum. The proposal may still be applied later.

@@ -10,7 +10,7 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, Vnode};
 use tokio::sync::Notify;
 
 use crate::catalog::Catalog;
-use crate::liveness::{self, ReportedLeader, NodeLiveness, NodeState};
+use crate::liveness::{self, NodeLiveness, NodeState, ReportedLeader};
 use crate::parts::PlacementClock;
 use crate::planner::Weights;
 use crate::view::CatalogView;
@@ -56,7 +56,11 @@ pub(crate) struct Health {
 }
 
 impl Reports {
-    pub(crate) fn new(view: Arc<CatalogView>, clock: PlacementClock, options: liveness::Options) -> Reports {
+    pub(crate) fn new(
+        view: Arc<CatalogView>,
+        clock: PlacementClock,
+        options: liveness::Options,
+    ) -> Reports {
         Reports {
             view,
             clock,
@@ -252,8 +256,13 @@ impl Reports {
         if current.as_ref().is_none_or(|(known, ..)| *known < term) {
             *current = None;
         }
-        let (_, liveness, work) = current
-            .get_or_insert_with(|| (term, NodeLiveness::new(self.options, now), LoadTracker::default()));
+        let (_, liveness, work) = current.get_or_insert_with(|| {
+            (
+                term,
+                NodeLiveness::new(self.options, now),
+                LoadTracker::default(),
+            )
+        });
         (liveness, work)
     }
 

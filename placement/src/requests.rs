@@ -13,8 +13,8 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, NodeId, Roles};
 use tokio::time::timeout;
 
-use crate::catalog::{CommandOutput, Command, Refusal, RegisterNode, RetireGroup, StorageUuid};
-use crate::oracle::{BLOCK_REVISIONS_MAX, OracleError, Granted, OracleRequest};
+use crate::catalog::{Command, CommandOutput, Refusal, RegisterNode, RetireGroup, StorageUuid};
+use crate::oracle::{BLOCK_REVISIONS_MAX, Granted, OracleError, OracleRequest};
 use crate::propose::{ProposalError, propose};
 use crate::service::Placement;
 
@@ -55,19 +55,28 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
                     ask.count
                 )));
             }
-            return Ok(ClassifiedRequest::Oracle(OracleRequest::Block(ask.count), ask.backing));
+            return Ok(ClassifiedRequest::Oracle(
+                OracleRequest::Block(ask.count),
+                ask.backing,
+            ));
         }
         Some(PlacementRequestBody::LastGranted(ask)) => {
             return Ok(ClassifiedRequest::Oracle(OracleRequest::Last, ask.backing));
         }
         Some(PlacementRequestBody::FollowMap(follow)) => TaskRequest::FollowMap(follow),
-        Some(PlacementRequestBody::Register(register)) => TaskRequest::Register(registration(register)?),
+        Some(PlacementRequestBody::Register(register)) => {
+            TaskRequest::Register(registration(register)?)
+        }
         Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(report),
-        Some(PlacementRequestBody::Activate(Activate { group })) => TaskRequest::Activate(GroupId(group)),
-        Some(PlacementRequestBody::Retire(Retire { group, epoch })) => TaskRequest::Retire(RetireGroup {
-            group: GroupId(group),
-            epoch: Epoch(epoch),
-        }),
+        Some(PlacementRequestBody::Activate(Activate { group })) => {
+            TaskRequest::Activate(GroupId(group))
+        }
+        Some(PlacementRequestBody::Retire(Retire { group, epoch })) => {
+            TaskRequest::Retire(RetireGroup {
+                group: GroupId(group),
+                epoch: Epoch(epoch),
+            })
+        }
         Some(PlacementRequestBody::Operate(operate)) => TaskRequest::Operate(operate),
         Some(PlacementRequestBody::ChangeNews(news)) => TaskRequest::ChangeNews(news),
         Some(PlacementRequestBody::MoveNews(news)) => TaskRequest::MoveNews(news),

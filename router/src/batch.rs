@@ -15,7 +15,7 @@ use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::{RequestError, Sent, RouteTarget};
+use crate::attempt::{RequestError, RouteTarget, Sent};
 use crate::get::read;
 use crate::retry::{AttemptError, Retry};
 use crate::route::RoutingTable;
@@ -115,7 +115,11 @@ impl Router {
     }
 
     /// Retries a write with a new request id after its stamp was rejected as too old.
-    async fn write_with_new_id(&self, encoded: &Bytes, deadline: Instant) -> Result<OpAnswer, Error> {
+    async fn write_with_new_id(
+        &self,
+        encoded: &Bytes,
+        deadline: Instant,
+    ) -> Result<OpAnswer, Error> {
         let write = Write::decode(encoded.clone()).expect("the router encoded this write");
         Ok(OpAnswer::Written(self.write(write, None, deadline).await?))
     }

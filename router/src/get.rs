@@ -91,7 +91,10 @@ impl Router {
         loop {
             let table = self.serving_table(deadline).await?;
             let (_, group) = table.map().locate(&key);
-            match self.send_to_any_replica(&table, group, &body, deadline).await {
+            match self
+                .send_to_any_replica(&table, group, &body, deadline)
+                .await
+            {
                 Ok(reply) => return read(reply),
                 Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
             }

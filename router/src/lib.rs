@@ -40,6 +40,7 @@
 mod attempt;
 mod batch;
 mod compact;
+mod cross_group;
 mod error;
 mod get;
 mod granted;
@@ -49,7 +50,6 @@ mod list;
 mod merge;
 mod metrics;
 mod near;
-mod cross_group;
 mod read_ahead;
 mod ready;
 mod retention;

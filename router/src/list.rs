@@ -201,7 +201,9 @@ impl Router {
             beside: listing.beside.clone(),
         });
         if listing.near {
-            return self.send_to_any_replica(table, group, &body, deadline).await;
+            return self
+                .send_to_any_replica(table, group, &body, deadline)
+                .await;
         }
         let retry = Retry::new(false, u64::from(group.0));
         let target = RouteTarget::Group(table, group);

@@ -117,7 +117,11 @@ impl Router {
         self.found(Instant::now() + wait, is_enough).await
     }
 
-    async fn found(&self, until: Instant, is_enough: impl FnMut(&RoundResult) -> bool) -> RoundResult {
+    async fn found(
+        &self,
+        until: Instant,
+        is_enough: impl FnMut(&RoundResult) -> bool,
+    ) -> RoundResult {
         let mut found = self.shared.near.found.subscribe();
         _ = timeout_at(until, found.wait_for(is_enough)).await;
         found.borrow().clone()
@@ -145,7 +149,10 @@ impl Router {
         }
         match found.ended == 0 || found.has_oracle {
             true => {
-                self.shared.near.used_quorum_read.store(true, Ordering::Relaxed);
+                self.shared
+                    .near
+                    .used_quorum_read
+                    .store(true, Ordering::Relaxed);
                 Ok(None)
             }
             false => self.lowest_revision(spans, deadline).await.map(Some),
@@ -196,7 +203,10 @@ impl Router {
                 true => deadline,
                 false => deadline.min(Instant::now() + ATTEMPT_MAX),
             };
-            failed = match self.send_to_replica(table, (group, node), body, until).await {
+            failed = match self
+                .send_to_replica(table, (group, node), body, until)
+                .await
+            {
                 Ok(reply) => return Ok(reply),
                 Err(AttemptError::Failure(Failure::Moved { .. } | Failure::Rules)) => {
                     return Err(RequestError::Stale { is_unknown: false });
@@ -212,7 +222,10 @@ impl Router {
         }
         // No replica had capacity within a short attempt, so the listing queues at the nearest one until its deadline.
         if let Some(node) = overloaded {
-            failed = match self.send_to_replica(table, (group, node), body, deadline).await {
+            failed = match self
+                .send_to_replica(table, (group, node), body, deadline)
+                .await
+            {
                 Ok(reply) => return Ok(reply),
                 Err(AttemptError::Failure(Failure::Moved { .. } | Failure::Rules)) => {
                     return Err(RequestError::Stale { is_unknown: false });
@@ -350,6 +363,8 @@ fn given_up(failed: AttemptError) -> Error {
     let now = Instant::now();
     match Retry::new(false, 0).step(failed, now, now) {
         RetryStep::GiveUp(error) => error,
-        RetryStep::Redirect(_) | RetryStep::Refresh(..) | RetryStep::Pause(_) => Error::no_map(Outcome::Read),
+        RetryStep::Redirect(_) | RetryStep::Refresh(..) | RetryStep::Pause(_) => {
+            Error::no_map(Outcome::Read)
+        }
     }
 }

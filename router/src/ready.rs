@@ -129,7 +129,14 @@ impl Router {
     ) -> Result<(), GroupId> {
         let body = slow::probe(&owned_vnode(table, group));
         let retry = Retry::new(false, u64::from(group.0));
-        let answer = self.run_target(RouteTarget::Group(table, group), &body, 0, retry, deadline, None);
+        let answer = self.run_target(
+            RouteTarget::Group(table, group),
+            &body,
+            0,
+            retry,
+            deadline,
+            None,
+        );
         answer.await.map(drop).map_err(|_| group)
     }
 

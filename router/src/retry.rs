@@ -111,7 +111,12 @@ impl Retry {
     }
 
     /// Returns the action to take after a failed attempt.
-    pub(crate) fn step(&mut self, error: AttemptError, now: Instant, deadline: Instant) -> RetryStep {
+    pub(crate) fn step(
+        &mut self,
+        error: AttemptError,
+        now: Instant,
+        deadline: Instant,
+    ) -> RetryStep {
         self.unknown |= may_have_been_applied(&error);
         if let Some(reason) = final_reason(&error) {
             return self.give_up(reason);
@@ -143,7 +148,9 @@ impl Retry {
             }
             AttemptError::NoGroup => RetryStep::Refresh(Epoch(1), self.next_pause()),
             // The error does not name the epoch of the rules, but the router already subscribes to maps.
-            AttemptError::Failure(Failure::Rules) => RetryStep::Refresh(Epoch(0), self.next_pause()),
+            AttemptError::Failure(Failure::Rules) => {
+                RetryStep::Refresh(Epoch(0), self.next_pause())
+            }
             AttemptError::Failure(_) | AttemptError::Call(CallError::Busy { .. }) => {
                 RetryStep::Pause(self.next_pause())
             }

@@ -30,7 +30,10 @@ fn first(error: AttemptError) -> RetryStep {
 
 #[tokio::test]
 async fn first_error_determines_the_retry_step() {
-    assert_eq!(first(not_leader(Some(3))), RetryStep::Redirect(Some(NodeId(3))));
+    assert_eq!(
+        first(not_leader(Some(3))),
+        RetryStep::Redirect(Some(NodeId(3)))
+    );
     assert_eq!(first(not_leader(None)), RetryStep::Redirect(None));
     assert_eq!(first(unreachable()), RetryStep::Redirect(None));
     assert_eq!(first(broken()), RetryStep::Redirect(None));
@@ -40,7 +43,10 @@ async fn first_error_determines_the_retry_step() {
 
     let moved = AttemptError::Failure(Failure::Moved { epoch: 7 });
     assert!(matches!(first(moved), RetryStep::Refresh(Epoch(7), _)));
-    assert!(matches!(first(AttemptError::NoGroup), RetryStep::Refresh(..)));
+    assert!(matches!(
+        first(AttemptError::NoGroup),
+        RetryStep::Refresh(..)
+    ));
     let rules = AttemptError::Failure(Failure::Rules);
     assert!(matches!(first(rules), RetryStep::Refresh(..)));
 
@@ -50,7 +56,10 @@ async fn first_error_determines_the_retry_step() {
         AttemptError::Call(CallError::Busy { addr: "a".into() }),
         unavailable(false),
     ] {
-        assert!(matches!(first(error.clone()), RetryStep::Pause(_)), "{error:?}");
+        assert!(
+            matches!(first(error.clone()), RetryStep::Pause(_)),
+            "{error:?}"
+        );
     }
 }
 

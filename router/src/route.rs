@@ -29,7 +29,11 @@ pub(crate) struct GroupRoute {
 
 impl RoutingTable {
     /// Builds the table for a map, keeping the leader hints of `before`.
-    pub(crate) fn new(map: Arc<ClusterMap>, links: &NodeLinks, before: Option<&RoutingTable>) -> RoutingTable {
+    pub(crate) fn new(
+        map: Arc<ClusterMap>,
+        links: &NodeLinks,
+        before: Option<&RoutingTable>,
+    ) -> RoutingTable {
         let groups: Vec<GroupRoute> = map
             .groups()
             .iter()

@@ -232,7 +232,9 @@ impl Router {
             write.fingerprint = name.fingerprint();
             let body = RequestBody::Write(write.encode_to_vec().into());
             let retry = Retry::new(true, id.sequence);
-            return self.run(RouteTarget::Key(&key), &body, 0, retry, deadline).await;
+            return self
+                .run(RouteTarget::Key(&key), &body, 0, retry, deadline)
+                .await;
         }
         let mut ids = 1;
         loop {
@@ -272,7 +274,10 @@ impl Router {
     }
 
     /// Returns the latest routing table, waiting for one if necessary.
-    pub(crate) async fn serving_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+    pub(crate) async fn serving_table(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
         loop {
             if let Some(table) = self.table().filter(|table| table.map().has_owners()) {
                 return Ok(table);
@@ -414,7 +419,9 @@ impl Router {
 
     /// Returns the milliseconds since the router was created, which is never 0.
     pub(crate) fn age_ms(&self, now: Instant) -> u64 {
-        now.saturating_duration_since(self.shared.created_at).as_millis() as u64 + 1
+        now.saturating_duration_since(self.shared.created_at)
+            .as_millis() as u64
+            + 1
     }
 
     pub(crate) fn observe_revision(&self, revision: u64) {

@@ -15,7 +15,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Router;
-use crate::attempt::{Sent, RouteTarget};
+use crate::attempt::{RouteTarget, Sent};
 use crate::retry::Retry;
 
 /// Whether a request's duration depends on the amount of stored data.

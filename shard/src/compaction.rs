@@ -32,7 +32,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// Watches are advanced past the revision first. Otherwise an idle watch that has missed nothing would appear to be
 /// behind the compacted revision.
-pub(crate) async fn compact(replica: &LocalReplica, term: u64, revision: u64) -> Result<(), Failure> {
+pub(crate) async fn compact(
+    replica: &LocalReplica,
+    term: u64,
+    revision: u64,
+) -> Result<(), Failure> {
     let compacted = replica.published.compacted();
     if revision <= compacted {
         return Err(Failure::Compacted {

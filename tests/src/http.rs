@@ -154,7 +154,11 @@ impl Connection {
         self.read_body(method, answer)
     }
 
-    pub(crate) fn read_body(&mut self, method: &str, mut answer: HttpResponse) -> io::Result<HttpResponse> {
+    pub(crate) fn read_body(
+        &mut self,
+        method: &str,
+        mut answer: HttpResponse,
+    ) -> io::Result<HttpResponse> {
         let status = answer.status;
         if method == "HEAD" || status == 204 || status == 304 {
             return Ok(answer);
@@ -255,7 +259,12 @@ impl Client {
     }
 
     /// Sends one request with a JSON body, or without a body if `body` is null.
-    pub fn try_send(&mut self, method: &str, target: &str, body: &Value) -> io::Result<HttpResponse> {
+    pub fn try_send(
+        &mut self,
+        method: &str,
+        target: &str,
+        body: &Value,
+    ) -> io::Result<HttpResponse> {
         self.try_send_as(None, (method, target), body)
     }
 

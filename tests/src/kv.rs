@@ -5,7 +5,7 @@ use std::time::Duration;
 pub use caucus_sdk::encoded;
 use serde_json::Value;
 
-use crate::http::{HttpResponse, Client};
+use crate::http::{Client, HttpResponse};
 use crate::wait::wait_for;
 
 /// The maximum response time of a cluster that has a quorum, including elections.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::cluster::DevCluster;
-use crate::http::{HttpResponse, Client};
+use crate::http::{Client, HttpResponse};
 use crate::kv;
 use crate::wait::wait_until;
 

@@ -11,11 +11,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{START_LIMIT, ClusterPermit};
+use crate::cluster::{ClusterPermit, START_LIMIT};
 use crate::disk::Disks;
 use crate::http::Client;
 use crate::ports;
-use crate::process::{ChildProcess, wrapped_command, is_alive};
+use crate::process::{ChildProcess, is_alive, wrapped_command};
 use crate::wait::{wait_for, wait_until};
 use crate::wires::{Wires, peer_ip};
 

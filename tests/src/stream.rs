@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::http::{HttpResponse, Connection};
+use crate::http::{Connection, HttpResponse};
 use crate::wait::LIMIT;
 
 /// A response that is read line by line.

@@ -228,7 +228,12 @@ impl ProxyShared {
     }
 
     /// Proxies one connection in both directions.
-    fn connect(self: &Arc<ProxyShared>, way: WireDirection, caller: TcpStream, inside: SocketAddr) -> Option<()> {
+    fn connect(
+        self: &Arc<ProxyShared>,
+        way: WireDirection,
+        caller: TcpStream,
+        inside: SocketAddr,
+    ) -> Option<()> {
         self.await_open(way)?;
         let called = TcpStream::connect_timeout(&inside, CONNECT_TIMEOUT).ok()?;
         let clone = |stream: &TcpStream| stream.try_clone().ok();
@@ -252,7 +257,9 @@ impl ProxyShared {
         let mut state = self.lock();
         state.connected += 1;
         let number = state.connected;
-        state.connections.push(ProxiedConnection { number, way, ends });
+        state
+            .connections
+            .push(ProxiedConnection { number, way, ends });
         (!state.is_closed).then_some(number)
     }
 
@@ -281,7 +288,12 @@ impl ProxyShared {
     }
 
     /// Delivers each chunk once its delay has elapsed and the wire is not cut.
-    fn deliver(&self, way: WireDirection, pieces: &Receiver<(Instant, Vec<u8>)>, to: &mut TcpStream) {
+    fn deliver(
+        &self,
+        way: WireDirection,
+        pieces: &Receiver<(Instant, Vec<u8>)>,
+        to: &mut TcpStream,
+    ) {
         for (due, piece) in pieces {
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             if self.await_open(way).is_none() || to.write_all(&piece).is_err() {

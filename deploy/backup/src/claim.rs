@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::Manifest;
-use crate::{Error, Key, Destination};
+use crate::{Destination, Error, Key};
 
 /// The claim file, which exists while a backup is in progress.
 pub(crate) const FILE: &str = "under-way.json";
@@ -131,7 +131,11 @@ impl<'a> Claim<'a> {
     }
 
     /// Records the progress and a heartbeat, at most once per heartbeat interval.
-    pub(crate) async fn heartbeat(&mut self, begun: &PartialBackup, now_ms: u64) -> Result<(), Error> {
+    pub(crate) async fn heartbeat(
+        &mut self,
+        begun: &PartialBackup,
+        now_ms: u64,
+    ) -> Result<(), Error> {
         if now_ms < self.state.alive_ms + HEARTBEAT_INTERVAL_MS {
             return Ok(());
         }

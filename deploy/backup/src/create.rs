@@ -13,9 +13,9 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::task::JoinHandle;
 
-use crate::manifest::{self, FORMAT, Manifest, BackupPart, sha256};
-use crate::claim::{PartialBackup, Claim, Interrupted};
-use crate::{Chain, Error, Inventory, Key, Kind, BackupName, Destination, RestorePoint, part};
+use crate::claim::{Claim, Interrupted, PartialBackup};
+use crate::manifest::{self, BackupPart, FORMAT, Manifest, sha256};
+use crate::{BackupName, Chain, Destination, Error, Inventory, Key, Kind, RestorePoint, part};
 
 /// Higher than any revision: no change follows it, so a read returns little but the cluster's ID.
 const LAST_REVISION: u64 = u64::MAX >> 1;
@@ -84,7 +84,11 @@ pub struct Created {
 /// # Errors
 ///
 /// See [`Error`]. The next call resumes from the parts that were written.
-pub async fn create(place: &Destination, source: &dyn BackupSource, backup_options: &BackupOptions) -> Result<Created, Error> {
+pub async fn create(
+    place: &Destination,
+    source: &dyn BackupSource,
+    backup_options: &BackupOptions,
+) -> Result<Created, Error> {
     let mut writer = [0; 16];
     rand::fill(&mut writer)
         .map_err(|_| Error::Cluster("the system's random number generator failed".to_owned()))?;
@@ -183,7 +187,11 @@ impl BackupWriter<'_> {
             Some(key) => link.is_signed_by(key),
             None => link.key.is_none(),
         };
-        let why = match (Chain::to(own, RestorePoint::Latest), last.key.as_deref(), key) {
+        let why = match (
+            Chain::to(own, RestorePoint::Latest),
+            last.key.as_deref(),
+            key,
+        ) {
             (Ok(chain), ..) if chain.links().iter().all(has_same_key) => return Some(last.clone()),
             (_, Some(_), None) => "is encrypted, but no key was given: this one is NOT encrypted",
             (_, Some(mark), Some(key)) if mark != key.mark() => {
@@ -233,7 +241,11 @@ impl BackupWriter<'_> {
         Ok(None)
     }
 
-    async fn changes(&mut self, claim: &mut Claim<'_>, base: &Manifest) -> Result<IncrementalOutcome, Error> {
+    async fn changes(
+        &mut self,
+        claim: &mut Claim<'_>,
+        base: &Manifest,
+    ) -> Result<IncrementalOutcome, Error> {
         let ask = Ask {
             after: Some(base.revision),
             ..Ask::default()
@@ -278,7 +290,8 @@ impl BackupWriter<'_> {
         // Any parts in the folder belong to an interrupted backup that cannot be resumed.
         self.place.sweep(&manifest.id).await?;
         let last = String::new();
-        self.continue_backup(claim, PartialBackup { manifest, last }, contents).await
+        self.continue_backup(claim, PartialBackup { manifest, last }, contents)
+            .await
     }
 
     async fn continue_backup(
@@ -302,13 +315,19 @@ impl BackupWriter<'_> {
         Ok(manifest)
     }
 
-    async fn write_parts(&self, claim: &mut Claim<'_>, parts: &mut PartSplitter) -> Result<(), Error> {
+    async fn write_parts(
+        &self,
+        claim: &mut Claim<'_>,
+        parts: &mut PartSplitter,
+    ) -> Result<(), Error> {
         while let Some(mut file) = parts.next().await? {
             let name = format!("{}/{}", parts.begun.manifest.id, file.part.file);
             let bytes = std::mem::take(&mut file.bytes);
             self.place.put(&name, bytes).await?;
             parts.written(file);
-            claim.heartbeat(&parts.begun, (self.backup_options.now_ms)()).await?;
+            claim
+                .heartbeat(&parts.begun, (self.backup_options.now_ms)())
+                .await?;
         }
         Ok(())
     }
@@ -329,7 +348,12 @@ fn refused(refused: SourceError) -> Error {
     })
 }
 
-fn begin(kind: Kind, after: Option<u64>, contents: &Contents, backup_options: &BackupOptions) -> Manifest {
+fn begin(
+    kind: Kind,
+    after: Option<u64>,
+    contents: &Contents,
+    backup_options: &BackupOptions,
+) -> Manifest {
     Manifest {
         id: BackupName::new(kind, contents.revision, &contents.cluster).to_string(),
         format: FORMAT,
@@ -360,7 +384,11 @@ pub async fn write_tar(
     let contents = source.read(Ask::default()).await.map_err(refused)?;
     let manifest = begin(Kind::Full, None, &contents, backup_options);
     let last = String::new();
-    let mut parts = PartSplitter::new(contents, backup_options.key.clone(), PartialBackup { manifest, last });
+    let mut parts = PartSplitter::new(
+        contents,
+        backup_options.key.clone(),
+        PartialBackup { manifest, last },
+    );
     let mut archive = tar::Builder::new(out);
     let output = |error: std::io::Error| Error::Output(error.to_string());
     let mut append = |name: String, time_ms: u64, bytes: &[u8]| {

@@ -14,7 +14,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 use crate::address::Address;
 use crate::inventory::{Inventory, Unreadable};
 use crate::manifest::{self, Manifest};
-use crate::{Error, BackupName, folder, part, s3};
+use crate::{BackupName, Error, folder, part, s3};
 
 /// The maximum number of manifests that are read concurrently.
 const READS: usize = 16;
@@ -239,7 +239,9 @@ impl Destination {
     ///
     /// No backup has this name, or a file cannot be deleted.
     pub async fn remove(&self, backup: &str) -> Result<(), Error> {
-        if BackupName::parse(backup).is_none() || !self.names(backup).await?.contains(manifest::FILE) {
+        if BackupName::parse(backup).is_none()
+            || !self.names(backup).await?.contains(manifest::FILE)
+        {
             return Err(Error::no_such_backup(backup));
         }
         self.delete(&format!("{backup}/{}", manifest::FILE)).await?;

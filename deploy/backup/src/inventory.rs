@@ -3,7 +3,7 @@
 //! Clocks never determine the order of two backups. The backups of one cluster are ordered by revision, and the backups
 //! of different clusters are not ordered at all.
 
-use crate::{Chain, Error, Kind, Manifest, BackupName, RestorePoint};
+use crate::{BackupName, Chain, Error, Kind, Manifest, RestorePoint};
 
 /// A folder with a backup's name whose manifest cannot be used.
 #[derive(Debug)]
@@ -161,7 +161,9 @@ impl Inventory {
         if clusters.len() > 1 {
             clusters.retain(|backups| match when {
                 RestorePoint::Latest => true,
-                RestorePoint::Time(time_ms) => backups.iter().any(|backup| backup.time_ms <= time_ms),
+                RestorePoint::Time(time_ms) => {
+                    backups.iter().any(|backup| backup.time_ms <= time_ms)
+                }
                 RestorePoint::Revision(revision) => {
                     (backups[0].revision..=backups[backups.len() - 1].revision).contains(&revision)
                 }

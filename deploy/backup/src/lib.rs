@@ -32,31 +32,33 @@
 
 mod address;
 mod chain;
+mod claim;
 mod create;
+mod destination;
+mod dry_run;
 mod folder;
 mod inventory;
 mod manifest;
 mod name;
 mod part;
 mod pipeline;
-mod destination;
-mod dry_run;
 mod restore;
 mod s3;
 mod seal;
 #[cfg(test)]
 mod tests;
-mod claim;
 mod verify;
 
 pub use chain::{Chain, RestorePoint};
-pub use create::{Ask, Contents, Created, SourceError, BackupSource, BackupOptions, create, write_tar};
+pub use create::{
+    Ask, BackupOptions, BackupSource, Contents, Created, SourceError, create, write_tar,
+};
+pub use destination::Destination;
+pub use dry_run::DryRun;
 pub use inventory::{Inventory, Unreadable, expired};
 pub use manifest::{Kind, Manifest};
 pub use name::BackupName;
-pub use destination::Destination;
-pub use dry_run::DryRun;
-pub use restore::{Restored, RestoreTarget, KeySelection, exceeded_limit, restore, write};
+pub use restore::{KeySelection, RestoreTarget, Restored, exceeded_limit, restore, write};
 pub use seal::{Key, Keyring};
 pub use verify::verify;
 

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::{Error, Key, BackupName};
+use crate::{BackupName, Error, Key};
 
 /// The file name of the manifest. No part has this name.
 pub(crate) const FILE: &str = "manifest.json";

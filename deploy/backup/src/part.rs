@@ -5,7 +5,7 @@ use std::io::Read as _;
 use bytes::BytesMut;
 use caucus_api::backup::{self, Entry};
 
-use crate::manifest::{Manifest, BackupPart, sha256};
+use crate::manifest::{BackupPart, Manifest, sha256};
 use crate::{Error, Key};
 
 /// The target size of a part before compression. A few parts are in memory at a time.

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use crate::pipeline::{Batch, Pipeline};
-use crate::{Chain, Error, Keyring, Destination, verify};
+use crate::{Chain, Destination, Error, Keyring, verify};
 
 /// Changes are collected up to this size, and only the last change of each key is written.
 const ROUND_BYTES: usize = 8 << 20;

@@ -184,22 +184,42 @@ fn temporary() -> (tempfile::TempDir, Destination) {
 }
 
 /// Returns the new backups.
-async fn create(place: &Destination, store: &FakeStore, backup_options: &BackupOptions) -> Result<Vec<Manifest>, Error> {
+async fn create(
+    place: &Destination,
+    store: &FakeStore,
+    backup_options: &BackupOptions,
+) -> Result<Vec<Manifest>, Error> {
     Ok(crate::create(place, store, backup_options).await?.backups)
 }
 
 /// Changes a key and makes a backup; returns the last new one.
-async fn advance(place: &Destination, store: &mut FakeStore, backup_options: &BackupOptions) -> Manifest {
+async fn advance(
+    place: &Destination,
+    store: &mut FakeStore,
+    backup_options: &BackupOptions,
+) -> Manifest {
     store.put(store.revision(), vec![7; 10]);
-    create(place, store, backup_options).await.unwrap().pop().unwrap()
+    create(place, store, backup_options)
+        .await
+        .unwrap()
+        .pop()
+        .unwrap()
 }
 
-async fn restored(place: &Destination, when: RestorePoint, key: Option<&Arc<Key>>) -> Result<KeyContents, Error> {
+async fn restored(
+    place: &Destination,
+    when: RestorePoint,
+    key: Option<&Arc<Key>>,
+) -> Result<KeyContents, Error> {
     let chain = place.list().await?.chain(None, when)?;
     restored_from(place, &chain, &keyring(key.as_slice())).await
 }
 
-async fn restored_from(place: &Destination, chain: &Chain, keys: &Keyring) -> Result<KeyContents, Error> {
+async fn restored_from(
+    place: &Destination,
+    chain: &Chain,
+    keys: &Keyring,
+) -> Result<KeyContents, Error> {
     let (rehearsal, target) = (DryRun::default(), Restoring::default());
     let planned = restore((place, chain), keys, &KeySelection::default(), &rehearsal).await?;
     let done = restore((place, chain), keys, &KeySelection::default(), &target).await?;
@@ -251,9 +271,16 @@ async fn any_revision_can_be_restored_from_full_and_incremental_backups() {
                 .unwrap();
             assert!(keys == store.at(until), "seed {seed}, revision {until}");
         }
-        let latest = restored(&place, RestorePoint::Latest, key.as_ref()).await.unwrap();
+        let latest = restored(&place, RestorePoint::Latest, key.as_ref())
+            .await
+            .unwrap();
         assert!(latest == store.at(store.revision()));
-        let early = restored(&place, RestorePoint::Revision(first.saturating_sub(1)), None).await;
+        let early = restored(
+            &place,
+            RestorePoint::Revision(first.saturating_sub(1)),
+            None,
+        )
+        .await;
         assert!(first == 0 || matches!(early, Err(Error::NoBackup(_))));
     }
 }
@@ -280,14 +307,18 @@ async fn interrupted_backup_is_resumed() {
 
     store.cut = None;
     store.put(3, vec![1]);
-    let made = create(&place, &store, &backup_options(false, None)).await.unwrap();
+    let made = create(&place, &store, &backup_options(false, None))
+        .await
+        .unwrap();
     let revisions: Vec<_> = made.iter().map(|made| (made.kind, made.revision)).collect();
     assert_eq!(revisions, [(Kind::Full, 30), (Kind::Changes, 31)]);
     // The parts that were already written were not read again.
     assert!(made[0].entries < 30 + 10, "{}", made[0].entries);
     assert!(restored(&place, RestorePoint::Latest, None).await.unwrap() == store.at(31));
     assert_eq!(
-        create(&place, &store, &backup_options(false, None)).await.unwrap(),
+        create(&place, &store, &backup_options(false, None))
+            .await
+            .unwrap(),
         []
     );
 }
@@ -298,7 +329,10 @@ async fn concurrent_backup_is_rejected() {
     let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
     let store = large();
     let backup_options = backup_options(true, None);
-    let (one, other) = tokio::join!(create(&place, &store, &backup_options), create(&place, &store, &backup_options));
+    let (one, other) = tokio::join!(
+        create(&place, &store, &backup_options),
+        create(&place, &store, &backup_options)
+    );
     let made = u8::from(one.is_ok()) + u8::from(other.is_ok());
     assert_eq!(made, 1);
     let refused = one.err().or(other.err());
@@ -353,7 +387,11 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
         );
         std::fs::write(&file, &whole).unwrap();
     }
-    assert!(restored(&place, RestorePoint::Latest, Some(&right)).await.is_ok());
+    assert!(
+        restored(&place, RestorePoint::Latest, Some(&right))
+            .await
+            .is_ok()
+    );
 
     let mut newer = Manifest {
         format: manifest::FORMAT + 1,
@@ -387,9 +425,13 @@ async fn deleting_a_backup_keeps_the_others() {
     let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
     let mut store = FakeStore::default();
     store.put(1, vec![7; 1000]);
-    let first = create(&place, &store, &backup_options(true, None)).await.unwrap();
+    let first = create(&place, &store, &backup_options(true, None))
+        .await
+        .unwrap();
     store.put(2, vec![7; 1000]);
-    let second = create(&place, &store, &backup_options(true, None)).await.unwrap();
+    let second = create(&place, &store, &backup_options(true, None))
+        .await
+        .unwrap();
     place.remove(&first[0].id).await.unwrap();
     assert_eq!(place.list().await.unwrap().backups(), second);
     for wrong in [&*first[0].id, "", "../x", "x"] {

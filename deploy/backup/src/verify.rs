@@ -6,7 +6,7 @@ use caucus_api::backup::Entry;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use crate::manifest::BackupPart;
-use crate::{Error, Key, Keyring, Manifest, Destination, part};
+use crate::{Destination, Error, Key, Keyring, Manifest, part};
 
 /// The number of parts that are read and unpacked concurrently while an earlier part is processed.
 const READS: usize = 3;
@@ -71,7 +71,11 @@ pub(crate) fn entries<'a>(
 /// # Errors
 ///
 /// The error of the first backup that cannot be restored.
-pub async fn verify(place: &Destination, backups: &[Manifest], keys: &Keyring) -> Result<(), Error> {
+pub async fn verify(
+    place: &Destination,
+    backups: &[Manifest],
+    keys: &Keyring,
+) -> Result<(), Error> {
     let entries = entries(place, backups, keys)?;
     entries.try_for_each(|_| async { Ok(()) }).await
 }

@@ -297,7 +297,9 @@ fn prepare_error(endpoint: &str, failure: &RequestFailure) -> Error {
 }
 
 /// Applies the timeout to a request of the preparation phase.
-async fn with_timeout<T>(work: impl Future<Output = Result<T, RequestFailure>>) -> Result<T, RequestFailure> {
+async fn with_timeout<T>(
+    work: impl Future<Output = Result<T, RequestFailure>>,
+) -> Result<T, RequestFailure> {
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, work).await;
     response.unwrap_or_else(|_| Err(RequestFailure::Broken("no response within 10 s".to_owned())))
 }

@@ -43,14 +43,14 @@ use std::sync::Arc;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::json::value_of;
 use caucus_cli::output::{OutputFormat, print_bytes};
-use caucus_cli::run::on_one_core;
+use caucus_cli::run::block_on_main_thread;
 
 pub use args::Args;
 use error::Error;
 
 /// Runs one benchmark and prints its report to standard output.
 pub fn run(args: Args) -> Result<(), Fatal> {
-    Ok(on_one_core(measure(args))?)
+    Ok(block_on_main_thread(measure(args))?)
 }
 
 async fn measure(args: Args) -> Result<(), Error> {

@@ -204,7 +204,9 @@ impl BenchReport {
 
     fn clients_text(&self) -> String {
         let multiplexed = match self.target {
-            BenchTarget::Caucus | BenchTarget::EtcdJson | BenchTarget::Zookeeper => "one request each at a time",
+            BenchTarget::Caucus | BenchTarget::EtcdJson | BenchTarget::Zookeeper => {
+                "one request each at a time"
+            }
             BenchTarget::EtcdGrpc => "multiplexed",
         };
         let (connections, threads) = (self.connections, self.threads);
@@ -253,7 +255,7 @@ pub(super) fn milliseconds(microseconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::{UsageSample, Usage};
+    use crate::process::{Usage, UsageSample};
     use clap::Parser;
     use std::time::Duration;
 

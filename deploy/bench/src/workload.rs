@@ -1,7 +1,7 @@
 //! The sequence of requests that a client sends.
 
 use super::args::{Args, Workload};
-use super::keyspace::{Keyspace, BenchListing, BenchPair, SplitMix64};
+use super::keyspace::{BenchListing, BenchPair, Keyspace, SplitMix64};
 
 /// One request of one client.
 #[derive(Debug)]

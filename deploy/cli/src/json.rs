@@ -30,7 +30,9 @@ impl<'a> JsonShape<'a> {
     pub(crate) fn of(raw: &'a RawValue) -> JsonShape<'a> {
         let text = raw.get();
         let shape = match text.as_bytes().first() {
-            Some(b'{') => serde_json::from_str(text).map(|OrderedFields(fields)| JsonShape::Object(fields)),
+            Some(b'{') => {
+                serde_json::from_str(text).map(|OrderedFields(fields)| JsonShape::Object(fields))
+            }
             Some(b'[') => serde_json::from_str(text).map(JsonShape::Array),
             Some(b'"') => serde_json::from_str(text).map(JsonShape::Text),
             _ => Ok(JsonShape::Plain(text)),
@@ -293,7 +295,10 @@ mod tests {
         };
         assert_eq!(field(&fields, "z").map(RawValue::get), Some("1.0"));
         let half = RawValue::from_string(r#""\ud800""#.to_owned()).unwrap();
-        assert!(matches!(JsonShape::of(&half), JsonShape::Plain(r#""\ud800""#)));
+        assert!(matches!(
+            JsonShape::of(&half),
+            JsonShape::Plain(r#""\ud800""#)
+        ));
     }
 
     #[test]

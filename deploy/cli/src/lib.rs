@@ -7,8 +7,8 @@
 )]
 
 pub mod access;
-mod client_args;
 pub mod backup;
+mod client_args;
 pub mod clock;
 pub mod cluster;
 pub mod compact;

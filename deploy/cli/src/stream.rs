@@ -131,7 +131,9 @@ mod tests {
                      {\"event\":\"changes\",\"revision\":7,\"changes\":[{\"value\":\"Z\xfcrich\"}]}\n\
                      {\"event\":\"changes\",\"revision\":8,\"changes\":[]}\n";
         let endpoints = node(sent).await;
-        let mut messages = MessageStream::open(&endpoints, "/v1/watch", None).await.unwrap();
+        let mut messages = MessageStream::open(&endpoints, "/v1/watch", None)
+            .await
+            .unwrap();
         assert_eq!(messages.revision(), Some(5));
         let mut revisions = Vec::new();
         while let Some(message) = messages.next().await.unwrap() {
@@ -144,7 +146,9 @@ mod tests {
     #[tokio::test]
     async fn end_message_and_foreign_response_are_errors() {
         let sent = b"{\"event\":\"end\",\"code\":\"compacted\",\"retryable\":false}\n";
-        let mut ended = MessageStream::open(&node(sent).await, "/", None).await.unwrap();
+        let mut ended = MessageStream::open(&node(sent).await, "/", None)
+            .await
+            .unwrap();
         assert_eq!(ended.next().await.unwrap_err().code(), Some("compacted"));
         let mut page = MessageStream::open(&node(b"<html>\n").await, "/", None).await;
         let error = page.as_mut().unwrap().next().await.unwrap_err();

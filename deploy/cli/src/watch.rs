@@ -148,7 +148,11 @@ fn path(args: &Args) -> String {
 }
 
 /// Reads one stream to its end. Returns whether the watch is finished.
-async fn attempt(endpoints: &Endpoints, path: &str, shown: &mut WatchPrinter) -> Result<bool, Error> {
+async fn attempt(
+    endpoints: &Endpoints,
+    path: &str,
+    shown: &mut WatchPrinter,
+) -> Result<bool, Error> {
     let mut messages = MessageStream::open(endpoints, path, shown.last).await?;
     // Record the start revision, so that nothing is missed if the stream breaks before the first message. An incomplete
     // initial state is requested again in full.

@@ -29,7 +29,7 @@ use tonic::Code;
 
 use super::snapshot;
 use super::state::State;
-use super::store::{PutFailure, EtcdStore, put_request};
+use super::store::{EtcdStore, PutFailure, put_request};
 
 /// The number of keys per page. Larger pages are not faster to read, and increase the work that is repeated after an
 /// interruption.

@@ -11,7 +11,7 @@ mod store;
 mod zookeeper;
 
 use caucus_cli::fatal::Fatal;
-use caucus_cli::run::on_one_core;
+use caucus_cli::run::block_on_main_thread;
 
 /// Copy the data of another store into a cluster.
 #[derive(Debug, clap::Subcommand)]
@@ -25,8 +25,8 @@ pub enum Command {
 /// Runs `caucus import`.
 pub fn run(command: Command) -> Result<(), Fatal> {
     match command {
-        Command::Etcd(args) => on_one_core(etcd::run(args)),
-        Command::Zookeeper(args) => on_one_core(zookeeper::run(args)),
+        Command::Etcd(args) => block_on_main_thread(etcd::run(args)),
+        Command::Zookeeper(args) => block_on_main_thread(zookeeper::run(args)),
     }
 }
 

@@ -12,7 +12,7 @@ use caucus_backup::{Error, KeySelection};
 use caucus_cli::backup::Restoration;
 use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
-use caucus_etcd::bolt::{BoltError, Database, LeaseRecord, BucketIter};
+use caucus_etcd::bolt::{BoltError, BucketIter, Database, LeaseRecord};
 use caucus_etcd::mvccpb::KeyValue;
 use prost::Message as _;
 use serde_json::Value;

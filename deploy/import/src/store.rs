@@ -140,7 +140,11 @@ impl EtcdStore {
         Err(last)
     }
 
-    pub(super) async fn put(&self, pair: KeyValue, retry_timeout: Duration) -> Result<(), PutFailure> {
+    pub(super) async fn put(
+        &self,
+        pair: KeyValue,
+        retry_timeout: Duration,
+    ) -> Result<(), PutFailure> {
         let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
         loop {
             let at = self.at.load(Ordering::Relaxed);

@@ -23,7 +23,7 @@ use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::output::OutputFormat;
 use caucus_zookeeper::client::{Client, ZkReply};
-use caucus_zookeeper::{Acl, ZkResponse, Auth, Code, Path, Read, Request, Stat};
+use caucus_zookeeper::{Acl, Auth, Code, Path, Read, Request, Stat, ZkResponse};
 use serde_json::json;
 
 const SESSION_MS: i32 = 30_000;
@@ -298,7 +298,12 @@ impl ZookeeperImport {
         Ok(pass)
     }
 
-    async fn put(&mut self, path: &str, node: &SourceZnode, now: ZnodeVersions) -> Result<(), PassError> {
+    async fn put(
+        &mut self,
+        path: &str,
+        node: &SourceZnode,
+        now: ZnodeVersions,
+    ) -> Result<(), PassError> {
         let acl = acl(&node.acl).ok_or_else(|| {
             let why = format!(
                 "{path}: its ACL is hidden: use --auth with a user who has admin permission on it"
@@ -404,7 +409,10 @@ impl ZookeeperImport {
 }
 
 /// Reads znodes, and skips those that have been deleted in the meantime.
-async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, SourceZnode)>, PassError> {
+async fn read(
+    source: &mut Client,
+    paths: Vec<String>,
+) -> Result<Vec<(String, SourceZnode)>, PassError> {
     for path in &paths {
         let read = || Read {
             path: path.clone(),

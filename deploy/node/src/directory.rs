@@ -67,7 +67,10 @@ pub(crate) struct AddressBook {
 
 impl AddressBook {
     /// Loads the addresses of the initial placement members and the persisted addresses.
-    pub(crate) fn open(settings: &NodeSettings, engine: Arc<dyn Engine>) -> Result<AddressBook, Error> {
+    pub(crate) fn open(
+        settings: &NodeSettings,
+        engine: Arc<dyn Engine>,
+    ) -> Result<AddressBook, Error> {
         let known = match engine.get(Space::State, &keys::node(KNOWN_NODES))? {
             Some(stored) => KnownNodes::decode(stored).map_err(|error| Error::Corruption {
                 context: format!("cannot decode the stored node addresses: {error}"),

@@ -15,13 +15,13 @@
 mod catch_up;
 mod directory;
 mod dispatch;
-mod remote_groups;
 mod own_placement;
 mod parts;
 mod placement;
 mod registration;
+mod remote_groups;
 mod reports;
 mod running;
 
-pub use parts::{Error, NodeParts, RandomSource, Roles, NodeSettings, NodeHooks};
+pub use parts::{Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
 pub use running::{RunningNode, Serving};

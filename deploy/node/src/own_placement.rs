@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::{Error, NodeSettings, NodeHooks, placement};
+use crate::{Error, NodeHooks, NodeSettings, placement};
 
 const GROUP: u32 = GroupId::PLACEMENT.0;
 /// The retry delay after a replica failed to start or its membership could not be determined.
@@ -83,7 +83,8 @@ impl PlacementLifecycle {
             let is_settled = match map {
                 Some(map) => {
                     self.release_restartable(&end).await;
-                    self.remove_departed(&map, &end).await && self.start_assigned(&map, &mut end, &mut logged).await
+                    self.remove_departed(&map, &end).await
+                        && self.start_assigned(&map, &mut end, &mut logged).await
                 }
                 None => true,
             };
@@ -144,11 +145,9 @@ impl PlacementLifecycle {
                 continue;
             }
             let request = PlacementRequestBody::FindMember(FindMember { replica });
-            let response = self
-                .client
-                .ask(request, Instant::now() + FIND_WITHIN)
-                .await;
-            let Ok(PlacementResponseBody::MemberIs(MemberIs { is_member: false })) = response else {
+            let response = self.client.ask(request, Instant::now() + FIND_WITHIN).await;
+            let Ok(PlacementResponseBody::MemberIs(MemberIs { is_member: false })) = response
+            else {
                 return false;
             };
             let own = self.own.now().clone();
@@ -187,15 +186,7 @@ impl PlacementLifecycle {
             return true;
         }
         *end = self.shutdown.child_token();
-        match placement::start(
-            &self.settings,
-            &self.hooks,
-            replica.0,
-            &self.host,
-            end,
-        )
-        .await
-        {
+        match placement::start(&self.settings, &self.hooks, replica.0, &self.host, end).await {
             Ok(own) => {
                 tracing::info!(%replica, "started the local placement replica");
                 self.drive(&own, end);

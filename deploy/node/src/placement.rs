@@ -10,7 +10,7 @@ use caucus_api::placement::{
     AccountsSince, Activate, Ask, ChangeIs, ChangeNews, MoveNews, Request, Retire, RulesNews,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{Leading, PlacementClient, PlacementError, AuthCache};
+use caucus_client::{AuthCache, Leading, PlacementClient, PlacementError};
 use caucus_placement::{Placement, PlacementParts};
 use caucus_raft::Host;
 use caucus_ring::{GroupId, NodeId};
@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::own_placement::OwnPlacement;
-use crate::{Error, NodeSettings, NodeHooks};
+use crate::{Error, NodeHooks, NodeSettings};
 
 /// The timeout of a revision request. The waiting batch retries much sooner.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use caucus_api::placement::{
     About, Contact, HealthSummary, Leads, Load, ReplicaAbout, Report, Reported,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{PlacementClient, AuthCache};
+use caucus_client::{AuthCache, PlacementClient};
 use caucus_engine::{Engine, SpaceState, Stats};
 use caucus_raft::{Group, Host};
 use caucus_ring::{FormatLevel, NodeId};

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::Groups;
 use caucus_client::{
-    LinksOptions, MapFollower, MapFollowerOptions, Maps, NodeLinks, PlacementClient,
-    PlacementOptions, AuthCache,
+    AuthCache, LinksOptions, MapFollower, MapFollowerOptions, Maps, NodeLinks, PlacementClient,
+    PlacementOptions,
 };
 use caucus_engine::Engine;
 use caucus_peer::{Hello, Peers, PeersOptions, ServerOptions};
@@ -27,12 +27,12 @@ use tokio_util::task::TaskTracker;
 use crate::catch_up::CatchUp;
 use crate::directory::AddressBook;
 use crate::dispatch::Dispatch;
-use crate::remote_groups::RemoteGroups;
 use crate::own_placement::{OwnPlacement, PlacementLifecycle, first_replica};
 use crate::placement::{self, PlacementProxy};
 use crate::registration::Registration;
+use crate::remote_groups::RemoteGroups;
 use crate::reports::Reporter;
-use crate::{Error, NodeParts, NodeSettings, NodeHooks};
+use crate::{Error, NodeHooks, NodeParts, NodeSettings};
 
 /// The maximum number of inbound links from other nodes.
 const PEER_LINKS_MAX: usize = 4096;

@@ -16,7 +16,7 @@ use caucus_ring::FormatLevel;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
-use crate::config::{ValidatedConfig, Engine};
+use crate::config::{Engine, ValidatedConfig};
 
 /// The format level of a new directory. The level then follows the cluster's, so that a release that cannot read the
 /// data refuses to open the directory.
@@ -285,7 +285,11 @@ fn read(dir: &Path) -> Result<Option<DataDirIdentity>, Error> {
     }
 }
 
-fn check(dir: &Path, mut found: DataDirIdentity, config: &ValidatedConfig) -> Result<DataDirIdentity, Error> {
+fn check(
+    dir: &Path,
+    mut found: DataDirIdentity,
+    config: &ValidatedConfig,
+) -> Result<DataDirIdentity, Error> {
     if found.cluster_name != config.cluster.name {
         return Err(Error::OtherCluster {
             dir: dir.to_owned(),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::state::{NameBucket, bucket_of};
 use crate::{
-    Access, Accounts, Change, ClusterPrivilege, PermissionRevocation, UserLimits, NewRole, NewUser, Permission, Quota, ROOT,
-    Role, RoleBinding, UserSpec, User,
+    Access, Accounts, Change, ClusterPrivilege, NewRole, NewUser, Permission, PermissionRevocation,
+    Quota, ROOT, Role, RoleBinding, User, UserLimits, UserSpec,
 };
 
 /// The maximum length of a user or role name.
@@ -205,7 +205,9 @@ impl Accounts {
         let wanted = set.role.unwrap_or_default();
         let mut role = Role {
             duty: wanted.duty,
-            limits: wanted.limits.filter(|limits| *limits != UserLimits::default()),
+            limits: wanted
+                .limits
+                .filter(|limits| *limits != UserLimits::default()),
             compact: wanted.compact,
             ..Role::default()
         };
@@ -289,11 +291,15 @@ impl Accounts {
         format: RoleFormat,
         version: u64,
     ) -> Result<bool, AccountRefusal> {
-        let mut role = self.role(&forbidden.role).ok_or(AccountRefusal::NoRole)?.clone();
+        let mut role = self
+            .role(&forbidden.role)
+            .ok_or(AccountRefusal::NoRole)?
+            .clone();
         let place = role.permissions.iter().position(|permission| {
             permission.key == forbidden.key && permission.range_end == forbidden.range_end
         });
-        role.permissions.remove(place.ok_or(AccountRefusal::NotPermitted)?);
+        role.permissions
+            .remove(place.ok_or(AccountRefusal::NotPermitted)?);
         self.put_role(forbidden.role.clone(), role, format, version)
     }
 

@@ -36,11 +36,15 @@ mod state;
 mod tests;
 
 pub use apply::{
-    NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, AccountRefusal, RoleFormat, USERS_MAX,
+    AccountRefusal, NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, RoleFormat, USERS_MAX,
 };
-pub use change::{Change, ChangeEnvelope, PermissionRevocation, NewRole, NewUser, RoleBinding, UserSpec};
+pub use change::{
+    Change, ChangeEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
+};
 pub use permissions::EffectivePermissions;
-pub use state::{Access, Accounts, ClusterPrivilege, UserLimits, AccountsDelta, Permission, Quota, Role, User};
+pub use state::{
+    Access, Accounts, AccountsDelta, ClusterPrivilege, Permission, Quota, Role, User, UserLimits,
+};
 
 /// The name of the superuser and of its role.
 pub const ROOT: &str = "root";

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Access, Accounts, ClusterPrivilege, UserLimits, Permission, ROOT};
+use crate::{Access, Accounts, ClusterPrivilege, Permission, ROOT, UserLimits};
 
 /// A user's effective permissions, as computed by [`Accounts::rights`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,9 +47,17 @@ impl Accounts {
         Some(EffectivePermissions {
             since: user.since,
             is_root,
-            duty: if is_root { ClusterPrivilege::Admin } else { duty },
+            duty: if is_root {
+                ClusterPrivilege::Admin
+            } else {
+                duty
+            },
             compacts,
-            limits: if is_root { UserLimits::default() } else { limits },
+            limits: if is_root {
+                UserLimits::default()
+            } else {
+                limits
+            },
             read: Spans::new(read),
             write: Spans::new(write),
         })

@@ -6,7 +6,7 @@
 /// downgraded to the previous release.
 ///
 /// Stored data and messages carry the level as a plain [`number`](Self::number), because a newer release may report a level
-/// that has no variant here. [`UnderWay::supports`](crate::UnderWay::supports) tests the cluster's level.
+/// that has no variant here. [`PendingChanges::supports`](crate::PendingChanges::supports) tests the cluster's level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 pub enum FormatLevel {
@@ -35,6 +35,3 @@ impl FormatLevel {
         self as u32
     }
 }
-
-/// The number of [`FormatLevel::Privileges`].
-pub const PRIVILEGES_LEVEL: u32 = FormatLevel::Privileges.number();

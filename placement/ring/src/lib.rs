@@ -33,13 +33,14 @@ mod routing;
 mod rules;
 mod vnode_set;
 
-pub use format_level::{FormatLevel, PRIVILEGES_LEVEL};
+pub use format_level::FormatLevel;
 pub use ids::{ClusterId, Epoch, GroupId, InvalidClusterId, NodeId, ReplicaId, Revision, Vnode};
 pub use lease::{lease_key, parse_lease_key};
 pub use map::wire;
 pub use map::{
-    ClusterMap, DecodeError, Group, GroupState, MapContent, MapError, NextRules, Node, PlannedMove,
-    Replica, ReplicaChange, ReplicaRole, Roles, RulesChange, PendingChanges, VnodeMove,
+    ClusterMap, DecodeError, Group, GroupState, MapContent, MapError, NextRules, Node,
+    PendingChanges, PlannedMove, Replica, ReplicaChange, ReplicaRole, Roles, RulesChange,
+    VnodeMove,
 };
 pub use range::route_range;
 pub use ring::{Ring, RingError, VNODES_DEFAULT, VNODES_MAX, VNODES_MIN};

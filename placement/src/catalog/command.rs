@@ -3,7 +3,7 @@
 use caucus_accounts::Change as AccountsChange;
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Replica, Revision, Roles, RuleEntry};
 
-use super::{GroupRecord, ClusterSettings, StorageUuid};
+use super::{ClusterSettings, GroupRecord, StorageUuid};
 
 /// One entry of the placement group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]

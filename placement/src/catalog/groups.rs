@@ -47,7 +47,10 @@ pub(super) fn activate(cluster: &mut CatalogCluster, id: GroupId) -> HandlerResu
 }
 
 /// Validates all records and returns the next free ids.
-fn check(cluster: &CatalogCluster, records: &[GroupRecord]) -> Result<(GroupId, ReplicaId), Refusal> {
+fn check(
+    cluster: &CatalogCluster,
+    records: &[GroupRecord],
+) -> Result<(GroupId, ReplicaId), Refusal> {
     // The first groups must own all vnodes, and later groups none.
     let mut free = match cluster.groups.is_empty() {
         true => VnodeSet::full(cluster.settings.vnodes),

@@ -3,20 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_ring::{
-    GroupId, NodeId, Replica, ReplicaId, RingError, Rules, PendingChanges, VNODES_MAX, VNODES_MIN,
+    GroupId, NodeId, PendingChanges, Replica, ReplicaId, RingError, Rules, VNODES_MAX, VNODES_MIN,
 };
 
 use super::change::{Change, HandlerResult, bounds};
 use super::nodes::NODE_ID_MAX;
 use super::state::CatalogCluster;
-use super::{CommandOutput, GroupFault, InitCluster, Refusal, ClusterSettings};
+use super::{ClusterSettings, CommandOutput, GroupFault, InitCluster, Refusal};
 
 /// The maximum number of data groups.
 pub const GROUPS_MAX: u32 = 4096;
 /// The maximum number of replicas per group.
 pub const REPLICAS_PER_GROUP_MAX: u32 = 7;
 
-pub(super) fn init_cluster(cluster: &mut Option<CatalogCluster>, init: InitCluster) -> HandlerResult {
+pub(super) fn init_cluster(
+    cluster: &mut Option<CatalogCluster>,
+    init: InitCluster,
+) -> HandlerResult {
     let cluster_id = init.settings.cluster_id;
     let answer = CommandOutput::Initialized { cluster_id };
     if let Some(existing) = cluster {

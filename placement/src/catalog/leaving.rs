@@ -7,7 +7,11 @@ use super::command::NodeChange;
 use super::state::CatalogCluster;
 use super::{CommandOutput, Refusal, level};
 
-pub(super) fn change(cluster: &mut CatalogCluster, node: NodeId, change: NodeChange) -> HandlerResult {
+pub(super) fn change(
+    cluster: &mut CatalogCluster,
+    node: NodeId,
+    change: NodeChange,
+) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     if change == NodeChange::Remove && cluster.removed.contains(&node) {
         return Ok((CommandOutput::Done, Change::Nothing));

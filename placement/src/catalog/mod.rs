@@ -40,8 +40,10 @@ pub use init::{GROUPS_MAX, REPLICAS_PER_GROUP_MAX};
 pub use invariants::Violation;
 pub use moves::MOVED_VNODES_MAX;
 pub use nodes::{ADDRESS_BYTES_MAX, NODE_ID_MAX, NODES_MAX, ZONE_BYTES_MAX};
-pub use outcome::{CommandOutput, ChangedRecords, Effect, GroupFault, MoveState, CatalogOutcome, Refusal};
-pub use records::{GroupRecord, NodeRecord, ClusterSettings, StorageUuid};
+pub use outcome::{
+    CatalogOutcome, ChangedRecords, CommandOutput, Effect, GroupFault, MoveState, Refusal,
+};
+pub use records::{ClusterSettings, GroupRecord, NodeRecord, StorageUuid};
 pub use state::Catalog;
 pub use wire::DecodeError;
 

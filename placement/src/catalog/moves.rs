@@ -109,7 +109,11 @@ fn own(cluster: &mut CatalogCluster, group: GroupId, vnodes: &VnodeSet) {
 }
 
 /// Marks a group to be emptied of its vnodes, or cancels that.
-pub(super) fn empty(cluster: &mut CatalogCluster, group: GroupId, is_emptied: bool) -> HandlerResult {
+pub(super) fn empty(
+    cluster: &mut CatalogCluster,
+    group: GroupId,
+    is_emptied: bool,
+) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     if is_emptied && is_retired(cluster, group) {
         return Ok((CommandOutput::Done, Change::Nothing));
@@ -131,7 +135,11 @@ pub(super) fn empty(cluster: &mut CatalogCluster, group: GroupId, is_emptied: bo
 
 /// Removes an emptied group. The proposer found the group empty at the given epoch, so an unchanged epoch proves that
 /// no vnode has returned since.
-pub(super) fn retire(cluster: &mut CatalogCluster, retire: RetireGroup, now: Epoch) -> HandlerResult {
+pub(super) fn retire(
+    cluster: &mut CatalogCluster,
+    retire: RetireGroup,
+    now: Epoch,
+) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     let RetireGroup { group, epoch } = retire;
     if is_retired(cluster, group) {

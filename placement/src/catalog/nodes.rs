@@ -44,7 +44,11 @@ pub(super) fn register(cluster: &mut CatalogCluster, register: RegisterNode) -> 
 
 /// Determines the node's id. A storage is permanently bound to one id, so a registration whose response was lost is
 /// safe to retry.
-fn identify(cluster: &CatalogCluster, claimed: NodeId, storage: StorageUuid) -> Result<NodeId, Refusal> {
+fn identify(
+    cluster: &CatalogCluster,
+    claimed: NodeId,
+    storage: StorageUuid,
+) -> Result<NodeId, Refusal> {
     let known = cluster
         .nodes
         .values()
@@ -113,7 +117,11 @@ fn check_texts(register: &RegisterNode) -> Result<(), Refusal> {
 }
 
 /// Checks that the node has a role, and keeps the roles that its replicas need.
-fn check_roles(cluster: &CatalogCluster, id: NodeId, register: &RegisterNode) -> Result<(), Refusal> {
+fn check_roles(
+    cluster: &CatalogCluster,
+    id: NodeId,
+    register: &RegisterNode,
+) -> Result<(), Refusal> {
     let roles = register.roles;
     let has_data = cluster
         .groups

@@ -100,7 +100,10 @@ fn joining(cluster: &CatalogCluster, group: &Group, node: NodeId) -> Result<Repl
     }
 }
 
-pub(super) fn undo(cluster: &mut CatalogCluster, ChangeId { group, number }: ChangeId) -> HandlerResult {
+pub(super) fn undo(
+    cluster: &mut CatalogCluster,
+    ChangeId { group, number }: ChangeId,
+) -> HandlerResult {
     let known = cluster.under_way.replicas.get_mut(&group);
     match known.filter(|known| known.number == number && known.joins.is_some()) {
         Some(known) => {
@@ -110,14 +113,20 @@ pub(super) fn undo(cluster: &mut CatalogCluster, ChangeId { group, number }: Cha
                 leaves: known.joins,
             };
             cluster.next_change += 1;
-            Ok((CommandOutput::Changing(cluster.next_change - 1), Change::Map))
+            Ok((
+                CommandOutput::Changing(cluster.next_change - 1),
+                Change::Map,
+            ))
         }
         // The change has already completed or been rolled back.
         None => Ok((CommandOutput::Done, Change::Nothing)),
     }
 }
 
-pub(super) fn end(cluster: &mut CatalogCluster, ChangeId { group: id, number }: ChangeId) -> HandlerResult {
+pub(super) fn end(
+    cluster: &mut CatalogCluster,
+    ChangeId { group: id, number }: ChangeId,
+) -> HandlerResult {
     let known = cluster.under_way.replicas.get(&id).copied();
     let known = known.filter(|known| known.number == number);
     let (Some(change), Some(group)) = (known, cluster.group(id)) else {

@@ -29,7 +29,10 @@ pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult 
         };
     }
     if rules.entries() == cluster.rules.entries() {
-        return Ok((CommandOutput::RulesSet { version: current }, Change::Nothing));
+        return Ok((
+            CommandOutput::RulesSet { version: current },
+            Change::Nothing,
+        ));
     }
     if set.expected_version != current {
         return Err(Refusal::RulesVersion {

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_accounts::Accounts;
 use caucus_ring::{
-    ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, NodeId, Replica, ReplicaId,
-    Revision, Rules, PendingChanges,
+    ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, NodeId, PendingChanges, Replica,
+    ReplicaId, Revision, Rules,
 };
 
-use super::{NodeRecord, ClusterSettings};
+use super::{ClusterSettings, NodeRecord};
 
 /// The size of the placement group, unless there are fewer nodes or an operator adds members.
 const PLACEMENT_REPLICAS: usize = 3;

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{told, word};
-use crate::catalog::{CommandOutput, Command};
+use crate::catalog::{Command, CommandOutput};
 use crate::requests::{invalid, response_of, unavailable};
 use crate::service::Placement;
 

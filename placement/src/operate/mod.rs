@@ -18,7 +18,8 @@ use caucus_raft::TransferError;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 
 use crate::catalog::{
-    CommandOutput, ChangeId, ChangeReplicas, Command, GroupFault, MoveState, MoveStep, NodeChange, Refusal,
+    ChangeId, ChangeReplicas, Command, CommandOutput, GroupFault, MoveState, MoveStep, NodeChange,
+    Refusal,
 };
 use crate::planner;
 use crate::requests::{invalid, response_of, unavailable};
@@ -139,14 +140,20 @@ impl Placement {
             return answer(Ok(own));
         }
         let transfer_targets = self.group.transfer_targets();
-        let Some(heir) = transfer_targets.iter().find(|heir| to == 0 || heir.node == to) else {
+        let Some(heir) = transfer_targets
+            .iter()
+            .find(|heir| to == 0 || heir.node == to)
+        else {
             let detail = match to {
                 0 => "the placement group has no other replica".to_owned(),
                 to => format!("node {to} has no voter in the placement group"),
             };
             return answer(Err(("bad_target", detail)));
         };
-        let handed = self.group.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await;
+        let handed = self
+            .group
+            .transfer_lead(heir.replica, TRANSFER_TIMEOUT)
+            .await;
         let refused = |error: TransferError| {
             let word = match error {
                 TransferError::NotLeader | TransferError::Untaken | TransferError::Stopped(_) => {
@@ -259,7 +266,11 @@ impl Placement {
     }
 
     /// Builds the command for a node change, or returns `None` if this release does not know the change.
-    fn change_node(&self, request: &LeavingNode, term: u64) -> Option<Result<Command, OperatorRejection>> {
+    fn change_node(
+        &self,
+        request: &LeavingNode,
+        term: u64,
+    ) -> Option<Result<Command, OperatorRejection>> {
         let node = NodeId(request.node);
         let change = match request.change() {
             Change::Drain => NodeChange::Drain,

@@ -4,7 +4,7 @@ use caucus_api::placement::{Operated, Response, RulesNews, SetRoute};
 use caucus_ring::{GroupId, Revision, RuleEntry, wire};
 
 use super::{OperatorRejection, told, word};
-use crate::catalog::{CommandOutput, Command, Refusal, RulesStep, SetRules};
+use crate::catalog::{Command, CommandOutput, Refusal, RulesStep, SetRules};
 use crate::requests::{invalid, unavailable};
 use crate::service::Placement;
 

@@ -100,7 +100,10 @@ impl Placement {
     }
 
     /// Computes and commits a plan that balances the groups, and returns it.
-    pub(super) async fn even_out(&self, term: u64) -> Result<Result<Plan, OperatorRejection>, Response> {
+    pub(super) async fn even_out(
+        &self,
+        term: u64,
+    ) -> Result<Result<Plan, OperatorRejection>, Response> {
         for _ in 0..PLANS_MAX {
             let catalog = self.view.catalog();
             let weights = self.reports.health(term, &catalog).weights;

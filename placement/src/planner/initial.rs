@@ -6,8 +6,8 @@ use caucus_ring::{Group, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, Ring,
 
 use super::assign::{Candidate, assign, assign_beside};
 use super::spread::by_weight;
-use super::{PlacementPlan, PlannedGroup, PlacementStep};
-use crate::catalog::{Catalog, Command, GROUPS_MAX, GroupRecord, ClusterSettings};
+use super::{PlacementPlan, PlacementStep, PlannedGroup};
+use crate::catalog::{Catalog, ClusterSettings, Command, GROUPS_MAX, GroupRecord};
 
 /// The default number of data groups per shard node.
 pub const GROUPS_PER_NODE_DEFAULT: usize = 2;
@@ -28,7 +28,10 @@ pub enum PlanningError {
 
 /// Plans the initial groups on the `usable` shard nodes. The settings determine the number of groups and replicas
 /// (fewer replicas if there are fewer nodes). The groups divide the ring evenly by arc length.
-pub fn initial(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Result<PlacementPlan, PlanningError> {
+pub fn initial(
+    catalog: &Catalog,
+    usable: &BTreeSet<NodeId>,
+) -> Result<PlacementPlan, PlanningError> {
     let settings = catalog.settings().ok_or(PlanningError::NotInitialized)?;
     let ring = Ring::shared(settings.vnodes).map_err(|_| PlanningError::NotInitialized)?;
     if catalog.groups().next().is_some() {

@@ -27,7 +27,7 @@ pub use explain::{Held, explain, heaviest};
 pub use forecast::{Forecast, forecast};
 pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leads::lead;
-pub use plan::{Cost, PlacementPlan, PlannedGroup, PlacementStep};
+pub use plan::{Cost, PlacementPlan, PlacementStep, PlannedGroup};
 pub use rebalance::{balance, is_uneven, rebalance};
 pub use repair::repair;
 pub use weights::{VnodeLoad, Weights};

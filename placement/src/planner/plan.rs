@@ -130,7 +130,11 @@ impl fmt::Display for PlannedGroup {
             write!(f, " {}", replica.node)?;
         }
         let vnodes = self.record.vnodes.len();
-        write!(f, ", {vnodes} vnodes, {} of the ring", RingPercent(self.arc))
+        write!(
+            f,
+            ", {vnodes} vnodes, {} of the ring",
+            RingPercent(self.arc)
+        )
     }
 }
 

@@ -75,16 +75,18 @@ pub fn repair(
     };
     let mut lacking: Vec<RepairCandidate<'_>> = groups().filter_map(lacking).collect();
     lacking.sort_by_key(|lacking| (lacking.waits, lacking.live, lacking.group.id));
-    lacking.into_iter().find_map(|RepairCandidate { group, from, .. }| {
-        let to = place(catalog, group, from, |node| {
-            usable.contains(node) && !busy.contains(node) && !goes(node)
-        })?;
-        Some(Command::ChangeReplicas(ChangeReplicas {
-            group: group.id,
-            to: Some(to),
-            from,
-        }))
-    })
+    lacking
+        .into_iter()
+        .find_map(|RepairCandidate { group, from, .. }| {
+            let to = place(catalog, group, from, |node| {
+                usable.contains(node) && !busy.contains(node) && !goes(node)
+            })?;
+            Some(Command::ChangeReplicas(ChangeReplicas {
+                group: group.id,
+                to: Some(to),
+                from,
+            }))
+        })
 }
 
 /// Returns the best node for a new replica of `group` that replaces the one on `from`. The order of preference is the

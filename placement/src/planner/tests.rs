@@ -6,7 +6,8 @@ use caucus_ring::{ClusterId, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, R
 
 use super::*;
 use crate::catalog::{
-    CommandOutput, Catalog, ChangeId, Command, InitCluster, MoveStep, RegisterNode, ClusterSettings, StorageUuid,
+    Catalog, ChangeId, ClusterSettings, Command, CommandOutput, InitCluster, MoveStep,
+    RegisterNode, StorageUuid,
 };
 
 fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) -> Catalog {
@@ -226,7 +227,12 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
         let others = arcs(&catalog, &ring).len() as u128;
         let command = more_groups(&catalog, &all(&catalog), count).unwrap();
         more(&mut catalog, command);
-        let planned = forecast(&catalog, &all(&catalog), &arcs_alone(), PlannerLimits::default());
+        let planned = forecast(
+            &catalog,
+            &all(&catalog),
+            &arcs_alone(),
+            PlannerLimits::default(),
+        );
         assert_eq!(planned.waits_for, None);
         let planned = planned.moves.iter().flat_map(|moved| moved.vnodes.iter());
         let planned: u128 = planned.map(|vnode| length(&ring, vnode)).sum();
@@ -384,7 +390,12 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
         assert!(catalog.apply(node).answer.is_ok());
     }
     let nodes = all(&catalog);
-    let planned = forecast(&catalog, &nodes, &Weights::default(), PlannerLimits::default());
+    let planned = forecast(
+        &catalog,
+        &nodes,
+        &Weights::default(),
+        PlannerLimits::default(),
+    );
     let planned = planned.replicas.len();
     let mut moved = 0;
     while let Some(command) = even(&catalog, &nodes) {

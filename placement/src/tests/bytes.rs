@@ -12,7 +12,7 @@ use caucus_ring::{
 use proptest::prelude::*;
 
 use crate::catalog::{
-    Command, GroupRecord, InitCluster, RegisterNode, SetRules, ClusterSettings, StorageUuid,
+    ClusterSettings, Command, GroupRecord, InitCluster, RegisterNode, SetRules, StorageUuid,
 };
 use crate::machine::{ApplyResult, CatalogMachine, machine};
 

@@ -71,7 +71,10 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
 }
 
 /// Starts a placement group with one node per engine. Node ids start at 1.
-pub(super) async fn start(engines: &[MemoryEngine], initial_nodes: u32) -> BTreeMap<u32, PlacementTestNode> {
+pub(super) async fn start(
+    engines: &[MemoryEngine],
+    initial_nodes: u32,
+) -> BTreeMap<u32, PlacementTestNode> {
     let mut listeners = BTreeMap::new();
     for node in (1..).take(engines.len()) {
         listeners.insert(node, TcpListener::bind("127.0.0.1:0").await.unwrap());

@@ -245,7 +245,9 @@ impl GrantsModel {
                     None => {}
                 }
             }
-            GrantsEvent::Apply { replica } => self.replicas[replica].applied = Some(self.committed()),
+            GrantsEvent::Apply { replica } => {
+                self.replicas[replica].applied = Some(self.committed())
+            }
             GrantsEvent::Elect { replica, kept } => {
                 self.commit(|raise, term| kept && raise.term == term);
                 (self.leader, self.term) = (replica, self.term + 1);

@@ -9,7 +9,9 @@ use caucus_client::{PlacementClient, PlacementError};
 use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{GroupId, GroupState};
 
-use super::cluster::{LIMIT, PlacementTestNode, ask, client, leader, map_at, peers, register, start};
+use super::cluster::{
+    LIMIT, PlacementTestNode, ask, client, leader, map_at, peers, register, start,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_becomes_a_cluster() {
@@ -80,7 +82,10 @@ async fn groups_are_created_once_enough_nodes_register() {
     reports_reach_the_leader(&members, &client).await;
 }
 
-async fn reports_reach_the_leader(members: &BTreeMap<u32, PlacementTestNode>, client: &PlacementClient) {
+async fn reports_reach_the_leader(
+    members: &BTreeMap<u32, PlacementTestNode>,
+    client: &PlacementClient,
+) {
     let leading = leader(members).await;
     let map = members[&leading].placement.view().map().unwrap();
     let replica = map.group(GroupId(1)).unwrap().replica_on(2.into()).unwrap();

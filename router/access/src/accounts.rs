@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::rand;
-use caucus_accounts::{Change, ChangeEnvelope, ClusterPrivilege, AccountRefusal};
+use caucus_accounts::{AccountRefusal, Change, ChangeEnvelope, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
 use caucus_client::AuthSnapshot;
 use caucus_router::{Denial, Error, Outcome, Reason};
@@ -44,7 +44,11 @@ impl From<Error> for AccountChangeError {
 
 impl Frontend {
     /// Returns the current users and roles. Requires the `admin` privilege, except for the caller's own user and roles.
-    pub async fn accounts(&self, about: AccountSelector<'_>, deadline: Instant) -> Result<Arc<AuthSnapshot>, Error> {
+    pub async fn accounts(
+        &self,
+        about: AccountSelector<'_>,
+        deadline: Instant,
+    ) -> Result<Arc<AuthSnapshot>, Error> {
         let known = self.newest_accounts(deadline).await?;
         let own = self.principal().name();
         let has = |role: &str| {
@@ -82,14 +86,22 @@ impl Frontend {
         change: Change,
         deadline: Instant,
     ) -> Result<u64, AccountChangeError> {
-        self.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
+        self.allow(
+            AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
+            deadline,
+        )
+        .await?;
         let (did, whom) = change.told();
         let draft = self.draft(did, || whom.into());
         let work = self.change_allowed(change, deadline);
         self.audited(draft, work.await).await
     }
 
-    async fn change_allowed(&self, change: Change, deadline: Instant) -> Result<u64, AccountChangeError> {
+    async fn change_allowed(
+        &self,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<u64, AccountChangeError> {
         let change = ChangeEnvelope {
             change: Some(change),
         };
@@ -123,7 +135,8 @@ impl Frontend {
             outcome: Outcome::NotApplied,
         })?;
         let secret = secret.to_vec().into();
-        self.change_accounts(Change::EnableAuth(secret), deadline).await
+        self.change_accounts(Change::EnableAuth(secret), deadline)
+            .await
     }
 
     /// Hashes a password for storage.

@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 
-use super::{AuthAction, AccountChangeError};
+use super::{AccountChangeError, AuthAction};
 use crate::Frontend;
 use crate::json::name;
 
@@ -140,7 +140,9 @@ impl Frontend {
                 let duty = format!("{duty:?}").to_lowercase();
                 self.draft(&duty, || Value::Null)
             }
-            AuthAction::Key(wanted, key) => self.draft(access(*wanted), || keys([*key].into_iter())),
+            AuthAction::Key(wanted, key) => {
+                self.draft(access(*wanted), || keys([*key].into_iter()))
+            }
             AuthAction::Range(wanted, start, end) => {
                 self.draft(access(*wanted), || Value::from(vec![range(start, end)]))
             }

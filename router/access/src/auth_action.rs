@@ -40,9 +40,15 @@ impl AuthAction<'_> {
     #[inline]
     pub(crate) fn is_write(&self) -> bool {
         match self {
-            AuthAction::SignedIn | AuthAction::ClusterPrivilege(ClusterPrivilege::None | ClusterPrivilege::Status) => false,
+            AuthAction::SignedIn
+            | AuthAction::ClusterPrivilege(ClusterPrivilege::None | ClusterPrivilege::Status) => {
+                false
+            }
             AuthAction::Key(access, _) | AuthAction::Range(access, ..) => *access != Access::Read,
-            AuthAction::Compact | AuthAction::Lease(_) | AuthAction::ClusterPrivilege(_) | AuthAction::Txn(_) => true,
+            AuthAction::Compact
+            | AuthAction::Lease(_)
+            | AuthAction::ClusterPrivilege(_)
+            | AuthAction::Txn(_) => true,
         }
     }
 
@@ -56,7 +62,9 @@ impl AuthAction<'_> {
         };
         match *self {
             AuthAction::SignedIn => format!("the user `{user}` may not perform this operation"),
-            AuthAction::Compact => format!("the user `{user}` needs a role with the privilege `compact`"),
+            AuthAction::Compact => {
+                format!("the user `{user}` needs a role with the privilege `compact`")
+            }
             AuthAction::Lease(id) => format!(
                 "the user `{user}` may not use the lease {id:016x}: it belongs to another user, or has keys that `{user}` may not write"
             ),

@@ -109,7 +109,9 @@ impl Frontend {
             Entry::from(Kind::Lease(lease)).append(&mut first);
         }
         let rest = match wanted.after {
-            Some(after) => BackupRemainder::ChangeReader(self.changes(after, revision, deadline).await?),
+            Some(after) => {
+                BackupRemainder::ChangeReader(self.changes(after, revision, deadline).await?)
+            }
             None => {
                 let listing = Listing {
                     start: wanted.from,
@@ -230,7 +232,9 @@ async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
         BackupRemainder::Page(page, keys) => (page, keys),
         BackupRemainder::Coming(page) => match page.await {
             Ok((Ok(page), keys)) => (page, keys),
-            Ok((Err(error), _)) => return Some((failed(error.to_string()), BackupRemainder::Nothing)),
+            Ok((Err(error), _)) => {
+                return Some((failed(error.to_string()), BackupRemainder::Nothing));
+            }
             Err(_) => {
                 return Some((
                     failed("the node is shutting down".to_owned()),
@@ -276,8 +280,15 @@ async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
         };
         let (events, through) = match update {
             Ok(WatchUpdate::Events { events, through }) => (events, through),
-            Ok(WatchUpdate::Ended(end)) => return (failed(format!("{end:?}")), BackupRemainder::Nothing),
-            Err(_) => return (failed(CHANGES_TIMED_OUT.to_owned()), BackupRemainder::Nothing),
+            Ok(WatchUpdate::Ended(end)) => {
+                return (failed(format!("{end:?}")), BackupRemainder::Nothing);
+            }
+            Err(_) => {
+                return (
+                    failed(CHANGES_TIMED_OUT.to_owned()),
+                    BackupRemainder::Nothing,
+                );
+            }
         };
         for event in events
             .iter()

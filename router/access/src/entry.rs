@@ -155,7 +155,9 @@ impl Frontend {
     async fn authenticate(&self, known: &AuthSnapshot, shown: &PresentedCredentials) -> Principal {
         let accounts = known.accounts();
         let (name, password) = match shown {
-            PresentedCredentials::Token(token) => return tokens::read(accounts, token, self.now_s()),
+            PresentedCredentials::Token(token) => {
+                return tokens::read(accounts, token, self.now_s());
+            }
             PresentedCredentials::Password(name, password) => (name, password),
         };
         match self.shared.passwords.check(accounts, name, password).await {

@@ -9,7 +9,7 @@ use caucus_tls::LogBudget;
 
 use crate::extensions::Extensions;
 use crate::progress::ProgressCache;
-use crate::{UsageTracker, Audit, CallerIdentity, Passwords};
+use crate::{Audit, CallerIdentity, Passwords, UsageTracker};
 
 /// A router that acts for one principal and enforces its permissions (`access`). Clones are cheap.
 #[derive(Clone)]

@@ -52,7 +52,8 @@ impl Frontend {
         key: Bytes,
         deadline: Instant,
     ) -> Result<Option<Written>, Error> {
-        self.enter(AuthAction::Key(Access::Write, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Write, &key), deadline)
+            .await?;
         let draft = self.draft("delete", || audit::keys([&key[..]].into_iter()));
         let work = self.shared.router.delete_if_there(key, deadline);
         self.audited(draft, work.await).await
@@ -66,7 +67,8 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline)
+            .await?;
         self.shared.router.get(key, head, at_least, deadline).await
     }
 
@@ -79,7 +81,8 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline)
+            .await?;
         let read = self.shared.router.get_at(key, head, at, at_least, deadline);
         read.await
     }
@@ -92,7 +95,8 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<(Read, Option<shard::Record>), Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline)
+            .await?;
         let read = self
             .shared
             .router
@@ -108,7 +112,8 @@ impl Frontend {
         at: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline)
+            .await?;
         self.shared.router.get_near(key, head, at, deadline).await
     }
 
@@ -120,7 +125,8 @@ impl Frontend {
         limit: usize,
         deadline: Instant,
     ) -> Result<(shard::Changes, Revision), Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline).await?;
+        self.enter(AuthAction::Key(Access::Read, &key), deadline)
+            .await?;
         let history = self.shared.router.history(key, below, limit, deadline);
         history.await
     }
@@ -222,7 +228,11 @@ impl Frontend {
 
     /// Advances the revision, for a cluster that replaces another store.
     pub async fn skip_to(&self, to: Revision, deadline: Instant) -> Result<Revision, Error> {
-        self.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
+        self.allow(
+            AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
+            deadline,
+        )
+        .await?;
         let draft = self.draft("skip_revisions", || to.0.into());
         let work = self.shared.router.skip_to(to, deadline);
         self.audited(draft, work.await).await
@@ -272,10 +282,14 @@ impl Frontend {
             Operation::ChangeAccounts(_) => ClusterPrivilege::Admin,
             _ => ClusterPrivilege::Rebalance,
         };
-        let allowed = self.allow(AuthAction::ClusterPrivilege(duty), deadline).await;
+        let allowed = self
+            .allow(AuthAction::ClusterPrivilege(duty), deadline)
+            .await;
         allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
         let draft = match duty {
-            ClusterPrivilege::Rebalance => self.draft("operate", || format!("{operation:?}").into()),
+            ClusterPrivilege::Rebalance => {
+                self.draft("operate", || format!("{operation:?}").into())
+            }
             // Queries are not audited, and account changes have their own audit lines.
             ClusterPrivilege::None | ClusterPrivilege::Status | ClusterPrivilege::Admin => None,
         };
@@ -290,7 +304,12 @@ impl Frontend {
         body: &RequestBody,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
-        let allowed = self.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance), deadline).await;
+        let allowed = self
+            .allow(
+                AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance),
+                deadline,
+            )
+            .await;
         allowed.map_err(|error| Failure::Invalid(error.to_string()))?;
         self.shared.router.ask_group(group, body, deadline).await
     }

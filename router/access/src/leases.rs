@@ -208,7 +208,8 @@ impl Frontend {
         self.enter(AuthAction::SignedIn, deadline).await?;
         let keys = self.shared.router.lease_keys(lease, deadline).await?;
         for key in &keys {
-            self.allow(AuthAction::Key(Access::Read, key), deadline).await?;
+            self.allow(AuthAction::Key(Access::Read, key), deadline)
+                .await?;
         }
         Ok(keys)
     }
@@ -407,7 +408,8 @@ impl Frontend {
     }
 
     fn may_all_of(&self, access: Access, keys: &[Bytes]) -> bool {
-        keys.iter().all(|key| self.may(AuthAction::Key(access, key)))
+        keys.iter()
+            .all(|key| self.may(AuthAction::Key(access, key)))
     }
 
     fn may_use_all_leases(&self) -> bool {

@@ -15,8 +15,8 @@
 //! Revoking a permission returns once every live node enforces the change.
 
 mod accounts;
-mod auth_action;
 mod audit;
+mod auth_action;
 mod contents;
 mod entry;
 mod execute;
@@ -39,19 +39,19 @@ pub use caucus_client::AuthCache;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use tokio::time::{Instant, sleep};
 
-pub use self::accounts::{AccountSelector, AccountChangeError};
-pub use self::auth_action::AuthAction;
+pub use self::accounts::{AccountChangeError, AccountSelector};
 pub use self::audit::Audit;
-pub use self::contents::{ContentsError, Wanted};
-pub use self::entry::{Peer, CachedAuth, cookie};
-pub use self::execute::Done;
+pub use self::auth_action::AuthAction;
+pub use self::contents::{BackupSelection, ContentsError};
+pub use self::entry::{CachedAuth, Peer, cookie};
+pub use self::execute::ExecutedTxn;
 pub use self::frontend::Frontend;
 pub use self::leases::is_index_key;
 pub(crate) use self::limits::UsageTracker;
 pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
 pub(crate) use self::principal::{CallerIdentity, Principal};
-pub use self::progress::Lately;
+pub use self::progress::PendingProgress;
 pub use self::watches::Watches;
 
 impl Frontend {
@@ -92,7 +92,10 @@ impl Frontend {
     /// Whether the cluster's format level records lease owners and the compaction privilege.
     pub fn records_privileges(&self) -> bool {
         let map = self.map();
-        map.is_some_and(|map| map.under_way().level >= caucus_ring::PRIVILEGES_LEVEL)
+        map.is_some_and(|map| {
+            map.under_way()
+                .supports(caucus_ring::FormatLevel::Privileges)
+        })
     }
 
     /// Logs why a client was rejected, at a limited rate. Failed authentication and missing permissions have separate
@@ -152,7 +155,11 @@ impl Frontend {
     }
 
     #[cold]
-    async fn allow_after_refresh(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
+    async fn allow_after_refresh(
+        &self,
+        auth_action: AuthAction<'_>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let outcome = match auth_action.is_write() {
             true => Outcome::NotApplied,
             false => Outcome::Read,

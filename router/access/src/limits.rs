@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_accounts::{UserLimits, Quota};
+use caucus_accounts::{Quota, UserLimits};
 use caucus_api::range::prefix_end;
 use caucus_api::shard::change::By;
 use caucus_api::shard::{Txn, Write};
@@ -169,7 +169,9 @@ impl Frontend {
             if usage.leases.len() < max {
                 return Ok(());
             }
-            let is_due = usage.looked.is_none_or(|looked| now > looked + LEASE_RECHECK_INTERVAL);
+            let is_due = usage
+                .looked
+                .is_none_or(|looked| now > looked + LEASE_RECHECK_INTERVAL);
             if is_due {
                 usage.looked = Some(now);
             }
@@ -223,7 +225,11 @@ impl Frontend {
     }
 
     /// Fails if the possible writes of a transaction would exceed a quota.
-    pub(super) async fn check_quota_for_txn(&self, txn: &Txn, deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn check_quota_for_txn(
+        &self,
+        txn: &Txn,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         if !self.has_quotas() {
             return Ok(());
         }

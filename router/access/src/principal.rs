@@ -93,6 +93,9 @@ mod tests {
         let default = CallerIdentity::default().principal;
         assert_eq!(default, Principal::Anonymous(Denial::NotSignedIn));
         assert_eq!(default.judge(None, &AuthAction::SignedIn), None);
-        assert_eq!(Principal::System.judge(None, &AuthAction::Compact), Some(Ok(())));
+        assert_eq!(
+            Principal::System.judge(None, &AuthAction::Compact),
+            Some(Ok(()))
+        );
     }
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use caucus_access::{AccountSelector, AccountChangeError};
+use caucus_access::{AccountChangeError, AccountSelector};
 use caucus_accounts::{
-    Access, Change, PermissionRevocation, NewUser, Permission, ROOT, AccountRefusal, RoleBinding,
+    Access, AccountRefusal, Change, NewUser, Permission, PermissionRevocation, ROOT, RoleBinding,
 };
 use caucus_client::AuthSnapshot;
 use caucus_etcd::etcdserverpb::auth_server::Auth;
@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::reply::refused;
-use super::{RpcResult, EtcdServices};
+use super::{EtcdServices, RpcResult};
 
 impl EtcdServices {
     fn auth_header(&self) -> Option<pb::ResponseHeader> {
-        Some(self.header(self.router.highest()))
+        Some(self.header(self.frontend.highest()))
     }
 
     async fn change(
@@ -26,14 +26,21 @@ impl EtcdServices {
         change: Change,
         deadline: Instant,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
-        let changed = self.router.change_accounts(change, deadline).await;
+        let changed = self.frontend.change_accounts(change, deadline).await;
         changed.map_err(unchanged)?;
         Ok(self.auth_header())
     }
 
     /// Returns users and roles, if the caller is authorized to see them.
-    async fn known(&self, about: AccountSelector<'_>, deadline: Instant) -> Result<Arc<AuthSnapshot>, Status> {
-        self.router.accounts(about, deadline).await.map_err(refused)
+    async fn known(
+        &self,
+        about: AccountSelector<'_>,
+        deadline: Instant,
+    ) -> Result<Arc<AuthSnapshot>, Status> {
+        self.frontend
+            .accounts(about, deadline)
+            .await
+            .map_err(refused)
     }
 
     /// Hashes the password of a request. `supplied_hash` is its `hashedPassword`, which etcd uses if `password` is empty.
@@ -43,7 +50,10 @@ impl EtcdServices {
                 "caucus: hashedPassword is not supported; send the password itself",
             ));
         }
-        self.router.hash(password.to_owned()).await.map_err(refused)
+        self.frontend
+            .hash(password.to_owned())
+            .await
+            .map_err(refused)
     }
 }
 
@@ -65,8 +75,12 @@ fn unchanged(why: AccountChangeError) -> Status {
         AccountRefusal::NotPermitted => Refusal::PermissionNotGranted.into(),
         AccountRefusal::NoRootUser => Refusal::RootUserNotExist.into(),
         AccountRefusal::NoRootRole => Refusal::RootRoleNotExist.into(),
-        AccountRefusal::RootRequired | AccountRefusal::EmptyRange => Refusal::InvalidAuthManagement.into(),
-        AccountRefusal::BadName | AccountRefusal::TooMany => Status::invalid_argument(format!("caucus: {refusal}")),
+        AccountRefusal::RootRequired | AccountRefusal::EmptyRange => {
+            Refusal::InvalidAuthManagement.into()
+        }
+        AccountRefusal::BadName | AccountRefusal::TooMany => {
+            Status::invalid_argument(format!("caucus: {refusal}"))
+        }
     }
 }
 
@@ -91,7 +105,7 @@ macro_rules! answers {
 
 answers! {
     auth_enable(AuthEnableRequest) -> AuthEnableResponse: |etcd, _, deadline| Box::pin(async move {
-        etcd.router.guard(deadline).await.map_err(unchanged)?;
+        etcd.frontend.guard(deadline).await.map_err(unchanged)?;
         Ok(pb::AuthEnableResponse { header: etcd.auth_header() })
     });
     auth_disable(AuthDisableRequest) -> AuthDisableResponse: |etcd, _, deadline| Box::pin(async move {
@@ -99,14 +113,14 @@ answers! {
         Ok(pb::AuthDisableResponse { header })
     });
     auth_status(AuthStatusRequest) -> AuthStatusResponse: |etcd, _, deadline| Box::pin(async move {
-        let known = etcd.router.newest_accounts(deadline).await.map_err(refused)?;
+        let known = etcd.frontend.newest_accounts(deadline).await.map_err(refused)?;
         let accounts = known.accounts();
         // etcd's auth revision starts at 1.
         let (header, auth_revision) = (etcd.auth_header(), accounts.version() + 1);
         Ok(pb::AuthStatusResponse { header, enabled: accounts.is_on(), auth_revision })
     });
     authenticate(AuthenticateRequest) -> AuthenticateResponse: |etcd, req, deadline| Box::pin(async move {
-        let token = etcd.router.sign_in(&req.name, &req.password, deadline).await;
+        let token = etcd.frontend.sign_in(&req.name, &req.password, deadline).await;
         let (token, _) = token.map_err(refused)?.ok_or(Refusal::AuthNotEnabled)?;
         Ok(pb::AuthenticateResponse { header: etcd.auth_header(), token })
     });

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::reply::refused;
-use super::{RpcResult, EtcdServices, unimplemented};
+use super::{EtcdServices, RpcResult, unimplemented};
 use crate::metrics::EtcdCall;
 
 /// The polling interval while a node is draining.
@@ -29,13 +29,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[tonic::async_trait]
 impl Cluster for EtcdServices {
-    async fn member_list(&self, request: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
+    async fn member_list(
+        &self,
+        request: Request<MemberListRequest>,
+    ) -> RpcResult<MemberListResponse> {
         let deadline = self.deadline(request.metadata());
         let work = async {
             // As in etcd, a non-linearizable request is served from local state, even without a leader.
             let revision = match request.get_ref().linearizable {
-                true => self.router.granted(deadline).await.map_err(refused)?,
-                false => self.router.highest(),
+                true => self.frontend.granted(deadline).await.map_err(refused)?,
+                false => self.frontend.highest(),
             };
             Ok(MemberListResponse {
                 header: Some(self.header(revision)),
@@ -46,7 +49,8 @@ impl Cluster for EtcdServices {
     }
 
     async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
+            .await?;
         let urls = &request.get_ref().peer_ur_ls;
         if urls.is_empty() || !urls.iter().all(|url| is_peer_url(url)) {
             return Err(Refusal::MemberBadUrls.into());
@@ -61,7 +65,8 @@ impl Cluster for EtcdServices {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> RpcResult<MemberRemoveResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
+            .await?;
         let deadline = self.deadline(request.metadata());
         let id = request.get_ref().id;
         let node = self.member(id)?.id as u32;
@@ -69,7 +74,7 @@ impl Cluster for EtcdServices {
         // This node's map may not reflect the removal yet.
         let members = self.members().into_iter().filter(|member| member.id != id);
         Ok(Response::new(MemberRemoveResponse {
-            header: Some(self.header(self.router.highest())),
+            header: Some(self.header(self.frontend.highest())),
             members: members.collect(),
         }))
     }
@@ -78,7 +83,8 @@ impl Cluster for EtcdServices {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> RpcResult<MemberUpdateResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
+            .await?;
         let request = request.get_ref();
         let member = self.member(request.id)?;
         self.check_new_urls(&request.peer_ur_ls, Some(request.id))?;
@@ -88,7 +94,7 @@ impl Cluster for EtcdServices {
             ));
         }
         Ok(Response::new(MemberUpdateResponse {
-            header: Some(self.header(self.router.highest())),
+            header: Some(self.header(self.frontend.highest())),
             members: self.members(),
         }))
     }
@@ -98,7 +104,8 @@ impl Cluster for EtcdServices {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> RpcResult<MemberPromoteResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
+            .await?;
         self.member(request.get_ref().id)?;
         Err(Refusal::MemberNotLearner.into())
     }
@@ -107,7 +114,7 @@ impl Cluster for EtcdServices {
 impl EtcdServices {
     /// Returns the nodes in the latest map as etcd members.
     pub(super) fn members(&self) -> Vec<Member> {
-        let map = self.router.map();
+        let map = self.frontend.map();
         let nodes = map.as_ref().map_or(&[][..], |map| map.nodes());
         let url = |is_tls, address: &str| match is_tls {
             true => format!("https://{address}"),
@@ -175,8 +182,8 @@ impl EtcdServices {
         deadline: Instant,
     ) -> Result<Operated, Status> {
         let asks = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
-        self.router.allow(asks, deadline).await.map_err(refused)?;
-        let operated = self.router.operate(operation, deadline).await;
+        self.frontend.allow(asks, deadline).await.map_err(refused)?;
+        let operated = self.frontend.operate(operation, deadline).await;
         operated.map_err(|error| match error {
             // The placement leader runs an older release.
             PlacementError::Invalid(_) => Refusal::NotCapable.into(),

@@ -13,7 +13,7 @@ use caucus_etcd::v3electionpb::{
 };
 use caucus_etcd::{Refusal, check};
 use caucus_recipes::elections::{self, Observer};
-use caucus_recipes::queue::{WaitQueue, HoldMode};
+use caucus_recipes::queue::{HoldMode, WaitQueue};
 use futures::Stream;
 use futures::stream::unfold;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 use super::lease::not_leased;
 use super::lock::{ended, queue};
 use super::reply::{self, refused};
-use super::{RpcResult, EtcdServices};
+use super::{EtcdServices, RpcResult};
 use crate::metrics::EtcdCall;
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
@@ -52,7 +52,7 @@ impl Election for EtcdServices {
     async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Leaders> {
         let deadline = self.deadline(request.metadata());
         let queue = candidates(&request.into_inner().name);
-        let observer = Observer::begin(&self.router, &queue, deadline);
+        let observer = Observer::begin(&self.frontend, &queue, deadline);
         let observer = observer.await.map_err(refused)?;
         let this = self.clone();
         let leaders = unfold(Some((this, observer)), |watching| async {
@@ -101,7 +101,7 @@ impl EtcdServices {
             let steps = TxnBuilder::new()
                 .if_created(&attempt.key, attempt.created)
                 .put_under_same_lease(&attempt.key, put_of(request.value));
-            let done = self.router.execute(steps, None, deadline).await;
+            let done = self.frontend.execute(steps, None, deadline).await;
             done.map_err(refused)?;
         }
         let revision = attempt.wait(&queue, seen, until).await.map_err(ended)?;
@@ -130,7 +130,7 @@ impl EtcdServices {
         put.lease = match leader.lease {
             0 => {
                 let granted = self
-                    .router
+                    .frontend
                     .grant(None, SESSION_TTL_S as u64, None, deadline);
                 granted.await.map_err(not_leased)?.id
             }
@@ -138,7 +138,7 @@ impl EtcdServices {
         };
         let steps = TxnBuilder::new().if_created(&leader.key, created(&leader)?);
         let steps = steps.put(&leader.key, put);
-        let done = self.router.execute(steps, None, deadline);
+        let done = self.frontend.execute(steps, None, deadline);
         let done = done.await.map_err(|error| match error.reason {
             caucus_router::Reason::LeaseNotFound => Refusal::LeaseNotFound.relayed(),
             _ => refused(error),
@@ -159,7 +159,7 @@ impl EtcdServices {
     ) -> Result<LeaderResponse, Status> {
         self.learn_term(deadline).await?;
         let queue = candidates(&request.name);
-        let found = elections::leader(&self.router, &queue, deadline).await;
+        let found = elections::leader(&self.frontend, &queue, deadline).await;
         let (leader, revision) = found.map_err(refused)?;
         let leader = leader.ok_or_else(|| Refusal::ElectionNoLeader.relayed())?;
         Ok(LeaderResponse {
@@ -180,7 +180,7 @@ impl EtcdServices {
         let created = created(&leader).unwrap_or(u64::MAX);
         let steps = TxnBuilder::new().if_created(&leader.key, created);
         let done = self
-            .router
+            .frontend
             .execute(steps.remove(&leader.key), None, deadline);
         let done = done.await.map_err(refused)?;
         Ok(ResignResponse {

@@ -24,7 +24,7 @@ use super::lease::not_leased;
 use super::moment::ReadPoint;
 use super::range_stream::Pieces;
 use super::reply::{self, refused};
-use super::{RpcResult, EtcdServices, CallDeadlines, range, read_only, tree};
+use super::{CallDeadlines, EtcdServices, RpcResult, range, read_only, tree};
 use crate::metrics::EtcdCall;
 
 #[tonic::async_trait]
@@ -96,8 +96,8 @@ impl EtcdServices {
         call_deadlines: CallDeadlines,
     ) -> Result<RangeResponse, Status> {
         let ranged = match request.range_end.is_empty() {
-            true => range::one(&self.router, request, moment, call_deadlines.next()).await,
-            false => Box::pin(range::many(&self.router, request, moment, call_deadlines)).await,
+            true => range::one(&self.frontend, request, moment, call_deadlines.next()).await,
+            false => Box::pin(range::many(&self.frontend, request, moment, call_deadlines)).await,
         };
         let (ranged, revision) = ranged?;
         let mut response = reply::range(ranged);
@@ -111,7 +111,7 @@ impl EtcdServices {
         if request.ignore_value && request.lease != 0 {
             // If both the lease and the key are missing, a standalone put reports the lease, whereas a transaction
             // reports the key.
-            let lease = Box::pin(self.router.lease(request.lease as u64, deadline)).await;
+            let lease = Box::pin(self.frontend.lease(request.lease as u64, deadline)).await;
             lease.map_err(not_leased)?;
         }
         if request.prev_kv || request.ignore_value || request.ignore_lease {
@@ -147,7 +147,7 @@ impl EtcdServices {
         if !request.prev_kv && request.range_end.is_empty() {
             self.learn_term(call_deadlines.next()).await?;
             let key = request.key.clone();
-            let deleted = self.router.delete_if_there(key, call_deadlines.next());
+            let deleted = self.frontend.delete_if_there(key, call_deadlines.next());
             if let Some(Written { outcome, .. }) = deleted.await.map_err(refused)? {
                 return Ok(DeleteRangeResponse {
                     header: Some(self.header(Revision(outcome.revision))),
@@ -157,7 +157,11 @@ impl EtcdServices {
             }
             sparing = Sparing::Look;
         }
-        let done = self.single(OpRequest::RequestDeleteRange(request), sparing, call_deadlines);
+        let done = self.single(
+            OpRequest::RequestDeleteRange(request),
+            sparing,
+            call_deadlines,
+        );
         match done.await? {
             OpResponse::ResponseDeleteRange(response) => Ok(response),
             _ => Err(reply::unexpected_response()),
@@ -178,7 +182,7 @@ impl EtcdServices {
         }
         self.learn_term(call_deadlines.next()).await?;
         let transacted = self
-            .router
+            .frontend
             .txn_sparing(tree::txn(&request), sparing, &|| call_deadlines.next())
             .await
             .map_err(refused)?;
@@ -193,8 +197,8 @@ impl EtcdServices {
 
     /// Fetches the placement group's term for response headers, unless an earlier read has provided it.
     pub(super) async fn learn_term(&self, deadline: Instant) -> Result<(), Status> {
-        if self.router.placement_facts().term == 0 {
-            self.router.granted(deadline).await.map_err(refused)?;
+        if self.frontend.placement_facts().term == 0 {
+            self.frontend.granted(deadline).await.map_err(refused)?;
         }
         Ok(())
     }
@@ -213,7 +217,9 @@ impl EtcdServices {
         let response = self.transact(request, sparing, call_deadlines).await?;
         let header = response.header;
         let did = response.responses.into_iter().next();
-        let mut did = did.and_then(|op| op.response).ok_or_else(reply::unexpected_response)?;
+        let mut did = did
+            .and_then(|op| op.response)
+            .ok_or_else(reply::unexpected_response)?;
         match &mut did {
             OpResponse::ResponseRange(response) => response.header = header,
             OpResponse::ResponsePut(response) => response.header = header,
@@ -235,7 +241,7 @@ impl EtcdServices {
             ..shard::Write::default()
         };
         self.learn_term(deadline).await?;
-        let written = self.router.write(write, None, deadline).await;
+        let written = self.frontend.write(write, None, deadline).await;
         Ok(written.map_err(refused)?.outcome)
     }
 
@@ -244,7 +250,7 @@ impl EtcdServices {
         request: CompactionRequest,
         deadline: Instant,
     ) -> Result<CompactionResponse, Status> {
-        let current = self.router.granted(deadline).await.map_err(refused)?;
+        let current = self.frontend.granted(deadline).await.map_err(refused)?;
         // A store that was never compacted has compaction revision 0 here, and -1 in etcd.
         let revision = match u64::try_from(request.revision) {
             Ok(revision) => Revision(revision),
@@ -253,7 +259,7 @@ impl EtcdServices {
         if revision > current {
             return Err(Refusal::FutureRevision.into());
         }
-        let compacted = self.router.compact(revision, deadline).await;
+        let compacted = self.frontend.compact(revision, deadline).await;
         compacted.map_err(refused)?;
         Ok(CompactionResponse {
             header: Some(self.header(current)),

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::reply::refused;
-use super::{RpcResult, EtcdServices};
+use super::{EtcdServices, RpcResult};
 use crate::metrics::EtcdCall;
 
 /// The minimum TTL of a lease granted through the etcd API, in seconds. It matches etcd with its default election
@@ -80,7 +80,10 @@ type KeepAlives = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Statu
 
 #[tonic::async_trait]
 impl Lease for EtcdServices {
-    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> RpcResult<LeaseGrantResponse> {
+    async fn lease_grant(
+        &self,
+        request: Request<LeaseGrantRequest>,
+    ) -> RpcResult<LeaseGrantResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.grant_lease(request.into_inner(), deadline);
         self.metrics.measured(EtcdCall::LeaseGrant, work).await
@@ -152,7 +155,7 @@ impl EtcdServices {
         let ttl = u64::try_from(request.ttl).unwrap_or(0).max(TTL_S_MIN);
         let id = Some(request.id as u64).filter(|id| *id != 0);
         self.learn_term(deadline).await?;
-        let granted = self.router.grant(id, ttl, None, deadline).await;
+        let granted = self.frontend.grant(id, ttl, None, deadline).await;
         let granted = granted.map_err(not_leased)?;
         Ok(LeaseGrantResponse {
             header: Some(self.header(granted.revision)),
@@ -168,10 +171,10 @@ impl EtcdServices {
         deadline: Instant,
     ) -> Result<LeaseRevokeResponse, Status> {
         self.learn_term(deadline).await?;
-        let revoked = self.router.revoke(request.id as u64, deadline).await;
+        let revoked = self.frontend.revoke(request.id as u64, deadline).await;
         revoked.map_err(not_leased)?;
         Ok(LeaseRevokeResponse {
-            header: Some(self.header(self.router.highest())),
+            header: Some(self.header(self.frontend.highest())),
         })
     }
 
@@ -179,10 +182,10 @@ impl EtcdServices {
         &self,
         request: LeaseKeepAliveRequest,
     ) -> Result<LeaseKeepAliveResponse, Status> {
-        let deadline = Instant::now() + self.router.options().timeout;
+        let deadline = Instant::now() + self.frontend.options().timeout;
         let kept = match request.id {
             0 => Err(LeaseError::NotFound),
-            id => self.router.keep_alive(id as u64, deadline).await,
+            id => self.frontend.keep_alive(id as u64, deadline).await,
         };
         let ttl = match kept {
             Ok(ttl) => ttl.as_secs() as i64,
@@ -191,7 +194,7 @@ impl EtcdServices {
             Err(error) => return Err(not_leased(error)),
         };
         Ok(LeaseKeepAliveResponse {
-            header: Some(self.header(self.router.highest())),
+            header: Some(self.header(self.frontend.highest())),
             id: request.id,
             ttl,
         })
@@ -202,9 +205,9 @@ impl EtcdServices {
         request: LeaseTimeToLiveRequest,
         deadline: Instant,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let current = self.router.granted(deadline).await.map_err(refused)?;
+        let current = self.frontend.granted(deadline).await.map_err(refused)?;
         let header = Some(self.header(current));
-        let found = self.router.lease(request.id as u64, deadline).await;
+        let found = self.frontend.lease(request.id as u64, deadline).await;
         let lease = match found {
             Ok(lease) => lease,
             Err(LeaseError::NotFound) => {
@@ -218,7 +221,7 @@ impl EtcdServices {
             Err(error) => return Err(not_leased(error)),
         };
         let keys = match request.keys {
-            true => self.router.lease_keys(&lease, deadline).await,
+            true => self.frontend.lease_keys(&lease, deadline).await,
             false => Ok(Vec::new()),
         };
         Ok(LeaseTimeToLiveResponse {
@@ -231,8 +234,8 @@ impl EtcdServices {
     }
 
     async fn list_leases(&self, deadline: Instant) -> Result<LeaseLeasesResponse, Status> {
-        let current = self.router.granted(deadline).await.map_err(refused)?;
-        let leases = self.router.leases(deadline).await.map_err(not_leased)?;
+        let current = self.frontend.granted(deadline).await.map_err(refused)?;
+        let leases = self.frontend.leases(deadline).await.map_err(not_leased)?;
         let leases = leases.into_iter();
         Ok(LeaseLeasesResponse {
             header: Some(self.header(current)),

@@ -13,9 +13,9 @@
 //! The differences from etcd: revisions have gaps, `member_id` identifies the responding node, `raft_term` and `leader`
 //! are the placement group's, `HashKV` is the same on every node, and keys are limited to 4 KiB.
 
-mod coalesce;
 mod auth;
 mod cluster;
+mod coalesce;
 mod election;
 mod health;
 mod kv;
@@ -149,7 +149,7 @@ impl From<Instant> for CallDeadlines {
 /// The implementation of all etcd services.
 #[derive(Clone)]
 pub(crate) struct EtcdServices {
-    router: Frontend,
+    frontend: Frontend,
     node: Arc<dyn NodeFacts>,
     options: EtcdOptions,
     metrics: Arc<EtcdMetrics>,
@@ -163,27 +163,27 @@ pub(crate) struct EtcdServices {
 
 impl EtcdServices {
     fn header(&self, revision: Revision) -> ResponseHeader {
-        let map = self.router.map();
+        let map = self.frontend.map();
         let cluster = map.map_or(0, |map| map.cluster_id().short());
         ResponseHeader {
             cluster_id: cluster,
             member_id: u64::from(self.node.node().0),
             revision: revision.0 as i64,
-            raft_term: self.router.placement_facts().term,
+            raft_term: self.frontend.placement_facts().term,
         }
     }
 
     /// Authorizes an action that involves no keys.
     async fn need(&self, asks: AuthAction<'_>) -> Result<(), Status> {
-        let deadline = Instant::now() + self.router.options().timeout;
-        let allowed = self.router.allow(asks, deadline).await;
+        let deadline = Instant::now() + self.frontend.options().timeout;
+        let allowed = self.frontend.allow(asks, deadline).await;
         allowed.map_err(reply::refused)
     }
 
     /// Like [`deadline`](Self::deadline), for range requests, which may be long. If the client sets no deadline, each
     /// step gets its own. etcd has no time limit for ranges.
     fn call_deadlines(&self, metadata: &MetadataMap) -> CallDeadlines {
-        let options = self.router.options();
+        let options = self.frontend.options();
         CallDeadlines::new(
             client_timeout(metadata),
             options.timeout,
@@ -192,7 +192,7 @@ impl EtcdServices {
     }
 
     fn deadline(&self, metadata: &MetadataMap) -> Instant {
-        let options = self.router.options();
+        let options = self.frontend.options();
         let timeout = client_timeout(metadata)
             .unwrap_or(options.timeout)
             .min(options.timeout_max);

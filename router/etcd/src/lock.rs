@@ -9,7 +9,7 @@ use caucus_etcd::check::SESSION_TTL_S;
 use caucus_etcd::v3lockpb::lock_server::Lock;
 use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use caucus_etcd::{Refusal, check};
-use caucus_recipes::queue::{QueueAttempt, AttemptFailure, QueueEntry, WaitQueue, HoldMode};
+use caucus_recipes::queue::{AttemptFailure, HoldMode, QueueAttempt, QueueEntry, WaitQueue};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 
 use super::lease::not_leased;
 use super::reply::refused;
-use super::{RpcResult, EtcdServices, client_timeout};
+use super::{EtcdServices, RpcResult, client_timeout};
 use crate::metrics::EtcdCall;
 
 #[tonic::async_trait]
@@ -77,7 +77,7 @@ impl EtcdServices {
         put.lease = match lease {
             0 => {
                 let granted = self
-                    .router
+                    .frontend
                     .grant(None, SESSION_TTL_S as u64, None, deadline);
                 granted.await.map_err(not_leased)?.id
             }
@@ -90,13 +90,13 @@ impl EtcdServices {
             put,
             grant_s: None,
         };
-        let entered = QueueAttempt::enter(&self.router, queue, entry, false, None, deadline);
+        let entered = QueueAttempt::enter(&self.frontend, queue, entry, false, None, deadline);
         entered.await.map_err(ended)
     }
 
     /// Returns the deadline of a single step, and the client's deadline for the wait.
     pub(super) fn deadlines(&self, metadata: &MetadataMap) -> (Instant, Option<Instant>) {
-        let step = Instant::now() + self.router.options().timeout;
+        let step = Instant::now() + self.frontend.options().timeout;
         // A timeout that overflows the clock means no deadline.
         let until = client_timeout(metadata).and_then(|limit| Instant::now().checked_add(limit));
         (step, until)

@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use super::moment::ReadPoint;
 use super::reply::refused;
-use super::{RpcResult, EtcdServices, unimplemented};
+use super::{EtcdServices, RpcResult, unimplemented};
 use crate::metrics::EtcdCall;
 
 /// The etcd release whose API is implemented. Clients use it for feature detection.
@@ -50,7 +50,8 @@ impl Maintenance for EtcdServices {
     }
 
     async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
+            .await?;
         let work = async {
             let done = self.node.defragment().await;
             done.map_err(|why| Status::internal(format!("caucus: {why}")))?;
@@ -92,17 +93,22 @@ impl Maintenance for EtcdServices {
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin)).await?;
-        let deadline = Instant::now() + self.router.options().timeout;
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin))
+            .await?;
+        let deadline = Instant::now() + self.frontend.options().timeout;
         Ok(Response::new(self.whole_store(deadline).await?))
     }
 
-    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> RpcResult<MoveLeaderResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
+    async fn move_leader(
+        &self,
+        request: Request<MoveLeaderRequest>,
+    ) -> RpcResult<MoveLeaderResponse> {
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
+            .await?;
         let deadline = self.deadline(request.metadata());
-        let current = self.router.granted(deadline).await.map_err(refused)?;
+        let current = self.frontend.granted(deadline).await.map_err(refused)?;
         let own = u64::from(self.node.node().0);
-        if self.router.placement_facts().leader != own {
+        if self.frontend.placement_facts().leader != own {
             return Err(Refusal::NotLeader.into());
         }
         let target = request.get_ref().target_id;
@@ -128,11 +134,12 @@ impl Maintenance for EtcdServices {
     /// There is no older version to downgrade to, so there is never a downgrade to cancel. Cancelling is not an error
     /// in 3.6.
     async fn downgrade(&self, request: Request<DowngradeRequest>) -> RpcResult<DowngradeResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance)).await?;
+        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
+            .await?;
         let request = request.get_ref();
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Cancel) => Ok(Response::new(DowngradeResponse {
-                header: Some(self.header(self.router.highest())),
+                header: Some(self.header(self.frontend.highest())),
                 version: SHORT_VERSION.to_owned(),
             })),
             Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
@@ -183,7 +190,7 @@ impl EtcdServices {
 
     async fn node_status(&self) -> Result<StatusResponse, Status> {
         let (current, has_leader) = self.seen().await;
-        let placement = self.router.placement_facts();
+        let placement = self.frontend.placement_facts();
         let mut errors = Vec::new();
         let leader = match has_leader {
             true => placement.leader,
@@ -223,8 +230,8 @@ impl EtcdServices {
     /// Returns the highest revision that this node has seen, and whether there is a leader. A partitioned node still
     /// responds promptly, because status requests have short timeouts.
     async fn seen(&self) -> (Revision, bool) {
-        let has_leader = self.router.had_oracle().await;
-        (self.router.highest(), has_leader)
+        let has_leader = self.frontend.had_oracle().await;
+        (self.frontend.highest(), has_leader)
     }
 
     /// Returns the hash of all keys at a revision, which is the same on every node regardless of vnode placement.
@@ -246,7 +253,7 @@ impl EtcdServices {
             hash: true,
             ..Listing::default()
         };
-        let page = self.router.list(&all, moment.current, deadline).await;
+        let page = self.frontend.list(&all, moment.current, deadline).await;
         let page = page.map_err(refused)?;
         let hash = (page.hash ^ (page.hash >> 32)) as u32;
         Ok((moment, hash, page.compacted))

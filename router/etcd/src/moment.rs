@@ -42,12 +42,12 @@ impl EtcdServices {
         deadline: Instant,
     ) -> Result<ReadPoint, Status> {
         let near = match serializable {
-            true => self.router.near_revision(spans, deadline).await,
+            true => self.frontend.near_revision(spans, deadline).await,
             false => Ok(None),
         };
         let near = match near.map_err(refused)?.map(|current| current.max(EMPTY)) {
             // The client has seen a newer revision through another node than the nearby replicas have.
-            Some(current) if at > current.0 as i64 && self.router.had_oracle().await => None,
+            Some(current) if at > current.0 as i64 && self.frontend.had_oracle().await => None,
             near => near,
         };
         let moment = match near {
@@ -58,7 +58,7 @@ impl EtcdServices {
             },
             None => ReadPoint {
                 at: 0,
-                current: self.router.granted(deadline).await.map_err(refused)?,
+                current: self.frontend.granted(deadline).await.map_err(refused)?,
                 near: false,
             },
         };
@@ -76,7 +76,7 @@ impl EtcdServices {
             return None;
         }
         let current = self
-            .router
+            .frontend
             .lowest_revision(spans, deadline)
             .await
             .ok()?

@@ -34,7 +34,7 @@ use super::leaderless::{self, LeaderMonitor};
 use super::oracle::Listeners;
 use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
 use super::unary::framed;
-use super::{EtcdServices, EtcdOptions, NodeFacts, probes, unary};
+use super::{EtcdOptions, EtcdServices, NodeFacts, probes, unary};
 
 const BETA: &str = "/v3beta/";
 /// The gateway calls that block on other clients.
@@ -65,16 +65,16 @@ pub struct Mount {
 impl Mount {
     /// Builds the services. `router` is the node's anonymous handle, and `shutdown` ends open streams.
     pub fn new(
-        router: Frontend,
+        frontend: Frontend,
         node: Arc<dyn NodeFacts>,
         options: EtcdOptions,
         shutdown: CancellationToken,
     ) -> Mount {
-        let listeners = Listeners::new(router.clone());
+        let listeners = Listeners::new(frontend.clone());
         let leader = LeaderMonitor(listeners.oracle_gone());
         let health = HealthServer::new(Serving(shutdown.clone()));
         let etcd = Arc::new(EtcdServices {
-            router,
+            frontend,
             node,
             options,
             metrics: Arc::default(),
@@ -107,9 +107,9 @@ impl Mount {
     }
 
     /// Returns the services bound to a principal's frontend.
-    fn of(&self, router: &Frontend) -> Arc<EtcdServices> {
+    fn of(&self, frontend: &Frontend) -> Arc<EtcdServices> {
         Arc::new(EtcdServices {
-            router: router.clone(),
+            frontend: frontend.clone(),
             ..EtcdServices::clone(&self.etcd)
         })
     }
@@ -122,7 +122,7 @@ impl Mount {
         request: Request<Incoming>,
         visitor: Option<&Frontend>,
     ) -> BoxFuture<'_, Response<Body>> {
-        let visitor = visitor.map(|router| self.of(router));
+        let visitor = visitor.map(|frontend| self.of(frontend));
         if !leaderless::requires_leader(request.headers()) {
             return self.call(request, visitor);
         }
@@ -134,7 +134,11 @@ impl Mount {
         Box::pin(called.map(move |answer| self.leader.bound(&path, answer)))
     }
 
-    fn call(&self, request: Request<Incoming>, visitor: Option<Arc<EtcdServices>>) -> unary::Called {
+    fn call(
+        &self,
+        request: Request<Incoming>,
+        visitor: Option<Arc<EtcdServices>>,
+    ) -> unary::Called {
         let path = request.uri().path();
         if !unary::is_compressed(request.headers())
             && let Some(call) = fast_path(path)
@@ -189,8 +193,8 @@ impl Mount {
         visitor: Option<&Frontend>,
         limit: Duration,
     ) -> Response<Body> {
-        if let Some(router) = visitor {
-            request.extensions_mut().insert(self.of(router));
+        if let Some(frontend) = visitor {
+            request.extensions_mut().insert(self.of(frontend));
         }
         // `/v3beta/` is the prefix of the same paths from before they were stable. etcd 3.4 still serves it.
         if let Some(rest) = request.uri().path().strip_prefix(BETA)
@@ -245,7 +249,11 @@ fn fast_path(path: &str) -> Option<FastPath> {
 }
 
 /// Returns a service bound to the caller's principal, or else the shared one.
-fn of<S: Clone>(own: &S, visitor: Option<Arc<EtcdServices>>, make: fn(Arc<EtcdServices>) -> S) -> S {
+fn of<S: Clone>(
+    own: &S,
+    visitor: Option<Arc<EtcdServices>>,
+    make: fn(Arc<EtcdServices>) -> S,
+) -> S {
     visitor.map_or_else(|| own.clone(), make)
 }
 

@@ -19,7 +19,7 @@ const SILENT_MAX: u32 = 3;
 
 /// The channel to the subscribers, or `None` if there are none.
 pub(crate) struct Listeners {
-    router: Frontend,
+    frontend: Frontend,
     sender: Mutex<Option<watch::Sender<bool>>>,
 }
 
@@ -56,9 +56,9 @@ impl OracleLoss {
 }
 
 impl Listeners {
-    pub(crate) fn new(router: Frontend) -> Arc<Listeners> {
+    pub(crate) fn new(frontend: Frontend) -> Arc<Listeners> {
         let sender = Mutex::default();
-        Arc::new(Listeners { router, sender })
+        Arc::new(Listeners { frontend, sender })
     }
 
     /// Subscribes to the loss of the oracle.
@@ -101,7 +101,7 @@ async fn look(shared: Weak<Listeners>) {
     let mut silent = 0;
     while let Some(shared) = shared.upgrade() {
         let next = Instant::now() + TURN;
-        silent = match shared.router.has_oracle().await {
+        silent = match shared.frontend.has_oracle().await {
             true => 0,
             false => silent + 1,
         };

@@ -91,10 +91,10 @@ async fn health(State(etcd): State<Arc<EtcdServices>>, Query(params): ProbeQuery
         String::new()
     } else {
         let deadline = Instant::now() + TIMEOUT;
-        match etcd.router.granted(deadline).await {
+        match etcd.frontend.granted(deadline).await {
             Err(_) => "RAFT NO LEADER".to_owned(),
             Ok(_) => {
-                let missing = etcd.router.readiness(deadline).await.missing();
+                let missing = etcd.frontend.readiness(deadline).await.missing();
                 missing.map_or_else(String::new, |missing| format!("RANGE ERROR:{missing}"))
             }
         }
@@ -138,7 +138,12 @@ async fn ready_check(
 }
 
 impl EtcdServices {
-    async fn run_one(&self, checks: &[ProbeCheck], name: &str, params: &[(String, String)]) -> Response {
+    async fn run_one(
+        &self,
+        checks: &[ProbeCheck],
+        name: &str,
+        params: &[(String, String)],
+    ) -> Response {
         match checks.iter().find(|check| check.name() == name) {
             Some(check) => {
                 let params = params.iter().filter(|(field, _)| field != "exclude");
@@ -153,7 +158,9 @@ impl EtcdServices {
     async fn run(&self, checks: &[ProbeCheck], params: &[(String, String)]) -> Response {
         let mut lines = String::new();
         let mut are_well = true;
-        let checks = checks.iter().filter(|check| !excludes(params, check.name()));
+        let checks = checks
+            .iter()
+            .filter(|check| !excludes(params, check.name()));
         for check in checks {
             let name = check.name();
             match self.passes(*check).await {
@@ -187,9 +194,9 @@ impl EtcdServices {
             }
             ProbeCheck::Read => {
                 let deadline = Instant::now() + TIMEOUT;
-                let params = self.router.granted(deadline).await;
+                let params = self.frontend.granted(deadline).await;
                 params.map_err(|_| Refusal::NoLeader.to_string())?;
-                match self.router.readiness(deadline).await.missing() {
+                match self.frontend.readiness(deadline).await.missing() {
                     Some(missing) => Err(missing.to_owned()),
                     None => Ok(()),
                 }

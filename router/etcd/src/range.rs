@@ -21,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Reads one key, and returns it with the revision for the header.
 pub(super) async fn one(
-    router: &Frontend,
+    frontend: &Frontend,
     request: &RangeRequest,
     moment: ReadPoint,
     deadline: Instant,
@@ -31,11 +31,11 @@ pub(super) async fn one(
     let read = match moment.near {
         true => {
             let at = moment.revision();
-            router.get_near(key.clone(), head, at, deadline).await
+            frontend.get_near(key.clone(), head, at, deadline).await
         }
         false => {
             let at = (moment.at > 0).then_some(Revision(moment.at));
-            let read = router.get_at(key.clone(), head, at, moment.current, deadline);
+            let read = frontend.get_at(key.clone(), head, at, moment.current, deadline);
             read.await
         }
     };
@@ -58,7 +58,7 @@ pub(super) async fn one(
 /// Reads a range across all groups at one revision. That is the header's revision, unless the request names an older
 /// one.
 pub(super) async fn many(
-    router: &Frontend,
+    frontend: &Frontend,
     request: &RangeRequest,
     moment: ReadPoint,
     call_deadlines: impl Into<CallDeadlines>,
@@ -91,7 +91,9 @@ pub(super) async fn many(
     let mut bytes = 0;
     loop {
         listing.limit = (wanted - items.len()).min(PAGE_KEYS_MAX);
-        let page = router.list(&listing, moment.current, call_deadlines.next()).await;
+        let page = frontend
+            .list(&listing, moment.current, call_deadlines.next())
+            .await;
         let page = page.map_err(refused)?;
         count.get_or_insert(page.count);
         bytes += page.items.iter().map(size).sum::<usize>();

@@ -25,7 +25,7 @@ use tonic::{Request, Status};
 
 use super::moment::ReadPoint;
 use super::reply::{self, key_value, refused};
-use super::{RpcResult, EtcdServices, client_timeout, range, tree};
+use super::{EtcdServices, RpcResult, client_timeout, range, tree};
 use crate::metrics::EtcdCall;
 
 /// A chunk ends with the key that takes it past this size. Clients in many languages accept at most 4 MiB.
@@ -53,8 +53,8 @@ impl EtcdServices {
         let moment = self.moment(&spans, asked, deadline).await?;
         if request.range_end.is_empty() || request.count_only {
             let read = match request.range_end.is_empty() {
-                true => range::one(&self.router, &request, moment, deadline).await,
-                false => range::many(&self.router, &request, moment, deadline).await,
+                true => range::one(&self.frontend, &request, moment, deadline).await,
+                false => range::many(&self.frontend, &request, moment, deadline).await,
             };
             let (ranged, revision) = read?;
             let header = Some(self.header(revision));
@@ -72,7 +72,7 @@ impl EtcdServices {
 
     /// Returns a page's deadline: the default request timeout, capped by the client's deadline.
     fn page_deadline(&self, until: Option<Instant>) -> Instant {
-        let page = Instant::now() + self.router.options().timeout;
+        let page = Instant::now() + self.frontend.options().timeout;
         until.map_or(page, |until| until.min(page))
     }
 }
@@ -111,7 +111,9 @@ fn piece(response: RangeResponse) -> RangeStreamResponse {
 }
 
 /// Streams the chunks after the first, if there are any.
-fn pieces(reading: Option<RangeStreamReader>) -> impl Stream<Item = Result<RangeStreamResponse, Status>> {
+fn pieces(
+    reading: Option<RangeStreamReader>,
+) -> impl Stream<Item = Result<RangeStreamResponse, Status>> {
     unfold(reading, |reading| async {
         let mut reading = reading?;
         Some(match reading.next().await {
@@ -144,7 +146,12 @@ struct RangeStreamReader {
 }
 
 impl RangeStreamReader {
-    fn new(etcd: EtcdServices, request: &RangeRequest, moment: ReadPoint, until: Option<Instant>) -> RangeStreamReader {
+    fn new(
+        etcd: EtcdServices,
+        request: &RangeRequest,
+        moment: ReadPoint,
+        until: Option<Instant>,
+    ) -> RangeStreamReader {
         let span = tree::range(request).span.unwrap_or_default();
         let listing = Listing {
             start: span.start,
@@ -197,7 +204,10 @@ impl RangeStreamReader {
     async fn read_page(&mut self) -> Result<(), Status> {
         self.listing.limit = self.wanted.min(PAGE_KEYS_MAX);
         let deadline = self.etcd.page_deadline(self.until);
-        let page = self.etcd.router.list(&self.listing, self.current, deadline);
+        let page = self
+            .etcd
+            .frontend
+            .list(&self.listing, self.current, deadline);
         let page = page.await.map_err(refused)?;
         if std::mem::take(&mut self.listing.count) {
             self.count = page.count;

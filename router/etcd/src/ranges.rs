@@ -16,7 +16,7 @@ use tonic::{Request, Status};
 
 use super::reply::refused;
 use super::unary::framed;
-use super::{EtcdServices, CallDeadlines, tree};
+use super::{CallDeadlines, EtcdServices, tree};
 use crate::metrics::EtcdCall;
 
 /// A larger response is encoded on a blocking thread: 100 MB would stall an async worker for tens of milliseconds.
@@ -57,12 +57,12 @@ impl EtcdServices {
     ) -> Result<Bytes, Status> {
         let span = tree::span(&request.key, &request.range_end);
         let asks = AuthAction::Range(Access::Read, &span.start, &span.end);
-        let allowed = self.router.allow(asks, call_deadlines.next()).await;
+        let allowed = self.frontend.allow(asks, call_deadlines.next()).await;
         allowed.map_err(refused)?;
         let request_key = request.encode_to_vec().into();
         // The shared read runs as the system, because each request is authorized separately.
         let this = EtcdServices {
-            router: self.router.as_system(),
+            frontend: self.frontend.as_system(),
             ..self.clone()
         };
         let reading = Arc::new(move || {
@@ -72,7 +72,10 @@ impl EtcdServices {
                 framed_range(response).await
             }) as BoxFuture<'_, _>
         });
-        let answer = self.alike.read(request_key, call_deadlines.until, reading).await;
+        let answer = self
+            .alike
+            .read(request_key, call_deadlines.until, reading)
+            .await;
         answer.unwrap_or_else(|| Err(Status::deadline_exceeded("context deadline exceeded")))
     }
 }

@@ -11,7 +11,7 @@ use caucus_etcd::etcdserverpb::{
 use tonic::Status;
 
 use super::moment::ReadPoint;
-use super::{EtcdServices, CallDeadlines, range, reply, tree};
+use super::{CallDeadlines, EtcdServices, range, reply, tree};
 
 /// Whether etcd serves the transaction without a quorum. Any nested transaction rules this out.
 pub(super) fn is_serializable(request: &TxnRequest) -> bool {
@@ -27,7 +27,9 @@ impl EtcdServices {
         call_deadlines: CallDeadlines,
     ) -> Result<TxnResponse, Status> {
         let spans = spans(request);
-        let moment = self.moment(&spans, (0, true), call_deadlines.next()).await?;
+        let moment = self
+            .moment(&spans, (0, true), call_deadlines.next())
+            .await?;
         let mut read = self.read_txn_as_of(request, moment, call_deadlines).await;
         if read.is_err()
             && let Some(older) = self.older(&spans, moment, call_deadlines.next()).await
@@ -89,8 +91,8 @@ impl EtcdServices {
     ) -> Result<caucus_api::shard::Ranged, Status> {
         let moment = moment.named(asked.revision)?.fixed();
         let read = match asked.range_end.is_empty() {
-            true => range::one(&self.router, asked, moment, call_deadlines.next()).await,
-            false => range::many(&self.router, asked, moment, call_deadlines).await,
+            true => range::one(&self.frontend, asked, moment, call_deadlines.next()).await,
+            false => range::many(&self.frontend, asked, moment, call_deadlines).await,
         };
         read.map(|(ranged, _)| ranged)
     }

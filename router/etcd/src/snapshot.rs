@@ -16,7 +16,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Bytes, BytesMut};
 use caucus_access::BackupSelection;
 use caucus_api::backup::{self, Kind};
-use caucus_etcd::bolt::{Entries, LeaseRecord, BoltLayout};
+use caucus_etcd::bolt::{BoltLayout, Entries, LeaseRecord};
 use caucus_etcd::etcdserverpb::SnapshotResponse;
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
@@ -86,7 +86,10 @@ type BucketEntries = Vec<(Vec<u8>, Vec<u8>)>;
 impl EtcdServices {
     /// Streams a snapshot of the current store.
     pub(super) async fn whole_store(&self, deadline: Instant) -> Result<SnapshotChunks, Status> {
-        let contents = self.router.contents(BackupSelection::default(), deadline).await;
+        let contents = self
+            .frontend
+            .contents(BackupSelection::default(), deadline)
+            .await;
         let (revision, mut entries) =
             contents.map_err(|problem| Status::unavailable(format!("caucus: {problem}")))?;
         let failed = |error: io::Error| Status::internal(format!("caucus: {error}"));

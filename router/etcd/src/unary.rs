@@ -106,7 +106,10 @@ pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
 
 fn answer(framed: Bytes) -> Response<Body> {
     let (message, trailers_sent) = (Some(framed), false);
-    let mut answer = Response::new(Body::new(UnaryBody { message, trailers_sent }));
+    let mut answer = Response::new(Body::new(UnaryBody {
+        message,
+        trailers_sent,
+    }));
     answer.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     answer
 }

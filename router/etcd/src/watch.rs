@@ -33,7 +33,7 @@ use self::create::EtcdWatchOptions;
 use self::pace::WatchProgressState;
 use super::oracle::OracleLoss;
 use super::reply::denied;
-use super::{RpcResult, EtcdServices};
+use super::{EtcdServices, RpcResult};
 
 /// The maximum number of watches per stream.
 const WATCHES_MAX: usize = 1 << 20;
@@ -58,9 +58,9 @@ impl Watch for EtcdServices {
             false => OracleLoss::never(),
         };
         let every = self.options.watch_progress_interval;
-        let every = self.router.spread(every.max(PROGRESS_INTERVAL_MIN));
+        let every = self.frontend.spread(every.max(PROGRESS_INTERVAL_MIN));
         let session = EtcdWatchStream {
-            watches: self.router.watches(),
+            watches: self.frontend.watches(),
             etcd: self.clone(),
             asked: Some(request.into_inner()),
             open: HashMap::new(),
@@ -148,7 +148,7 @@ impl EtcdWatchStream {
             Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
                 if self.forget(watch_id) {
                     self.watches.close(watch_id as u64);
-                    let revision = self.etcd.router.highest();
+                    let revision = self.etcd.frontend.highest();
                     self.answers.push_back(WatchResponse {
                         canceled: true,
                         ..self.answer(watch_id, revision)
@@ -158,7 +158,7 @@ impl EtcdWatchStream {
                 Ok(())
             }
             Some(RequestUnion::ProgressRequest(_)) => {
-                let revision = self.etcd.router.granted(self.deadline()).await;
+                let revision = self.etcd.frontend.granted(self.deadline()).await;
                 let revision = revision.map_err(interrupted)?;
                 let all: HashSet<i64> = self.open.keys().copied().collect();
                 for watch in &all {
@@ -177,7 +177,7 @@ impl EtcdWatchStream {
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Status> {
         let deadline = self.deadline();
-        let current = self.etcd.router.granted(deadline).await;
+        let current = self.etcd.frontend.granted(deadline).await;
         let current = current.map_err(interrupted)?;
         let wanted = EtcdWatchOptions::read(&create, current).and_then(|wanted| {
             if create.watch_id != 0 && self.open.contains_key(&create.watch_id) {
@@ -293,7 +293,7 @@ impl EtcdWatchStream {
             }
         } else if speaks {
             // A watch that waits for a future revision is ahead of the store, so cap the reported revision.
-            let through = Revision(through).min(self.etcd.router.highest());
+            let through = Revision(through).min(self.etcd.frontend.highest());
             let mark = self.answer(id, through);
             self.answers.push_back(mark);
         }
@@ -327,7 +327,7 @@ impl EtcdWatchStream {
             canceled: true,
             compact_revision,
             cancel_reason,
-            ..self.answer(id, self.etcd.router.highest())
+            ..self.answer(id, self.etcd.frontend.highest())
         });
         self.reached(id, u64::MAX);
     }
@@ -362,7 +362,7 @@ impl EtcdWatchStream {
             }
         }
         if !self.quiet.is_empty() {
-            self.lately.ask(&self.etcd.router, self.every);
+            self.lately.ask(&self.etcd.frontend, self.every);
         }
     }
 
@@ -386,7 +386,7 @@ impl EtcdWatchStream {
     }
 
     fn deadline(&self) -> Instant {
-        Instant::now() + self.etcd.router.options().timeout
+        Instant::now() + self.etcd.frontend.options().timeout
     }
 }
 

@@ -37,8 +37,8 @@ pub use caucus_recipes as recipes;
 
 /// The client port, which serves the native API, the etcd API and the console.
 pub mod http {
-    pub use caucus_access::Wanted;
+    pub use caucus_access::BackupSelection;
     pub use caucus_http::{Backups, Code, MetricsText, Problem, traces};
 
-    pub use crate::serve::{Here, HttpOptions, serve};
+    pub use crate::serve::{ServingNode, HttpOptions, serve};
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Frontend, Peer, CachedAuth};
+use caucus_access::{CachedAuth, Frontend, Peer};
 use caucus_etcd_server::{EtcdOptions, Mount, NodeFacts};
 use caucus_http::traces::Traces;
 use caucus_http::{Backups, Hooks, MetricsText, Server, ServerOptions};
@@ -82,22 +82,22 @@ impl Default for HttpOptions {
 /// The future is boxed so that the API is compiled once, in this crate, rather than in every caller.
 pub fn serve(
     listener: TcpListener,
-    router: Frontend,
+    frontend: Frontend,
     options: HttpOptions,
     here: ServingNode,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept_all(listener, router, options, here, shutdown))
+    Box::pin(accept_all(listener, frontend, options, here, shutdown))
 }
 
 async fn accept_all(
     listener: TcpListener,
-    router: Frontend,
+    frontend: Frontend,
     options: HttpOptions,
     here: ServingNode,
     shutdown: CancellationToken,
 ) {
-    let server = Arc::new(server(router, &options, here, shutdown.clone()));
+    let server = Arc::new(server(frontend, &options, here, shutdown.clone()));
     let options = Arc::new(options);
     let permits = Arc::new(Semaphore::new(options.connections_max));
     let tasks = TaskTracker::new();
@@ -214,12 +214,12 @@ async fn serve_connection(
 
 /// Assembles the HTTP server, with the etcd API and the console mounted on it.
 fn server(
-    router: Frontend,
+    frontend: Frontend,
     options: &HttpOptions,
     here: ServingNode,
     shutdown: CancellationToken,
 ) -> Server {
-    let etcd = Mount::new(router.clone(), here.node, options.etcd, shutdown.clone());
+    let etcd = Mount::new(frontend.clone(), here.node, options.etcd, shutdown.clone());
     let hooks = Hooks {
         mounts: Box::new(Dispatch { etcd }),
         metrics_text: here.metrics_text,
@@ -233,5 +233,5 @@ fn server(
         shutdown_grace: options.shutdown_grace,
         origins: options.origins.clone(),
     };
-    Server::new(router, hooks, options, shutdown)
+    Server::new(frontend, hooks, options, shutdown)
 }

@@ -67,7 +67,11 @@ async fn accept_all(
     tasks.wait().await;
 }
 
-async fn handle_connection(accepted: (TcpStream, SocketAddr), server: &Server, cut: CancellationToken) {
+async fn handle_connection(
+    accepted: (TcpStream, SocketAddr),
+    server: &Server,
+    cut: CancellationToken,
+) {
     let door = (&server.options().door, GREETING_MAX);
     let Some((stream, peer)) = enter(accepted, door, &cut).await else {
         return;

@@ -14,9 +14,10 @@ mod permission;
 
 use std::sync::Arc;
 
-use caucus_access::{AccountSelector, AuthAction, Frontend, AccountChangeError, cookie};
+use caucus_access::{AccountChangeError, AccountSelector, AuthAction, Frontend, cookie};
 use caucus_accounts::{
-    Accounts, Change, ClusterPrivilege, UserLimits, NAME_BYTES_MAX, NewRole, ROOT, Refusal, Role, UserSpec, User,
+    AccountRefusal, Accounts, Change, ClusterPrivilege, NAME_BYTES_MAX, NewRole, ROOT, Role, User,
+    UserLimits, UserSpec,
 };
 use caucus_client::AuthSnapshot;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
@@ -112,41 +113,46 @@ enum WantedDuty {
 
 /// Handles the authentication, user and role routes.
 pub(super) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     let allowed = match (&parts.method, &words[..]) {
-        (&Method::GET, ["auth"]) => return state(router, deadline).await,
+        (&Method::GET, ["auth"]) => return state(frontend, deadline).await,
         (&Method::PUT, ["auth"]) => {
-            router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
+            let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+            frontend.allow(admin, deadline).await?;
             let Switch { enabled } = body::parse(&payload.read().await?)?;
             let switched = match enabled {
-                true => router.guard(deadline).await,
-                false => router.change_accounts(Change::DisableAuth(()), deadline).await,
+                true => frontend.guard(deadline).await,
+                false => {
+                    frontend
+                        .change_accounts(Change::DisableAuth(()), deadline)
+                        .await
+                }
             };
             switched.map_err(refused)?;
-            return state(router, deadline).await;
+            return state(frontend, deadline).await;
         }
-        (&Method::POST, ["auth", "token"]) => return sign_in(router, payload, deadline).await,
+        (&Method::POST, ["auth", "token"]) => return sign_in(frontend, payload, deadline).await,
         (&Method::POST, ["auth", "session"]) => {
-            return open_session(router, parts, payload, deadline).await;
+            return open_session(frontend, parts, payload, deadline).await;
         }
         (&Method::DELETE, ["auth", "session"]) => {
             return with_cookie(reply::empty(StatusCode::NO_CONTENT), &cookie("", 0, false));
         }
         (&Method::GET, ["users"]) => {
-            let known = router.accounts(AccountSelector::All, deadline).await?;
+            let known = frontend.accounts(AccountSelector::All, deadline).await?;
             let accounts = known.accounts();
             let users = accounts.users().into_iter();
             let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
             return Ok(json_of(&json!({ "users": users.collect::<Vec<Value>>() })));
         }
         (&Method::GET, ["roles"]) => {
-            let known = router.accounts(AccountSelector::All, deadline).await?;
+            let known = frontend.accounts(AccountSelector::All, deadline).await?;
             let accounts = known.accounts();
             let roles = accounts.roles().into_iter();
             let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
@@ -154,11 +160,11 @@ pub(super) async fn handle(
         }
         (_, ["users", named]) => {
             let named = call::name(named)?;
-            return of_user(router, (&parts.method, named), payload, deadline).await;
+            return of_user(frontend, (&parts.method, named), payload, deadline).await;
         }
         (_, ["roles", named]) => {
             let named = call::name(named)?;
-            return of_role(router, (&parts.method, named), payload, deadline).await;
+            return of_role(frontend, (&parts.method, named), payload, deadline).await;
         }
         (_, ["auth"]) => "GET, PUT",
         (_, ["auth", "token"]) => "POST",
@@ -175,13 +181,20 @@ pub(super) async fn handle(
     Err(Problem::method_not_allowed(allowed))
 }
 
-async fn state(router: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
-    let known = router.newest_accounts(deadline).await?;
-    let name = router.user_name();
+async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
+    let known = frontend.newest_accounts(deadline).await?;
+    let name = frontend.user_name();
     let rights = name.and_then(|name| known.rights(name));
     let has = |duty: &ClusterPrivilege| rights.as_ref().is_some_and(|rights| rights.has(*duty));
-    let duties = [ClusterPrivilege::Admin, ClusterPrivilege::Rebalance, ClusterPrivilege::Status];
-    let duty = duties.into_iter().find(has).unwrap_or(ClusterPrivilege::None);
+    let duties = [
+        ClusterPrivilege::Admin,
+        ClusterPrivilege::Rebalance,
+        ClusterPrivilege::Status,
+    ];
+    let duty = duties
+        .into_iter()
+        .find(has)
+        .unwrap_or(ClusterPrivilege::None);
     let mut state = json!({
         "enabled": known.accounts().is_on(),
         "version": known.accounts().version(),
@@ -194,31 +207,31 @@ async fn state(router: &Frontend, deadline: Instant) -> Result<Answer, Problem> 
 }
 
 async fn token(
-    router: &Frontend,
+    frontend: &Frontend,
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<(String, u64), Problem> {
     let SignIn { user, password } = body::parse(&payload.read().await?)?;
-    let token = router.sign_in(&user, &password, deadline).await?;
+    let token = frontend.sign_in(&user, &password, deadline).await?;
     token.ok_or_else(|| Problem::new(Code::NotGuarded, "authentication is not enabled"))
 }
 
 async fn sign_in(
-    router: &Frontend,
+    frontend: &Frontend,
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
-    let (token, expires) = token(router, payload, deadline).await?;
+    let (token, expires) = token(frontend, payload, deadline).await?;
     Ok(json_of(&json!({ "token": token, "expires": expires })))
 }
 
 async fn open_session(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
-    let (token, expires) = token(router, payload, deadline).await?;
+    let (token, expires) = token(frontend, payload, deadline).await?;
     let is_encrypted = parts.extensions.get::<Encrypted>().is_some();
     let cookie = cookie(&token, SESSION_S, is_encrypted);
     with_cookie(json_of(&json!({ "expires": expires })), &cookie)
@@ -236,29 +249,31 @@ fn with_cookie(mut answer: Answer, cookie: &str) -> Result<Answer, Problem> {
 }
 
 async fn of_user(
-    router: &Frontend,
+    frontend: &Frontend,
     (method, name): (&Method, String),
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let changed = match *method {
         Method::GET => {
-            let known = router.accounts(AccountSelector::User(&name), deadline).await?;
+            let known = frontend
+                .accounts(AccountSelector::User(&name), deadline)
+                .await?;
             return shown_user(&known, &name);
         }
         Method::PUT => {
             let WantedUser { password, roles } = body::parse(&payload.read().await?)?;
-            let known = router.accounts(AccountSelector::All, deadline).await?;
+            let known = frontend.accounts(AccountSelector::All, deadline).await?;
             let before = known.accounts().user(&name);
             let roles = roles.or_else(|| Some(before?.roles.clone()));
             let mut all = roles.iter().flatten();
             if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
                 let missing: String = missing.chars().take(NAME_BYTES_MAX).collect();
-                let why = format!("{}: `{missing}`", Refusal::NoRole);
+                let why = format!("{}: `{missing}`", AccountRefusal::NoRole);
                 return Err(Problem::new(Code::RoleNotFound, why));
             }
             let password = match password {
-                Some(password) => Some(router.hash(password).await?),
+                Some(password) => Some(frontend.hash(password).await?),
                 None => None,
             };
             let settled = UserSpec {
@@ -271,7 +286,7 @@ async fn of_user(
         Method::DELETE => Change::DeleteUser(name.clone()),
         _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
     };
-    let known = change(router, changed, deadline).await?;
+    let known = change(frontend, changed, deadline).await?;
     match *method {
         Method::DELETE => Ok(reply::empty(StatusCode::NO_CONTENT)),
         _ => shown_user(&known, &name),
@@ -279,14 +294,16 @@ async fn of_user(
 }
 
 async fn of_role(
-    router: &Frontend,
+    frontend: &Frontend,
     (method, name): (&Method, String),
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let changed = match *method {
         Method::GET => {
-            let known = router.accounts(AccountSelector::Role(&name), deadline).await?;
+            let known = frontend
+                .accounts(AccountSelector::Role(&name), deadline)
+                .await?;
             return shown_role(&known, &name);
         }
         Method::PUT => {
@@ -314,8 +331,13 @@ async fn of_role(
                 }),
                 compact: privileges.map(|privileges| privileges.contains(&Privilege::Compact)),
             };
-            if role.compacts() != role.writes() && !router.records_privileges() {
-                router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
+            if role.compacts() != role.writes() && !frontend.records_privileges() {
+                frontend
+                    .allow(
+                        AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
+                        deadline,
+                    )
+                    .await?;
                 let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
                 return Err(Problem::new(Code::MixedVersions, why));
             }
@@ -327,7 +349,7 @@ async fn of_role(
         Method::DELETE => Change::DeleteRole(name.clone()),
         _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
     };
-    let known = change(router, changed, deadline).await?;
+    let known = change(frontend, changed, deadline).await?;
     match *method {
         Method::DELETE => Ok(reply::empty(StatusCode::NO_CONTENT)),
         _ => shown_role(&known, &name),
@@ -335,13 +357,13 @@ async fn of_role(
 }
 
 async fn change(
-    router: &Frontend,
+    frontend: &Frontend,
     change: Change,
     deadline: Instant,
 ) -> Result<Arc<AuthSnapshot>, Problem> {
-    let changed = router.change_accounts(change, deadline).await;
+    let changed = frontend.change_accounts(change, deadline).await;
     changed.map_err(refused)?;
-    Ok(router.newest_accounts(deadline).await?)
+    Ok(frontend.newest_accounts(deadline).await?)
 }
 
 pub(super) fn refused(unchanged: AccountChangeError) -> Problem {
@@ -354,27 +376,32 @@ pub(super) fn refused(unchanged: AccountChangeError) -> Problem {
         AccountChangeError::Other(_, detail) => return invalid(detail),
     };
     let code = match refusal {
-        Refusal::BadName => Code::BadName,
-        Refusal::UserExists | Refusal::RoleExists => Code::Exists,
-        Refusal::NoUser => Code::UserNotFound,
-        Refusal::NoRole => Code::RoleNotFound,
-        Refusal::NoRootUser | Refusal::NoRootRole | Refusal::RootRequired => Code::RootNeeded,
-        Refusal::NotGranted | Refusal::NotPermitted | Refusal::EmptyRange | Refusal::TooMany => {
-            Code::InvalidRequest
+        AccountRefusal::BadName => Code::BadName,
+        AccountRefusal::UserExists | AccountRefusal::RoleExists => Code::Exists,
+        AccountRefusal::NoUser => Code::UserNotFound,
+        AccountRefusal::NoRole => Code::RoleNotFound,
+        AccountRefusal::NoRootUser | AccountRefusal::NoRootRole | AccountRefusal::RootRequired => {
+            Code::RootNeeded
         }
+        AccountRefusal::NotGranted
+        | AccountRefusal::NotPermitted
+        | AccountRefusal::EmptyRange
+        | AccountRefusal::TooMany => Code::InvalidRequest,
     };
     Problem::new(code, refusal.to_string())
 }
 
 fn shown_user(known: &AuthSnapshot, name: &str) -> Result<Answer, Problem> {
     let found = known.accounts().user(name);
-    let found = found.ok_or_else(|| refused(AccountChangeError::Refused(Refusal::NoUser)))?;
+    let found =
+        found.ok_or_else(|| refused(AccountChangeError::Refused(AccountRefusal::NoUser)))?;
     Ok(json_of(&user(name, found)))
 }
 
 fn shown_role(known: &AuthSnapshot, name: &str) -> Result<Answer, Problem> {
     let found = role_of(known.accounts(), name);
-    let found = found.ok_or_else(|| refused(AccountChangeError::Refused(Refusal::NoRole)))?;
+    let found =
+        found.ok_or_else(|| refused(AccountChangeError::Refused(AccountRefusal::NoRole)))?;
     Ok(json_of(&role(name, &found)))
 }
 

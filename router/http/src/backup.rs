@@ -43,8 +43,6 @@ pub type Backups = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + S
 
 /// The maximum body size of `POST /v1/restore`. It fits the largest entry, or many small ones.
 const RESTORED_BYTES_MAX: usize = 4 << 20;
-/// The format level that a restore requires. Older replicas would not preserve the versions of restored keys.
-const LEVEL: u32 = 3;
 /// The largest integer that JSON numbers represent exactly.
 const REVISION_MAX: u64 = 1 << 53;
 
@@ -121,7 +119,7 @@ pub(super) async fn list(State(cold): State<ColdState>, uri: Uri) -> Answer {
 
 /// Handles both restore routes.
 pub(super) async fn restore(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
@@ -134,15 +132,15 @@ pub(super) async fn restore(
         return Err(Problem::method_not_allowed("POST"));
     }
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     match begins {
-        true => prepare(router, payload, deadline).await,
-        false => put_all(router, payload, deadline).await,
+        true => prepare(frontend, payload, deadline).await,
+        false => put_all(frontend, payload, deadline).await,
     }
 }
 
 async fn prepare(
-    router: &Frontend,
+    frontend: &Frontend,
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
@@ -153,7 +151,7 @@ async fn prepare(
     } = body::parse(&payload.read().await?)?;
     let end = prefix_end(prefix.as_bytes()).unwrap_or_default();
     let auth_action = AuthAction::Range(Access::Write, prefix.as_bytes(), &end);
-    router.allow(auth_action, deadline).await?;
+    frontend.allow(auth_action, deadline).await?;
     if above > REVISION_MAX {
         return Err(invalid(format!(
             "the revision must be at most {REVISION_MAX}"
@@ -165,8 +163,8 @@ async fn prepare(
             "`{prefix}` is inside a ZooKeeper tree, which can only be restored as a whole"
         )));
     }
-    let map = router.map().ok_or_else(no_map)?;
-    if map.under_way().level < LEVEL {
+    let map = frontend.map().ok_or_else(no_map)?;
+    if !map.under_way().supports(caucus_ring::FormatLevel::Accounts) {
         let why = "some nodes run a release that cannot restore keys; see `caucus cluster upgrade`";
         return Err(Problem::new(Code::MixedVersions, why));
     }
@@ -177,7 +175,7 @@ async fn prepare(
         keys_only: true,
         ..Listing::default()
     };
-    let page = router.list(&there, Revision(0), deadline).await?;
+    let page = frontend.list(&there, Revision(0), deadline).await?;
     if let Some(first) = page.items.first() {
         let first = String::from_utf8_lossy(&first.key);
         let why = format!("the destination already contains keys, such as `{first}`");
@@ -185,11 +183,16 @@ async fn prepare(
     }
     let mut revision = page.revision;
     if above > 0 {
-        router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin), deadline).await?;
+        frontend
+            .allow(
+                AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
+                deadline,
+            )
+            .await?;
     }
     if above > 0 && !dry_run {
-        revision = router.skip_to(Revision(above), deadline).await?;
-        match router.compact(revision, deadline).await {
+        revision = frontend.skip_to(Revision(above), deadline).await?;
+        match frontend.compact(revision, deadline).await {
             // An earlier, unfinished restore has already compacted this revision.
             Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
             done => done?,
@@ -202,7 +205,7 @@ async fn prepare(
 
 /// Writes the entries of one request. They are written concurrently, so keys must be unique.
 async fn put_all(
-    router: &Frontend,
+    frontend: &Frontend,
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
@@ -235,21 +238,21 @@ async fn put_all(
         return Err(invalid("the last entry is truncated"));
     }
     let count = ops.len() + leased.len() + trees.len();
-    trees.write(router, deadline).await?;
+    trees.write(frontend, deadline).await?;
     // Write sequentially, because the order determines the positions in lock queues.
     let of_leases = async {
         for write in leased {
-            router.write(write, None, deadline).await?;
+            frontend.write(write, None, deadline).await?;
         }
         Ok::<(), Error>(())
     };
-    let (done, of_leases) = tokio::join!(router.batch(ops, deadline), of_leases);
+    let (done, of_leases) = tokio::join!(frontend.batch(ops, deadline), of_leases);
     of_leases?;
     let done = done.into_iter().map(|done| done.map(drop));
     done.collect::<Result<(), Error>>()?;
     Ok(reply::object(StatusCode::OK, |object| {
         object.number("entries", count as u64);
-        object.number("revision", router.highest().0);
+        object.number("revision", frontend.highest().0);
     }))
 }
 

@@ -174,7 +174,7 @@ pub(super) fn operations() -> Vec<Operation> {
 
 /// Handles `POST /v1/batch`.
 pub(crate) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
@@ -182,7 +182,7 @@ pub(crate) async fn handle(
         return Err(Problem::method_not_allowed("POST"));
     }
     idempotency::refuse(parts, "/v1/batch").map_err(Problem::of_write)?;
-    let timeout = timeout(router, parts).map_err(Problem::of_write)?;
+    let timeout = timeout(frontend, parts).map_err(Problem::of_write)?;
     let body = payload.read().await.map_err(Problem::of_write)?;
     let operations = parse(&body).map_err(Problem::of_write)?;
 
@@ -194,7 +194,7 @@ pub(crate) async fn handle(
             context
         }));
     }
-    let mut answers = router
+    let mut answers = frontend
         .batch(ops, Instant::now() + timeout)
         .await
         .into_iter();
@@ -216,14 +216,14 @@ pub(crate) async fn handle(
             result.end();
         }
     });
-    object.number("revision", highest.max(router.highest()).0);
+    object.number("revision", highest.max(frontend.highest()).0);
     object.end();
     Ok(reply::json(StatusCode::OK, out))
 }
 
-fn timeout(router: &Frontend, parts: &Parts) -> Result<Duration, Problem> {
+fn timeout(frontend: &Frontend, parts: &Parts) -> Result<Duration, Problem> {
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    params.timeout(parts, router.options())
+    params.timeout(parts, frontend.options())
 }
 
 fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {

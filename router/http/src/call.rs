@@ -28,7 +28,7 @@ pub(crate) const WAIT_S_MAX: f64 = 3600.0;
 
 /// A request to a recipe.
 pub(crate) struct RecipeCall<'a> {
-    pub(crate) router: &'a Frontend,
+    pub(crate) frontend: &'a Frontend,
     pub(crate) parts: &'a Parts,
     pub(crate) payload: &'a mut Payload,
     /// The rest of the path after the recipe's name, still percent-encoded.
@@ -61,7 +61,7 @@ impl<'a> RecipeCall<'a> {
     }
 
     pub(crate) fn deadline(&self, params: &Params<'_>) -> Result<Instant, Problem> {
-        Ok(Instant::now() + params.timeout(self.parts, self.router.options())?)
+        Ok(Instant::now() + params.timeout(self.parts, self.frontend.options())?)
     }
 
     /// Parses the JSON body. An empty body counts as `{}`.

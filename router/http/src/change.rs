@@ -50,18 +50,18 @@ pub(super) fn operations() -> Vec<Operation> {
 
 /// Handles an in-place update. `path` is the part after `/v1/kv/`.
 pub(super) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     path: Option<&str>,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     let (path, how) = split(path.unwrap_or_default())?;
-    let changed = change(router, parts, path, how, payload);
+    let changed = change(frontend, parts, path, how, payload);
     changed.await.map_err(Problem::of_write)
 }
 
 async fn change(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     path: &str,
     how: UpdateKind,
@@ -69,13 +69,13 @@ async fn change(
 ) -> Result<Answer, Problem> {
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
     let key = key::from_path(path)?;
-    let timeout = params.timeout(parts, router.options())?;
+    let timeout = params.timeout(parts, frontend.options())?;
     let body = payload.read().await?;
     let scope: [&[u8]; 2] = [how.word().as_bytes(), &key];
     let name = idempotency::name(parts, &scope, &[&body])?;
     let txn = TxnBuilder::new().change(&key, by(how, body)?).build();
     let deadline = Instant::now() + timeout;
-    let transacted = router.txn(txn, name, deadline).await?;
+    let transacted = frontend.txn(txn, name, deadline).await?;
     let done = transacted.done;
     if let Some(problem) = &done.problem {
         return Err(txn::impossible(problem));

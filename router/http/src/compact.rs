@@ -46,7 +46,7 @@ pub(super) fn operations() -> Vec<Operation> {
 
 /// Responds once every group has logged the compaction, so that reads below the revision fail from then on.
 pub(super) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
@@ -54,18 +54,18 @@ pub(super) async fn handle(
         return Err(Problem::method_not_allowed("POST"));
     }
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let body = payload.read().await?;
     let requested: CompactBody = body::parse(&body)?;
     match (requested.revision, requested.keep_seconds) {
         (Some(0), None) => Err(invalid("the revision must be at least 1")),
         (Some(revision), None) => {
-            router.compact(Revision(revision), deadline).await?;
+            frontend.compact(Revision(revision), deadline).await?;
             Ok(reply::object(StatusCode::OK, |object| {
                 object.number("compacted", revision);
             }))
         }
-        (None, Some(seconds)) => by_age(router, seconds, deadline).await,
+        (None, Some(seconds)) => by_age(frontend, seconds, deadline).await,
         (Some(_), Some(_)) => Err(invalid(
             "`revision` and `keep_seconds` are mutually exclusive",
         )),
@@ -77,9 +77,9 @@ pub(super) async fn handle(
 }
 
 /// Having nothing to discard is a success, so that a scheduled job does not fail on an idle cluster.
-async fn by_age(router: &Frontend, seconds: u64, deadline: Instant) -> Result<Answer, Problem> {
+async fn by_age(frontend: &Frontend, seconds: u64, deadline: Instant) -> Result<Answer, Problem> {
     let keep = Duration::from_secs(seconds);
-    let (revision, age) = match router.revision_at_age(keep, deadline).await? {
+    let (revision, age) = match frontend.revision_at_age(keep, deadline).await? {
         AgeLookup::Found { revision, age } => (revision, age),
         AgeLookup::Unknown { oldest } => {
             let known = oldest.as_secs();
@@ -91,7 +91,7 @@ async fn by_age(router: &Frontend, seconds: u64, deadline: Instant) -> Result<An
             return Err(Problem::new(Code::AgeUnknown, detail));
         }
     };
-    let (compacted, advanced) = match router.compact(revision, deadline).await {
+    let (compacted, advanced) = match frontend.compact(revision, deadline).await {
         Ok(()) => (revision.0, true),
         Err(Error {
             reason: Reason::Compacted { revision },

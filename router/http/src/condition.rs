@@ -233,13 +233,28 @@ mod tests {
             judge(IF_NONE_MATCH, "W/\"5\"", Some(5)),
             PreconditionResult::NotModified
         );
-        assert_eq!(judge(IF_NONE_MATCH, "\"5\"", Some(6)), PreconditionResult::Answer);
+        assert_eq!(
+            judge(IF_NONE_MATCH, "\"5\"", Some(6)),
+            PreconditionResult::Answer
+        );
         assert_eq!(judge(IF_NONE_MATCH, "*", None), PreconditionResult::Answer);
         let compressed = "\"5-gzip\"";
-        assert_eq!(judge(IF_NONE_MATCH, compressed, Some(5)), PreconditionResult::Answer);
-        assert_eq!(judge(IF_MATCH, compressed, Some(5)), PreconditionResult::Failed);
-        assert_eq!(judge(IF_MATCH, "\"5\"", Some(6)), PreconditionResult::Failed);
+        assert_eq!(
+            judge(IF_NONE_MATCH, compressed, Some(5)),
+            PreconditionResult::Answer
+        );
+        assert_eq!(
+            judge(IF_MATCH, compressed, Some(5)),
+            PreconditionResult::Failed
+        );
+        assert_eq!(
+            judge(IF_MATCH, "\"5\"", Some(6)),
+            PreconditionResult::Failed
+        );
         assert_eq!(judge(IF_MATCH, "*", None), PreconditionResult::Failed);
-        assert_eq!(judge(IF_MATCH, "\"5\"", Some(5)), PreconditionResult::Answer);
+        assert_eq!(
+            judge(IF_MATCH, "\"5\"", Some(5)),
+            PreconditionResult::Answer
+        );
     }
 }

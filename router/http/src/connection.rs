@@ -17,9 +17,9 @@ use hyper_util::server::conn::auto::Builder;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::dispatcher::Dispatcher;
 use super::coalescing::CoalescingStream;
-use super::idle::{TrackedBody, ConnectionActivity};
+use super::dispatcher::Dispatcher;
+use super::idle::{ConnectionActivity, TrackedBody};
 use super::{Hooks, wire};
 
 /// The HTTP/2 connection window. h2 closes a connection whose unread small DATA frames exceed a budget of half this window,
@@ -51,13 +51,13 @@ pub struct Server {
 impl Server {
     /// Creates a server. `router` is the node's anonymous handle, and `shutdown` ends open streams.
     pub fn new(
-        router: Frontend,
+        frontend: Frontend,
         hooks: Hooks,
         options: ServerOptions,
         shutdown: CancellationToken,
     ) -> Server {
         Server {
-            dispatcher: Dispatcher::new(router, hooks, &options, shutdown),
+            dispatcher: Dispatcher::new(frontend, hooks, &options, shutdown),
             builder: builder(&options),
             options,
         }
@@ -73,7 +73,8 @@ impl Server {
         peer: Peer,
         ends: (CancellationToken, CancellationToken),
     ) -> BoxFuture<'_, ()> {
-        let (dispatcher, builder, options) = (self.dispatcher.clone(), &self.builder, &self.options);
+        let (dispatcher, builder, options) =
+            (self.dispatcher.clone(), &self.builder, &self.options);
         Box::pin(serve_connection(
             stream, peer, dispatcher, builder, options, ends,
         ))

@@ -70,7 +70,9 @@ impl AllowedOrigins {
 fn is_own(parts: &Parts, origin: &HeaderValue) -> bool {
     let header_value = parts.headers.get(FETCH_SITE);
     // A proxy may rewrite the host, so trust the browser's header first.
-    if header_value.is_some_and(|header_value| header_value == "same-origin" || header_value == "none") {
+    if header_value
+        .is_some_and(|header_value| header_value == "same-origin" || header_value == "none")
+    {
         return true;
     }
     let host = match parts.uri.authority() {
@@ -179,8 +181,14 @@ mod tests {
         let nobody = AllowedOrigins::default().examine(&requested);
         assert!(matches!(nobody, Ok(None)));
         let everybody = AllowedOrigins::new(vec![ANY.to_owned()]);
-        let cross_origin = everybody.examine(&requested).ok().flatten().expect("a guest");
-        let mut answer = cross_origin.permit(&requested).expect("a preflight response");
+        let cross_origin = everybody
+            .examine(&requested)
+            .ok()
+            .flatten()
+            .expect("a guest");
+        let mut answer = cross_origin
+            .permit(&requested)
+            .expect("a preflight response");
         cross_origin.show(answer.headers_mut());
         let header_value = |name: &str| answer.headers()[name].to_str().expect("text").to_owned();
         assert_eq!(answer.status(), StatusCode::NO_CONTENT);

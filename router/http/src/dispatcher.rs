@@ -20,10 +20,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::accounts::{self, Encrypted};
 use super::call::RecipeCall;
+use super::cors::AllowedOrigins;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{Answer, Body, streamed, whole};
-use super::cors::AllowedOrigins;
 use super::traces::RequestTracer;
 use super::{
     Backups, Hooks, MetricsText, Mounts, ServerOptions, backup, batch, compact, kv, listing,
@@ -35,7 +35,7 @@ use crate::route::{KEY_PREFIX, Route, route};
 
 /// Dispatches the requests of all connections.
 pub(super) struct Dispatcher {
-    router: Frontend,
+    frontend: Frontend,
     mounts: Box<dyn Mounts>,
     cold: TowerToHyperService<axum::Router>,
     metrics: HttpMetrics,
@@ -48,26 +48,26 @@ pub(super) struct Dispatcher {
 /// The shared state of the axum handlers.
 #[derive(Clone)]
 pub(super) struct ColdState {
-    pub(super) router: Frontend,
+    pub(super) frontend: Frontend,
     pub(super) metrics_text: MetricsText,
     pub(super) backups: Option<Backups>,
 }
 
 impl Dispatcher {
     pub(super) fn new(
-        router: Frontend,
+        frontend: Frontend,
         here: Hooks,
         options: &ServerOptions,
         shutdown: CancellationToken,
     ) -> Arc<Dispatcher> {
         let cold = ColdState {
-            router: router.as_system(),
+            frontend: frontend.as_system(),
             metrics_text: here.metrics_text,
             backups: here.backups,
         };
         Arc::new(Dispatcher {
             mounts: here.mounts,
-            router,
+            frontend,
             cold: TowerToHyperService::new(cold_routes(cold)),
             metrics: HttpMetrics::default(),
             tracer: RequestTracer::new(here.traces),
@@ -79,7 +79,7 @@ impl Dispatcher {
 
     /// Whether the node is about to shut down.
     pub(super) fn is_leaving(&self) -> bool {
-        self.router.is_leaving()
+        self.frontend.is_leaving()
     }
 
     pub(super) async fn answer(&self, request: Request<Incoming>, peer: &Peer) -> Response<Body> {
@@ -89,8 +89,8 @@ impl Dispatcher {
         if route == Route::Auth && peer.is_encrypted {
             parts.extensions.insert(Encrypted);
         }
-        let client_frontend = match self.router.identifies_clients() {
-            true => Box::pin(self.router.admit(&parts.headers, peer)).await,
+        let client_frontend = match self.frontend.identifies_clients() {
+            true => Box::pin(self.frontend.admit(&parts.headers, peer)).await,
             false => None,
         };
         let context = HttpRequestContext {
@@ -124,7 +124,9 @@ impl Dispatcher {
                 let called = self
                     .mounts
                     .grpc(Request::from_parts(parts, body), context.client_frontend);
-                Box::pin(called.map(move |answer| self.answered(context, &method, streamed(answer))))
+                Box::pin(
+                    called.map(move |answer| self.answered(context, &method, streamed(answer))),
+                )
             }
             _ if parts.headers.contains_key(ORIGIN) => {
                 Box::pin(self.answer_browser(context, parts, body))
@@ -135,7 +137,12 @@ impl Dispatcher {
     }
 
     /// Handles a request with an `Origin` header, applying CORS and rejecting cross-site writes.
-    async fn answer_browser(&self, context: HttpRequestContext<'_>, parts: Parts, body: Incoming) -> Response<Body> {
+    async fn answer_browser(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: Parts,
+        body: Incoming,
+    ) -> Response<Body> {
         let cross_origin = match self.sites.examine(&parts) {
             Ok(cross_origin) => cross_origin,
             Err(problem) => {
@@ -143,7 +150,9 @@ impl Dispatcher {
                 return self.refuse(context, &parts.method, payload, problem).await;
             }
         };
-        let permitted = cross_origin.as_ref().and_then(|cross_origin| cross_origin.permit(&parts));
+        let permitted = cross_origin
+            .as_ref()
+            .and_then(|cross_origin| cross_origin.permit(&parts));
         let mut answer = match (permitted, context.route) {
             (Some(permitted), _) => whole(permitted),
             (None, Route::Gateway) => self.answer_gateway(context, parts, body).await,
@@ -155,7 +164,12 @@ impl Dispatcher {
         answer
     }
 
-    async fn answer_own(&self, context: HttpRequestContext<'_>, parts: Parts, body: Incoming) -> Response<Body> {
+    async fn answer_own(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: Parts,
+        body: Incoming,
+    ) -> Response<Body> {
         let mut payload = Payload::new(body, self.body_timeout);
         // Reject unauthenticated clients first.
         if let Err(problem) = self.allow(context, AuthAction::SignedIn).await {
@@ -169,25 +183,25 @@ impl Dispatcher {
         if is_stream(context.route, &parts) {
             return self.answer_stream(context, &parts, payload).await;
         }
-        let router = self.router(context);
+        let frontend = self.frontend(context);
         let answered = match context.route {
             Route::Key => {
                 let path_key = parts.uri.path().strip_prefix(KEY_PREFIX);
-                kv::handle(router, &parts, path_key, &mut payload).await
+                kv::handle(frontend, &parts, path_key, &mut payload).await
             }
-            Route::Listing => listing::handle(router, &parts).await,
-            Route::Batch => batch::handle(router, &parts, &mut payload).await,
-            Route::Compact => compact::handle(router, &parts, &mut payload).await,
-            Route::Txn => txn::handle(router, &parts, &mut payload).await,
+            Route::Listing => listing::handle(frontend, &parts).await,
+            Route::Batch => batch::handle(frontend, &parts, &mut payload).await,
+            Route::Compact => compact::handle(frontend, &parts, &mut payload).await,
+            Route::Txn => txn::handle(frontend, &parts, &mut payload).await,
             Route::Console => self.mounts.console(&parts),
             Route::Auth | Route::Users | Route::Roles => {
-                accounts::handle(router, &parts, &mut payload).await
+                accounts::handle(frontend, &parts, &mut payload).await
             }
-            Route::Quotas => quotas::handle(router, &parts, &mut payload).await,
+            Route::Quotas => quotas::handle(frontend, &parts, &mut payload).await,
             // This future is by far the largest. Boxing it keeps the common one small.
-            Route::Restore => Box::pin(backup::restore(router, &parts, &mut payload)).await,
+            Route::Restore => Box::pin(backup::restore(frontend, &parts, &mut payload)).await,
             _ if operator::change::is_requested(&parts) && context.route.is_operated() => {
-                operator::change::handle(router, &parts, &mut payload).await
+                operator::change::handle(frontend, &parts, &mut payload).await
             }
             Route::Watch
             | Route::Backup
@@ -228,8 +242,11 @@ impl Dispatcher {
     ) -> Response<Body> {
         let method = parts.method.clone();
         let request = Request::from_parts(parts, body);
-        let limit = self.body_timeout + self.router.options().timeout_max;
-        let answer = self.mounts.json(request, context.client_frontend, limit).await;
+        let limit = self.body_timeout + self.frontend.options().timeout_max;
+        let answer = self
+            .mounts
+            .json(request, context.client_frontend, limit)
+            .await;
         self.answered(context, &method, streamed(answer))
     }
 
@@ -241,7 +258,7 @@ impl Dispatcher {
         payload: &mut Payload,
     ) -> Response<Body> {
         let call = RecipeCall {
-            router: self.router(context),
+            frontend: self.frontend(context),
             parts,
             payload,
             rest: recipe.rest(parts.uri.path()),
@@ -262,11 +279,11 @@ impl Dispatcher {
         parts: &Parts,
         mut payload: Payload,
     ) -> Response<Body> {
-        let router = self.router(context);
+        let frontend = self.frontend(context);
         let begun = match context.route {
-            Route::Watch => watch::begin(router, parts, &self.shutdown).await,
-            Route::Backup => backup::begin(router, parts).await,
-            _ => stream::begin(router, parts).await,
+            Route::Watch => watch::begin(frontend, parts, &self.shutdown).await,
+            Route::Backup => backup::begin(frontend, parts).await,
+            _ => stream::begin(frontend, parts).await,
         };
         let usable = payload.drain().await;
         let answer = match begun {
@@ -279,10 +296,21 @@ impl Dispatcher {
         self.answered(context, &parts.method, answer)
     }
 
-    async fn answer_cold(&self, context: HttpRequestContext<'_>, parts: Parts, usable: bool) -> Response<Body> {
+    async fn answer_cold(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: Parts,
+        usable: bool,
+    ) -> Response<Body> {
         let method = parts.method.clone();
         // These handlers read the cluster's state as the system principal, so check the privilege here.
-        let answer = match self.allow(context, AuthAction::ClusterPrivilege(ClusterPrivilege::Status)).await {
+        let answer = match self
+            .allow(
+                context,
+                AuthAction::ClusterPrivilege(ClusterPrivilege::Status),
+            )
+            .await
+        {
             Err(problem) => whole(problem.into_response()),
             Ok(()) if usable => {
                 let request = Request::from_parts(parts, axum::body::Body::empty());
@@ -300,12 +328,16 @@ impl Dispatcher {
     }
 
     /// Authorizes an action, unless the route is public.
-    async fn allow(&self, context: HttpRequestContext<'_>, auth_action: AuthAction<'_>) -> Result<(), Problem> {
+    async fn allow(
+        &self,
+        context: HttpRequestContext<'_>,
+        auth_action: AuthAction<'_>,
+    ) -> Result<(), Problem> {
         if context.is_public() {
             return Ok(());
         }
-        let deadline = context.started + self.router.options().timeout;
-        Ok(self.router(context).allow(auth_action, deadline).await?)
+        let deadline = context.started + self.frontend.options().timeout;
+        Ok(self.frontend(context).allow(auth_action, deadline).await?)
     }
 
     async fn refuse(
@@ -320,8 +352,8 @@ impl Dispatcher {
     }
 
     /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
-    fn router<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Frontend {
-        context.client_frontend.unwrap_or(&self.router)
+    fn frontend<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Frontend {
+        context.client_frontend.unwrap_or(&self.frontend)
     }
 
     fn answered(

@@ -211,7 +211,10 @@ pub(crate) fn respond(
         let mut streaming = streaming?;
         let chunk = streaming.next().await;
         let continues = !streaming.frames.has_ended();
-        Some((Ok::<Bytes, Infallible>(chunk), continues.then_some(streaming)))
+        Some((
+            Ok::<Bytes, Infallible>(chunk),
+            continues.then_some(streaming),
+        ))
     });
     let mut response = Response::new(Body::from_stream(body));
     let headers = response.headers_mut();

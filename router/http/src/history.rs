@@ -57,7 +57,7 @@ pub(super) fn is_requested(parts: &Parts) -> bool {
 
 /// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::handle`].
 pub(super) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     path: Option<&str>,
 ) -> Result<Answer, Problem> {
@@ -65,10 +65,12 @@ pub(super) async fn handle(
     let key = kv::key_of(path, &params, PARAMS)?;
     let limit = params.number("limit", 1..=LIMIT_MAX)?;
     let below = params.number("below", 1..=usize::MAX >> 1)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     let below = below.map_or(0, |below| below as u64);
-    let (changes, revision) = router.history(key.clone(), below, limit, deadline).await?;
+    let (changes, revision) = frontend
+        .history(key.clone(), below, limit, deadline)
+        .await?;
     let mut answer = reply::json(StatusCode::OK, page(&key, &changes));
     reply::set_revision(answer.headers_mut(), revision);
     Ok(answer)

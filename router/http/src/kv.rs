@@ -12,7 +12,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
-use super::condition::{self, ReadConditions, PreconditionResult};
+use super::condition::{self, PreconditionResult, ReadConditions};
 use super::json::ObjectWriter;
 use super::openapi::{self, Operation, fields};
 use super::params::Params;
@@ -89,25 +89,25 @@ pub(super) fn operations() -> Vec<Operation> {
 
 /// Handles a single-key request. `path_key` is the part after `/v1/kv/`, or `None` if the key is in `key64`.
 pub(super) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     path_key: Option<&str>,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     match parts.method {
         Method::GET if history::is_requested(parts) => {
-            history::handle(router, parts, path_key).await
+            history::handle(frontend, parts, path_key).await
         }
         Method::GET => match path_key.and_then(history::of) {
-            Some(key) => get_or_history(router, parts, (path_key, key)).await,
-            None => get(router, parts, path_key, false).await,
+            Some(key) => get_or_history(frontend, parts, (path_key, key)).await,
+            None => get(frontend, parts, path_key, false).await,
         },
-        Method::POST => change::handle(router, parts, path_key, payload).await,
-        Method::HEAD => get(router, parts, path_key, true).await,
-        Method::PUT => put(router, parts, path_key, payload)
+        Method::POST => change::handle(frontend, parts, path_key, payload).await,
+        Method::HEAD => get(frontend, parts, path_key, true).await,
+        Method::PUT => put(frontend, parts, path_key, payload)
             .await
             .map_err(Problem::of_write),
-        Method::DELETE => delete(router, parts, path_key)
+        Method::DELETE => delete(frontend, parts, path_key)
             .await
             .map_err(Problem::of_write),
         _ => Err(Problem::method_not_allowed(METHODS)),
@@ -116,7 +116,7 @@ pub(super) async fn handle(
 
 /// Reads a key whose name ends in `/history`. If it does not exist, returns the history of the key before that suffix.
 async fn get_or_history(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     (whole, key): (Option<&str>, &str),
 ) -> Result<Answer, Problem> {
@@ -126,7 +126,7 @@ async fn get_or_history(
         has_only(&["limit", "below", "timeout"]),
     );
     if may_be_either || !may_be_history {
-        let answer = get(router, parts, whole, false).await;
+        let answer = get(frontend, parts, whole, false).await;
         let is_there = match &answer {
             Ok(answer) => answer.status() != StatusCode::NOT_FOUND,
             Err(problem) => problem.code != Code::KeyTooLong,
@@ -135,7 +135,7 @@ async fn get_or_history(
             return answer;
         }
     }
-    history::handle(router, parts, Some(key)).await
+    history::handle(frontend, parts, Some(key)).await
 }
 
 /// Returns the key from the path or from `key64`; exactly one must be given. `allowed` lists all parameters, with
@@ -160,7 +160,7 @@ pub(super) fn key_of(
 }
 
 async fn get(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     path_key: Option<&str>,
     head: bool,
@@ -169,19 +169,21 @@ async fn get(
     let key = key_of(path_key, &params, READ_PARAMS)?;
     let condition = ReadConditions::parse(&parts.headers)?;
     let raw = params.flag("raw")?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let at_least = if params.wants_global()? {
-        router.granted(deadline).await?
+        frontend.granted(deadline).await?
     } else {
         Revision(0)
     };
     let at = params.revision()?;
-    let read = router
+    let read = frontend
         .get_at(key.clone(), head, at, at_least, deadline)
         .await?;
     let found = read.record.as_ref().map(|record| record.mod_revision);
     let mut answer = match (condition.judge(found), read.record) {
-        (PreconditionResult::Failed, _) => return Err(Problem::condition_failed(found.unwrap_or(0))),
+        (PreconditionResult::Failed, _) => {
+            return Err(Problem::condition_failed(found.unwrap_or(0)));
+        }
         (_, None) => {
             let mut missing = Problem::new(Code::KeyNotFound, "no such key").into_response();
             reply::set_revision(missing.headers_mut(), read.revision);
@@ -189,7 +191,9 @@ async fn get(
         }
         (PreconditionResult::NotModified, Some(_)) => reply::empty(StatusCode::NOT_MODIFIED),
         (PreconditionResult::Answer, Some(record)) if raw || head => raw_record(record),
-        (PreconditionResult::Answer, Some(record)) => reply::json(StatusCode::OK, record_json(&key, &record)),
+        (PreconditionResult::Answer, Some(record)) => {
+            reply::json(StatusCode::OK, record_json(&key, &record))
+        }
     };
     let headers = answer.headers_mut();
     reply::set_revision(headers, read.revision);
@@ -230,7 +234,7 @@ pub(super) fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record) {
 }
 
 async fn put(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     path_key: Option<&str>,
     payload: &mut Payload,
@@ -238,7 +242,7 @@ async fn put(
     let params = Params::parse(parts.uri.query(), PUT_PARAMS)?;
     let key = key_of(path_key, &params, PUT_PARAMS)?;
     let condition = condition::of_write(&parts.headers)?;
-    let timeout = params.timeout(parts, router.options())?;
+    let timeout = params.timeout(parts, frontend.options())?;
     let content_type = match parts.headers.get(CONTENT_TYPE) {
         None => media::BYTES,
         Some(content_type) => content_type
@@ -257,7 +261,7 @@ async fn put(
         put.lease = params.lease()?.unwrap_or(0);
     }
     let deadline = Instant::now() + timeout;
-    let written = router.write(write, name, deadline).await?;
+    let written = frontend.write(write, name, deadline).await?;
     let mut body = Vec::with_capacity(key.len() + 96);
     write_put(&mut body, &key, &written.outcome)?;
     let status = if written.outcome.version == 1 {
@@ -329,17 +333,17 @@ pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Res
 }
 
 async fn delete(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     path_key: Option<&str>,
 ) -> Result<Answer, Problem> {
     let params = Params::parse(parts.uri.query(), DELETE_PARAMS)?;
     let key = key_of(path_key, &params, DELETE_PARAMS)?;
     let condition = condition::of_write(&parts.headers)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let name = idempotency::name(parts, &[b"delete", &key], &[])?;
     let delete = delete_of(key, condition);
-    let written = router.write(delete, name, deadline).await?;
+    let written = frontend.write(delete, name, deadline).await?;
     let mut body = Vec::with_capacity(48);
     write_deleted(&mut body, &written.outcome)?;
     let mut answer = reply::json(StatusCode::OK, body);

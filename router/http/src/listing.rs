@@ -71,18 +71,18 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `GET /v1/kv`.
-pub(super) async fn handle(router: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
+pub(super) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
     if parts.method != Method::GET {
         return Err(Problem::method_not_allowed(METHODS));
     }
     let params = Params::parse(parts.uri.query(), PARAMS)?;
     let mut listing = listing(&params, PAGE_KEYS_MAX)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     // Read all groups, and all following pages, at one revision.
     if params.wants_global()? && listing.revision.is_none() {
-        listing.revision = Some(router.granted(deadline).await?);
+        listing.revision = Some(frontend.granted(deadline).await?);
     }
-    let page = router.list(&listing, Revision(0), deadline).await?;
+    let page = frontend.list(&listing, Revision(0), deadline).await?;
     let mut answer = reply::json(StatusCode::OK, page_json(&page, &listing));
     reply::set_revision(answer.headers_mut(), page.revision);
     Ok(answer)

@@ -255,7 +255,10 @@ mod tests {
             b"\xef\xbb\xbf1",
         ] {
             let fault = check_json(malformed);
-            assert!(matches!(fault, Err(JsonFault::Malformed(_))), "{malformed:?}");
+            assert!(
+                matches!(fault, Err(JsonFault::Malformed(_))),
+                "{malformed:?}"
+            );
         }
     }
 

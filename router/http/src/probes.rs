@@ -59,7 +59,7 @@ fn plain(text: String) -> Answer {
 /// etcd's probe of the same name, which has a different response format.
 pub(super) async fn readyz(State(cold): State<ColdState>) -> Answer {
     let readiness = cold
-        .router
+        .frontend
         .node_readiness(Instant::now() + READY_TIMEOUT)
         .await;
     let Some(reason) = readiness.missing() else {

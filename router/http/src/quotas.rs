@@ -72,7 +72,7 @@ pub(super) fn operations() -> Vec<Operation> {
 
 /// Handles the quota routes.
 pub(super) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
@@ -85,7 +85,7 @@ pub(super) async fn handle(
     let is_read = parts.method == Method::GET;
     let known_params = if is_read { &PARAMS[2..] } else { PARAMS };
     let params = Params::parse(parts.uri.query(), known_params)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     if !is_read {
         let Wanted { keys, bytes } = match parts.method {
             Method::PUT => {
@@ -106,24 +106,29 @@ pub(super) async fn handle(
             keys: keys.unwrap_or(0),
             bytes: bytes.unwrap_or(0),
         };
-        let changed = router
+        let changed = frontend
             .change_accounts(Change::SetQuota(quota), deadline)
             .await;
         changed.map_err(refused)?;
     }
-    router.allow(AuthAction::ClusterPrivilege(ClusterPrivilege::Status), deadline).await?;
-    let known = router.newest_accounts(deadline).await?;
-    shown(router, &known, deadline).await
+    frontend
+        .allow(
+            AuthAction::ClusterPrivilege(ClusterPrivilege::Status),
+            deadline,
+        )
+        .await?;
+    let known = frontend.newest_accounts(deadline).await?;
+    shown(frontend, &known, deadline).await
 }
 
 async fn shown(
-    router: &Frontend,
+    frontend: &Frontend,
     known: &Arc<AuthSnapshot>,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let mut quotas: Vec<Value> = Vec::new();
     for quota in known.accounts().quotas() {
-        let (keys, bytes) = router.used_below(quota, deadline).await?;
+        let (keys, bytes) = frontend.used_below(quota, deadline).await?;
         let mut one = json!({ "used": { "keys": keys, "bytes": bytes } });
         name(&mut one, "prefix", &quota.prefix);
         for (word, most) in [("keys", quota.keys), ("bytes", quota.bytes)] {

@@ -34,20 +34,20 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
 }
 
 /// Starts a stream. An invalid request or a failure of the first page returns an error response instead.
-pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
+pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
     let params = Params::parse(parts.uri.query(), listing::PARAMS)?;
     let limit_max = usize::MAX >> 1;
     let limit = params.number("limit", 1..=limit_max)?;
     let mut listing = listing::listing(&params, limit_max)?;
-    let timeout = params.timeout(parts, router.options())?;
+    let timeout = params.timeout(parts, frontend.options())?;
     let deadline = Instant::now() + timeout;
     let revision = match listing.revision {
         Some(revision) => revision,
-        None => router.granted(deadline).await?,
+        None => frontend.granted(deadline).await?,
     };
     listing.revision = Some(revision);
     let mut rest = RemainingListing {
-        router: router.clone(),
+        frontend: frontend.clone(),
         timeout,
         listing,
         left: limit.unwrap_or(usize::MAX),
@@ -68,7 +68,7 @@ fn lines(chunks: impl Stream<Item = Bytes>) -> impl Stream<Item = Result<Bytes, 
 
 /// The remaining part of a listing.
 struct RemainingListing {
-    router: Frontend,
+    frontend: Frontend,
     /// The timeout per page.
     timeout: std::time::Duration,
     listing: Listing,
@@ -85,7 +85,7 @@ enum ListingStep {
 impl RemainingListing {
     async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
         self.listing.limit = self.left.min(PAGE_KEYS_MAX);
-        let page = self.router.list(&self.listing, Revision(0), deadline);
+        let page = self.frontend.list(&self.listing, Revision(0), deadline);
         page.await
     }
 }

@@ -156,7 +156,12 @@ impl RequestTracer {
             let (took_ms, status) = (took.as_millis() as u64, status.as_u16());
             tracing::warn!(%method, route, status, took_ms, groups, "a slow request");
         }
-        if let Some(sink) = self.traces.sink.as_ref().filter(|_| request_trace.is_sampled) {
+        if let Some(sink) = self
+            .traces
+            .sink
+            .as_ref()
+            .filter(|_| request_trace.is_sampled)
+        {
             sink(Traced {
                 parent: request_trace.parent,
                 name: format!("{method} {route}"),

@@ -193,7 +193,7 @@ pub(super) fn operations() -> Vec<Route> {
 
 /// Handles `POST /v1/txn`.
 pub(super) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
@@ -202,14 +202,14 @@ pub(super) async fn handle(
     }
     let params = Params::parse(parts.uri.query(), TIMEOUT).map_err(Problem::of_write)?;
     let timeout = params
-        .timeout(parts, router.options())
+        .timeout(parts, frontend.options())
         .map_err(Problem::of_write)?;
     let body = payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;
     let smallest = smallest_key(&mut txn);
     let name = idempotency::name(parts, &[b"txn", &smallest], &[&body])?;
     let deadline = Instant::now() + timeout;
-    let transacted = router.txn(txn.clone(), name, deadline).await?;
+    let transacted = frontend.txn(txn.clone(), name, deadline).await?;
     if let Some(problem) = &transacted.done.problem {
         return Err(Problem::of_write(impossible(problem)));
     }
@@ -452,7 +452,12 @@ fn write_branch(
     });
 }
 
-fn write_answer(result: &mut ObjectWriter<'_>, requested: &TxnOp, did: Option<&TxnOpAnswer>, revision: u64) {
+fn write_answer(
+    result: &mut ObjectWriter<'_>,
+    requested: &TxnOp,
+    did: Option<&TxnOpAnswer>,
+    revision: u64,
+) {
     match (requested, did) {
         (TxnOp::Place(place), Some(TxnOpAnswer::Placed(_))) => {
             let mut put = ObjectWriter::begin(result.field("put"));

@@ -23,7 +23,7 @@ pub mod topics;
 mod written;
 
 pub use self::metrics::describe as describe_metrics;
-pub(crate) use mirror::{RangeChanges, Mirror};
+pub(crate) use mirror::{Mirror, RangeChanges};
 pub use place::directory;
 pub(crate) use state::State;
 pub use written::Written;

@@ -26,7 +26,7 @@ pub(crate) struct RangeChanges {
 impl RangeChanges {
     /// Starts watching at revision `from`.
     pub(crate) async fn open(
-        router: &Frontend,
+        frontend: &Frontend,
         (start, end): (Bytes, Bytes),
         from: Revision,
         deadline: Instant,
@@ -37,7 +37,7 @@ impl RangeChanges {
             from: Some(from),
             ..WatchSpec::default()
         };
-        let mut watches = router.watches();
+        let mut watches = frontend.watches();
         watches.open(WATCH, &spec, deadline).await?;
         Ok(RangeChanges {
             watches,
@@ -76,11 +76,11 @@ type MirrorChange = (Arc<Event>, Option<Record>);
 impl Mirror {
     /// Loads all keys under `prefix` at the latest granted revision.
     pub(crate) async fn open(
-        router: &Frontend,
+        frontend: &Frontend,
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<Mirror, Error> {
-        let revision = router.granted(deadline).await?;
+        let revision = frontend.granted(deadline).await?;
         let end = prefix_end(prefix).unwrap_or_default();
         let mut listing = Listing {
             start: prefix.clone(),
@@ -91,7 +91,7 @@ impl Mirror {
         };
         let mut keys = BTreeMap::new();
         loop {
-            let page = router.list(&listing, Revision(0), deadline).await?;
+            let page = frontend.list(&listing, Revision(0), deadline).await?;
             let items = page.items.into_iter();
             keys.extend(items.filter_map(|item| Some((item.key, item.record?))));
             match page.next {
@@ -101,7 +101,7 @@ impl Mirror {
         }
         let from = Revision(revision.0 + 1);
         Ok(Mirror {
-            changes: RangeChanges::open(router, (prefix.clone(), end), from, deadline).await?,
+            changes: RangeChanges::open(frontend, (prefix.clone(), end), from, deadline).await?,
             keys,
             revision,
         })

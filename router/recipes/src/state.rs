@@ -16,7 +16,7 @@ pub(crate) struct State {
 
 impl State {
     /// The state that all handles of a node share.
-    pub(crate) fn of(router: &Frontend) -> &State {
-        router.extension()
+    pub(crate) fn of(frontend: &Frontend) -> &State {
+        frontend.extension()
     }
 }

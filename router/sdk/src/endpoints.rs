@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_tls::{ClientFiles, root_cause, config_without_roots};
+use caucus_tls::{ClientFiles, config_without_roots, root_cause};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
@@ -25,7 +25,7 @@ use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::address::{Address, UrlCredentials};
-use crate::liveness::{HttpClient, EndpointLiveness};
+use crate::liveness::{EndpointLiveness, HttpClient};
 
 /// The maximum response size. Caucus sends no larger response.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -237,8 +237,9 @@ impl Endpoints {
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .build(connector(&bases, files)?);
-        let header =
-            |user: &UrlCredentials| authorization(&user.name, user.password.as_deref().unwrap_or(""));
+        let header = |user: &UrlCredentials| {
+            authorization(&user.name, user.password.as_deref().unwrap_or(""))
+        };
         Ok(Endpoints {
             liveness: Arc::new(EndpointLiveness::new(client.clone(), &bases)),
             client,

@@ -11,7 +11,7 @@ use caucus_ring::{GroupId, NodeId};
 use tokio::time::{Instant, timeout_at};
 
 use super::event::{Event, read};
-use crate::attempt::{RequestError, Sent, RouteTarget, learn};
+use crate::attempt::{RequestError, RouteTarget, Sent, learn};
 use crate::retry::{AttemptError, Retry};
 use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};
@@ -92,7 +92,10 @@ impl Router {
     }
 
     /// Waits for the response to a follow request.
-    pub(super) async fn follow_response(&self, asked: &mut PendingFollow) -> Result<FollowResponse, WatchError> {
+    pub(super) async fn follow_response(
+        &self,
+        asked: &mut PendingFollow,
+    ) -> Result<FollowResponse, WatchError> {
         if let Some(follow_response) = asked.early.take() {
             return Ok(follow_response);
         }
@@ -138,7 +141,10 @@ impl Router {
             after,
             through,
         });
-        match self.retry_until_served(group, Some(rules), &body, after).await? {
+        match self
+            .retry_until_served(group, Some(rules), &body, after)
+            .await?
+        {
             Some(ReplyBody::Followed(followed)) => follow_response(followed),
             Some(_) | None => None,
         }
@@ -155,7 +161,10 @@ impl Router {
             limit: 1,
             ..List::default()
         });
-        match self.retry_until_served(group, None, &body, u64::from(group.0)).await? {
+        match self
+            .retry_until_served(group, None, &body, u64::from(group.0))
+            .await?
+        {
             Some(ReplyBody::Listed(listed)) => Ok(listed.compacted),
             Some(_) | None => Err(ReplayError::Failed(unexpected_reply(Outcome::Read))),
         }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::catch_up::CatchUp;
 use super::event::{End, GroupWatchEnd};
-use super::follow::{PendingFollow, FollowResponse, WatchError};
+use super::follow::{FollowResponse, PendingFollow, WatchError};
 use super::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches};
 use crate::Router;
 use crate::router::WeakRouter;
@@ -305,7 +305,9 @@ impl GroupFollower {
                 let through = follow_response.position.max(before);
                 let router = self.router.clone();
                 let vnode = |key: &[u8]| Some(router.upgrade()?.table()?.map().vnode(key));
-                let (full, gone) = self.group_watches.deliver(&follow_response.events, through, &vnode);
+                let (full, gone) =
+                    self.group_watches
+                        .deliver(&follow_response.events, through, &vnode);
                 self.position = Some(through);
                 for group_watch in gone {
                     self.group_watches.remove(group_watch);

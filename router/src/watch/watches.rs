@@ -12,7 +12,7 @@ use super::catch_up::CatchUp;
 use super::event::End;
 use super::group_follower::Command;
 use super::group_watches::{GroupWatchId, GroupWatchSpec};
-use super::merger::{Merger, MergeInput};
+use super::merger::{MergeInput, Merger};
 use super::sender::{WatchMessage, WatchSender};
 use crate::{Error, Outcome, Reason, Router};
 

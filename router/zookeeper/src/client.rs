@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use caucus_access::{Frontend, Peer};
 use caucus_api::shard::ZnodeId;
 use caucus_router::LeaseError;
-use caucus_zookeeper::{ZkResponse, Auth, ClientInfo, Code, Request, WatchOf};
+use caucus_zookeeper::{Auth, ClientInfo, Code, Request, WatchOf, ZkResponse};
 use futures::future::{BoxFuture, try_join_all};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
@@ -18,7 +18,7 @@ use super::failure::ZkFailure;
 use super::pipeline::{PipelinedRequest, ZkBatch};
 use super::session::ZkSession;
 use super::tree::ZnodeTree;
-use super::watches::{ZkWatchKind, WatchSubscriber, Notification};
+use super::watches::{Notification, WatchSubscriber, ZkWatchKind};
 use super::write::refusal;
 
 /// The context for executing a connection's requests.
@@ -101,15 +101,18 @@ impl Client {
                 ZkBatch::Reads(asked) => self.read_all(asked, seen, deadline).await?,
                 ZkBatch::Writes(asked) => self.write_all(&asked, deadline).await?,
                 ZkBatch::Alone(asked) => match self.alone(&asked, seen, deadline).await {
-                    Err(ZkFailure::Notification(code)) => [refusal(&asked, code)].into_iter().collect(),
+                    Err(ZkFailure::Notification(code)) => {
+                        [refusal(&asked, code)].into_iter().collect()
+                    }
                     done => done?,
                 },
             };
             let shown = ran.replies.iter().map(|reply| reply.shown).max();
             if let Some(shown) = shown.filter(|shown| *shown > 0 && self.reader.watches()) {
                 let reached = timeout_at(deadline, self.tree.lane.reach(shown)).await;
-                reached
-                    .map_err(|_| ZkFailure::Disconnect("timed out waiting for watch events".to_owned()))?;
+                reached.map_err(|_| {
+                    ZkFailure::Disconnect("timed out waiting for watch events".to_owned())
+                })?;
             }
             Ok(ran)
         })
@@ -149,7 +152,12 @@ impl Client {
         Ok(replies.into_iter().collect())
     }
 
-    async fn alone(&self, asked: &PipelinedRequest, seen: u64, deadline: Instant) -> Result<ZkBatchResult, ZkFailure> {
+    async fn alone(
+        &self,
+        asked: &PipelinedRequest,
+        seen: u64,
+        deadline: Instant,
+    ) -> Result<ZkBatchResult, ZkFailure> {
         let mut ran = ZkBatchResult::default();
         let answer = match &asked.request {
             Request::SetWatches(set) => {
@@ -158,8 +166,14 @@ impl Client {
             }
             Request::SetWatches2(set) => {
                 ran.notification = self.restore_watches(set.once.clone(), deadline).await?;
-                let persistent = set.persistent.iter().map(|path| (path, ZkWatchKind::Persistent));
-                let recursive = set.recursive.iter().map(|path| (path, ZkWatchKind::Recursive));
+                let persistent = set
+                    .persistent
+                    .iter()
+                    .map(|path| (path, ZkWatchKind::Persistent));
+                let recursive = set
+                    .recursive
+                    .iter()
+                    .map(|path| (path, ZkWatchKind::Recursive));
                 for (path, kind) in persistent.chain(recursive) {
                     self.tree
                         .lane
@@ -191,16 +205,7 @@ impl Client {
                 ran.ends = true;
                 Ok(ZkResponse::Empty)
             }
-            Request::WhoAmI => {
-                let known = self.ids.iter().map(|id| ClientInfo {
-                    scheme: id.scheme.clone(),
-                    user: match id.scheme.as_str() {
-                        DIGEST => id.id.split(':').next().unwrap_or_default().to_owned(),
-                        _ => id.id.clone(),
-                    },
-                });
-                Ok(ZkResponse::Who(known.collect()))
-            }
+            Request::WhoAmI => Ok(self.who_am_i()),
             _ => Err(Code::Unimplemented),
         };
         ran.replies.push(PendingZkReply {
@@ -211,6 +216,17 @@ impl Client {
             set: Vec::new(),
         });
         Ok(ran)
+    }
+
+    fn who_am_i(&self) -> ZkResponse {
+        let known = self.ids.iter().map(|id| ClientInfo {
+            scheme: id.scheme.clone(),
+            user: match id.scheme.as_str() {
+                DIGEST => id.id.split(':').next().unwrap_or_default().to_owned(),
+                _ => id.id.clone(),
+            },
+        });
+        ZkResponse::Who(known.collect())
     }
 
     async fn add_watch(
@@ -237,7 +253,12 @@ impl Client {
         let kinds: &[ZkWatchKind] = match watch.kind {
             1 => &[ZkWatchKind::Child],
             2 => &[ZkWatchKind::Data],
-            3 => &[ZkWatchKind::Child, ZkWatchKind::Data, ZkWatchKind::Persistent, ZkWatchKind::Recursive],
+            3 => &[
+                ZkWatchKind::Child,
+                ZkWatchKind::Data,
+                ZkWatchKind::Persistent,
+                ZkWatchKind::Recursive,
+            ],
             4 => &[ZkWatchKind::Persistent],
             5 => &[ZkWatchKind::Recursive],
             _ => return Err(Code::BadArguments),

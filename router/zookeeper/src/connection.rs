@@ -11,20 +11,20 @@ use caucus_access::{Frontend, Peer};
 use caucus_api::shard::ZnodeId;
 use caucus_tls::Stream;
 use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
-use caucus_zookeeper::{ZkResponse, Code, KeeperState, ReplyHeader, Request, WatcherEvent, xid};
+use caucus_zookeeper::{Code, KeeperState, ReplyHeader, Request, WatcherEvent, ZkResponse, xid};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::acl::IP;
-use super::keepalive::SessionRegistration;
 use super::client::{Client, ZkBatchResult};
 use super::failure::ZkFailure;
 use super::handshake::{gone, greet};
+use super::keepalive::SessionRegistration;
 use super::pipeline::{self, PipelinedRequest};
 use super::tree::ZnodeTree;
-use super::watches::{WatchSubscriber, Notification};
+use super::watches::{Notification, WatchSubscriber};
 use super::wire::ZkFraming;
 
 /// The maximum number of queued requests. Reading pauses at this limit.
@@ -135,7 +135,8 @@ impl ZkConnection {
                 && let Some(run) = pipeline::next(&mut self.queue)
             {
                 // A concurrent renewal would find the lease revoked, and close the connection before the response.
-                if matches!(&run, pipeline::ZkBatch::Alone(only) if only.request == Request::Close) {
+                if matches!(&run, pipeline::ZkBatch::Alone(only) if only.request == Request::Close)
+                {
                     self.place.release();
                 }
                 self.run = Some(self.client.clone().run(run, self.seen));

@@ -37,7 +37,9 @@ impl From<LeaseError> for ZkFailure {
     fn from(error: LeaseError) -> ZkFailure {
         match error {
             LeaseError::Store(error) => error.into(),
-            LeaseError::NotFound | LeaseError::Exists => ZkFailure::Notification(Code::SessionExpired),
+            LeaseError::NotFound | LeaseError::Exists => {
+                ZkFailure::Notification(Code::SessionExpired)
+            }
         }
     }
 }

@@ -8,10 +8,10 @@ use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper::{Code, ConnectRequest, ConnectResponse};
 
 use super::failure::ZkFailure;
+use super::four_letter;
 use super::session::ZkSession;
 use super::tree::ZnodeTree;
 use super::wire::ZkFraming;
-use super::four_letter;
 
 /// The time to open or resume a session. It is below the limit of the whole handshake, so that an unavailable store is logged
 /// and counted as a server error.
@@ -23,7 +23,10 @@ pub(super) fn gone(error: io::Error) -> ZkFailure {
 
 /// Handles the first message. If a session is established, returns it with the highest revision that the client has
 /// seen.
-pub(super) async fn greet(wire: &mut ZkFraming, tree: &ZnodeTree) -> Result<Option<(ZkSession, u64)>, ZkFailure> {
+pub(super) async fn greet(
+    wire: &mut ZkFraming,
+    tree: &ZnodeTree,
+) -> Result<Option<(ZkSession, u64)>, ZkFailure> {
     let greeting = loop {
         if let Some(word) = wire.arrived.get(..4)
             && let Some(answer) = four_letter::answer(tree, word).await

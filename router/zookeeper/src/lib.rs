@@ -15,12 +15,13 @@
 //! There are no stale reads: every read is linearizable.
 
 mod acl;
-mod keepalive;
 mod client;
 mod connection;
 mod due;
 mod failure;
+mod four_letter;
 mod handshake;
+mod keepalive;
 mod metrics;
 mod pipeline;
 mod read;
@@ -30,7 +31,6 @@ mod stat;
 mod tree;
 mod watches;
 mod wire;
-mod four_letter;
 mod write;
 
 pub use self::metrics::describe as describe_metrics;

@@ -129,8 +129,9 @@ mod tests {
             get(),
         ];
         let asked = (1..).zip(requests);
-        let mut queue: VecDeque<PipelinedRequest> =
-            asked.map(|(xid, request)| PipelinedRequest { xid, request }).collect();
+        let mut queue: VecDeque<PipelinedRequest> = asked
+            .map(|(xid, request)| PipelinedRequest { xid, request })
+            .collect();
         let mut runs = Vec::new();
         while let Some(run) = next(&mut queue) {
             runs.push(match run {

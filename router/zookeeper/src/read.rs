@@ -6,7 +6,7 @@ use caucus_api::shard::{Directory, Item, Record, Znode};
 use caucus_api::znode::{self, permission};
 use caucus_ring::Revision;
 use caucus_router::{Listing, Page};
-use caucus_zookeeper::{ZkResponse, Code, MultiStepResult, Request, Stat};
+use caucus_zookeeper::{Code, MultiStepResult, Request, Stat, ZkResponse};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::Instant;
 
@@ -171,7 +171,10 @@ impl Client {
         if let Request::GetAcl(_) = request {
             self.may(&node.znode, permission::READ | permission::ADMIN)?;
             let hides = self.may(&node.znode, permission::ADMIN).is_err();
-            return Ok(ZkResponse::Acl(acl::shown(&node.znode.acl, hides), node.stat()));
+            return Ok(ZkResponse::Acl(
+                acl::shown(&node.znode.acl, hides),
+                node.stat(),
+            ));
         }
         self.may(&node.znode, permission::READ)?;
         match request {

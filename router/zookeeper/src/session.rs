@@ -46,11 +46,16 @@ impl ZnodeTree {
     }
 
     /// Opens a new session. A session grants no permissions, and a client authenticates only after it has one.
-    pub(super) async fn open(&self, session_timeout: Duration, deadline: Instant) -> Result<ZkSession, ZkFailure> {
+    pub(super) async fn open(
+        &self,
+        session_timeout: Duration,
+        deadline: Instant,
+    ) -> Result<ZkSession, ZkFailure> {
         let frontend = self.frontend.as_system();
         let mut secret = [0; SECRET_BYTES];
-        aws_lc_rs::rand::fill(&mut secret)
-            .map_err(|_| ZkFailure::Disconnect("failed to generate a session password".to_owned()))?;
+        aws_lc_rs::rand::fill(&mut secret).map_err(|_| {
+            ZkFailure::Disconnect("failed to generate a session password".to_owned())
+        })?;
         let secret = Bytes::copy_from_slice(&secret);
         loop {
             let id = frontend.draw_beside(&self.root, None, deadline).await?;

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::{ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::znode::{LEVEL, TOO_OLD};
+use caucus_api::znode::TOO_OLD;
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
-use super::keepalive::Sessions;
 use super::failure::{ZkFailure, refused};
+use super::keepalive::Sessions;
 use super::metrics::Meters;
 use super::serve::Options;
 use super::watches::TreeWatch;
@@ -64,7 +64,10 @@ impl ZnodeTree {
     /// connected.
     pub(super) async fn found(&self, deadline: Instant) -> Result<(), ZkFailure> {
         let map = self.frontend.map();
-        if map.is_none_or(|map| map.under_way().level < LEVEL) {
+        if map.is_none_or(|map| {
+            !map.under_way()
+                .supports(caucus_ring::FormatLevel::ZooKeeper)
+        }) {
             return Err(ZkFailure::Disconnect(TOO_OLD.to_owned()));
         }
         let top = znode::key(&self.root, b"/");
@@ -121,7 +124,9 @@ pub(super) async fn write(
     if let Some(problem) = &done.problem {
         let why = format!("the transaction failed: {:?}", problem.kind());
         return Err(match problem.kind() {
-            ProblemKind::TooManyBytes => ZkFailure::Notification(caucus_zookeeper::Code::SystemError),
+            ProblemKind::TooManyBytes => {
+                ZkFailure::Notification(caucus_zookeeper::Code::SystemError)
+            }
             _ => ZkFailure::Disconnect(why),
         });
     }

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeDone, ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
-use caucus_zookeeper::{Acl, ZkResponse, Code, Create, MultiStepResult, Request, operation, path};
+use caucus_zookeeper::{Acl, Code, Create, MultiStepResult, Request, ZkResponse, operation, path};
 use tokio::time::Instant;
 
 use super::acl;
-use super::client::{Client, ZkBatchResult, PendingZkReply};
+use super::client::{Client, PendingZkReply, ZkBatchResult};
 use super::failure::{ZkFailure, refused};
 use super::pipeline::PipelinedRequest;
 use super::stat::stat;
@@ -59,7 +59,11 @@ impl Client {
         Ok(all)
     }
 
-    async fn write_together(&self, asked: &[PipelinedRequest], deadline: Instant) -> Result<ZkBatchResult, ZkFailure> {
+    async fn write_together(
+        &self,
+        asked: &[PipelinedRequest],
+        deadline: Instant,
+    ) -> Result<ZkBatchResult, ZkFailure> {
         let units: Vec<Result<Vec<ValidatedZnodeStep>, Code>> = asked
             .iter()
             .map(|asked| self.unit(&asked.request))

@@ -27,11 +27,8 @@ const TOP: &[u8] = b"\0/root";
 /// The infix between the root and the path in the index key of an automatically deleted (container or TTL) znode.
 const DUE: &[u8] = b"\0/due";
 
-/// The format level from which groups support znodes.
-pub const LEVEL: u32 = 4;
-/// The error message below that level.
-pub const TOO_OLD: &str =
-    "the cluster's format level does not support the ZooKeeper protocol: upgrade all nodes, then run `caucus cluster upgrade`";
+/// The error message while the cluster's format level does not support znodes.
+pub const TOO_OLD: &str = "the cluster's format level does not support the ZooKeeper protocol: upgrade all nodes, then run `caucus cluster upgrade`";
 
 /// Znode permission bits, with ZooKeeper's values.
 pub mod permission {

@@ -114,7 +114,8 @@ impl AuthCache {
         let Some(source) = &self.shared.source else {
             return true;
         };
-        let Ok(mut last_refresh) = timeout_at(deadline, self.shared.last_refresh.lock()).await else {
+        let Ok(mut last_refresh) = timeout_at(deadline, self.shared.last_refresh.lock()).await
+        else {
             return false;
         };
         // A concurrent refresh started after this call. Many requests can be denied at once, and they share one

@@ -28,7 +28,9 @@ impl Latest {
 
     pub(crate) fn observe(&self, observed: Leading) {
         // Read before writing: nearly every response reports the same leader.
-        if self.get() != observed && self.term.fetch_max(observed.term, Ordering::Relaxed) <= observed.term {
+        if self.get() != observed
+            && self.term.fetch_max(observed.term, Ordering::Relaxed) <= observed.term
+        {
             self.node.store(observed.node, Ordering::Relaxed);
         }
     }

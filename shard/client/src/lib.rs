@@ -39,6 +39,7 @@
 //! Retries, redirects and deadlines for requests to data groups belong to the router, which knows which requests are
 //! safe to resend.
 
+mod auth_cache;
 mod calls;
 mod error;
 mod leading;
@@ -48,8 +49,8 @@ mod node;
 mod options;
 mod placement;
 mod progress;
-mod auth_cache;
 
+pub use auth_cache::{AccountsSource, AuthCache, AuthSnapshot};
 pub use error::{CallError, PlacementError};
 pub use leading::Leading;
 pub use links::{NodeHandle, NodeLinks, Pending};
@@ -57,4 +58,3 @@ pub use maps::{MapFollower, MapFollowerOptions, Maps};
 pub use options::LinksOptions;
 pub use placement::{PlacementClient, PlacementOptions};
 pub use progress::SessionWatermark;
-pub use auth_cache::{AccountsSource, AuthSnapshot, AuthCache};

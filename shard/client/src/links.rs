@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::calls::CallResult;
-use crate::node::{RemoteNode, QueuedCall};
+use crate::node::{QueuedCall, RemoteNode};
 use crate::{CallError, LinksOptions, SessionWatermark};
 
 /// Session progress is reported to local groups each time it advances by this many sequence numbers.

@@ -59,7 +59,11 @@ pub(crate) struct QueuedCall {
 }
 
 impl RemoteNode {
-    pub(crate) fn new(addr: &str, options: LinksOptions, progress: Arc<SessionWatermark>) -> Arc<RemoteNode> {
+    pub(crate) fn new(
+        addr: &str,
+        options: LinksOptions,
+        progress: Arc<SessionWatermark>,
+    ) -> Arc<RemoteNode> {
         Arc::new(RemoteNode {
             addr: addr.into(),
             options,

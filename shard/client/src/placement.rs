@@ -162,7 +162,9 @@ impl PlacementClient {
             PlacementAttempt::NotLeader { .. } => Err(PlacementError::Unavailable {
                 last: format!("{addr} has no replica of the group"),
             }),
-            PlacementAttempt::Retry(last) | PlacementAttempt::ForeignCluster(last) => Err(PlacementError::Unavailable { last }),
+            PlacementAttempt::Retry(last) | PlacementAttempt::ForeignCluster(last) => {
+                Err(PlacementError::Unavailable { last })
+            }
         }
     }
 
@@ -245,7 +247,12 @@ impl PlacementClient {
         }
     }
 
-    async fn send_once(&self, addr: &str, request_body: Bytes, limit: Duration) -> PlacementAttempt {
+    async fn send_once(
+        &self,
+        addr: &str,
+        request_body: Bytes,
+        limit: Duration,
+    ) -> PlacementAttempt {
         let peer = self.shared.peers.peer(addr);
         let answer = match peer.call(Service::Placement, request_body, limit).await {
             Ok(answer) => answer,

@@ -18,14 +18,18 @@ use tokio_util::sync::CancellationToken;
 
 use self::recovery::Recovery;
 use crate::campaign::SLOW_DISK_TIMEOUT;
-use crate::quarantine::Quarantine;
-use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Mark, Marks, OpenError, LogWriterHandle};
+use crate::log::{
+    Log, LogHandle, LogPlace, LogWriterHandle, MILESTONE_BYTES_MAX, Mark, Marks, OpenError,
+};
 use crate::net::{
     Acked, DialerFactory, Directory, Inbox, LeaderChecks, RateLimit, ReplicaReceiver,
     nothing_committed,
 };
+use crate::quarantine::Quarantine;
 use crate::space::SpaceReports;
-use crate::state::{Adapter, CorruptionMonitor, Places, StateMachine, StateView, applied, write_now};
+use crate::state::{
+    Adapter, CorruptionMonitor, Places, StateMachine, StateView, applied, write_now,
+};
 use crate::types::Raft;
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
 

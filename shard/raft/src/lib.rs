@@ -58,7 +58,6 @@
 mod campaign;
 mod confirm;
 mod contact;
-mod quarantine;
 mod error;
 mod group;
 mod host;
@@ -68,6 +67,7 @@ mod metrics;
 mod net;
 mod options;
 mod pulse;
+mod quarantine;
 mod run_blocking;
 mod space;
 mod state;

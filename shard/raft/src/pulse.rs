@@ -93,7 +93,8 @@ pub(crate) async fn beat(
         each_group(&mut |group| {
             let leads = group.leadership().here;
             let silence = group.heard.silence();
-            let may_campaign = !leads && !group.is_campaigning_disabled() && !group.log.stop.has_stopped();
+            let may_campaign =
+                !leads && !group.is_campaigning_disabled() && !group.log.stop.has_stopped();
             let ticks = may_campaign && silence.is_none_or(|silence| silence >= quiet);
             group.raft().runtime_config().tick(ticks);
             if leads && beats {

@@ -201,7 +201,10 @@ impl Group {
                 continue;
             }
             let (group, to) = (self.id(), transfer_target.node);
-            match self.transfer_lead(transfer_target.replica, TRANSFER_TIMEOUT).await {
+            match self
+                .transfer_lead(transfer_target.replica, TRANSFER_TIMEOUT)
+                .await
+            {
                 Ok(_) => {
                     tracing::warn!(
                         group,

@@ -107,7 +107,12 @@ impl Group {
         transfer_targets.sort_unstable_by_key(|transfer_target| transfer_target.replica);
         let first = self.id() as usize % transfer_targets.len().max(1);
         transfer_targets.rotate_left(first);
-        transfer_targets.sort_by_key(|transfer_target| (transfer_target.behind.saturating_sub(NEARLY_ENTRIES), transfer_target.space));
+        transfer_targets.sort_by_key(|transfer_target| {
+            (
+                transfer_target.behind.saturating_sub(NEARLY_ENTRIES),
+                transfer_target.space,
+            )
+        });
         transfer_targets
     }
 
@@ -135,7 +140,11 @@ impl Group {
         if !leadership.borrow().here {
             return Err(TransferError::NotLeader);
         }
-        if !self.transfer_targets().iter().any(|transfer_target| transfer_target.replica == to) {
+        if !self
+            .transfer_targets()
+            .iter()
+            .any(|transfer_target| transfer_target.replica == to)
+        {
             return Err(TransferError::NoVoter);
         }
         let _closed = self.transfer_gate.close().ok_or(TransferError::UnderWay)?;
@@ -182,11 +191,15 @@ impl Group {
 
     /// Stops this replica from campaigning, because its node is shutting down.
     pub(crate) fn stop_campaigning(&self) {
-        self.transfer_gate.is_campaigning_disabled.store(true, Ordering::Relaxed);
+        self.transfer_gate
+            .is_campaigning_disabled
+            .store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_campaigning_disabled(&self) -> bool {
-        self.transfer_gate.is_campaigning_disabled.load(Ordering::Relaxed)
+        self.transfer_gate
+            .is_campaigning_disabled
+            .load(Ordering::Relaxed)
     }
 
     /// Transfers leadership to any voter that accepts it. Returns `false` if none does before the deadline.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::ending::LeaseToEnd;
-use super::{RETRY_DELAY, Lessor, STEP_WAIT};
+use super::{Lessor, RETRY_DELAY, STEP_WAIT};
 
 /// The maximum number of leases per batch: large enough to amortize an entry, and small enough not to delay other
 /// writes for long.

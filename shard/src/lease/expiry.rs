@@ -381,7 +381,10 @@ mod tests {
         assert_eq!(expiry.rest(7, begun), Some(1500 * MS));
         assert_eq!(expiry.rest(9, begun), Some(8 * S));
         assert_eq!(expiry.keep_alive(8, begun), KeepAliveResult::Gone);
-        assert_eq!(expiry.keep_alive(7, begun), KeepAliveResult::Renew { grant: 3 });
+        assert_eq!(
+            expiry.keep_alive(7, begun),
+            KeepAliveResult::Renew { grant: 3 }
+        );
         let ended = expiry.next_due(begun + 200 * MS);
         assert_eq!(ended, Some((8, Due::End { grant: 4 })));
     }
@@ -445,7 +448,10 @@ mod tests {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 4))]);
         for second in 0..100 {
             let now = begun + second * S;
-            assert_eq!(expiry.keep_alive(7, now), KeepAliveResult::Renewed { ttl: 4 * S });
+            assert_eq!(
+                expiry.keep_alive(7, now),
+                KeepAliveResult::Renewed { ttl: 4 * S }
+            );
             assert_eq!(expiry.next_due(now), None);
             assert_eq!(expiry.due.len(), 1);
         }

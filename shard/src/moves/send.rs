@@ -15,7 +15,7 @@ use caucus_ring::{ClusterMap, VnodeMove};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{RETRY_DELAY, REQUEST_TIMEOUT, Mover, no_placement};
+use super::{Mover, REQUEST_TIMEOUT, RETRY_DELAY, no_placement};
 use crate::read::engine_failure;
 use crate::state::departure::{Departure, LeaseGrantId, unpacked_bytes};
 use crate::txn::TxnCoordinator;
@@ -395,7 +395,10 @@ impl<'a> Sender<'a> {
 
 async fn ask(txns: &TxnCoordinator, to: u32, call: Call) -> Result<Stepped, Failure> {
     let ask = RequestBody::Move(MoveCall { call: Some(call) });
-    match txns.ask_group(to, ask, Instant::now() + REQUEST_TIMEOUT).await? {
+    match txns
+        .ask_group(to, ask, Instant::now() + REQUEST_TIMEOUT)
+        .await?
+    {
         ReplyBody::MoveStepped(stepped) => Ok(stepped.result()),
         _ => Err(Failure::Internal(
             "unexpected response to a move step".to_owned(),

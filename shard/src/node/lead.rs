@@ -17,7 +17,9 @@ pub(crate) async fn transfer(group: Group, to: u32, deadline: Instant, caller: C
         return caller.answer(transfer_reply(Refusal::None, own), 0);
     }
     let transfer_targets = group.transfer_targets();
-    let mut wanted = transfer_targets.iter().filter(|heir| to == 0 || heir.node == to);
+    let mut wanted = transfer_targets
+        .iter()
+        .filter(|heir| to == 0 || heir.node == to);
     let Some(heir) = wanted.next() else {
         return caller.answer(transfer_reply(Refusal::NoVoter, own), 0);
     };

@@ -97,7 +97,12 @@ pub async fn follow_changes(
 }
 
 /// Takes the next step, if one is due. A failed step is retried at the next check.
-async fn step(group: &Group, wanted: &MembershipTarget, placement: &dyn PlacementReporter, looks: &mut u32) {
+async fn step(
+    group: &Group,
+    wanted: &MembershipTarget,
+    placement: &dyn PlacementReporter,
+    looks: &mut u32,
+) {
     let Some(seen) = group.members() else { return };
     let (number, voters) = (wanted.change.number, wanted.voters());
     if seen.voters == voters && seen.learners.is_empty() && !seen.is_joint {
@@ -165,7 +170,9 @@ async fn next(
     if !voters.contains(&group.replica()) {
         // The next leader continues the change.
         let transfer_targets = group.transfer_targets();
-        let heir = transfer_targets.iter().find(|heir| voters.contains(&heir.replica));
+        let heir = transfer_targets
+            .iter()
+            .find(|heir| voters.contains(&heir.replica));
         let heir = heir.ok_or("no replica can take over leadership")?;
         let handed = group.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await;
         return handed.map(drop).map_err(|error| error.to_string());

@@ -11,7 +11,7 @@ use caucus_ring::{Vnode, VnodeSet};
 
 use super::handle::ReplicaHandle;
 use super::shard::Shard;
-use crate::load::{VnodeRequests, SAMPLE};
+use crate::load::{SAMPLE, VnodeRequests};
 use crate::metrics;
 
 /// The maximum number of hot keys per report.
@@ -106,7 +106,8 @@ impl Shard {
                     requests: rate(seen.saturating_mul(SAMPLE)),
                 }));
         }
-        load.vnodes.sort_unstable_by_key(|vnode_load| vnode_load.vnode);
+        load.vnodes
+            .sort_unstable_by_key(|vnode_load| vnode_load.vnode);
         load.keys.sort_unstable_by(|one, other| {
             let by_requests = other.requests.total_cmp(&one.requests);
             by_requests.then_with(|| one.key.cmp(&other.key))

@@ -1,5 +1,7 @@
 //! Validates requests before they enter a queue or a log.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_api::shard::{Prepare, Put, Request, Txn, Write};
 use caucus_api::{Failure, FullNodes, RequestBody, WriteAction, limits};
@@ -12,6 +14,9 @@ use crate::caller::Caller;
 use crate::read::{ReadJob, ReadRequest};
 use crate::state::txn;
 use crate::write::job::{Step, WriteKeys};
+
+/// The timeout of a request that specifies none.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 
 /// A validated write.
 pub(crate) struct ValidatedWrite {
@@ -192,4 +197,21 @@ pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> O
         }
     };
     Some(ReadJob::new(caller, request.rules_version, what, deadline))
+}
+
+/// Whether the leader can serve a request without a quorum.
+pub(super) fn needs_no_quorum(asked: &RequestBody) -> bool {
+    match asked {
+        RequestBody::Resolve(_) => true,
+        RequestBody::Evaluate(asked) => asked.guess,
+        _ => false,
+    }
+}
+
+pub(super) fn deadline_of(request: &Request) -> Instant {
+    let wait = match request.deadline_ms {
+        0 => DEADLINE_DEFAULT,
+        ms => Duration::from_millis(u64::from(ms)),
+    };
+    Instant::now() + wait
 }

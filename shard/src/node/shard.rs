@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::requests;
 use crate::caller::{Caller, queue_is_full};
 use crate::compaction::{self, Compaction};
 use crate::conversion::Conversion;
@@ -38,15 +39,13 @@ use crate::state::{GroupState, ReplicaView};
 use crate::txn::{OtherGroups, TxnCoordinator};
 use crate::watch::{FollowJob, WatchServer};
 use crate::write::adaptive_timeout::AdaptiveTimeout;
-use crate::write::idempotency_clock::{MonotonicClock, IdempotencyClock};
+use crate::write::idempotency_clock::{IdempotencyClock, MonotonicClock};
 use crate::write::job::{Step as TxnStep, WriteJob};
+use crate::write::no_op::changes_nothing;
 use crate::write::revisions::Revisions;
 use crate::write::sequencer::{Sequencer, Sessions};
-use crate::write::no_op::changes_nothing;
 use crate::{Options, RevisionSource};
 
-/// The timeout of a request that specifies none.
-const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 /// The timeout for checking whether a replica is still a member of its group.
 const FIND_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -158,7 +157,10 @@ impl Shard {
             let map = maps.borrow_and_update().clone();
             self.release_restartable().await;
             let complete = match map {
-                Some(map) => self.remove_departed_replicas(&map).await & self.start_assigned_replicas(&map, &mut errors).await,
+                Some(map) => {
+                    self.remove_departed_replicas(&map).await
+                        & self.start_assigned_replicas(&map, &mut errors).await
+                }
                 None => true,
             };
             let changed = async {
@@ -236,7 +238,9 @@ impl Shard {
     async fn has_left(&self, group: u32, replica: u64) -> bool {
         let asked = RequestBody::FindMember(FindMember { replica });
         let others = &self.inner.parts.others;
-        let asked = others.ask(group, asked, Instant::now() + FIND_MEMBER_TIMEOUT).await;
+        let asked = others
+            .ask(group, asked, Instant::now() + FIND_MEMBER_TIMEOUT)
+            .await;
         let found = asked.ok().and_then(|reply| reply.body);
         let gone = MemberFound { is_member: false };
         found == Some(ReplyBody::MemberFound(gone))
@@ -244,7 +248,11 @@ impl Shard {
 
     /// Starts the replicas that the map assigns to this node and that are not running. Returns `false` if any failed to
     /// start. `errors` holds the last error of each group, so that retries do not log it again.
-    async fn start_assigned_replicas(&self, map: &ClusterMap, errors: &mut HashMap<u32, String>) -> bool {
+    async fn start_assigned_replicas(
+        &self,
+        map: &ClusterMap,
+        errors: &mut HashMap<u32, String>,
+    ) -> bool {
         let mut complete = true;
         for group in map.groups() {
             let Some(replica) = group.replica_on(self.inner.parts.node) else {
@@ -430,7 +438,7 @@ impl Shard {
             return caller.fail(Failure::NoReplica);
         };
         let leadership = handle.replica.group.leadership();
-        let deadline = deadline_of(&request);
+        let deadline = requests::deadline_of(&request);
         let sparing = request.sparing();
         if let Some(RequestBody::Write(_) | RequestBody::Get(_)) = request.body {
             self.inner.scans.note_foreground();
@@ -461,7 +469,7 @@ impl Shard {
                 let lessor = &handle.lessor;
                 lessor.take(call, request.rules_version, deadline, caller);
             }
-            Some(ref asked) if needs_no_majority(asked) => {
+            Some(ref asked) if requests::needs_no_quorum(asked) => {
                 handle.unconfirmed(request, deadline, caller);
             }
             Some(RequestBody::Compact(ref compact)) => {
@@ -573,21 +581,4 @@ impl Groups for Shard {
     fn progress(&self, progress: SessionProgress) {
         self.inner.sessions.note(progress);
     }
-}
-
-/// Whether the leader can serve a request without a quorum.
-fn needs_no_majority(asked: &RequestBody) -> bool {
-    match asked {
-        RequestBody::Resolve(_) => true,
-        RequestBody::Evaluate(asked) => asked.guess,
-        _ => false,
-    }
-}
-
-fn deadline_of(request: &Request) -> Instant {
-    let wait = match request.deadline_ms {
-        0 => DEADLINE_DEFAULT,
-        ms => Duration::from_millis(u64::from(ms)),
-    };
-    Instant::now() + wait
 }

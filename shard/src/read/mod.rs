@@ -38,7 +38,7 @@ use crate::state::Scope;
 use crate::state::txn::ReadWriteSet;
 use crate::state::versions::{self, Needs, ReadAt};
 use crate::watch;
-use crate::write::inflight::{Settled, InFlightWait};
+use crate::write::inflight::{InFlightWait, Settled};
 
 /// The maximum number of reads that share a confirmation.
 const ROUND_READS_MAX: usize = 4096;
@@ -123,7 +123,8 @@ impl Reads {
             }
             self.replica.meters.read_round.record(jobs.len() as f64);
             // Collected after the reads arrived, so the waits cover all writes that were in flight then.
-            let mut waits: Vec<InFlightWait> = jobs.iter().map(|job| self.wait_for(&job.what)).collect();
+            let mut waits: Vec<InFlightWait> =
+                jobs.iter().map(|job| self.wait_for(&job.what)).collect();
             match self.confirm().await {
                 Ok(()) => {
                     if planted::is(planted::CONFIRMED_BY_EARLIER_ROUND) {

@@ -292,7 +292,10 @@ impl ScanQueueSlot<'_> {
     /// Joins the queue and returns the number of scans ahead.
     fn take(queue: &ScanQueue) -> (ScanQueueSlot<'_>, u32) {
         queue.meters.scans_waiting.increment(1.0);
-        (ScanQueueSlot(queue), queue.waiting.fetch_add(1, Ordering::Relaxed))
+        (
+            ScanQueueSlot(queue),
+            queue.waiting.fetch_add(1, Ordering::Relaxed),
+        )
     }
 }
 

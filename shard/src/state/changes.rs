@@ -330,7 +330,8 @@ impl HistoryQuery<'_> {
             false => None,
         };
         let whole = |stored| {
-            let record = StoredRecord::decode(vnode, stored)?.load(self.reader, self.storage, &key)?;
+            let record =
+                StoredRecord::decode(vnode, stored)?.load(self.reader, self.storage, &key)?;
             Ok::<Bytes, Error>(record.encode_to_vec().into())
         };
         let previous = previous.map(whole).transpose()?;

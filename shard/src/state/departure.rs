@@ -211,7 +211,12 @@ impl Departure {
         Ok(())
     }
 
-    fn change(&mut self, part: &mut MovePart, revision: u64, change: ChangedKey) -> Result<(), Error> {
+    fn change(
+        &mut self,
+        part: &mut MovePart,
+        revision: u64,
+        change: ChangedKey,
+    ) -> Result<(), Error> {
         let ChangedKey { key, replaces, .. } = change;
         // The first pass reads the records directly.
         if self.after.is_some() {
@@ -275,7 +280,12 @@ impl Departure {
     }
 
     /// Returns a record's separately stored value; empty for an inline record.
-    fn packed_value(&self, part: &mut MovePart, key: &[u8], stored: &StoredRecord) -> Result<Bytes, Error> {
+    fn packed_value(
+        &self,
+        part: &mut MovePart,
+        key: &[u8],
+        stored: &StoredRecord,
+    ) -> Result<Bytes, Error> {
         let packed = stored.packed(&*self.moment.snapshot, self.moment.storage, key)?;
         if let Some(packed) = &packed {
             part.bytes += packed.len().max(stored.value_bytes() / COMPRESSION_MAX);

@@ -13,7 +13,7 @@ use caucus_engine::{Direction, Error, Scan, Space};
 use caucus_ring::Vnode;
 
 use super::changes;
-use super::range_scan::{Cursor, VnodeRecords, KeyRange, Portion, is_before, successor};
+use super::range_scan::{Cursor, KeyRange, Portion, VnodeRecords, is_before, successor};
 use super::record::corrupt;
 use super::values::StoredRecord;
 use super::versions::ReadAt;

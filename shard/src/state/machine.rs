@@ -15,21 +15,21 @@ use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
 use super::changes;
-use super::dedup::{self, Dedup, Forgotten, ITEMS_MAX, DedupStatus};
-use super::idempotency_keys::{IdempotencyTable, IdempotencyStatus};
-use super::read_cache::Successors;
+use super::dedup::{self, Dedup, DedupStatus, Forgotten, ITEMS_MAX};
+use super::idempotency_keys::{IdempotencyStatus, IdempotencyTable};
 use super::leases::LeaseChanges;
 use super::ownership::Ownership;
 use super::packing::PackedValues;
 use super::prepared::TxnTable;
+use super::read_cache::Successors;
 use super::record::{
     self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
     corrupt,
 };
-use super::write_cache::WriteCache;
 use super::replica_view::{ReplicaView, Routing, Scope};
 use super::txn::Holder;
 use super::write::Effects;
+use super::write_cache::WriteCache;
 use crate::watch::FeedChange;
 
 /// The result of a batch: one verdict per write, in order.
@@ -387,7 +387,9 @@ impl GroupState {
             return match self.idempotent.look_up(id, fingerprint) {
                 IdempotencyStatus::Fresh => None,
                 IdempotencyStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
-                IdempotencyStatus::Mismatch => Some(WriteVerdict::Refused(WriteRejection::NameTaken)),
+                IdempotencyStatus::Mismatch => {
+                    Some(WriteVerdict::Refused(WriteRejection::NameTaken))
+                }
             };
         }
         match self.dedup.look_up(id) {
@@ -535,7 +537,9 @@ impl StateMachine for GroupState {
             Some(CommandBody::Content(content)) => Ok(Reply::new(self.content(txn, at, &content)?)),
             Some(CommandBody::Freeze(freeze)) => Ok(Reply::new(self.freeze(&freeze))),
             Some(CommandBody::Thaw(number)) => Ok(Reply::new(self.thaw(number))),
-            Some(CommandBody::LetGo(number)) => Ok(Reply::new(self.drop_moved_vnodes(txn, number)?)),
+            Some(CommandBody::LetGo(number)) => {
+                Ok(Reply::new(self.drop_moved_vnodes(txn, number)?))
+            }
             Some(CommandBody::Close(close)) => Ok(Reply::new(self.close(&close))),
             Some(CommandBody::Rules(rules)) => Ok(Reply::new(self.set_rules(txn, &rules)?)),
             Some(CommandBody::Convert(step)) => self.convert(txn, &step).map(|()| Reply::none()),

@@ -21,7 +21,7 @@ use caucus_ring::{Vnode, VnodeSet};
 use prost::Message;
 
 use super::changes;
-use super::dedup::{Forgotten, DedupStatus};
+use super::dedup::{DedupStatus, Forgotten};
 use super::leases::{self, LeaseChanges};
 use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::record::{
@@ -360,7 +360,11 @@ impl GroupState {
     }
 
     /// Drops the vnodes of a move, whether outgoing or incoming.
-    pub(super) fn drop_moved_vnodes(&mut self, txn: &mut Txn, number: u64) -> Result<MoveStep, Error> {
+    pub(super) fn drop_moved_vnodes(
+        &mut self,
+        txn: &mut Txn,
+        number: u64,
+    ) -> Result<MoveStep, Error> {
         let vnodes = self.vnodes.of_move(number);
         self.arrivals
             .arrivals

@@ -88,7 +88,8 @@ impl Ownership {
             for change in record.changes {
                 let vnode = u16::try_from(change.vnode).map_err(|_| corrupt("a vnode number"))?;
                 self.journaled.insert(Vnode(vnode));
-                self.vnodes.insert(Vnode(vnode), VnodeState::read(change.record)?);
+                self.vnodes
+                    .insert(Vnode(vnode), VnodeState::read(change.record)?);
             }
             self.journal.push(u64::from_be_bytes(index));
         }

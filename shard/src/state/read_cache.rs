@@ -189,7 +189,12 @@ mod tests {
         read(known, 0, b"k", || stored.clone())
     }
 
-    fn read(known: &ReadCache, storage: u32, key: &[u8], find: impl Fn() -> CachedLookup) -> CachedLookup {
+    fn read(
+        known: &ReadCache,
+        storage: u32,
+        key: &[u8],
+        find: impl Fn() -> CachedLookup,
+    ) -> CachedLookup {
         let found = known.get(storage, key, || Ok(find().map(StoredRecord::from)));
         found.expect("a record").map(|found| found.record)
     }

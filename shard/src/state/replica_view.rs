@@ -11,9 +11,9 @@ use caucus_raft::Position;
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, parse_lease_key};
 use foldhash::HashMap;
 
-use super::read_cache::ReadCache;
 use super::leases::LeaseTable;
 use super::prepared::PreparedTxns;
+use super::read_cache::ReadCache;
 use crate::load::RequestCounters;
 use crate::watch::Feed;
 use crate::write::idempotency_clock::IdempotencyKeys;

@@ -23,7 +23,12 @@ async fn cluster() -> TestShardCluster {
 }
 
 /// Builds a put with an idempotency key, from an unknown router session.
-fn named(cluster: &TestShardCluster, key: &Bytes, text: &'static str, (name, print): (u64, u64)) -> Request {
+fn named(
+    cluster: &TestShardCluster,
+    key: &Bytes,
+    text: &'static str,
+    (name, print): (u64, u64),
+) -> Request {
     let put = Put {
         value: Bytes::from_static(text.as_bytes()),
         ..Put::default()

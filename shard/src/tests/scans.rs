@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::support::{TestShardCluster, NAME, failure, keys, outcome, patient, peers, within};
+use super::support::{NAME, TestShardCluster, failure, keys, outcome, patient, peers, within};
 use super::transactions::{done, values};
 use crate::{Options, Server};
 

@@ -17,8 +17,8 @@ use caucus_peer::{
 };
 use caucus_raft::{Directory, Group, Host, HostParts, Inbox};
 use caucus_ring::{
-    ClusterId, ClusterMap, Epoch, FormatLevel, GroupId, GroupState, MapContent, NodeId, Replica,
-    ReplicaId, ReplicaRole, Roles, Rules, UnderWay, VnodeSet,
+    ClusterId, ClusterMap, Epoch, FormatLevel, GroupId, GroupState, MapContent, NodeId,
+    PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, VnodeSet,
 };
 use futures::future::BoxFuture;
 use prost::Message;
@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::oracle::{HeldOracleRequest, MockOracle};
 use super::other_groups::MockGroupClient;
-use crate::{PlacementReporter, Options, Server, Shard, ShardParts};
+use crate::{Options, PlacementReporter, Server, Shard, ShardParts};
 
 pub(super) const NAME: &str = "shard-tests";
 const VNODES: u32 = 16;
@@ -100,9 +100,9 @@ fn map(nodes: u32, level: u32) -> Arc<ClusterMap> {
             ..group(1)
         },
         owners: (0..VNODES).map(|v| GroupId(1 + v % GROUPS)).collect(),
-        under_way: UnderWay {
+        under_way: PendingChanges {
             level,
-            ..UnderWay::default()
+            ..PendingChanges::default()
         },
     };
     Arc::new(ClusterMap::new(content).unwrap())

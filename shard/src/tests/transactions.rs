@@ -418,16 +418,10 @@ async fn fail_coordinator(level: u32, moment: FailurePoint) {
             .await,
     );
     assert!(again.problem.is_none() && !again.forgotten && again.answers.len() == 2);
-    assert_eq!(
-        cluster.read_of(1, &mine).await,
-        text("1"),
-        "the transaction must apply exactly once"
-    );
-    assert_eq!(
-        cluster.read_of(2, &theirs).await,
-        text("1"),
-        "the transaction must apply exactly once"
-    );
+    for (group, key) in [(1, &mine), (2, &theirs)] {
+        let value = cluster.read_of(group, key).await;
+        assert_eq!(value, text("1"), "the transaction must apply exactly once");
+    }
     cluster.start_node(leader, engine).await;
     cluster.end().await;
 }

@@ -65,7 +65,10 @@ impl TxnCoordinator {
         let path = match txn::has_compares(tree) {
             false => txn::path(tree, &[]),
             true => {
-                let found = self.ask_all(write, prepare, &request, deadline).await.ok()?;
+                let found = self
+                    .ask_all(write, prepare, &request, deadline)
+                    .await
+                    .ok()?;
                 let parts = found.into_iter().map(|body| match body {
                     ReplyBody::Prepared(part) if part.problems.is_empty() => Some(part),
                     _ => None,
@@ -90,7 +93,10 @@ impl TxnCoordinator {
             path,
             ..request
         };
-        let told = self.ask_all(write, prepare, &request, deadline).await.ok()?;
+        let told = self
+            .ask_all(write, prepare, &request, deadline)
+            .await
+            .ok()?;
         Some(told.iter().all(|body| matches!(body, ReplyBody::Spared(_))))
     }
 }

@@ -18,7 +18,7 @@ mod session;
 
 #[cfg(test)]
 pub(crate) use feed::Since;
-pub(crate) use feed::{FeedChange, Feed};
+pub(crate) use feed::{Feed, FeedChange};
 pub(crate) use past::past;
 pub(crate) use resolve::resolve_up_to;
 pub(crate) use server::{FollowJob, WatchServer};

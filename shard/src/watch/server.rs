@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::past::past;
 use super::resolve::resolve_up_to;
-use super::session::{WatcherSession, Unserved, PendingPoll, interests, wants};
+use super::session::{PendingPoll, Unserved, WatcherSession, interests, wants};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
 

@@ -67,7 +67,12 @@ pub(super) struct WatcherSession {
 }
 
 impl WatcherSession {
-    pub(super) fn new(follow: &Follow, scope: Arc<Scope>, position: u64, now: Instant) -> WatcherSession {
+    pub(super) fn new(
+        follow: &Follow,
+        scope: Arc<Scope>,
+        position: u64,
+        now: Instant,
+    ) -> WatcherSession {
         let after = follow.after + u64::from(planted::is(planted::RESUMED_TOO_FAR));
         WatcherSession {
             turn: follow.turn,
@@ -222,7 +227,11 @@ pub(crate) fn interests(
 }
 
 /// Returns `None` if a key is not watched, and otherwise whether its events include the previous record.
-pub(crate) fn wants(interests: &Interests<WatchInterest>, key: &[u8], vnode: Vnode) -> Option<bool> {
+pub(crate) fn wants(
+    interests: &Interests<WatchInterest>,
+    key: &[u8],
+    vnode: Vnode,
+) -> Option<bool> {
     let mut wanted = None;
     interests.each(key, |watched| {
         let vnodes = watched.vnodes.as_ref();

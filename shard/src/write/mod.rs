@@ -4,6 +4,6 @@ pub(crate) mod adaptive_timeout;
 pub(crate) mod idempotency_clock;
 pub(crate) mod inflight;
 pub(crate) mod job;
+pub(crate) mod no_op;
 pub(crate) mod revisions;
 pub(crate) mod sequencer;
-pub(crate) mod no_op;

@@ -10,7 +10,7 @@ use caucus_raft::Group;
 use caucus_ring::VnodeSet;
 
 use crate::state::ReplicaView;
-use crate::state::txn::{self, LocalStore, ExecError, View};
+use crate::state::txn::{self, ExecError, LocalStore, View};
 use crate::state::versions::{self, ReadAt};
 
 /// The maximum bytes that a no-op check reads.

@@ -49,7 +49,10 @@ impl Revisions {
     pub(crate) async fn ask(&self, count: u32) -> Option<u64> {
         let (granted, first) = oneshot::channel();
         let count = count + planted::unless(planted::JOINS_AFTER_ASK, 0, 16);
-        self.queue.send(BlockRequest { count, granted }).await.ok()?;
+        self.queue
+            .send(BlockRequest { count, granted })
+            .await
+            .ok()?;
         first.await.ok()
     }
 }

@@ -13,8 +13,8 @@ mod client;
 mod client_port;
 mod explain;
 mod files;
-mod reload;
 mod log_budget;
+mod reload;
 mod revocation;
 mod server;
 #[cfg(test)]

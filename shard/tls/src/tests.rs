@@ -103,7 +103,11 @@ impl TestCa {
 }
 
 /// Connects a client to a server. On failure, returns the server's and the client's error messages.
-async fn connect_pair(server: &Acceptor, client: ClientFiles, host: &str) -> Result<(), (String, String)> {
+async fn connect_pair(
+    server: &Acceptor,
+    client: ClientFiles,
+    host: &str,
+) -> Result<(), (String, String)> {
     let client = Connector::open(client, Vec::new()).unwrap();
     let (here, there) = duplex(1 << 16);
     let serve = async {
@@ -161,7 +165,9 @@ async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
         (shows("revoked", 2100), "was revoked"),
         (strange, "not signed by a trusted CA"),
     ] {
-        let (server, client) = connect_pair(&server, client, "localhost:1").await.unwrap_err();
+        let (server, client) = connect_pair(&server, client, "localhost:1")
+            .await
+            .unwrap_err();
         assert!(server.contains(said), "{said}: {server}, {client}");
         assert_ne!(client, "fine", "{said}");
     }

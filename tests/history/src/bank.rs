@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::Violation;
-use crate::history::{History, Outcome, HistoryStep};
+use crate::history::{History, HistoryStep, Outcome};
 
 const NAME: &str = "bank";
 /// The exclusive upper bound of a balance.
@@ -79,8 +79,8 @@ pub fn check(history: &History) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
 
     fn begin() -> HistoryBuilder {
         HistoryBuilder::new()

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::Violation;
-use crate::history::{History, Outcome, HistoryStep};
+use crate::history::{History, HistoryStep, Outcome};
 
 const NAME: &str = "causal";
 

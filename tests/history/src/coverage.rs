@@ -90,8 +90,8 @@ fn faults(history: &History) -> Vec<FaultInterval> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::synthetic::{HistoryBuilder, ok};
     use crate::history::Type;
+    use crate::synthetic::{HistoryBuilder, ok};
 
     fn run(header: &str, during: usize, after: usize) -> usize {
         let mut made = HistoryBuilder::new()

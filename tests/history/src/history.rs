@@ -119,9 +119,10 @@ impl HistoryStep {
     /// Returns the key that the step accesses.
     pub fn key(&self) -> &str {
         match self {
-            HistoryStep::Read(key, _) | HistoryStep::Write(key, _) | HistoryStep::Delete(key) | HistoryStep::Append(key, _) => {
-                key
-            }
+            HistoryStep::Read(key, _)
+            | HistoryStep::Write(key, _)
+            | HistoryStep::Delete(key)
+            | HistoryStep::Append(key, _) => key,
         }
     }
 

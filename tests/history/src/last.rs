@@ -138,7 +138,10 @@ fn lists(
                 seen.insert(element);
             } else if !seen.insert(element.clone()) {
                 violation(format!("{element} appears twice in {key}"));
-            } else if !order.maybe_appended.contains(&(key.to_owned(), element.clone())) {
+            } else if !order
+                .maybe_appended
+                .contains(&(key.to_owned(), element.clone()))
+            {
                 violation(format!(
                     "{element} is out of order in {key}, or was never appended"
                 ));
@@ -194,9 +197,9 @@ fn real_time(history: &History, listings: &[RecordedListing<'_>], found: &mut Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
     use crate::replay;
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
 
     fn at_nine(made: HistoryBuilder) -> usize {
         let mut history = made.history();

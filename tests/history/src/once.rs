@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::Violation;
-use crate::history::{History, Outcome, HistoryStep};
+use crate::history::{History, HistoryStep, Outcome};
 
 const NAME: &str = "once";
 

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use crate::Violation;
-use crate::history::{History, Operation, Outcome, HistoryStep};
+use crate::history::{History, HistoryStep, Operation, Outcome};
 use crate::order::Order;
 
 const NAME: &str = "present";
@@ -82,8 +82,8 @@ impl AcknowledgedRevisions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::synthetic::{HistoryBuilder, SyntheticOperation, ok};
     use crate::replay;
+    use crate::synthetic::{HistoryBuilder, SyntheticOperation, ok};
 
     fn read(value: &str, seen_at: u64, at_least: u64) -> SyntheticOperation {
         let piece = ok(0, &format!(r#"[["r","a",{value}]]"#));

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use serde_json::Value;
 
 use crate::Violation;
-use crate::history::{History, Operation, Outcome, HistoryStep};
+use crate::history::{History, HistoryStep, Operation, Outcome};
 pub use crate::order::Order;
 use crate::unseen::{self, Unseen};
 
@@ -588,7 +588,8 @@ mod tests {
             .then(ok(7, r#"[["r","b",null]]"#));
         assert_eq!(violations(causal).len(), 1);
         // Concurrent operations may have any order, and a read marked as stale may return old data.
-        let concurrent = HistoryBuilder::new().concurrent(vec![ok(6, r#"[["w","a",1]]"#), ok(5, r#"[["w","b",1]]"#)]);
+        let concurrent = HistoryBuilder::new()
+            .concurrent(vec![ok(6, r#"[["w","a",1]]"#), ok(5, r#"[["w","b",1]]"#)]);
         assert_eq!(violations(concurrent), Vec::<String>::new());
         let stale = HistoryBuilder::new()
             .then(ok(5, r#"[["w","a",1]]"#))

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::Violation;
-use crate::history::{History, Line, Outcome, Process, HistoryStep, Type};
+use crate::history::{History, HistoryStep, Line, Outcome, Process, Type};
 
 const NAME: &str = "sets";
 

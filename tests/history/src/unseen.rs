@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use crate::history::{History, Operation, Outcome, HistoryStep};
+use crate::history::{History, HistoryStep, Operation, Outcome};
 
 /// The unobserved operations that may have taken effect, by key.
 #[derive(Debug, Default)]
@@ -36,7 +36,8 @@ pub(crate) fn told(history: &History) -> impl Iterator<Item = (u64, u64, &str)> 
 
 /// Whether an operation is an indeterminate deletion of the key.
 pub(crate) fn may_remove(operation: &Operation, key: &str) -> bool {
-    let removes = |step: &HistoryStep| matches!(step, HistoryStep::Delete(removed) if removed == key);
+    let removes =
+        |step: &HistoryStep| matches!(step, HistoryStep::Delete(removed) if removed == key);
     operation.outcome == Outcome::Unknown && operation.steps.iter().any(removes)
 }
 
@@ -125,8 +126,8 @@ impl<'h> Unseen<'h> {
 
 #[cfg(test)]
 mod tests {
-    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::{check, last, replay};
 
     fn begin() -> HistoryBuilder {

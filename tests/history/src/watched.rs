@@ -127,9 +127,9 @@ impl WatchLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::synthetic::{HistoryBuilder, ok, unknown};
     use crate::history::Type;
     use crate::replay;
+    use crate::synthetic::{HistoryBuilder, ok, unknown};
 
     fn begin() -> HistoryBuilder {
         HistoryBuilder::new()

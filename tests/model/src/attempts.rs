@@ -159,7 +159,10 @@ impl Attempts {
     }
 
     fn propose(s: &State, item: CoordinatorEntry) -> Option<State> {
-        let place = s.queue.iter().position(|item| *item == CoordinatorEntry::None)?;
+        let place = s
+            .queue
+            .iter()
+            .position(|item| *item == CoordinatorEntry::None)?;
         let mut n = *s;
         n.queue[place] = item;
         (!s.queue.contains(&item)).then_some(n)
@@ -268,7 +271,8 @@ impl Attempts {
         } else if s.prepared != name && (s.unread == CoordinatorEntry::None || !self.confirmed) {
             let mut n = *s;
             n.locked = 0;
-            let decided = matches!(s.unread, CoordinatorEntry::Decide(decided, _) if decided == name);
+            let decided =
+                matches!(s.unread, CoordinatorEntry::Decide(decided, _) if decided == name);
             if s.committed == name || decided {
                 n.bad = 2;
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::checker::{Bounds, TransitionSystem, SearchOutcome, check};
+use crate::checker::{Bounds, SearchOutcome, TransitionSystem, check};
 
 /// A type-erased model in one configuration.
 trait CheckableModel {
@@ -34,7 +34,11 @@ pub(crate) struct ModelCase {
 }
 
 impl ModelCase {
-    pub(crate) fn new(name: &'static str, expected: Expected, model: impl TransitionSystem + 'static) -> ModelCase {
+    pub(crate) fn new(
+        name: &'static str,
+        expected: Expected,
+        model: impl TransitionSystem + 'static,
+    ) -> ModelCase {
         let model = Box::new(model);
         ModelCase {
             name,

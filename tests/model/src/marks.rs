@@ -170,7 +170,9 @@ impl Marks {
     /// `apply` rejects it.
     fn event(group: &MarksGroup, index: u8) -> Option<u8> {
         match group.log[usize::from(index)] {
-            MarksLogEntry::Write(revision) => (revision > Self::prefix(group, index).0).then_some(revision),
+            MarksLogEntry::Write(revision) => {
+                (revision > Self::prefix(group, index).0).then_some(revision)
+            }
             MarksLogEntry::Commit(revision) => Some(revision),
             MarksLogEntry::None | MarksLogEntry::Prepare => None,
         }
@@ -388,8 +390,9 @@ impl Marks {
         let settled = !progress_request.pending && leader.applied >= progress_request.until;
         let confirmed = progress_request.confirmed || !self.confirms;
         let first = leader.first || !self.first_entry;
-        let undecided = floor
-            .is_some_and(|floor| self.undecided && floor < progress_request.mark || self.all_undecided);
+        let undecided = floor.is_some_and(|floor| {
+            self.undecided && floor < progress_request.mark || self.all_undecided
+        });
         settled && confirmed && first && !undecided
     }
 

@@ -211,7 +211,9 @@ impl MovedLeases {
 
     fn querying(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let revocation = s.revocation;
-        for group in (0..2).filter(|group| (revocation.groups & !revocation.queried) >> group & 1 == 1) {
+        for group in
+            (0..2).filter(|group| (revocation.groups & !revocation.queried) >> group & 1 == 1)
+        {
             let key = match s.owner == group {
                 true => s.key,
                 false => s.copy,

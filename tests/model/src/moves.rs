@@ -337,10 +337,15 @@ impl Moves {
                 driver.number = number;
             }));
         } else if (group.hold, group.number) == (Hold::Frozen, number) {
-            out.push(Self::step(s, at, MoveDriverPhase::RollsBack, |n, driver| {
-                driver.number = number;
-                n.backs |= 1 << number;
-            }));
+            out.push(Self::step(
+                s,
+                at,
+                MoveDriverPhase::RollsBack,
+                |n, driver| {
+                    driver.number = number;
+                    n.backs |= 1 << number;
+                },
+            ));
         } else if group.hold == Hold::Owned && usize::from(s.senders) + 1 < SENDERS {
             out.push(Self::step(s, at, MoveDriverPhase::Adopts, |n, driver| {
                 n.senders += 1;
@@ -370,20 +375,28 @@ impl Moves {
         };
         let may_freeze = leads && group.hold == Hold::Owned;
         out.push(match driver.phase {
-            MoveDriverPhase::Adopts if is_adopted => Self::step(s, at, MoveDriverPhase::Copies, |n, _| {
-                n.sent[name].first = 1 + content;
-            }),
+            MoveDriverPhase::Adopts if is_adopted => {
+                Self::step(s, at, MoveDriverPhase::Copies, |n, _| {
+                    n.sent[name].first = 1 + content;
+                })
+            }
             MoveDriverPhase::Copies if parts == 1 => match self.freezes_first {
                 false => Self::step(s, at, MoveDriverPhase::Freezes, rest),
                 true if may_freeze => Self::step(s, at, MoveDriverPhase::Freezes, freeze),
                 true if leads => Self::step(s, at, MoveDriverPhase::Idle, |_, _| {}),
                 true => return,
             },
-            MoveDriverPhase::Freezes if self.freezes_first => Self::step(s, at, MoveDriverPhase::Ends, rest),
-            MoveDriverPhase::Freezes if may_freeze => Self::step(s, at, MoveDriverPhase::Ends, freeze),
-            MoveDriverPhase::Ends if parts == 2 => Self::step(s, at, MoveDriverPhase::Flips, |n, _| {
-                n.flips |= 1 << number;
-            }),
+            MoveDriverPhase::Freezes if self.freezes_first => {
+                Self::step(s, at, MoveDriverPhase::Ends, rest)
+            }
+            MoveDriverPhase::Freezes if may_freeze => {
+                Self::step(s, at, MoveDriverPhase::Ends, freeze)
+            }
+            MoveDriverPhase::Ends if parts == 2 => {
+                Self::step(s, at, MoveDriverPhase::Flips, |n, _| {
+                    n.flips |= 1 << number;
+                })
+            }
             _ => return,
         });
     }
@@ -400,15 +413,21 @@ impl Moves {
                 Self::step(s, at, MoveDriverPhase::Gives, |_, _| {})
             }
             MoveDriverPhase::RollsBack if leads && (s.number != number || !self.renumbers) => {
-                Self::step(s, at, MoveDriverPhase::Idle, |n, _| Self::thaw(n, g, number))
+                Self::step(s, at, MoveDriverPhase::Idle, |n, _| {
+                    Self::thaw(n, g, number)
+                })
             }
-            MoveDriverPhase::Gives if is_taken && leads => Self::step(s, at, MoveDriverPhase::Forgets, |n, _| {
-                let group = &mut n.groups[g];
-                if (group.hold, group.number) == (Hold::Frozen, number) {
-                    group.hold = Hold::Left;
-                }
-            }),
-            MoveDriverPhase::Forgets => Self::step(s, at, MoveDriverPhase::Idle, |n, _| n.ends |= 1 << number),
+            MoveDriverPhase::Gives if is_taken && leads => {
+                Self::step(s, at, MoveDriverPhase::Forgets, |n, _| {
+                    let group = &mut n.groups[g];
+                    if (group.hold, group.number) == (Hold::Frozen, number) {
+                        group.hold = Hold::Left;
+                    }
+                })
+            }
+            MoveDriverPhase::Forgets => {
+                Self::step(s, at, MoveDriverPhase::Idle, |n, _| n.ends |= 1 << number)
+            }
             _ => return,
         });
     }
@@ -416,7 +435,10 @@ impl Moves {
     /// Abandons the move, which a driver may do at any time while the vnode is frozen.
     fn giving_up(&self, s: &State, at: (usize, usize), out: &mut Vec<(Action, State)>) {
         let driver = s.groups[at.0].drivers[at.1];
-        let is_late = matches!(driver.phase, MoveDriverPhase::Freezes | MoveDriverPhase::Ends | MoveDriverPhase::Flips);
+        let is_late = matches!(
+            driver.phase,
+            MoveDriverPhase::Freezes | MoveDriverPhase::Ends | MoveDriverPhase::Flips
+        );
         if !is_late || s.failures == self.failures {
             return;
         }

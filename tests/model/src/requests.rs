@@ -195,7 +195,10 @@ impl Requests {
     }
 
     fn propose(s: &State, g: usize, item: DedupLogEntry) -> Option<State> {
-        let place = s.group[g].queue.iter().position(|i| *i == DedupLogEntry::None)?;
+        let place = s.group[g]
+            .queue
+            .iter()
+            .position(|i| *i == DedupLogEntry::None)?;
         let mut n = *s;
         n.group[g].queue[place] = item;
         Some(n)
@@ -252,7 +255,9 @@ impl Requests {
             n.group[g].queue[QUEUE - 1] = DedupLogEntry::None;
             match item {
                 DedupLogEntry::None => {}
-                DedupLogEntry::Run(request, stamp, before) => self.run(&mut n, g, (request, stamp, before)),
+                DedupLogEntry::Run(request, stamp, before) => {
+                    self.run(&mut n, g, (request, stamp, before))
+                }
                 DedupLogEntry::Floor(floor) => self.raise(&mut n.group[g], floor),
                 DedupLogEntry::Freeze => n.group[g].owns = 2,
             }
@@ -270,7 +275,9 @@ impl Requests {
                 }
             }
         }
-        if s.group[g].owns == 1 && s.moves < self.moves && !s.group[g].queue.contains(&DedupLogEntry::Freeze)
+        if s.group[g].owns == 1
+            && s.moves < self.moves
+            && !s.group[g].queue.contains(&DedupLogEntry::Freeze)
         {
             let frozen = Self::propose(s, g, DedupLogEntry::Freeze);
             out.extend(frozen.map(|n| (Action::Freeze { group: g }, n)));

@@ -180,7 +180,10 @@ impl Settle {
     /// Whether the current leader has an active driver for an attempt.
     fn is_driven(&self, s: &State, name: u8) -> bool {
         (0..ATTEMPTS).any(|attempt| {
-            let is_active = matches!(s.drivers[attempt], SettleDriverState::Preparing | SettleDriverState::Proposed);
+            let is_active = matches!(
+                s.drivers[attempt],
+                SettleDriverState::Preparing | SettleDriverState::Proposed
+            );
             self.name(attempt) == name && is_active && s.terms[attempt] == s.changes
         })
     }

@@ -61,7 +61,12 @@ pub struct Lost {
     pub names: u64,
 }
 
-pub(crate) fn cut(notes: &SyncLog, dir: &Path, loss: Loss, random: &mut Random) -> io::Result<Lost> {
+pub(crate) fn cut(
+    notes: &SyncLog,
+    dir: &Path,
+    loss: Loss,
+    random: &mut Random,
+) -> io::Result<Lost> {
     let mut lost = Lost::default();
     if loss.takes_names() {
         for change in undone(notes, dir, loss, random) {
@@ -82,7 +87,12 @@ pub(crate) fn cut(notes: &SyncLog, dir: &Path, loss: Loss, random: &mut Random) 
 }
 
 /// Returns the directory changes to undo, newest first. Each directory loses some number of its most recent changes.
-fn undone<'a>(notes: &'a SyncLog, dir: &Path, loss: Loss, random: &mut Random) -> Vec<&'a DirectoryChange> {
+fn undone<'a>(
+    notes: &'a SyncLog,
+    dir: &Path,
+    loss: Loss,
+    random: &mut Random,
+) -> Vec<&'a DirectoryChange> {
     let mut unsynced: HashMap<&Path, u64> = HashMap::new();
     let mut last_first = Vec::new();
     for (at, change) in &notes.changes {
@@ -144,7 +154,9 @@ fn undo(change: &DirectoryChange) -> io::Result<bool> {
             fs::hard_link(saved, path)?;
             Ok(true)
         }
-        DirectoryChange::Created { .. } | DirectoryChange::Renamed { .. } | DirectoryChange::Removed { .. } => Ok(false),
+        DirectoryChange::Created { .. }
+        | DirectoryChange::Renamed { .. }
+        | DirectoryChange::Removed { .. } => Ok(false),
     }
 }
 

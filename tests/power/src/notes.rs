@@ -79,7 +79,8 @@ impl SyncLog {
                 let file = number(file);
                 self.synced.insert(file, 0);
                 let path = path.into();
-                self.changes.push((at, DirectoryChange::Created { file, path }));
+                self.changes
+                    .push((at, DirectoryChange::Created { file, path }));
             }
             ["R", file, from, to, before] => {
                 let change = DirectoryChange::Renamed {
@@ -92,7 +93,8 @@ impl SyncLog {
             }
             ["U", path, before] => {
                 let (path, saved) = (path.into(), saved(before));
-                self.changes.push((at, DirectoryChange::Removed { path, saved }));
+                self.changes
+                    .push((at, DirectoryChange::Removed { path, saved }));
             }
             _ => panic!("malformed log line: {line}"),
         }

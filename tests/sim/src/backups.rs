@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use caucus_access::{Frontend, AuthCache, BackupSelection};
+use caucus_access::{AuthCache, BackupSelection, Frontend};
 use caucus_api::backup::{self, Entry, Kind};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::Record;
-use caucus_backup::{RestoreTarget, KeySelection};
+use caucus_backup::{KeySelection, RestoreTarget};
 use caucus_history::history::Type;
 use caucus_ring::Revision;
 use caucus_router::{Listing, Router};
@@ -67,7 +67,9 @@ async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
         // The history was compacted, so start a new full backup.
         Err(_) if wanted.after.is_some() => {
             saved = Saved::default();
-            let contents = frontend.contents(BackupSelection::default(), deadline()).await;
+            let contents = frontend
+                .contents(BackupSelection::default(), deadline())
+                .await;
             contents.ok()?
         }
         Err(_) => return None,

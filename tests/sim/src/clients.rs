@@ -8,7 +8,7 @@ use caucus_api::shard::compare::Target;
 use caucus_api::shard::{Item, Record, Txn};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{TxnOp, TxnOpAnswer};
-use caucus_history::record::{RecordedResponse, ClientLog, TxnCompletion, elements};
+use caucus_history::record::{ClientLog, RecordedResponse, TxnCompletion, elements};
 use caucus_router::{IdempotencyKey, Outcome, Router, Transacted};
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -214,7 +214,9 @@ impl Client {
             match sent {
                 // The transaction was applied, but its read results are no longer available.
                 Ok(answer) if answer.done.forgotten => {
-                    return TxnCompletion::Unknown("the read results are no longer available".to_owned());
+                    return TxnCompletion::Unknown(
+                        "the read results are no longer available".to_owned(),
+                    );
                 }
                 Ok(answer) => match &answer.done.problem {
                     None => return TxnCompletion::Answer(answer),

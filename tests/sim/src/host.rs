@@ -15,7 +15,7 @@ use bytes::Bytes;
 use caucus_engine::keys::{self, log_kind};
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Reader as _, Space};
-use caucus_node::{Error, RunningNode, NodeParts, NodeSettings, NodeHooks};
+use caucus_node::{Error, NodeHooks, NodeParts, NodeSettings, RunningNode};
 use caucus_router::Router;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -189,7 +189,9 @@ impl Host {
             if random.bool() {
                 continue;
             }
-            let back = random.usize(0..CORRUPT_TAIL_ENTRIES_MAX).min(entries.len() - 1);
+            let back = random
+                .usize(0..CORRUPT_TAIL_ENTRIES_MAX)
+                .min(entries.len() - 1);
             let key = &entries[entries.len() - 1 - back];
             assert!(self.engine.rot(Space::Log, key, random.u64(..)));
             self.damage = Some(SimDiskDamage::Corrupt);

@@ -7,7 +7,10 @@ use crate::plan::SimFaultKind;
 /// The bugs that require a fault that not every run has.
 const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::RECORD_NOT_CHECKED, SimFaultKind::Rot),
-    (planted::TRANSFER_TO_ONE_BEHIND, SimFaultKind::TransferLeadership),
+    (
+        planted::TRANSFER_TO_ONE_BEHIND,
+        SimFaultKind::TransferLeadership,
+    ),
     (planted::VOTER_BEFORE_CAUGHT_UP, SimFaultKind::MoveReplica),
     (planted::WIPED_BY_OLD_MAP, SimFaultKind::MoveReplica),
     (planted::REPLICA_BORN_TWICE, SimFaultKind::MoveReplica),
@@ -30,7 +33,10 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
 /// The bugs that no simulation has exposed, each with the test that covers it instead.
 const ELSEWHERE: &[(Bug, &str)] = &[
     (planted::LOST_DISK_VOTES, "tests/tests/faults/lost_disk.rs"),
-    (planted::LOST_TAIL_ACCEPTED, "tests/tests/faults/corruption.rs"),
+    (
+        planted::LOST_TAIL_ACCEPTED,
+        "tests/tests/faults/corruption.rs",
+    ),
     (planted::CONTENT_NOT_FENCED, "model N"),
 ];
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Frontend, AuthCache};
+use caucus_access::{AuthCache, Frontend};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::history::Type;
 use caucus_recipes::locks::{self, AcquireOptions, LockKind};

@@ -10,7 +10,7 @@
 //! sockets, disks, clocks and randomness are simulated. The same seed produces the same trace, byte for byte, so the
 //! seed reproduces any failure.
 
-mod targeted;
+mod backups;
 mod clients;
 mod entropy;
 mod host;
@@ -25,10 +25,10 @@ mod plain;
 mod plan;
 mod rules;
 mod run;
-mod backups;
 mod scene;
 mod socket;
 mod takers;
+mod targeted;
 mod trace;
 mod voters;
 mod watchers;

@@ -15,11 +15,11 @@ use caucus_raft::{Host, TransferError};
 use caucus_ring::{ClusterMap, Group, GroupId, NodeId, Revision};
 use serde_json::json;
 
-use crate::targeted::{FaultTarget, around};
+use crate::backups;
 use crate::plan::SimFaultKind;
 use crate::rules::set_rule;
-use crate::backups;
 use crate::scene::deadline;
+use crate::targeted::{FaultTarget, around};
 use crate::wire::{HostId, LinkConditions};
 use crate::world::SimWorld;
 
@@ -165,7 +165,11 @@ impl Nemesis {
     }
 
     /// Picks a running host that has no active fault.
-    pub(crate) fn host(&mut self, world: &SimWorld, among: std::ops::Range<HostId>) -> Option<HostId> {
+    pub(crate) fn host(
+        &mut self,
+        world: &SimWorld,
+        among: std::ops::Range<HostId>,
+    ) -> Option<HostId> {
         let busy: BTreeSet<HostId> = self.active.iter().flat_map(|f| f.hosts.clone()).collect();
         let free: Vec<HostId> = among
             .filter(|host| !busy.contains(host) && world.hosts[*host].is_up())
@@ -175,7 +179,10 @@ impl Nemesis {
 
     /// Starts a fault. Returns `None` if it is not possible in the current state.
     fn begin(&mut self, kind: SimFaultKind, world: &mut SimWorld) -> Option<StartedFault> {
-        let will_rot = self.active.iter().any(|fault| fault.kind == SimFaultKind::Rot);
+        let will_rot = self
+            .active
+            .iter()
+            .any(|fault| fault.kind == SimFaultKind::Rot);
         match kind {
             SimFaultKind::LostVotes => self.split_votes(world),
             SimFaultKind::YoungLeader => self.unseat(world),
@@ -191,67 +198,62 @@ impl Nemesis {
 
     /// Starts a fault that can hit any host.
     fn strike(&mut self, kind: SimFaultKind, world: &mut SimWorld) -> Option<StartedFault> {
+        use SimFaultKind::*;
         let (nodes, fronts) = (world.nodes(), world.fronts());
         let all = 0..world.hosts.len();
         let mut cuts = Vec::new();
         let host = match kind {
-            kind if kind == SimFaultKind::RouterKill || kind.is_operator_request() => self.host(world, fronts)?,
+            kind if kind == RouterKill || kind.is_operator_request() => self.host(world, fronts)?,
             _ => self.host(world, nodes.clone())?,
         };
         let mut hosts = vec![host];
         let random = &mut self.random;
         match kind {
-            SimFaultKind::Kill | SimFaultKind::RouterKill => world.hosts[host].crash(false, u64::MAX),
-            SimFaultKind::PowerLoss => lose_power(world, host, random),
-            SimFaultKind::Blackout => {
+            Kill | RouterKill => world.hosts[host].crash(false, u64::MAX),
+            PowerLoss => lose_power(world, host, random),
+            Blackout => {
                 hosts = nodes.filter(|host| world.hosts[*host].is_up()).collect();
                 for host in &hosts {
                     lose_power(world, *host, random);
                 }
             }
-            SimFaultKind::Pause => world.hosts[host].is_paused = true,
-            SimFaultKind::CutOneWay | SimFaultKind::CutPair => {
+            Pause => world.hosts[host].is_paused = true,
+            CutOneWay | CutPair => {
                 let other = random.usize(all);
                 cuts.push((host, other));
-                if kind == SimFaultKind::CutPair {
+                if kind == CutPair {
                     cuts.push((other, host));
                 }
                 cuts.retain(|(from, to)| from != to);
             }
-            SimFaultKind::Isolate => {
+            Isolate => {
                 let others = if random.bool() { all } else { nodes };
                 cuts.extend(around(host, others));
             }
-            SimFaultKind::Storm => {
+            Storm => {
                 hosts.clear();
                 storm(world, random);
             }
-            SimFaultKind::Reset => world.wire.reset(host, random.usize(all)),
-            SimFaultKind::SlowDisk => world.hosts[host].sync_max = random.u64(50..SLOW_MAX),
-            SimFaultKind::FullDisk => {
+            Reset => world.wire.reset(host, random.usize(all)),
+            SlowDisk => world.hosts[host].sync_max = random.u64(50..SLOW_MAX),
+            FullDisk => {
                 let space = [SpaceState::Low, SpaceState::Full];
                 world.hosts[host]
                     .engine
                     .set_space(space[random.usize(0..2)]);
             }
-            SimFaultKind::FailedSync => fail_sync(world, host),
-            SimFaultKind::WallJump => {
-                world.hosts[host].wall_ahead = random.i64(-WALL_JUMP_MAX..WALL_JUMP_MAX)
+            FailedSync => fail_sync(world, host),
+            WallJump => world.hosts[host].wall_ahead = random.i64(-WALL_JUMP_MAX..WALL_JUMP_MAX),
+            TransferLeadership => hand_over(world, host, (random.usize(0..3), random.bool()), None),
+            Compact => compact(world, host, random.u64(0..300)),
+            MoveReplica => operate(world, host, random.fork()),
+            MoveVnodes => move_vnodes(world, host, random.fork()),
+            SetRule => set_rule(world, host, random.fork()),
+            BackUp => back_up(world, host, random.fork()),
+            Wipe => world.hosts[host].wipe(),
+            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | LateNews => {
+                unreachable!("targeted faults are started by `begin`")
             }
-            SimFaultKind::TransferLeadership => hand_over(world, host, (random.usize(0..3), random.bool()), None),
-            SimFaultKind::Compact => compact(world, host, random.u64(0..300)),
-            SimFaultKind::MoveReplica => operate(world, host, random.fork()),
-            SimFaultKind::MoveVnodes => move_vnodes(world, host, random.fork()),
-            SimFaultKind::SetRule => set_rule(world, host, random.fork()),
-            SimFaultKind::BackUp => back_up(world, host, random.fork()),
-            SimFaultKind::Wipe => world.hosts[host].wipe(),
-            SimFaultKind::Rot
-            | SimFaultKind::LostVotes
-            | SimFaultKind::YoungLeader
-            | SimFaultKind::Deposed
-            | SimFaultKind::NoMajority
-            | SimFaultKind::Split
-            | SimFaultKind::LateNews => unreachable!("targeted faults are started by `begin`"),
         }
         world.wire.cut_all(&cuts);
         Some(StartedFault {
@@ -264,7 +266,10 @@ impl Nemesis {
 
 impl Active {
     fn is_instantaneous(&self) -> bool {
-        matches!(self.kind, SimFaultKind::Reset | SimFaultKind::TransferLeadership) || self.kind.is_operator_request()
+        matches!(
+            self.kind,
+            SimFaultKind::Reset | SimFaultKind::TransferLeadership
+        ) || self.kind.is_operator_request()
     }
 }
 

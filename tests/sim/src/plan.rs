@@ -335,7 +335,10 @@ impl SimPlan {
 
     /// Adds further faults and variations to runs that have extra workloads.
     fn even_more(&mut self, random: &mut fastrand::Rng) {
-        let is_plain = !self.kinds.iter().any(|kind| SimFaultKind::RARE.contains(kind));
+        let is_plain = !self
+            .kinds
+            .iter()
+            .any(|kind| SimFaultKind::RARE.contains(kind));
         if is_plain && random.bool() {
             self.kinds.extend(random.choice(&SimFaultKind::RARE));
         }

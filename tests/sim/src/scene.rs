@@ -11,8 +11,8 @@ use caucus_history::history::{Position, Type};
 use caucus_router::{Outcome, Router};
 use tokio::time::Instant;
 
-use crate::plan::SimPlan;
 use crate::backups::Saved;
+use crate::plan::SimPlan;
 use crate::wire::SimNetwork;
 
 /// The timeout of a client request.

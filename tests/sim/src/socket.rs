@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::wire::{Segment, IN_FLIGHT_BYTES_MAX, SimNetwork};
+use crate::wire::{IN_FLIGHT_BYTES_MAX, Segment, SimNetwork};
 
 pub(crate) struct SimSocket {
     wire: SimNetwork,

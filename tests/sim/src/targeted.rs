@@ -2,7 +2,7 @@
 
 use caucus_ring::GroupId;
 
-use crate::nemesis::{StartedFault, Cut, Nemesis, FaultStage, SLOW_MAX, VOTED_MAX};
+use crate::nemesis::{Cut, FaultStage, Nemesis, SLOW_MAX, StartedFault, VOTED_MAX};
 use crate::wire::HostId;
 use crate::world::SimWorld;
 
@@ -211,7 +211,10 @@ impl Nemesis {
 
     /// Delays all messages from other nodes to a group's leader, and then transfers its leadership. The successor
     /// serves clients before the old leader learns of the change.
-    pub(crate) fn delay_leader_and_transfer(&mut self, world: &mut SimWorld) -> Option<StartedFault> {
+    pub(crate) fn delay_leader_and_transfer(
+        &mut self,
+        world: &mut SimWorld,
+    ) -> Option<StartedFault> {
         let group = match self.random.bool() {
             true => GroupId::PLACEMENT.0,
             false => self.random.u32(1..=world.plan.groups),
@@ -226,7 +229,10 @@ impl Nemesis {
             hosts: vec![leader],
             cuts: ways,
             lasts: Some(self.random.u64(DELAY_PHASE_MS)),
-            next: Some((self.random.u64(TRANSFER_AFTER_MS), FaultStage::TransferLeadership(leader, group))),
+            next: Some((
+                self.random.u64(TRANSFER_AFTER_MS),
+                FaultStage::TransferLeadership(leader, group),
+            )),
             ..StartedFault::default()
         })
     }

@@ -51,7 +51,11 @@ impl SimWatchState {
 }
 
 /// Records the watch's events until it reaches the run's final revision.
-pub(crate) async fn play(scene: Arc<Scene>, router: Router, watch: Arc<std::sync::Mutex<SimWatchState>>) {
+pub(crate) async fn play(
+    scene: Arc<Scene>,
+    router: Router,
+    watch: Arc<std::sync::Mutex<SimWatchState>>,
+) {
     let mut leaving = Leaving::new(&scene, &watch);
     loop {
         let (prefix, through) = {
@@ -137,7 +141,9 @@ fn take(scene: &Scene, watch: &mut SimWatchState, received: WatchUpdate) -> bool
                 "watch": watch.name(), "prefix": watch.prefix, "from": watch.from,
                 "events": events.collect::<Vec<Value>>(), "through": through,
             });
-            scene.recorder.say(Type::Ok, &watch.name(), "watch", received);
+            scene
+                .recorder
+                .say(Type::Ok, &watch.name(), "watch", received);
             watch.through = through;
             true
         }

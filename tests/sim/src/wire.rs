@@ -122,7 +122,12 @@ pub(crate) struct Inner {
 pub(crate) struct SimNetwork(Arc<Mutex<Inner>>);
 
 impl SimNetwork {
-    pub(crate) fn new(hosts: usize, link_conditions: LinkConditions, seed: u64, trace: Trace) -> SimNetwork {
+    pub(crate) fn new(
+        hosts: usize,
+        link_conditions: LinkConditions,
+        seed: u64,
+        trace: Trace,
+    ) -> SimNetwork {
         SimNetwork(Arc::new(Mutex::new(Inner {
             now: 0,
             running: None,
@@ -340,7 +345,9 @@ impl Inner {
             NetworkEvent::GiveUp(name, since) => self.give_up(name, since),
             NetworkEvent::Silent(name) => self.end(name),
             NetworkEvent::Syn(from, to, connected) => self.connect(from, to, connected, wire),
-            NetworkEvent::Accepted(connected, socket) => vec![DeferredAction::Answer(connected, socket)],
+            NetworkEvent::Accepted(connected, socket) => {
+                vec![DeferredAction::Answer(connected, socket)]
+            }
         }
     }
 
@@ -380,7 +387,11 @@ impl Inner {
             Segment::End => pipe.is_ended = true,
         }
         let woken = [pipe.reader.take(), pipe.writer.take()];
-        woken.into_iter().flatten().map(DeferredAction::Wake).collect()
+        woken
+            .into_iter()
+            .flatten()
+            .map(DeferredAction::Wake)
+            .collect()
     }
 
     /// Breaks the stream for a pipe's writer if nothing has arrived since `since`. The other end times out later.
@@ -466,7 +477,10 @@ impl Inner {
                 self.pipes.remove(&reads);
             }
         }
-        let is_writer_dead = self.pipes.get(&writes).is_none_or(|pipe| pipe.is_writer_dead);
+        let is_writer_dead = self
+            .pipes
+            .get(&writes)
+            .is_none_or(|pipe| pipe.is_writer_dead);
         if !is_writer_dead && !is_shut {
             self.send(writes, Segment::End);
         }

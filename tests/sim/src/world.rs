@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use caucus_node::{Roles, NodeSettings};
+use caucus_node::{NodeSettings, Roles};
 use caucus_placement::{Bootstrap, Voter};
 use caucus_router::{Retention, Router, RouterOptions};
 
@@ -46,7 +46,12 @@ pub(crate) struct SimWorld {
 impl SimWorld {
     pub(crate) fn new(plan: SimPlan, trace: Trace) -> SimWorld {
         let count = plan.nodes + plan.fronts;
-        let wire = SimNetwork::new(count, plan.link_conditions, plan.seed ^ 0x7769_7265, trace.clone());
+        let wire = SimNetwork::new(
+            count,
+            plan.link_conditions,
+            plan.seed ^ 0x7769_7265,
+            trace.clone(),
+        );
         let scene = Scene::new(plan.clone(), wire.clone());
         let mut watches = 0;
         let mut hosts: Vec<Host> = Vec::new();
@@ -56,7 +61,10 @@ impl SimWorld {
                 true => Arc::new(|_| ()),
                 false if plan.has_quiet && is_last => quiet_front(&scene, id),
                 false => {
-                    let own = [SimWatchState::new(watches, "/p/"), SimWatchState::new(watches + 1, "/p/0/")];
+                    let own = [
+                        SimWatchState::new(watches, "/p/"),
+                        SimWatchState::new(watches + 1, "/p/0/"),
+                    ];
                     watches += 2;
                     front(&scene, id, own)
                 }

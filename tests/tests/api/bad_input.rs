@@ -1,7 +1,7 @@
 //! Invalid requests. Each one returns a problem that explains the error, changes nothing, and leaves the connection
 //! usable.
 
-use caucus_tests::http::{HttpResponse, Connection};
+use caucus_tests::http::{Connection, HttpResponse};
 use caucus_tests::json::assert_fields;
 use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};

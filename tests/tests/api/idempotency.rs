@@ -1,6 +1,6 @@
 //! Idempotency keys: a request that is repeated with the same key is executed once.
 
-use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::json::count;
 use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};

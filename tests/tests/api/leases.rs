@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::kv::{self, encoded};
 use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_for, wait_until};

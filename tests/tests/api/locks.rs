@@ -1,6 +1,6 @@
 //! End-to-end tests of locks over HTTP, including node failures.
 
-use caucus_tests::http::{HttpResponse, Client, Connection};
+use caucus_tests::http::{Client, Connection, HttpResponse};
 use caucus_tests::json::count;
 use caucus_tests::kv;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};

@@ -147,10 +147,8 @@ fn total_balance_is_constant_across_crashes() {
     }
     for node in cluster.nodes() {
         let (_, answer) = kv::txn(&mut cluster.client(node), &whole).expect("the node responds");
-        assert_eq!(
-            balances(&answer).iter().sum::<i64>(),
-            OPENING * ACCOUNTS as i64
-        );
+        let total: i64 = balances(&answer).iter().sum();
+        assert_eq!(total, OPENING * ACCOUNTS as i64);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Values are stored and returned verbatim through every HTTP endpoint. A value that cannot be preserved is rejected
 //! with an error that states the cause.
 
-use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::LIMIT;
 use caucus_tests::{DevCluster, Options, kv};

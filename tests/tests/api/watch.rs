@@ -58,7 +58,8 @@ fn state_and_then_changes(cluster: &DevCluster, client: &mut Client) {
     for n in 0..20 {
         kv::put(client, &key(n), &json!(n));
     }
-    let mut watching = NdjsonMessages::open(&cluster.address(2), "/v1/watch?prefix=/w/&initial&previous");
+    let mut watching =
+        NdjsonMessages::open(&cluster.address(2), "/v1/watch?prefix=/w/&initial&previous");
     let mut state = BTreeMap::new();
     let synced = loop {
         let message = watching.expect_next();

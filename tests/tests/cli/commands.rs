@@ -1,7 +1,7 @@
 //! The CLI against a real cluster: data on standard output, diagnostics on standard error, and exit codes.
 
 use caucus_tests::json::{assert_fields, count};
-use caucus_tests::process::{Finished, ChildProcess, Words, command, feed, finish, run, run_at};
+use caucus_tests::process::{ChildProcess, Finished, Words, command, feed, finish, run, run_at};
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, kv, ports};
 use serde_json::{Value, json};

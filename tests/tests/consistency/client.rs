@@ -1,7 +1,7 @@
 //! A client that records its operations and their outcomes.
 
 use caucus_history::history::Position;
-use caucus_history::record::{RecordedResponse, ClientLog, TxnCompletion, elements};
+use caucus_history::record::{ClientLog, RecordedResponse, TxnCompletion, elements};
 use caucus_tests::http;
 use caucus_tests::wait::pause;
 use serde_json::{Value, json};
@@ -100,9 +100,9 @@ impl<'s> Client<'s> {
                     return match answer["results_forgotten"] == json!(true) {
                         false => TxnCompletion::Answer((answer, at)),
                         // The transaction was applied, but its read results have been evicted.
-                        true => {
-                            TxnCompletion::Unknown("the read results are no longer available".to_owned())
-                        }
+                        true => TxnCompletion::Unknown(
+                            "the read results are no longer available".to_owned(),
+                        ),
                     };
                 }
                 Ok(answer) if answer.json()["outcome"] == "not_applied" => {

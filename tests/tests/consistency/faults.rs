@@ -9,7 +9,7 @@ use caucus_tests::wait::{Stopwatch, pause, wait_for, wait_until};
 use rustix::process::Signal;
 
 use crate::LIMIT;
-use crate::nemesis::{RESPONSES_PARTIAL, Nemesis, RESPONSES_DEGRADED};
+use crate::nemesis::{Nemesis, RESPONSES_DEGRADED, RESPONSES_PARTIAL};
 
 /// The duration of a partition, which exceeds the duration of an election.
 const CUT: Duration = Duration::from_secs(3);
@@ -192,7 +192,11 @@ impl Nemesis<'_> {
     pub(super) fn skew_clock(&mut self, node: u32, clock: NodeClock) -> u64 {
         self.servers.stop(node);
         self.servers.revive(node, clock);
-        self.await_responses_for("progress with a skewed clock", RESPONSES_DEGRADED, OTHER_CLOCK);
+        self.await_responses_for(
+            "progress with a skewed clock",
+            RESPONSES_DEGRADED,
+            OTHER_CLOCK,
+        );
         let off = self.servers.clock_off_ms(node);
         self.servers.stop(node);
         self.servers.revive(node, NodeClock::Right);

@@ -13,6 +13,7 @@
 //!
 //! A failed run saves its history in `target/tmp`.
 
+mod backups;
 mod bank;
 mod causal;
 mod client;
@@ -24,12 +25,11 @@ mod lockers;
 mod nemesis;
 mod nodes;
 mod registers;
+mod replacement;
 mod runs;
-mod backups;
 mod scene;
 mod sets;
 mod soak;
-mod replacement;
 mod watchers;
 
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ use caucus_tests::say_skipped;
 use caucus_tests::servers::Servers;
 use serde_json::json;
 
-use nemesis::{NemesisFault, Nemesis};
+use nemesis::{Nemesis, NemesisFault};
 use scene::RunContext;
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -160,7 +160,10 @@ fn possible(servers: &Servers, faults: &[NemesisFault]) -> Vec<NemesisFault> {
     possible
 }
 
-fn spawn(scene: &Arc<RunContext>, work: impl FnOnce(&RunContext) + Send + 'static) -> JoinHandle<()> {
+fn spawn(
+    scene: &Arc<RunContext>,
+    work: impl FnOnce(&RunContext) + Send + 'static,
+) -> JoinHandle<()> {
     let scene = Arc::clone(scene);
     std::thread::spawn(move || work(&scene))
 }

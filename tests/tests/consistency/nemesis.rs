@@ -177,7 +177,9 @@ impl Nemesis<'_> {
             NemesisFault::Kill => self.kill(node),
             NemesisFault::KillAll => self.kill_all(),
             NemesisFault::Pause => self.pause(node, Duration::ZERO),
-            NemesisFault::PauseLong => self.pause(node, crate::leases::TTL_MAX + Duration::from_secs(2)),
+            NemesisFault::PauseLong => {
+                self.pause(node, crate::leases::TTL_MAX + Duration::from_secs(2))
+            }
             NemesisFault::CutPair => self.cut_pair(node),
             NemesisFault::CutNode => self.cut_node(node),
             NemesisFault::BlockOutbound => self.cut(&self.from(node)),

@@ -9,7 +9,7 @@ use caucus_history::record::line;
 use caucus_tests::random::Random;
 use caucus_zookeeper::client::{Client, ZkReply};
 use caucus_zookeeper::{
-    Acl, ZkResponse, Code, ConnectResponse, Create, MultiStepResult, Path, Read, Request, SetData,
+    Acl, Code, ConnectResponse, Create, MultiStepResult, Path, Read, Request, SetData, ZkResponse,
 };
 use serde_json::{Value, json};
 
@@ -35,8 +35,10 @@ pub(super) fn play(scene: &RunContext, number: u64) {
             at += 1;
             let address = port(&scene.addresses[scene.member(at)]);
             let before = session.as_ref().map(|(session, zxid)| (session, *zxid));
-            let opened =
-                tokio::time::timeout(RESPONSE_TIMEOUT, Client::resume(&address, SESSION_MS, before));
+            let opened = tokio::time::timeout(
+                RESPONSE_TIMEOUT,
+                Client::resume(&address, SESSION_MS, before),
+            );
             let Ok(Ok(mut client)) = opened.await else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -100,7 +102,9 @@ async fn call(client: &mut Client, request: Request) -> Option<ZkReply> {
 /// Records the outcome of a write.
 fn written(recorder: &Recorder, begin: Line, reply: Option<&ZkReply>) -> bool {
     let is_done = |answer: &ZkResponse| match answer {
-        ZkResponse::Multi(done) => done.iter().all(|done| matches!(done, MultiStepResult::ZkResponse(..))),
+        ZkResponse::Multi(done) => done
+            .iter()
+            .all(|done| matches!(done, MultiStepResult::ZkResponse(..))),
         _ => true,
     };
     let steps = begin.value.as_array().map_or(0, Vec::len);

@@ -14,7 +14,7 @@ use caucus_tests::wait::{wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::LIMIT;
-use crate::nemesis::{NemesisFault, Nemesis};
+use crate::nemesis::{Nemesis, NemesisFault};
 use crate::scene::RunContext;
 
 const SEED: u64 = 7;

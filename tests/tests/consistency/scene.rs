@@ -21,7 +21,11 @@ pub(super) struct RunContext {
 }
 
 impl RunContext {
-    pub(super) fn new(seed: u64, addresses: Vec<String>, members: RangeInclusive<u32>) -> RunContext {
+    pub(super) fn new(
+        seed: u64,
+        addresses: Vec<String>,
+        members: RangeInclusive<u32>,
+    ) -> RunContext {
         RunContext {
             recorder: Recorder::new(),
             addresses,

@@ -167,7 +167,12 @@ fn prepared() -> (DevCluster, Vec<Ledger>) {
 }
 
 /// Corrupts a file and returns whether the victim refuses to start. If it refuses, its original files are restored.
-fn refuses(cluster: &mut DevCluster, ledgers: &[Ledger], kind: &str, damage: NodeFileCorruption) -> bool {
+fn refuses(
+    cluster: &mut DevCluster,
+    ledgers: &[Ledger],
+    kind: &str,
+    damage: NodeFileCorruption,
+) -> bool {
     let what = format!("{damage:?} of {kind}");
     let (directory, saved) = (cluster.node_dir(VICTIM), cluster.dir().join("saved"));
     cluster.kill(VICTIM);

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::wait::{wait_for, wait_until};
 use caucus_tests::{DevCluster, Options, kv, say_skipped};
 use serde_json::json;

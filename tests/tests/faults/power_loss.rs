@@ -69,7 +69,12 @@ fn check_final_state(cluster: &DevCluster, load: WriteLoad) {
 }
 
 /// Cuts and restores power repeatedly under load, at times derived from the seed.
-fn cycle_power(cluster: &mut DevCluster, rounds: u64, seed: u64, mut after: impl FnMut(&DevCluster)) {
+fn cycle_power(
+    cluster: &mut DevCluster,
+    rounds: u64,
+    seed: u64,
+    mut after: impl FnMut(&DevCluster),
+) {
     let mut random = Random::nth(seed, 0);
     let load = WriteLoad::start(cluster, WRITERS);
     let mut all = Lost::default();
@@ -298,8 +303,9 @@ impl Compactions {
 /// Runs one round of write, compaction and defragmentation. Returns `None` if the node did not respond or rejected the
 /// write.
 fn compact(client: &mut Client, told: &Mutex<CompactionProgress>) -> Option<()> {
-    let note =
-        |change: &dyn Fn(&mut CompactionProgress)| change(&mut told.lock().expect("the mutex is not poisoned"));
+    let note = |change: &dyn Fn(&mut CompactionProgress)| {
+        change(&mut told.lock().expect("the mutex is not poisoned"))
+    };
     let put = kv::put_once(client, "/compact/a", &json!("again"), &[]).ok()?;
     let written = [200, 201]
         .contains(&put.status)

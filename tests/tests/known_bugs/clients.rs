@@ -3,12 +3,12 @@
 
 use caucus_history::Recorder;
 use caucus_history::history::Type;
-use caucus_history::record::{RecordedResponse, ClientLog, TxnCompletion, elements};
+use caucus_history::record::{ClientLog, RecordedResponse, TxnCompletion, elements};
 use caucus_tests::random::Random;
 use caucus_tests::wait::pause;
 use serde_json::{Value, json};
 
-use crate::gateway::{Failed, EtcdGatewayClient, decode, encode, number, range, revision};
+use crate::gateway::{EtcdGatewayClient, Failed, decode, encode, number, range, revision};
 
 pub(super) const REGISTERS: &str = "/r/";
 const KEYS: u64 = 8;
@@ -41,7 +41,10 @@ impl<'s> Client<'s> {
     pub(super) fn new(recorder: &'s Recorder, addresses: &[String], at: usize) -> Client<'s> {
         Client {
             recorder,
-            members: addresses.iter().map(|to| EtcdGatewayClient::with_short_timeout(to)).collect(),
+            members: addresses
+                .iter()
+                .map(|to| EtcdGatewayClient::with_short_timeout(to))
+                .collect(),
             at,
             log: ClientLog::new(recorder),
         }
@@ -118,7 +121,9 @@ impl<'s> Client<'s> {
         let body = json!({"success": gets.iter().map(operation).collect::<Vec<Value>>()});
         let read = match self.ask(&body, &gets) {
             TxnCompletion::Answer(read) => read,
-            TxnCompletion::NotApplied(why) | TxnCompletion::Unknown(why) => return TxnCompletion::NotApplied(why),
+            TxnCompletion::NotApplied(why) | TxnCompletion::Unknown(why) => {
+                return TxnCompletion::NotApplied(why);
+            }
         };
         let (mut compares, mut puts) = (Vec::new(), Vec::new());
         for (at, (key, step)) in keys.iter().zip(&mut steps).enumerate() {

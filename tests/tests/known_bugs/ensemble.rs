@@ -195,7 +195,8 @@ impl JuteSession {
             stream,
             requests: 0,
         };
-        let timeout_ms = i32::try_from(RESPONSE_TIMEOUT.as_millis()).expect("the timeout fits in an i32");
+        let timeout_ms =
+            i32::try_from(RESPONSE_TIMEOUT.as_millis()).expect("the timeout fits in an i32");
         // Protocol version, last zxid seen, timeout, no session id, an all-zero password, and not read-only.
         let mut greeting = [&[0; 12][..], &timeout_ms.to_be_bytes(), &[0; 8]].concat();
         greeting.extend([&16_i32.to_be_bytes()[..], &[0; 17]].concat());

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::clients::{Client, play, read_last};
 use crate::gateway::{EtcdGatewayClient, revision};
 use crate::members::{COUNT, Members};
-use crate::scene::{EndRunOnDrop, judge, failing_checkers, turn};
+use crate::scene::{EndRunOnDrop, failing_checkers, judge, turn};
 use crate::watchers::{WatcherOptions, watch};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -95,7 +95,13 @@ impl EtcdRun {
         recorder
     }
 
-    fn inject(&self, recorder: &Recorder, members: &mut Members, fault: MemberFault, member: usize) {
+    fn inject(
+        &self,
+        recorder: &Recorder,
+        members: &mut Members,
+        fault: MemberFault,
+        member: usize,
+    ) {
         let proceed = |what: &str, more: usize| {
             let goal = recorder.count("txn", Type::Ok) + more;
             wait_until(what, LIMIT, || recorder.count("txn", Type::Ok) >= goal);
@@ -133,7 +139,10 @@ fn join(actor: JoinHandle<()>) {
 
 /// Compacts up to the current revision several times per second.
 fn compact(recorder: &Recorder, addresses: &[String]) {
-    let mut members: Vec<EtcdGatewayClient> = addresses.iter().map(|to| EtcdGatewayClient::with_short_timeout(to)).collect();
+    let mut members: Vec<EtcdGatewayClient> = addresses
+        .iter()
+        .map(|to| EtcdGatewayClient::with_short_timeout(to))
+        .collect();
     let mut at = 0;
     while !recorder.is_over() {
         let clock = Stopwatch::start();

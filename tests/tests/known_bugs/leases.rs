@@ -8,9 +8,9 @@ use caucus_tests::http::Client;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_until};
 use serde_json::{Value, json};
 
-use crate::gateway::{Failed, EtcdGatewayClient, number};
+use crate::gateway::{EtcdGatewayClient, Failed, number};
 use crate::members::{COUNT, Members};
-use crate::scene::{judge, failing_checkers, turn};
+use crate::scene::{failing_checkers, judge, turn};
 
 /// The number of leases that a leader revokes concurrently. The other revocations wait for these.
 const REVOKED_AT_ONCE: u32 = 16;
@@ -23,7 +23,12 @@ const WATCHED: Duration = Duration::from_secs(12);
 const ATTEMPTS: usize = 3;
 
 /// Makes and records one lease call. Returns whether the lease still exists.
-fn call(recorder: &Recorder, gateway: &mut EtcdGatewayClient, lease: &str, what: &str) -> Option<bool> {
+fn call(
+    recorder: &Recorder,
+    gateway: &mut EtcdGatewayClient,
+    lease: &str,
+    what: &str,
+) -> Option<bool> {
     let by = format!("holder-{}", recorder.value());
     let said = json!({"lease": lease, "do": what});
     recorder.say(Type::Invoke, &by, "lease", said.clone());

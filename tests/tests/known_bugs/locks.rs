@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::gateway::{EtcdGatewayClient, encode, number};
 use crate::members::Members;
-use crate::scene::{judge, failing_checkers, turn};
+use crate::scene::{failing_checkers, judge, turn};
 
 const NAME: &str = "subject";
 /// etcd's minimum TTL. These tests renew no lease.
@@ -63,8 +63,16 @@ fn two_holders(what: &str, guarded: bool) -> Option<Vec<&'static str>> {
     let mut gateway = EtcdGatewayClient::new(&members.address(0));
     let first = lock(&recorder, &mut gateway, SHORT_S);
     first.act(&recorder, &mut gateway, guarded);
-    let second = lock(&recorder, &mut EtcdGatewayClient::new(&members.address(1)), LONG_S);
-    second.act(&recorder, &mut EtcdGatewayClient::new(&members.address(1)), guarded);
+    let second = lock(
+        &recorder,
+        &mut EtcdGatewayClient::new(&members.address(1)),
+        LONG_S,
+    );
+    second.act(
+        &recorder,
+        &mut EtcdGatewayClient::new(&members.address(1)),
+        guarded,
+    );
     first.act(&recorder, &mut gateway, guarded);
     Some(failing_checkers(&judge(what, &recorder.history())))
 }

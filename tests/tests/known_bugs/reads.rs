@@ -8,8 +8,8 @@ use caucus_history::history::{Process, Type};
 use caucus_history::record::line;
 use serde_json::{Value, json};
 
-use crate::ensemble::{COUNT, Ensemble, Request, JuteSession};
-use crate::scene::{judge, failing_checkers, turn};
+use crate::ensemble::{COUNT, Ensemble, JuteSession, Request};
+use crate::scene::{failing_checkers, judge, turn};
 
 const KEYS: [&str; 2] = ["/a", "/b"];
 /// The number of writes per writer and round.

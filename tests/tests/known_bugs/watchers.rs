@@ -33,7 +33,11 @@ impl RecordedWatch {
 
     /// Opens the watch, or resumes it after the last received revision. If `progress` is set, also requests a progress
     /// notification.
-    pub(super) fn open(&self, address: &str, progress: bool) -> std::io::Result<GatewayWatchStream> {
+    pub(super) fn open(
+        &self,
+        address: &str,
+        progress: bool,
+    ) -> std::io::Result<GatewayWatchStream> {
         let mut requests = vec![GatewayWatchStream::create(&self.prefix, self.last + 1)];
         if progress {
             requests.push(GatewayWatchStream::ask_progress());

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::clients::Client;
 use crate::gateway::{EtcdGatewayClient, GatewayWatchStream, range, revision};
 use crate::members::{COUNT, Members, number};
-use crate::scene::{EndRunOnDrop, judge, failing_checkers, turn};
+use crate::scene::{EndRunOnDrop, failing_checkers, judge, turn};
 use crate::watchers::RecordedWatch;
 
 /// etcd's leader retains 5,000 entries for lagging followers, and more until its next snapshot.
@@ -29,11 +29,20 @@ const LATE: Duration = Duration::from_millis(500);
 const ATTEMPTS: usize = 5;
 
 /// Reads a watch until it has reached a revision.
-fn read(recorder: &Recorder, received: &mut RecordedWatch, watch: &mut GatewayWatchStream, until: u64) {
+fn read(
+    recorder: &Recorder,
+    received: &mut RecordedWatch,
+    watch: &mut GatewayWatchStream,
+    until: u64,
+) {
     while received.last < until {
         let message = watch.message().expect("failed to read the watch");
         let message = message.expect("the watch ended unexpectedly");
-        assert_eq!(received.take(recorder, &message), None, "nothing is compacted");
+        assert_eq!(
+            received.take(recorder, &message),
+            None,
+            "nothing is compacted"
+        );
     }
 }
 
@@ -153,7 +162,9 @@ fn lag(members: &Members) -> Arc<Recorder> {
     // A watch on another member would have received everything up to this revision.
     let from = last.expect("some") + 1;
     let mut received = RecordedWatch::new(&recorder, "/r/hot", from);
-    let mut watch = received.open(&members.address(behind), false).expect("a watch");
+    let mut watch = received
+        .open(&members.address(behind), false)
+        .expect("a watch");
     let created = watch.message().expect("failed to read the watch");
     assert_eq!(
         created.expect("the watch ended unexpectedly")["created"],

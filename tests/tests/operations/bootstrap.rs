@@ -1,7 +1,7 @@
 //! Nodes as they run in production: one manually started process each, found by address.
 
 use caucus_tests::http::Client;
-use caucus_tests::process::{Finished, ChildProcess, command, run};
+use caucus_tests::process::{ChildProcess, Finished, command, run};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{kv, ports};
 use rustix::process::Signal;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use caucus_tests::http::Client;
 use caucus_tests::kv::encoded;
 use caucus_tests::load::WriteLoad;
-use caucus_tests::process::{Finished, ChildProcess, feed, finish, run};
+use caucus_tests::process::{ChildProcess, Finished, feed, finish, run};
 use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options, ports, say_skipped};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use caucus_tests::http::{HttpResponse, Connection};
+use caucus_tests::http::{Connection, HttpResponse};
 use caucus_tests::process::{ChildProcess, command};
 use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::wait_until;
@@ -60,7 +60,12 @@ impl RestartClients<'_> {
     }
 
     /// Checks a response and returns whether the server is closing the connection.
-    fn check(&self, at: usize, what: &str, answer: io::Result<HttpResponse>) -> Result<bool, String> {
+    fn check(
+        &self,
+        at: usize,
+        what: &str,
+        answer: io::Result<HttpResponse>,
+    ) -> Result<bool, String> {
         let answer = answer.map_err(|error| format!("{what} at {}: {error}", self.address(at)))?;
         match answer.status {
             200 | 201 => Ok(answer.header("connection") == Some("close")),

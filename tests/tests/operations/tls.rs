@@ -148,10 +148,7 @@ fn outsiders(cluster: &DevCluster, endpoints: &str, files: &Files<'_>, dir: &Pat
         dir.to_str().expect("the path is valid UTF-8"),
     ][..])
     .succeeds();
-    refused(
-        &Files(dir).options(),
-        "not signed by a trusted CA",
-    );
+    refused(&Files(dir).options(), "not signed by a trusted CA");
     let mut stranger = files.options();
     stranger.truncate(2);
     stranger.extend_from_slice(&Files(dir).options()[2..]);

@@ -3,6 +3,7 @@
 //! CI scripts.
 
 mod error_codes;
+mod names;
 mod pages;
 mod sandbox;
 mod scripts;
@@ -15,6 +16,7 @@ use caucus_tests::sources::{self, SourceFile, functions};
 
 const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
+const CRATE_LINES_MAX: usize = 20_000;
 
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
 /// `planted`, which is empty in release builds, and the three services know each other only through `api`.
@@ -100,6 +102,25 @@ const ALLOWED_DEPENDENCIES: [(&str, &str); 37] = [
 
 fn assert_none(what: &str, found: &[String]) {
     assert!(found.is_empty(), "{what}:\n{}", found.join("\n"));
+}
+
+/// Unit tests do not count, because the product's build does not compile them.
+#[test]
+fn crates_are_small() {
+    let mut crates: BTreeMap<String, usize> = BTreeMap::new();
+    for source in sources::rust() {
+        let Some((folder, file)) = source.path.split_once("/src/") else {
+            continue;
+        };
+        if file.contains("tests/") || file.ends_with("tests.rs") {
+            continue;
+        }
+        let code = source.text.split("#[cfg(test)]\nmod tests {").next();
+        *crates.entry(folder.to_owned()).or_default() += code.unwrap_or_default().lines().count();
+    }
+    assert!(crates.len() > 20, "{crates:?}");
+    crates.retain(|_, lines| *lines > CRATE_LINES_MAX);
+    assert!(crates.is_empty(), "crates over 20,000 lines: {crates:?}");
 }
 
 #[test]

@@ -119,7 +119,8 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| c.is_whitespace() || "`()|\"',;".contains(c));
     let words = words.map(|word| word.trim_end_matches(['.', ':']));
     words.filter(|word| {
-        TOP_FOLDERS.iter().any(|room| word.starts_with(room)) && !word.contains(['<', '*', '{', '…'])
+        TOP_FOLDERS.iter().any(|room| word.starts_with(room))
+            && !word.contains(['<', '*', '{', '…'])
     })
 }
 

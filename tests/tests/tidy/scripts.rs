@@ -5,7 +5,7 @@ use std::fs;
 use caucus_tests::sources;
 
 use crate::assert_none;
-use crate::sandbox::{ScriptRun, Sandbox};
+use crate::sandbox::{Sandbox, ScriptRun};
 
 /// The test binaries of the fake workspace, sorted. Two of the names contain the name of a background target as a
 /// substring.

@@ -51,7 +51,9 @@ async fn a_corrupt_manifest_affects_only_its_own_chain() {
     // An older state is restored only on request.
     let newest = advance(&place, &mut store, &backup_options).await;
     damage(&newest);
-    let refused = restored(&place, RestorePoint::Latest, None).await.unwrap_err();
+    let refused = restored(&place, RestorePoint::Latest, None)
+        .await
+        .unwrap_err();
     let text = refused.to_string();
     assert!(
         text.contains(&newest.id) && text.ends_with(&full.id),

@@ -22,7 +22,12 @@ async fn a_changed_key_starts_a_full_backup() {
         let made = advance(&place, &mut store, &backup_options(false, Some(&b))).await;
         assert_eq!(made.kind, kind);
     }
-    assert!(restored(&place, RestorePoint::Latest, Some(&b)).await.unwrap() == store.at(3));
+    assert!(
+        restored(&place, RestorePoint::Latest, Some(&b))
+            .await
+            .unwrap()
+            == store.at(3)
+    );
     let chain = place.list().await.unwrap().chain_to(&first.id).unwrap();
     let restored = restored_from(&place, &chain, &keyring(&[&b, &a])).await;
     assert!(restored.unwrap() == store.at(1));
@@ -31,7 +36,12 @@ async fn a_changed_key_starts_a_full_backup() {
 #[tokio::test]
 async fn unencrypted_backups_are_rejected_with_a_key_unless_allowed() {
     let (_folder, place) = temporary();
-    let made = advance(&place, &mut FakeStore::default(), &backup_options(false, None)).await;
+    let made = advance(
+        &place,
+        &mut FakeStore::default(),
+        &backup_options(false, None),
+    )
+    .await;
     let mut keys = keyring(&[&key("a")]);
     let refused = verify(&place, std::slice::from_ref(&made), &keys).await;
     assert!(matches!(refused, Err(Error::Unencrypted(_))), "{refused:?}");
@@ -52,7 +62,12 @@ fn forge(folder: &Path, manifest: &Manifest, mac: Option<&str>) {
 async fn a_modified_manifest_is_rejected_with_and_without_its_mac() {
     let (folder, place) = temporary();
     let key = key("a");
-    let mut made = advance(&place, &mut FakeStore::default(), &backup_options(false, Some(&key))).await;
+    let mut made = advance(
+        &place,
+        &mut FakeStore::default(),
+        &backup_options(false, Some(&key)),
+    )
+    .await;
     let mac = key.mac(&serde_json::to_string(&made).unwrap());
     made.time_ms += 1;
     for (mac, why) in [(Some(&*mac), "MAC is wrong"), (None, "MAC is missing")] {
@@ -76,7 +91,12 @@ async fn an_encrypted_backup_without_a_mac_is_restored() {
     std::fs::write(backup.join(&part.file), sealed).unwrap();
     made.key = Some(key.mark().to_owned());
     forge(folder.path(), &made, None);
-    assert!(restored(&place, RestorePoint::Latest, Some(&key)).await.unwrap() == store.at(1));
+    assert!(
+        restored(&place, RestorePoint::Latest, Some(&key))
+            .await
+            .unwrap()
+            == store.at(1)
+    );
     let next = advance(&place, &mut store, &backup_options(false, Some(&key))).await;
     assert!(next.kind == Kind::Full && next.has_mac());
 }

@@ -37,7 +37,11 @@ async fn clusters_never_hide_or_expire_each_other() {
     // Only one cluster has these states.
     assert_eq!(chosen(None, RestorePoint::Revision(2)), old);
     assert_eq!(chosen(None, RestorePoint::Time(last.time_ms)), last);
-    assert!(inventory.chain(None, RestorePoint::Time(other.time_ms)).is_err());
+    assert!(
+        inventory
+            .chain(None, RestorePoint::Time(other.time_ms))
+            .is_err()
+    );
     assert_eq!(inventory.chain_to(&old.id).unwrap().until(), 2);
 
     let expired = expired(inventory.backups(), u64::MAX);
@@ -95,7 +99,12 @@ async fn only_the_last_version_of_a_key_must_fit_the_limits() {
         let changes = store.changes.iter().zip(1..);
         let entries = changes.map(|((key, value), at)| item(key, value.as_ref().unwrap(), at));
         let entries = futures::stream::iter([Ok(entries.collect::<Vec<_>>())]);
-        write((entries, until), &KeySelection::default(), &DryRun::default()).await
+        write(
+            (entries, until),
+            &KeySelection::default(),
+            &DryRun::default(),
+        )
+        .await
     };
     let refused = rehearse(1).await.unwrap_err().to_string();
     assert!(

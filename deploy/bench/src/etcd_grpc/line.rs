@@ -102,7 +102,11 @@ impl GrpcConnection {
     }
 
     /// Makes a unary call and waits for the complete response.
-    pub(crate) async fn call<Q, A>(&mut self, head: &Request<()>, message: &Q) -> Result<A, RequestFailure>
+    pub(crate) async fn call<Q, A>(
+        &mut self,
+        head: &Request<()>,
+        message: &Q,
+    ) -> Result<A, RequestFailure>
     where
         Q: Message,
         A: Message + Default,
@@ -123,7 +127,9 @@ impl GrpcConnection {
         // A trailers-only response has its status in the headers.
         succeeded(trailers.as_ref().unwrap_or(&head.headers))?;
         if message.len() < PREFIX_BYTES {
-            return Err(RequestFailure::Refused("the response has no message".to_owned()));
+            return Err(RequestFailure::Refused(
+                "the response has no message".to_owned(),
+            ));
         }
         let message = A::decode(message.slice(PREFIX_BYTES..));
         message.map_err(|error| RequestFailure::Refused(error.to_string()))

@@ -102,14 +102,20 @@ impl EtcdGrpc {
                 let response: RangeResponse = line.call(&heads.range, &get(pair)).await?;
                 match response.kvs.first() {
                     Some(found) if !found.value.is_empty() => Ok(()),
-                    Some(_) | None => Err(RequestFailure::Refused(format!("key {} not found", pair.key))),
+                    Some(_) | None => Err(RequestFailure::Refused(format!(
+                        "key {} not found",
+                        pair.key
+                    ))),
                 }
             }
             Request::Txn(pairs) => {
                 let response: TxnResponse = line.call(&heads.txn, &txn(pairs)).await?;
                 match response.succeeded {
                     true => Ok(()),
-                    false => Err(RequestFailure::Refused(format!("key {} not found", pairs[0].key))),
+                    false => Err(RequestFailure::Refused(format!(
+                        "key {} not found",
+                        pairs[0].key
+                    ))),
                 }
             }
             Request::List(listing) => {
@@ -125,9 +131,9 @@ impl EtcdGrpc {
             }
             Request::Lock(number) => self.lock(*number).await,
             // Option validation rejects these workloads. A transaction is one operation and cannot serve as a batch.
-            Request::Batch(_) | Request::Publish(..) => {
-                Err(RequestFailure::Refused("batches are for Caucus only".to_owned()))
-            }
+            Request::Batch(_) | Request::Publish(..) => Err(RequestFailure::Refused(
+                "batches are for Caucus only".to_owned(),
+            )),
         }
     }
 

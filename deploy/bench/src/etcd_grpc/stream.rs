@@ -35,7 +35,9 @@ impl Incoming {
             let Some(piece) = self.body.data().await else {
                 let trailers = self.body.trailers().await.map_err(|error| broken(&error))?;
                 succeeded(&trailers.unwrap_or_default())?;
-                return Err(RequestFailure::Refused("the server ended the stream".to_owned()));
+                return Err(RequestFailure::Refused(
+                    "the server ended the stream".to_owned(),
+                ));
             };
             let piece = piece.map_err(|error| broken(&error))?;
             let released = self.body.flow_control().release_capacity(piece.len());

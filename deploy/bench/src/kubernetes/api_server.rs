@@ -40,7 +40,12 @@ impl ApiServer {
     ) -> Result<Vec<Incoming>, RequestFailure> {
         let client = &Client::connect(args, endpoint).await?;
         let watches = (0..KINDS).map(|kind| async move {
-            KindWatch::open(client, &ObjectKind(kind).directory(&args.key_prefix), revision).await
+            KindWatch::open(
+                client,
+                &ObjectKind(kind).directory(&args.key_prefix),
+                revision,
+            )
+            .await
         });
         let opened = within(Instant::now(), SETUP_TIMEOUT, try_join_all(watches)).await?;
         let (watches, responses) = opened.into_iter().unzip();
@@ -159,7 +164,12 @@ pub(super) async fn list<'a>(
 }
 
 /// Watches a directory from the revision of its list until the watch has reached the current revision.
-async fn catch_up(run: &KubernetesRun, client: &Client, directory: &str, listed: i64) -> Result<(), RequestFailure> {
+async fn catch_up(
+    run: &KubernetesRun,
+    client: &Client,
+    directory: &str,
+    listed: i64,
+) -> Result<(), RequestFailure> {
     let (watch, responses) = KindWatch::open(client, directory, listed).await?;
     let current = client.revision(run.compaction_key()).await?;
     if current == listed {

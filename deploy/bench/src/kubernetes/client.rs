@@ -60,7 +60,10 @@ impl Client {
         self.0.clone().call(&self.0.head(path)?, request).await
     }
 
-    pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, RequestFailure> {
+    pub(super) async fn range(
+        &self,
+        request: &RangeRequest,
+    ) -> Result<RangeResponse, RequestFailure> {
         self.call("/etcdserverpb.KV/Range", request).await
     }
 

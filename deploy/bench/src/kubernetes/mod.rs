@@ -16,6 +16,6 @@ mod schedule;
 mod watches;
 mod writes;
 
-pub(super) use options::{PodOperation, Options};
+pub(super) use options::{Options, PodOperation};
 pub(super) use pods::drive as drive_pods;
 pub(super) use run::drive;

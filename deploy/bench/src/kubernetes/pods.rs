@@ -105,7 +105,10 @@ pub(crate) async fn drive(args: Arc<Args>, operation: PodOperation) -> Result<Po
 }
 
 impl PodsRun {
-    async fn prepare(args: Arc<Args>, operation: PodOperation) -> Result<Rc<PodsRun>, RequestFailure> {
+    async fn prepare(
+        args: Arc<Args>,
+        operation: PodOperation,
+    ) -> Result<Rc<PodsRun>, RequestFailure> {
         let directory = ObjectKind::PODS.directory(&args.key_prefix);
         let endpoints = || args.endpoints.iter().cycle();
         let mut clients = Vec::new();
@@ -254,7 +257,8 @@ impl PodsRun {
             .collect();
         let create = |key| put(key, self.args.value_size, 0);
         if let [key] = &keys[..] {
-            if let ConditionalWrite::Conflict(_) = client.write(key.clone(), 0, create(key)).await? {
+            if let ConditionalWrite::Conflict(_) = client.write(key.clone(), 0, create(key)).await?
+            {
                 let key = String::from_utf8_lossy(key);
                 return Err(RequestFailure::Refused(format!("{key} already exists")));
             }

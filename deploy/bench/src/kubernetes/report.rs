@@ -103,7 +103,11 @@ pub(crate) struct KubernetesReport {
 }
 
 impl KubernetesReport {
-    pub(super) fn new(run: &KubernetesRun, duration: Duration, used: &UsageSample) -> KubernetesReport {
+    pub(super) fn new(
+        run: &KubernetesRun,
+        duration: Duration,
+        used: &UsageSample,
+    ) -> KubernetesReport {
         let schedule = &run.schedule;
         let objectives = [
             ("writes", Some(100), &schedule.writes),
@@ -123,7 +127,9 @@ impl KubernetesReport {
             model: run.model,
             page_size: run.args.kubernetes.page_size,
             duration_s: duration.as_secs_f64(),
-            passed: objectives.iter().all(|one| one.verdict == ObjectiveVerdict::Held),
+            passed: objectives
+                .iter()
+                .all(|one| one.verdict == ObjectiveVerdict::Held),
             objectives: objectives.into(),
             pods_listed: run.pods_listed.get(),
             send_delay_us: Latency::of(&schedule.send_delay.tally.borrow()),

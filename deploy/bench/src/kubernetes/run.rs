@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::api_server::{self, ApiServer, CONSISTENT_LISTS_PER_S};
 use super::client::{Client, SETUP_TIMEOUT, within};
-use super::model::{ObjectKind, KubernetesModel};
+use super::model::{KubernetesModel, ObjectKind};
 use super::report::KubernetesReport;
 use super::schedule::Schedule;
 use super::watches::Deliveries;

@@ -48,7 +48,9 @@ impl KindWatch {
         let head = client.0.head("/etcdserverpb.Watch/Watch")?;
         let (requests, mut responses) = client.0.clone().stream(head, &create).await?;
         if !next(&mut responses).await?.created {
-            return Err(RequestFailure::Refused("the watch was not created".to_owned()));
+            return Err(RequestFailure::Refused(
+                "the watch was not created".to_owned(),
+            ));
         }
         let watch = KindWatch {
             requests: RefCell::new(requests),

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::api_server::ApiServer;
 use super::client::{Client, ConditionalWrite, delete, put, within};
-use super::model::{self, BUSY_KINDS, KINDS, ObjectKind, KubernetesModel};
+use super::model::{self, BUSY_KINDS, KINDS, KubernetesModel, ObjectKind};
 use super::run::KubernetesRun;
 use crate::error::RequestFailure;
 

@@ -14,7 +14,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{ScenarioRun, PREPARING, connect, end, settled, unprepared};
+use super::{PREPARING, ScenarioRun, connect, end, settled, unprepared};
 use crate::args::Args;
 use crate::driver::BenchOutcome;
 use crate::error::Error;

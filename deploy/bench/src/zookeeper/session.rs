@@ -64,7 +64,9 @@ impl BenchConnection for Session {
             // Option validation rejects batches: `multi` is one operation and cannot serve as a batch.
             Request::Lock(number) => return self.lock(*number).await,
             Request::Batch(_) | Request::Publish(..) => {
-                return Err(RequestFailure::Refused("batches are for Caucus only".to_owned()));
+                return Err(RequestFailure::Refused(
+                    "batches are for Caucus only".to_owned(),
+                ));
             }
             Request::Txn(_) | Request::List(_) => {
                 return Err(RequestFailure::Refused(

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use caucus_backup::{Inventory, BackupName, Destination};
+use caucus_backup::{BackupName, Destination, Inventory};
 
 use crate::fatal::Fatal;
 

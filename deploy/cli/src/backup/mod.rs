@@ -9,7 +9,7 @@ mod restore;
 
 use std::path::PathBuf;
 
-use caucus_backup::{Error, Manifest, Destination, BackupOptions};
+use caucus_backup::{BackupOptions, Destination, Error, Manifest};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -159,7 +159,8 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
         );
         return Ok(());
     }
-    let made = caucus_backup::create(&Destination::open(&args.place)?, &source, &backup_options).await?;
+    let made =
+        caucus_backup::create(&Destination::open(&args.place)?, &source, &backup_options).await?;
     for warning in &made.warnings {
         eprintln!("warning: {warning}");
     }

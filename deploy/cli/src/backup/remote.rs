@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_backup::{Ask as SourceRequest, Contents, SourceError, BackupSource, RestoreTarget};
+use caucus_backup::{Ask as SourceRequest, BackupSource, Contents, RestoreTarget, SourceError};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyDataStream;

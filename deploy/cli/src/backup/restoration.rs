@@ -7,7 +7,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use caucus_backup::{Error, DryRun, Restored, RestoreTarget, KeySelection};
+use caucus_backup::{DryRun, Error, KeySelection, RestoreTarget, Restored};
 use hyper::Method;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use caucus_backup::{Chain, Inventory, RestorePoint, KeySelection};
+use caucus_backup::{Chain, Inventory, KeySelection, RestorePoint};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -60,7 +60,9 @@ pub struct RestoreArgs {
 impl RestoreArgs {
     fn when(&self) -> Result<RestorePoint, Fatal> {
         let Some(text) = &self.to_time else {
-            return Ok(self.to_revision.map_or(RestorePoint::Latest, RestorePoint::Revision));
+            return Ok(self
+                .to_revision
+                .map_or(RestorePoint::Latest, RestorePoint::Revision));
         };
         let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
             Fatal::setup(format!(
@@ -73,7 +75,12 @@ impl RestoreArgs {
         Ok(RestorePoint::Time(time_ms + rest_ms))
     }
 
-    fn chain(&self, inventory: &Inventory, name: Option<&str>, when: RestorePoint) -> Result<Chain, Fatal> {
+    fn chain(
+        &self,
+        inventory: &Inventory,
+        name: Option<&str>,
+        when: RestorePoint,
+    ) -> Result<Chain, Fatal> {
         let Some(name) = name else {
             return Ok(inventory.chain(self.cluster_id.as_deref(), when)?);
         };

@@ -65,7 +65,11 @@ pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), F
 }
 
 /// Runs `caucus node safe-to-stop`.
-pub(super) async fn safe_to_stop(node: u32, target: &ClientArgs, wait: &WaitArgs) -> Result<(), Fatal> {
+pub(super) async fn safe_to_stop(
+    node: u32,
+    target: &ClientArgs,
+    wait: &WaitArgs,
+) -> Result<(), Fatal> {
     let is_safe = |verdict: &Value| verdict["safe"] == true;
     let path = format!("/v1/nodes/{node}/safe-to-stop");
     let verdict = wait.poll(target, &path, is_safe).await?;

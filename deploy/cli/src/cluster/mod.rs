@@ -231,7 +231,9 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
     match command {
         NodeCommand::List(target) => print(target, "/v1/nodes".to_owned()).await,
         NodeCommand::Show { node, target } => print(target, format!("/v1/nodes/{node}")).await,
-        NodeCommand::SafeToStop { node, wait, target } => health::safe_to_stop(node, &target, &wait).await,
+        NodeCommand::SafeToStop { node, wait, target } => {
+            health::safe_to_stop(node, &target, &wait).await
+        }
         NodeCommand::Drain { change, wait } => {
             change.make(Method::POST, "/drain").await?;
             match wait {
@@ -249,7 +251,9 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
             change.emptied().await?;
             change.make(Method::DELETE, "").await
         }
-        NodeCommand::Undrain(change) | NodeCommand::Add(change) => change.make(Method::POST, "/add").await,
+        NodeCommand::Undrain(change) | NodeCommand::Add(change) => {
+            change.make(Method::POST, "/add").await
+        }
         NodeCommand::Remove { change, dead, wait } => {
             let how = if dead { "?dead" } else { "" };
             change.make(Method::DELETE, how).await?;

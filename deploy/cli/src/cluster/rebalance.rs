@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{client_args, get, print, print_response, show, wait_for};
+use super::{ask, get, print, print_response, show, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
@@ -91,7 +91,9 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
     let verb = match args.what {
         RebalanceAction::Status => return print(args.target, "/v1/rebalance".to_owned()).await,
         RebalanceAction::Plan => return print(args.target, "/v1/rebalance/plan".to_owned()).await,
-        RebalanceAction::Explain => return print(args.target, "/v1/rebalance/explain".to_owned()).await,
+        RebalanceAction::Explain => {
+            return print(args.target, "/v1/rebalance/explain".to_owned()).await;
+        }
         RebalanceAction::Apply => return apply(&args).await,
         RebalanceAction::Pause => "pause",
         RebalanceAction::Resume => "resume",

@@ -22,7 +22,9 @@ pub(super) fn status_text(cluster: &Value) -> String {
 pub(super) fn shorten(response: &mut Value) {
     match response {
         Value::Array(items) => items.iter_mut().for_each(shorten_item),
-        _ if response.get("groups").or(response.get("steps")).is_some() => shorten_cluster(response),
+        _ if response.get("groups").or(response.get("steps")).is_some() => {
+            shorten_cluster(response)
+        }
         _ => {}
     }
 }

@@ -66,7 +66,9 @@ impl SignIn {
             },
         };
         let password = match (inline, &self.password) {
-            (Some(_), Some((_, CredentialSource::CommandLine))) if source == CredentialSource::CommandLine => {
+            (Some(_), Some((_, CredentialSource::CommandLine)))
+                if source == CredentialSource::CommandLine =>
+            {
                 return Err(Fatal::setup(
                     "the password is given twice: use --user NAME:PASSWORD, or --user NAME with --password",
                 ));

@@ -105,7 +105,9 @@ impl Pages {
         let limit = self.left.map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS));
         let path = match &self.next {
             NextPage::First => format!("{}&limit={limit}", self.base),
-            NextPage::At(cursor) => format!("{}&limit={limit}&cursor={}", self.base, encoded(cursor)),
+            NextPage::At(cursor) => {
+                format!("{}&limit={limit}&cursor={}", self.base, encoded(cursor))
+            }
             NextPage::End => return Ok(None),
         };
         let body = endpoints.send(&Ask::new(Method::GET, path)).await?;

@@ -274,7 +274,11 @@ mod tests {
             "{{\"key\":\"a\",\"value\":{{ \"n\": 1.10 }},\"value64\":\"{value64}\",\"content_type\":\"application/json\"}}\n"
         );
         assert_eq!(text, written);
-        let sent = |text: &str| parse(1, text.trim(), &KeyRules::default()).unwrap().operation;
+        let sent = |text: &str| {
+            parse(1, text.trim(), &KeyRules::default())
+                .unwrap()
+                .operation
+        };
         let put = written.replace("\"value\":{ \"n\": 1.10 },", "");
         assert_eq!(sent(&text), format!("{{\"put\":{}}}", put.trim()));
         // The export has been edited.

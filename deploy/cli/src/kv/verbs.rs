@@ -11,7 +11,7 @@ use super::{encoded, key_path};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
-use crate::json::{Object, JsonShape};
+use crate::json::{JsonShape, Object};
 use crate::output::{OutputFormat, print_bytes};
 use crate::text::read_bytes;
 
@@ -298,7 +298,9 @@ impl MergedPages {
                 }
             };
             match (there, &mut part) {
-                (Some((_, MergedField::List(there))), MergedField::List(more)) => there.append(more),
+                (Some((_, MergedField::List(there))), MergedField::List(more)) => {
+                    there.append(more)
+                }
                 (Some(_), _) => {}
                 (None, _) => self.0.push((name, part)),
             }

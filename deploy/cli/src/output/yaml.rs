@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use crate::json::{LEVELS_MAX, JsonShape, one_line};
+use crate::json::{JsonShape, LEVELS_MAX, one_line};
 
 /// Formats a value as a YAML document.
 pub(super) fn text(response: &RawValue) -> String {

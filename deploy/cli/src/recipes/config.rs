@@ -7,7 +7,7 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::value::RawValue;
 
-use super::request::{Query, Request, RecipeArgs};
+use super::request::{Query, RecipeArgs, Request};
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::json::json_of;

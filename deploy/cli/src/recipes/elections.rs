@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use caucus_sdk::{Leadership, encoded};
 
-use super::held::{HoldEnd, HeldResource, acquire};
-use super::request::{Request, RecipeArgs};
+use super::held::{HeldResource, HoldEnd, acquire};
+use super::request::{RecipeArgs, Request};
 use crate::fatal::Fatal;
 use crate::json::value_of;
 

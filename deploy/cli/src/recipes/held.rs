@@ -92,7 +92,10 @@ pub(super) async fn acquire<T>(
 
 /// Terminates this process with the default action of a signal. A shell stops a loop only if its command ended this
 /// way.
-#[allow(unsafe_code, reason = "no safe API restores the default action of a signal")]
+#[allow(
+    unsafe_code,
+    reason = "no safe API restores the default action of a signal"
+)]
 fn terminate(received: Signal) -> ! {
     unsafe extern "C" {
         fn signal(number: std::ffi::c_int, handler: usize) -> usize;

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
-use super::request::{Query, Request, RecipeArgs};
+use super::request::{Query, RecipeArgs, Request};
 use crate::fatal::Fatal;
 use crate::json::Object;
 use crate::output::{OutputFormat, print_bytes};
@@ -129,7 +129,9 @@ async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), 
         };
         let kept: Box<RawValue> = serde_json::from_slice(&kept).map_err(Fatal::failed)?;
         match (once, target.output) {
-            (false, OutputFormat::Yaml) => print_bytes(OutputFormat::Yaml.message(&kept).as_bytes())?,
+            (false, OutputFormat::Yaml) => {
+                print_bytes(OutputFormat::Yaml.message(&kept).as_bytes())?
+            }
             (_, form) => form.print(&kept)?,
         }
         if once {

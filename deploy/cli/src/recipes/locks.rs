@@ -5,8 +5,8 @@ use std::time::Duration;
 use caucus_sdk::{Lock, encoded};
 use hyper::Method;
 
-use super::held::{HoldEnd, HeldResource, acquire};
-use super::request::{Request, RecipeArgs};
+use super::held::{HeldResource, HoldEnd, acquire};
+use super::request::{RecipeArgs, Request};
 use crate::fatal::Fatal;
 
 /// Options of `caucus lock`.

@@ -6,7 +6,7 @@ use caucus_sdk::encoded;
 use hyper::Method;
 use serde_json::value::RawValue;
 
-use super::request::{Query, Request, RecipeArgs};
+use super::request::{Query, RecipeArgs, Request};
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
 use crate::text;

@@ -8,7 +8,7 @@ use caucus_cli::text;
 use toml::{Table, Value};
 
 use self::environment::Meaning;
-use super::{ValidatedConfig, Config, REFERENCE};
+use super::{Config, REFERENCE, ValidatedConfig};
 
 /// An error in a configuration. The message is always one line.
 #[derive(Debug, thiserror::Error)]

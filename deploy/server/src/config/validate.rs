@@ -12,8 +12,8 @@ use caucus_ring::{VNODES_MAX, VNODES_MIN};
 use http::uri::Authority;
 
 use super::{
-    Backup, Balance, ValidatedConfig, ClusterConfig, Config, Http, Listen, NodeConfig, Raft, NodeRole, Storage, Traces,
-    Zookeeper, memory,
+    Backup, Balance, ClusterConfig, Config, Http, Listen, NodeConfig, NodeRole, Raft, Storage,
+    Traces, ValidatedConfig, Zookeeper, memory,
 };
 
 const MIB: usize = 1 << 20;
@@ -93,7 +93,8 @@ impl Zookeeper {
 impl Backup {
     fn validate(&self) -> Result<(), String> {
         if !self.to.is_empty() {
-            caucus_backup::Destination::check(&self.to).map_err(|error| format!("backup.to: {error}"))?;
+            caucus_backup::Destination::check(&self.to)
+                .map_err(|error| format!("backup.to: {error}"))?;
         }
         within("backup.every_minutes", self.every_minutes, 1, 7 * 24 * 60)?;
         within("backup.full_every_hours", self.full_every_hours, 1, 90 * 24)?;

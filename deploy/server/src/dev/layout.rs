@@ -8,7 +8,7 @@ use caucus_cli::fatal::Fatal;
 
 use super::Args;
 use crate::cert;
-use crate::config::{Config, Layers, PlacementMember, NodeRole, memory_share};
+use crate::config::{Config, Layers, NodeRole, PlacementMember, memory_share};
 
 const PORTS_BETWEEN_NODES: u16 = 10;
 /// The maximum number of nodes on one machine.

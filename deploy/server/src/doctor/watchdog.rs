@@ -1,7 +1,7 @@
 //! Checks of the nodes' metrics. The thresholds match the alerts in `deploy/prometheus`.
 
 use super::finding::{Finding, Severity};
-use super::nodes::{ScrapedNode, NodeMetrics};
+use super::nodes::{NodeMetrics, ScrapedNode};
 
 /// The maximum acceptable clock skew between nodes.
 const CLOCKS_APART_S: f64 = 1.0;
@@ -91,7 +91,9 @@ pub(super) fn examine(nodes: &[ScrapedNode], is_whole: bool) -> Vec<Finding> {
         return found;
     }
     found.extend(clocks(&metrics));
-    let samples = metrics.iter().map(|(number, metrics)| (*number, &metrics.span.now));
+    let samples = metrics
+        .iter()
+        .map(|(number, metrics)| (*number, &metrics.span.now));
     found.extend(super::history::examine(samples));
     let samples = metrics.iter().map(|(_, metrics)| &metrics.span.now);
     found.extend(super::conversion::examine(samples));
@@ -127,7 +129,8 @@ fn silent(node: &ScrapedNode) -> Option<Finding> {
 /// Checks the largest clock skew between any two nodes.
 fn clocks(metrics: &[(u64, &NodeMetrics)]) -> Option<Finding> {
     let clocks = metrics.iter();
-    let clocks = clocks.filter_map(|(number, metrics)| Some((*number, metrics.clock?, metrics.uncertain)));
+    let clocks =
+        clocks.filter_map(|(number, metrics)| Some((*number, metrics.clock?, metrics.uncertain)));
     let clocks: Vec<(u64, f64, f64)> = clocks.collect();
     let first = clocks.iter().min_by(|a, b| a.1.total_cmp(&b.1))?;
     let last = clocks.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
@@ -258,7 +261,9 @@ fn many((some, all): (f64, f64)) -> Option<(f64, f64)> {
 }
 
 fn leaders(metrics: &NodeMetrics) -> Option<CheckProblem> {
-    let changes = metrics.span.rise("caucus_raft_leader_changes_total", |_| true);
+    let changes = metrics
+        .span
+        .rise("caucus_raft_leader_changes_total", |_| true);
     let why = format!("{changes} groups changed their leader during the check");
     let remedy = "if this persists, check the network and whether machines pause for long periods";
     (changes >= SEEN_MIN).then_some((Severity::Warning, why, remedy))
@@ -304,7 +309,8 @@ mod tests {
     #[test]
     fn clock_skew_is_reported_with_its_nodes() {
         let found = |clocks: [f64; 3]| {
-            let nodes: Vec<ScrapedNode> = (1..).zip(clocks).map(|(n, clock)| node(n, clock)).collect();
+            let nodes: Vec<ScrapedNode> =
+                (1..).zip(clocks).map(|(n, clock)| node(n, clock)).collect();
             let mut found = examine(&nodes, true).into_iter();
             found
                 .find(|finding| finding.what == "clocks")

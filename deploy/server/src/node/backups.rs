@@ -10,12 +10,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_backup::{Ask, Contents, Error, Inventory, Key, Kind, Destination, SourceError, BackupSource, BackupOptions};
+use caucus_backup::{
+    Ask, BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind,
+    SourceError,
+};
 use caucus_cli::backup::{read_key, shown};
 use caucus_cli::clock::unix_ms;
 use caucus_frontend::Frontend;
 use caucus_frontend::access::ContentsError;
-use caucus_frontend::http::{Backups, BackupSelection};
+use caucus_frontend::http::{BackupSelection, Backups};
 use caucus_ring::{NodeId, Revision};
 use caucus_router::{Listing, Router};
 use futures::future::BoxFuture;
@@ -152,7 +155,8 @@ impl BackupSchedule {
 
     async fn place(&self) -> Result<Destination, String> {
         let to = self.config.to.clone();
-        detached(move || Destination::open(&to).map_err(|error| format!("backup.to: {error}"))).await
+        detached(move || Destination::open(&to).map_err(|error| format!("backup.to: {error}")))
+            .await
     }
 
     async fn key(&self) -> Result<Option<Arc<Key>>, String> {
@@ -251,7 +255,11 @@ impl BackupSchedule {
     }
 
     /// Returns the time until the next backup is due; `None` while another writer holds the destination.
-    async fn back_up(&self, source: &LocalCluster, term: &mut Term) -> Result<Option<Duration>, String> {
+    async fn back_up(
+        &self,
+        source: &LocalCluster,
+        term: &mut Term,
+    ) -> Result<Option<Duration>, String> {
         let started = Instant::now();
         let key = self.monitored(self.key()).await?;
         let (place, inventory) = self.monitored(self.list()).await?;

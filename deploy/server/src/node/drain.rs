@@ -49,8 +49,10 @@ impl Stop {
         let leaving = async {
             self.leave.cancelled().await;
             router.leave();
-            let (kept, ()) =
-                tokio::join!(node.transfer_all_leaderships(TRANSFER_TIMEOUT), tokio::time::sleep(NOTICE),);
+            let (kept, ()) = tokio::join!(
+                node.transfer_all_leaderships(TRANSFER_TIMEOUT),
+                tokio::time::sleep(NOTICE),
+            );
             tracing::info!(kept, "leadership transfers finished; stopping the node");
             closing.cancel();
         };

@@ -5,9 +5,9 @@
 
 mod audit;
 mod backups;
-mod peer_tls;
-mod facts;
 mod drain;
+mod facts;
+mod peer_tls;
 mod probe_server;
 mod probes;
 mod storage;
@@ -27,9 +27,9 @@ use caucus_engine::Engine;
 use caucus_frontend::Frontend;
 use caucus_frontend::access::{Audit, AuthCache};
 use caucus_frontend::etcd::EtcdOptions;
-use caucus_frontend::http::{ServingNode, HttpOptions, MetricsText, serve};
+use caucus_frontend::http::{HttpOptions, MetricsText, ServingNode, serve};
 use caucus_frontend::recipes::services;
-use caucus_node::{RunningNode, NodeParts, Roles, Serving, NodeSettings, NodeHooks};
+use caucus_node::{NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
 use caucus_raft::Host;
@@ -48,8 +48,8 @@ use self::backups::BackupSchedule;
 use self::facts::Facts;
 use self::probe_server::{ClosedReason, ProbeServer};
 use self::probes::ProbePort;
-use self::telemetry::{Telemetry, MetricSources};
-use crate::config::{ValidatedConfig, PeerTls, NodeRole};
+use self::telemetry::{MetricSources, Telemetry};
+use crate::config::{NodeRole, PeerTls, ValidatedConfig};
 use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
 
@@ -339,7 +339,10 @@ async fn warn_if_unauthenticated(address: SocketAddr, roster: AuthCache) {
     if address.ip().is_loopback() {
         return;
     }
-    while !roster.refresh(Instant::now() + FAILURE_CHECK_INTERVAL).await {
+    while !roster
+        .refresh(Instant::now() + FAILURE_CHECK_INTERVAL)
+        .await
+    {
         sleep(FAILURE_CHECK_INTERVAL).await;
     }
     let known = roster.now().clone();

@@ -27,10 +27,12 @@ const REST: Duration = Duration::from_millis(5);
 /// Returns the network for outbound peer connections.
 pub(super) fn net(tls: &Tls, plain: TcpNet) -> Result<Arc<dyn Net>, caucus_tls::Error> {
     match (tls.peers, tls.for_peers()) {
-        (PeerTls::Use | PeerTls::Only, Some((_, files))) => Ok(Arc::new(ByteCounting::new(TlsNet {
-            plain,
-            connector: Arc::new(Connector::open(files, Vec::new())?),
-        }))),
+        (PeerTls::Use | PeerTls::Only, Some((_, files))) => {
+            Ok(Arc::new(ByteCounting::new(TlsNet {
+                plain,
+                connector: Arc::new(Connector::open(files, Vec::new())?),
+            })))
+        }
         (_, _) => Ok(Arc::new(ByteCounting::new(plain))),
     }
 }
@@ -104,7 +106,11 @@ struct PeerHandshaker {
 }
 
 /// Accepts connections until the listener is dropped. A slow handshake does not delay other connections.
-async fn accept_all(port: TcpListener, takes: Arc<PeerHandshaker>, taken: mpsc::Sender<io::Result<AcceptedPeer>>) {
+async fn accept_all(
+    port: TcpListener,
+    takes: Arc<PeerHandshaker>,
+    taken: mpsc::Sender<io::Result<AcceptedPeer>>,
+) {
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Ok(permit) = permits.clone().acquire_owned().await {
         let accepted = tokio::select! {
@@ -226,7 +232,13 @@ mod tests {
         for step in steps.windows(2) {
             for (from, to) in [(0, 1), (1, 0), (1, 1)] {
                 let received = dial(&of(step[from]), &of(step[to])).await;
-                assert_eq!(received.unwrap(), 0x17, "{:?} to {:?}", step[from], step[to]);
+                assert_eq!(
+                    received.unwrap(),
+                    0x17,
+                    "{:?} to {:?}",
+                    step[from],
+                    step[to]
+                );
             }
         }
         // The plaintext client receives a TLS alert.

@@ -54,7 +54,11 @@ pub(super) struct ProbeServer {
 
 impl ProbeServer {
     /// Serves until `end` is cancelled, and then returns the listener.
-    pub(super) async fn serve_until(self, port: TcpListener, end: CancellationToken) -> TcpListener {
+    pub(super) async fn serve_until(
+        self,
+        port: TcpListener,
+        end: CancellationToken,
+    ) -> TcpListener {
         let porter = Arc::new(self);
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {

@@ -126,7 +126,10 @@ impl Collector {
         let request = request.map_err(|error| error.to_string())?;
         match timeout(SEND_TIMEOUT, self.client.request(request)).await {
             Ok(Ok(response)) if response.status() == StatusCode::OK => Ok(()),
-            Ok(Ok(response)) => Err(format!("the collector responded with {}", response.status())),
+            Ok(Ok(response)) => Err(format!(
+                "the collector responded with {}",
+                response.status()
+            )),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the request timed out".to_owned()),
         }

@@ -9,7 +9,7 @@ use caucus_tls::ClientAcceptor;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{ValidatedConfig, NodeRole};
+use crate::config::{NodeRole, ValidatedConfig};
 use crate::listen::{self, listen};
 
 /// A port that is bound but not serving yet.
@@ -20,7 +20,10 @@ pub(super) struct Port {
 
 impl Port {
     /// Binds the port. Returns `None` if it is not configured or the node is not a router.
-    pub(super) async fn open(config: &ValidatedConfig, door: &ClientAcceptor) -> Result<Option<Port>, listen::Error> {
+    pub(super) async fn open(
+        config: &ValidatedConfig,
+        door: &ClientAcceptor,
+    ) -> Result<Option<Port>, listen::Error> {
         let Some(address) = config.zookeeper().filter(|_| config.has(NodeRole::Router)) else {
             return Ok(None);
         };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::lease::parse_lease_key;
 use crate::{
-    ClusterId, Epoch, Group, GroupId, MapContent, Node, NodeId, ReplicaId, Ring, RingError,
-    RoutingKey, Rules, PendingChanges, Vnode, VnodeSet, route_range,
+    ClusterId, Epoch, Group, GroupId, MapContent, Node, NodeId, PendingChanges, ReplicaId, Ring,
+    RingError, RoutingKey, Rules, Vnode, VnodeSet, route_range,
 };
 
 /// A read-only extract of the catalog at one epoch.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, Rules, PendingChanges};
+use crate::{ClusterId, Epoch, GroupId, NodeId, PendingChanges, ReplicaId, Rules};
 
 /// Everything that a [`ClusterMap`](crate::ClusterMap) is built from.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,5 +7,7 @@ pub mod wire;
 
 pub use cluster_map::{ClusterMap, MapError};
 pub use content::{Group, GroupState, MapContent, Node, Replica, ReplicaRole, Roles};
-pub use under_way::{NextRules, PlannedMove, ReplicaChange, RulesChange, PendingChanges, VnodeMove};
+pub use under_way::{
+    NextRules, PendingChanges, PlannedMove, ReplicaChange, RulesChange, VnodeMove,
+};
 pub use wire::DecodeError;

@@ -39,7 +39,11 @@ fn active() -> Catalog {
 fn vnodes_belong_to_one_group_at_a_time() {
     let mut catalog = active();
     assert_eq!(done(&mut catalog, begin(1..3)), CommandOutput::Moving(1));
-    assert_eq!(done(&mut catalog, begin(1..3)), CommandOutput::Moving(1), "again");
+    assert_eq!(
+        done(&mut catalog, begin(1..3)),
+        CommandOutput::Moving(1),
+        "again"
+    );
     assert_eq!(refused(&mut catalog, begin(0..1)), Refusal::Moving(1));
     assert_eq!(catalog.owners()[1], ONE);
     let begun = CommandOutput::MoveIs(MoveState::Begun);

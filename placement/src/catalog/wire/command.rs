@@ -8,7 +8,7 @@ use super::super::{
     ChangeId, ChangeReplicas, Command, GroupRecord, InitCluster, MoveStep, NodeChange, Plan,
     RegisterNode, RetireGroup, RulesStep, SetRules,
 };
-use super::{DecodeError, ClusterSettings, all, storage};
+use super::{ClusterSettings, DecodeError, all, storage};
 
 /// One entry of the log.
 #[derive(Clone, PartialEq, Message)]

@@ -1,11 +1,11 @@
 //! The encoding of the whole catalog, for storage and snapshots. The ceiling is stored separately.
 
-use caucus_ring::{Epoch, Group, GroupId, Node, NodeId, ReplicaId, Revision, PendingChanges, wire};
+use caucus_ring::{Epoch, Group, GroupId, Node, NodeId, PendingChanges, ReplicaId, Revision, wire};
 use prost::Message;
 
 use super::super::state::CatalogCluster;
 use super::super::{Catalog, NodeRecord};
-use super::{DecodeError, ClusterSettings, all, storage};
+use super::{ClusterSettings, DecodeError, all, storage};
 
 #[derive(Clone, PartialEq, Message)]
 struct State {
@@ -19,7 +19,7 @@ struct State {
     #[prost(message, repeated, tag = "4")]
     nodes: Vec<StoredNode>,
     #[prost(message, repeated, tag = "5")]
-    groups: Vec<wire::Group>,
+    groups: Vec<wire::GroupMessage>,
     #[prost(message, repeated, tag = "6")]
     placement: Vec<wire::Replica>,
     /// The owner of each vnode, indexed by vnode.

@@ -19,7 +19,10 @@ pub(super) struct EtcdWatchOptions {
 
 impl EtcdWatchOptions {
     /// Parses a create request. `current` is the latest revision. `Err` holds the cancel reason.
-    pub(super) fn read(create: &WatchCreateRequest, current: Revision) -> Result<EtcdWatchOptions, String> {
+    pub(super) fn read(
+        create: &WatchCreateRequest,
+        current: Revision,
+    ) -> Result<EtcdWatchOptions, String> {
         if create.start_revision < 0 {
             return Err(Refusal::Compacted.to_string());
         }

@@ -65,7 +65,8 @@ async fn final_failures_report_their_outcome() {
         reason: "lost".to_owned(),
         unknown: true,
     };
-    server.groups
+    server
+        .groups
         .fail([Some(lost), Some(Failure::NoSpace(Default::default()))]);
     let problem = client
         .put("/v1/kv/k", "v")
@@ -89,7 +90,8 @@ async fn unanswered_requests_fail_at_the_deadline() {
     let answer = client.send("GET", "/v1/kv/k", header, "").await;
     answer.is_problem(504, "deadline");
 
-    server.groups
+    server
+        .groups
         .fail(vec![Some(Failure::Busy("a queue".to_owned())); 1000]);
     let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
     assert_eq!(answer.is_problem(503, "busy")["outcome"], "not_applied");
@@ -100,7 +102,8 @@ async fn unanswered_requests_fail_at_the_deadline() {
 async fn a_group_without_a_leader_is_unavailable() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;
-    server.groups
+    server
+        .groups
         .fail(vec![Some(Failure::NotLeader { leader: None }); 1000]);
     let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
     let problem = answer.is_problem(503, "unavailable");
@@ -141,7 +144,8 @@ async fn a_scan_is_repeated_only_if_its_node_fails_a_probe() {
 
 #[tokio::test]
 async fn without_a_map_requests_wait_for_one() {
-    let server = FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
+    let server =
+        FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
     let mut client = server.client().await;
     let answer = client.put("/v1/kv/k?timeout=0.03", "v").await;
     let problem = answer.is_problem(503, "unavailable");

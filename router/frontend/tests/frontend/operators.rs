@@ -45,13 +45,15 @@ async fn probes_report_liveness_readiness_and_metrics() {
     assert_eq!(client.get("/healthz").await.status, 200);
     assert_eq!(&client.get("/metrics").await.body[..], b"caucus_test 1\n");
     let groups = support::GROUPS as usize;
-    server.groups
+    server
+        .groups
         .fail(vec![Some(Failure::NoSpace(Default::default())); groups]);
     let ready = client.get("/readyz").await;
     assert_eq!(ready.status, 503);
     assert_eq!(ready.json()["groups"].as_array().unwrap().len(), groups);
     // The outage of one group does not take the node out of service.
-    server.groups
+    server
+        .groups
         .fail([Some(Failure::NoSpace(Default::default()))]);
     let ready = client.get("/readyz").await;
     assert_eq!(

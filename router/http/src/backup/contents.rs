@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use bytes::Bytes;
-use caucus_access::{ContentsError, Frontend, BackupSelection};
+use caucus_access::{BackupSelection, ContentsError, Frontend};
 use caucus_api::backup::MEDIA_TYPE;
 use caucus_ring::Revision;
 use futures::StreamExt as _;
@@ -25,12 +25,12 @@ pub(super) const PARAMS: &[&str] = &["revision", "after", "from64", "timeout"];
 const CLUSTER: HeaderName = HeaderName::from_static("caucus-cluster");
 
 /// Starts a stream. An invalid request or a failure of the first read returns an error response instead.
-pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
+pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
     if parts.method != Method::GET {
         return Err(Problem::method_not_allowed("GET"));
     }
     let params = Params::parse(parts.uri.query(), PARAMS)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let revision = |name| {
         let number = params.number(name, 1..=usize::MAX >> 1)?;
         Ok::<_, Problem>(number.map(|number| Revision(number as u64)))
@@ -48,8 +48,8 @@ pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<B
             "`from64` cannot be combined with `after`: changes are ordered by revision, so resume with `after`",
         ));
     }
-    let cluster = router.map().ok_or_else(no_map)?.cluster_id().to_string();
-    let (revision, stream) = router.contents(wanted, deadline).await?;
+    let cluster = frontend.map().ok_or_else(no_map)?.cluster_id().to_string();
+    let (revision, stream) = frontend.contents(wanted, deadline).await?;
     let mut response = Response::new(Body::from_stream(stream.map(Ok::<_, Infallible>)));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));

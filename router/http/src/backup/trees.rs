@@ -7,7 +7,7 @@ use caucus_access::Frontend;
 use caucus_api::backup::Kind;
 use caucus_api::shard::{ZnodeStep, Znodes};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::znode::{LEVEL, TOO_OLD};
+use caucus_api::znode::TOO_OLD;
 use caucus_api::{TxnOp, ZnodeStepKind, znode};
 use tokio::time::Instant;
 
@@ -64,11 +64,15 @@ impl Restored {
     }
 
     /// Writes all collected records.
-    pub(super) async fn write(self, router: &Frontend, deadline: Instant) -> Result<(), Problem> {
+    pub(super) async fn write(self, frontend: &Frontend, deadline: Instant) -> Result<(), Problem> {
         if self.steps.is_empty() {
             return Ok(());
         }
-        if router.map().ok_or_else(no_map)?.under_way().level < LEVEL {
+        let map = frontend.map().ok_or_else(no_map)?;
+        if !map
+            .under_way()
+            .supports(caucus_ring::FormatLevel::ZooKeeper)
+        {
             return Err(Problem::new(Code::MixedVersions, TOO_OLD));
         }
         let mut units: Vec<Znodes> = Vec::new();
@@ -77,13 +81,15 @@ impl Restored {
             let more = step.record.as_ref().map_or(0, |record| record.value.len());
             bytes += more + step.path.len() + 64;
             match units.last_mut() {
-                Some(unit) if unit.root == root && bytes < IMPORT_BYTES_MAX => unit.steps.push(step),
+                Some(unit) if unit.root == root && bytes < IMPORT_BYTES_MAX => {
+                    unit.steps.push(step)
+                }
                 _ => {
                     bytes = more;
                     units.push(Znodes {
                         root,
                         is_super: true,
-                        now_ms: (router.options().unix_ms)(),
+                        now_ms: (frontend.options().unix_ms)(),
                         steps: vec![step],
                         ..Znodes::default()
                     });
@@ -92,7 +98,7 @@ impl Restored {
         }
         for unit in units {
             let txn = TxnBuilder::new().operation(TxnOp::Znodes(unit));
-            let done = router.execute(txn, None, deadline).await?.possible()?;
+            let done = frontend.execute(txn, None, deadline).await?.possible()?;
             if done.has_refused() {
                 let why = "cannot restore part of a ZooKeeper tree without its parent znodes";
                 return Err(Problem::new(Code::Impossible, why));

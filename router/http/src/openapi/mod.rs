@@ -22,8 +22,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) use self::operation::{Operation, delete, get, post, put};
 pub(super) use self::page::{file, page};
 pub(crate) use self::schema::{
-    ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer, text,
-    word,
+    ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer,
+    text, word,
 };
 use super::reply::{self, Answer};
 use super::{

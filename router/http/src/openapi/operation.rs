@@ -118,8 +118,7 @@ impl Operation {
                 continue;
             }
             let (schema, description) = words::param(name).unwrap_or((json!({}), ""));
-            let mut param =
-                json!({ "name": name, "in": "query", "schema": schema, "description": description });
+            let mut param = json!({ "name": name, "in": "query", "schema": schema, "description": description });
             // A flag may appear without a value.
             if param["schema"]["type"] == "boolean" {
                 param["allowEmptyValue"] = true.into();
@@ -160,8 +159,9 @@ impl Operation {
     }
 
     fn header(mut self, name: &str, description: &str) -> Operation {
-        self.params
-            .push(json!({ "name": name, "in": "header", "schema": text(), "description": description }));
+        self.params.push(
+            json!({ "name": name, "in": "header", "schema": text(), "description": description }),
+        );
         self
     }
 

@@ -37,7 +37,9 @@ impl ObjectSchema {
 
     fn add(&mut self, name: &str, schema: &mut Value) {
         if let (Some(description), Some(schema)) = (words::field(name), schema.as_object_mut()) {
-            schema.entry("description").or_insert_with(|| description.into());
+            schema
+                .entry("description")
+                .or_insert_with(|| description.into());
         }
         self.properties.insert(name.to_owned(), schema.take());
     }

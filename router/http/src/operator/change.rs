@@ -264,16 +264,16 @@ pub(crate) fn is_requested(parts: &Parts) -> bool {
 
 /// Responds when the operation has completed (200) or started (202).
 pub(crate) async fn handle(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
-    let until = Instant::now() + router.options().timeout;
+    let until = Instant::now() + frontend.options().timeout;
     let auth_action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
-    router.allow(auth_action, until).await?;
+    frontend.allow(auth_action, until).await?;
     let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     if words == ["routes"] {
-        return routes::change(router, parts, payload).await;
+        return routes::change(frontend, parts, payload).await;
     }
     let (method, allowed) = methods(&words).ok_or_else(|| Problem::method_not_allowed("GET"))?;
     if parts.method != method {
@@ -285,15 +285,15 @@ pub(crate) async fn handle(
         _ => TIMEOUT,
     };
     let params = Params::parse(parts.uri.query(), known)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
-    let map = router.map().ok_or_else(seen::no_map)?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let map = frontend.map().ok_or_else(seen::no_map)?;
     if let ["groups", group, "transfer-leader"] = words[..] {
         let group = any_group(&map, group)?;
-        return lead::transfer(router, group, payload, deadline).await;
+        return lead::transfer(frontend, group, payload, deadline).await;
     }
     let operation = operation(&words, &map, &params, payload).await?;
     let is_plan = matches!(operation, Operation::Plan(_));
-    let operated = router.operate(operation, deadline).await;
+    let operated = frontend.operate(operation, deadline).await;
     match is_plan {
         true => taken(&map, &done(operated)?),
         false => described(operated),

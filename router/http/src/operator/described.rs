@@ -70,23 +70,7 @@ fn views() -> Vec<Operation> {
         .query(RING_PARAMS)
         .gives(200, either([ring(), home()]))
         .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
-        get(
-            "get_top",
-            "/v1/top",
-            "Lists the busiest groups, vnodes, directories or keys",
-        )
-        .query(top::PARAMS)
-        .param(
-            "by",
-            word("group vnode directory key"),
-            "the dimension to aggregate by",
-        )
-        .param(
-            "limit",
-            range(1..=top::ROWS_MAX),
-            "the maximum number of rows, 20 by default",
-        )
-        .gives(200, list(row())),
+        top_view(),
     ]
 }
 
@@ -231,4 +215,24 @@ fn of_rebalancing() -> Vec<Operation> {
         .gives(200, list(held.named("Held")))
         .fails(codes),
     ]
+}
+
+fn top_view() -> Operation {
+    get(
+        "get_top",
+        "/v1/top",
+        "Lists the busiest groups, vnodes, directories or keys",
+    )
+    .query(top::PARAMS)
+    .param(
+        "by",
+        word("group vnode directory key"),
+        "the dimension to aggregate by",
+    )
+    .param(
+        "limit",
+        range(1..=top::ROWS_MAX),
+        "the maximum number of rows, 20 by default",
+    )
+    .gives(200, list(row()))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use caucus_api::health::{Liveness, HealthProblem, Status};
+use caucus_api::health::{HealthProblem, Liveness, Status};
 use caucus_ring::NodeId;
 use http::Uri;
 use serde_json::{Value, json};
@@ -49,7 +49,7 @@ pub(crate) async fn safe_to_stop(
         let begun = Instant::now();
         loop {
             let waited = begun.elapsed();
-            let seen = ObservedCluster::observe(&cold.router).await?;
+            let seen = ObservedCluster::observe(&cold.frontend).await?;
             let id = node.parse().map(NodeId).ok();
             let id = id.filter(|id| seen.map.node(*id).is_some());
             let id = id.ok_or_else(|| missing(Code::NodeNotFound, "node", &node))?;

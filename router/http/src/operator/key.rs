@@ -24,12 +24,12 @@ pub(crate) fn named(params: &Params<'_>, text: &str, base64: &str) -> Result<Byt
 }
 
 /// Describes the vnode, group and replicas of the key in the parameters.
-pub(super) fn describe(router: &Frontend, params: &Params<'_>) -> Result<Value, Problem> {
+pub(super) fn describe(frontend: &Frontend, params: &Params<'_>) -> Result<Value, Problem> {
     let key = named(params, "key", "key64")?;
-    let map = router.map().ok_or_else(no_map)?;
+    let map = frontend.map().ok_or_else(no_map)?;
     let routing_key = map.routing_key(&key);
     let (vnode, group) = map.locate(&key);
-    let leader = router.leader(group);
+    let leader = frontend.leader(group);
     let address = |node: NodeId| map.node(node).map(|node| node.client_address.clone());
     let mut described = json!({
         "position": format!("{:016x}", hash::position(routing_key.as_bytes())),

@@ -26,7 +26,7 @@ pub(super) struct Transfer {
 
 /// Responds once leadership has moved, or immediately if the target is already the leader.
 pub(super) async fn transfer(
-    router: &Frontend,
+    frontend: &Frontend,
     group: u32,
     payload: &mut Payload,
     deadline: Instant,
@@ -42,11 +42,11 @@ pub(super) async fn transfer(
     }
     if group == GroupId::PLACEMENT.0 {
         let requested = Operation::TransferLead(TransferPlacement { to });
-        let operated = change::done(router.operate(requested, deadline).await)?;
+        let operated = change::done(frontend.operate(requested, deadline).await)?;
         return Ok(leads(group, operated.leader));
     }
     let request = RequestBody::TransferLead(TransferLead { to });
-    let answered = router.ask_group(group, &request, deadline).await;
+    let answered = frontend.ask_group(group, &request, deadline).await;
     match answered.map(|reply| reply.body) {
         Ok(Some(ReplyBody::LeadTransfer(reported))) => described(group, to, reported),
         // The leader does not recognize the request type.

@@ -53,7 +53,7 @@ const RING_PARAMS: &[&str] = &["key", "key64"];
 pub(super) async fn cluster(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let seen = ObservedCluster::observe(&cold.router).await?;
+        let seen = ObservedCluster::observe(&cold.frontend).await?;
         let (status, problems) = health::status_and_problems(&seen);
         let map = &seen.map;
         Ok(json!({
@@ -75,16 +75,23 @@ pub(super) async fn cluster(State(cold): State<ColdState>, uri: Uri) -> Answer {
 pub(super) async fn nodes(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        Ok(ObservedCluster::observe(&cold.router).await?.nodes().into())
+        Ok(ObservedCluster::observe(&cold.frontend)
+            .await?
+            .nodes()
+            .into())
     })
     .await
 }
 
 /// Handles `GET /v1/nodes/{n}`.
-pub(super) async fn node(State(cold): State<ColdState>, Path(node): Path<String>, uri: Uri) -> Answer {
+pub(super) async fn node(
+    State(cold): State<ColdState>,
+    Path(node): Path<String>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let seen = ObservedCluster::observe(&cold.router).await?;
+        let seen = ObservedCluster::observe(&cold.frontend).await?;
         let found = node.parse().ok().and_then(|number| seen.node(number));
         found.ok_or_else(|| missing(Code::NodeNotFound, "node", &node))
     })
@@ -95,16 +102,23 @@ pub(super) async fn node(State(cold): State<ColdState>, Path(node): Path<String>
 pub(super) async fn groups(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        Ok(ObservedCluster::observe(&cold.router).await?.groups().into())
+        Ok(ObservedCluster::observe(&cold.frontend)
+            .await?
+            .groups()
+            .into())
     })
     .await
 }
 
 /// Handles `GET /v1/groups/{g}`.
-pub(super) async fn group(State(cold): State<ColdState>, Path(group): Path<String>, uri: Uri) -> Answer {
+pub(super) async fn group(
+    State(cold): State<ColdState>,
+    Path(group): Path<String>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let seen = ObservedCluster::observe(&cold.router).await?;
+        let seen = ObservedCluster::observe(&cold.frontend).await?;
         let found = group.parse().ok().and_then(|number| seen.group(number));
         found.ok_or_else(|| missing(Code::GroupNotFound, "group", &group))
     })
@@ -115,31 +129,35 @@ pub(super) async fn group(State(cold): State<ColdState>, Path(group): Path<Strin
 pub(super) async fn vnodes(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), VNODES_PARAMS)?;
-        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
         let group = params.text("group")?;
         let wanted = group.map(|named| number_of(&map, named)).transpose()?;
         let vnodes = map
             .ring()
             .iter()
             .filter(|vnode| wanted.is_none_or(|group| map.owner(*vnode).0 == group));
-        let load = cold.router.load(Instant::now() + seen::REPORT_TIMEOUT);
+        let load = cold.frontend.load(Instant::now() + seen::REPORT_TIMEOUT);
         Ok(ring::vnodes(&map, load.await.as_ref(), vnodes).into())
     })
     .await
 }
 
 /// Handles `GET /v1/vnodes/{v}`.
-pub(super) async fn vnode(State(cold): State<ColdState>, Path(vnode): Path<String>, uri: Uri) -> Answer {
+pub(super) async fn vnode(
+    State(cold): State<ColdState>,
+    Path(vnode): Path<String>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
         let number: Option<u32> = vnode.parse().ok();
         let found = map
             .ring()
             .iter()
             .find(|known| Some(known.0.into()) == number);
         let found = found.ok_or_else(|| missing(Code::VnodeNotFound, "vnode", &vnode))?;
-        let load = cold.router.load(Instant::now() + seen::REPORT_TIMEOUT);
+        let load = cold.frontend.load(Instant::now() + seen::REPORT_TIMEOUT);
         Ok(ring::vnodes(&map, load.await.as_ref(), std::iter::once(found)).swap_remove(0))
     })
     .await
@@ -151,10 +169,10 @@ pub(super) async fn ring(State(cold): State<ColdState>, uri: Uri) -> Answer {
         let params = Params::parse(uri.query(), RING_PARAMS)?;
         match (params.get("key"), params.get("key64")) {
             (None, None) => {
-                let map = cold.router.map().ok_or_else(seen::no_map)?;
+                let map = cold.frontend.map().ok_or_else(seen::no_map)?;
                 Ok(ring::ring(&map))
             }
-            _ => key::describe(&cold.router, &params),
+            _ => key::describe(&cold.frontend, &params),
         }
     })
     .await
@@ -164,7 +182,7 @@ pub(super) async fn ring(State(cold): State<ColdState>, uri: Uri) -> Answer {
 pub(super) async fn rebalance(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
         Ok(ring::rebalance(&map))
     })
     .await
@@ -174,11 +192,11 @@ pub(super) async fn rebalance(State(cold): State<ColdState>, uri: Uri) -> Answer
 pub(super) async fn plan(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let router = &cold.router;
-        let deadline = Instant::now() + router.options().timeout;
+        let frontend = &cold.frontend;
+        let deadline = Instant::now() + frontend.options().timeout;
         let requested = Operation::Forecast(Forecast {});
-        let forecast = change::done(router.operate(requested, deadline).await)?;
-        let map = router.map().ok_or_else(seen::no_map)?;
+        let forecast = change::done(frontend.operate(requested, deadline).await)?;
+        let map = frontend.map().ok_or_else(seen::no_map)?;
         Ok(ring::plan(&map, &forecast))
     })
     .await
@@ -188,10 +206,10 @@ pub(super) async fn plan(State(cold): State<ColdState>, uri: Uri) -> Answer {
 pub(super) async fn explain(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let router = &cold.router;
-        let deadline = Instant::now() + router.options().timeout;
+        let frontend = &cold.frontend;
+        let deadline = Instant::now() + frontend.options().timeout;
         let requested = Operation::Explain(Explain {});
-        let reported = change::done(router.operate(requested, deadline).await)?;
+        let reported = change::done(frontend.operate(requested, deadline).await)?;
         Ok(ring::explain(&reported))
     })
     .await

@@ -33,12 +33,17 @@ pub(super) fn vnodes(
     vnodes: impl Iterator<Item = Vnode>,
 ) -> Vec<Value> {
     let reported = load.map(|load| {
-        let reported = load.vnodes.iter().map(|reported| (reported.vnode, *reported));
+        let reported = load
+            .vnodes
+            .iter()
+            .map(|reported| (reported.vnode, *reported));
         reported.collect::<HashMap<u32, VnodeLoad>>()
     });
     let described = vnodes.map(|vnode| {
         let own = |reported: &HashMap<u32, VnodeLoad>| reported.get(&vnode.0.into()).copied();
-        let own = reported.as_ref().map(|reported| own(reported).unwrap_or_default());
+        let own = reported
+            .as_ref()
+            .map(|reported| own(reported).unwrap_or_default());
         json!({
             "vnode": vnode.0,
             "group": map.owner(vnode).0,

@@ -111,7 +111,7 @@ impl Wanted {
 pub(crate) async fn routes(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
-        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
         Ok(described(map.rules()))
     })
     .await
@@ -119,7 +119,7 @@ pub(crate) async fn routes(State(cold): State<ColdState>, uri: Uri) -> Answer {
 
 /// Sets or removes a rule, and responds once the change is in effect.
 pub(super) async fn change(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
@@ -127,7 +127,7 @@ pub(super) async fn change(
         return Err(Problem::method_not_allowed("GET, PUT, DELETE"));
     }
     let params = Params::parse(parts.uri.query(), PARAMS)?;
-    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let prefix = key::named(&params, "prefix", "prefix64")?;
     let version = params.number("if_version", 0..=usize::MAX >> 1)?;
     let wanted = match parts.method == Method::PUT {
@@ -148,8 +148,8 @@ pub(super) async fn change(
         segments: encoded.as_ref().map_or(0, |encoded| encoded.segments),
         version: version.map(|version| version as u64),
     });
-    let operated = done(router.operate(requested, deadline).await)?;
-    let map = in_force(router, operated.change, deadline).await?;
+    let operated = done(frontend.operate(requested, deadline).await)?;
+    let map = in_force(frontend, operated.change, deadline).await?;
     let mut rules = map.rules().entries().iter();
     let now = rules.find(|entry| entry.prefix == *prefix);
     if now == wanted.as_ref() || map.rules().version() > operated.change {
@@ -161,13 +161,13 @@ pub(super) async fn change(
 
 /// Waits for a cluster map whose rules are at `version` or later.
 async fn in_force(
-    router: &Frontend,
+    frontend: &Frontend,
     version: u64,
     deadline: Instant,
 ) -> Result<Arc<ClusterMap>, Problem> {
-    let mut map = router.map().ok_or_else(seen::no_map)?;
+    let mut map = frontend.map().ok_or_else(seen::no_map)?;
     while map.rules().version() < version {
-        let next = router.map_after(map.epoch(), deadline).await;
+        let next = frontend.map_after(map.epoch(), deadline).await;
         map = next.ok_or_else(|| {
             let why = match map.under_way().moves.is_empty() {
                 true => "the groups have not responded yet; repeat the request to get the result",

@@ -29,18 +29,18 @@ pub(super) struct ObservedCluster {
 }
 
 impl ObservedCluster {
-    pub(super) async fn observe(router: &Frontend) -> Result<ObservedCluster, Problem> {
-        let map = router.map().ok_or_else(no_map)?;
+    pub(super) async fn observe(frontend: &Frontend) -> Result<ObservedCluster, Problem> {
+        let map = frontend.map().ok_or_else(no_map)?;
         let groups = map.groups().iter().map(|group| group.id);
-        let cached_leaders = groups.filter_map(|id| Some((id, router.leader(id)?)));
+        let cached_leaders = groups.filter_map(|id| Some((id, frontend.leader(id)?)));
         let mut cached_leaders: HashMap<GroupId, NodeId> = cached_leaders.collect();
-        if let Ok(leader @ 1..) = u32::try_from(router.placement_facts().leader) {
+        if let Ok(leader @ 1..) = u32::try_from(frontend.placement_facts().leader) {
             cached_leaders.insert(GroupId::PLACEMENT, NodeId(leader));
         }
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut seen = ObservedCluster {
             cached_leaders,
-            reported: router.placement_report(deadline).await,
+            reported: frontend.placement_report(deadline).await,
             map,
             without_quorum: HashSet::from([GroupId::PLACEMENT]),
         };
@@ -82,7 +82,10 @@ impl ObservedCluster {
         if self.without_quorum.contains(&group.id) {
             return None;
         }
-        let reports = self.reported.as_ref().map_or(&[][..], |report| &report.leads);
+        let reports = self
+            .reported
+            .as_ref()
+            .map_or(&[][..], |report| &report.leads);
         let leads = reports.iter().find(|leads| leads.group == group.id.0);
         let replica = leads.and_then(|leads| {
             let mut replicas = group.replicas.iter();
@@ -212,7 +215,8 @@ impl ObservedCluster {
 
 /// Returns the reason that a replica stopped, if it did.
 pub(super) fn stopped(report: Option<&ReplicaAbout>) -> Option<&str> {
-    report.map(|report| &*report.stopped)
+    report
+        .map(|report| &*report.stopped)
         .filter(|why| !why.is_empty())
 }
 

@@ -35,9 +35,9 @@ pub(crate) async fn top(State(cold): State<ColdState>, uri: Uri) -> Answer {
             Some("key") => keys,
             Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
         };
-        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
         let load = cold
-            .router
+            .frontend
             .load(Instant::now() + seen::REPORT_TIMEOUT)
             .await;
         let load = load.ok_or_else(|| {

@@ -38,7 +38,11 @@ pub(super) fn listed(field: &str) -> ObjectSchema {
 
 /// Handles `GET /v1/{kinds}`: one page of the names of objects that have keys, in key order, starting after the name
 /// `after`.
-pub(super) async fn names(call: RecipeCall<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
+pub(super) async fn names(
+    call: RecipeCall<'_>,
+    kind: &str,
+    field: &str,
+) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     let deadline = call.deadline(&params)?;
     let limit = params.number("limit", 1..=NAMES_MAX)?;
@@ -59,7 +63,7 @@ pub(super) async fn names(call: RecipeCall<'_>, kind: &str, field: &str) -> Resu
         prefix_length: all.len(),
         ..Listing::default()
     };
-    let page = call.router.list(&listing, Revision(0), deadline).await?;
+    let page = call.frontend.list(&listing, Revision(0), deadline).await?;
     let names = page.items.iter().filter_map(|item| {
         let name = item.key.strip_prefix(&all[..])?;
         let name = std::str::from_utf8(name.strip_suffix(b"/")?).ok()?;

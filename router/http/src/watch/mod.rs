@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use self::filter::Filter;
 use self::request::HttpWatchRequest;
 use self::write::WatchMessageWriter;
-use super::frames::{self, KEEPALIVE_INTERVAL, Frames, MessageSource};
+use super::frames::{self, Frames, KEEPALIVE_INTERVAL, MessageSource};
 use super::openapi::{self, Operation, fields, message, word};
 use super::problem::{Code, Problem};
 
@@ -74,17 +74,17 @@ pub(super) fn operations() -> Vec<Operation> {
 
 /// Starts a watch. An invalid request returns an error response instead of a stream.
 pub(super) async fn begin(
-    router: &Frontend,
+    frontend: &Frontend,
     parts: &Parts,
     shutdown: &CancellationToken,
 ) -> Result<Response<Body>, Problem> {
     if parts.method != Method::GET {
         return Err(Problem::method_not_allowed("GET"));
     }
-    let requested = request::parse(parts, router.options())?;
+    let requested = request::parse(parts, frontend.options())?;
     let deadline = Instant::now() + requested.timeout;
     let frames = Frames::new(requested.form);
-    let mut stream = HttpWatch::new(router, requested);
+    let mut stream = HttpWatch::new(frontend, requested);
     let revision = stream.open(deadline).await?;
     Ok(frames::respond(frames, Some(revision), shutdown, stream))
 }
@@ -106,7 +106,7 @@ impl MessageSource for HttpWatch {
 
 /// The state of a watch response.
 struct HttpWatch {
-    router: Frontend,
+    frontend: Frontend,
     watches: Watches,
     spec: WatchSpec,
     filter: Filter,
@@ -125,14 +125,16 @@ struct Initial {
 }
 
 impl HttpWatch {
-    fn new(router: &Frontend, requested: HttpWatchRequest) -> HttpWatch {
+    fn new(frontend: &Frontend, requested: HttpWatchRequest) -> HttpWatch {
         let now = Instant::now();
         HttpWatch {
-            router: router.clone(),
-            watches: router.watches(),
+            frontend: frontend.clone(),
+            watches: frontend.watches(),
             spec: requested.spec,
             filter: requested.filter,
-            initial: requested.initial.map(|listing| Initial { listing, sent: 0 }),
+            initial: requested
+                .initial
+                .map(|listing| Initial { listing, sent: 0 }),
             progress: requested.progress,
             next_progress: requested.progress.map_or(now, |every| now + every),
             pending_progress: PendingProgress::default(),
@@ -144,24 +146,28 @@ impl HttpWatch {
     /// delivered.
     async fn open(&mut self, deadline: Instant) -> Result<Revision, Error> {
         if let Some(initial) = &mut self.initial {
-            let revision = self.router.granted(deadline).await?;
+            let revision = self.frontend.granted(deadline).await?;
             initial.listing.revision = Some(revision);
             self.spec.from = Some(Revision(revision.0 + 1));
             return Ok(revision);
         }
         if let Some(from) = self.spec.from {
             let before = Revision(from.0.saturating_sub(1));
-            self.router.check_granted(before, deadline).await?;
+            self.frontend.check_granted(before, deadline).await?;
         }
         let from = self.watches.open(WATCH, &self.spec, deadline).await?;
         Ok(Revision(from.0 - 1))
     }
 
     /// Writes one page of the initial snapshot, and opens the watch after the last page.
-    async fn state(&mut self, mut initial: Initial, writer: &mut WatchMessageWriter<'_>) -> Result<(), Error> {
+    async fn state(
+        &mut self,
+        mut initial: Initial,
+        writer: &mut WatchMessageWriter<'_>,
+    ) -> Result<(), Error> {
         let deadline = Instant::now() + self.timeout;
         initial.listing.limit = PAGE_KEYS_MAX;
-        let page = self.router.list(&initial.listing, Revision(0), deadline);
+        let page = self.frontend.list(&initial.listing, Revision(0), deadline);
         let page = page.await?;
         let items = page.items.iter();
         let items = items.filter(|item| self.filter.passes_key(&item.key));
@@ -228,6 +234,6 @@ impl HttpWatch {
     fn request_progress(&mut self) {
         let every = self.progress.unwrap_or(KEEPALIVE_INTERVAL);
         self.next_progress = Instant::now() + every;
-        self.pending_progress.ask(&self.router, every);
+        self.pending_progress.ask(&self.frontend, every);
     }
 }

@@ -233,7 +233,10 @@ mod tests {
     fn authorities_are_repaired_at_any_chunk_boundary() {
         let (odd, repaired) = (sent(b"http://[x]"), sent(b"aaaaaaaaaa"));
         for cut in 1..=odd.len() {
-            assert!(passed(&odd, &[cut, odd.len()]) == repaired, "split at {cut}");
+            assert!(
+                passed(&odd, &[cut, odd.len()]) == repaired,
+                "split at {cut}"
+            );
             assert!(passed(&odd, &[cut]) == repaired, "chunks of {cut}");
         }
         let fine = sent(b"[::1]:2379");

@@ -81,7 +81,7 @@ fn inside(barrier: &str, rest: &str) -> Bytes {
 
 /// Closes a single barrier. Does nothing if it is already closed.
 pub async fn close(
-    router: &Frontend,
+    frontend: &Frontend,
     barrier: &str,
     name: Option<IdempotencyKey>,
     deadline: Instant,
@@ -89,23 +89,23 @@ pub async fn close(
     let closed = inside(barrier, "closed");
     let steps = TxnBuilder::new().if_created(&closed, 0);
     let steps = steps.put(&closed, Put::default());
-    Ok(router.execute(steps, name, deadline).await?.store)
+    Ok(frontend.execute(steps, name, deadline).await?.store)
 }
 
 /// Opens a single barrier, which releases all waiters.
 pub async fn open(
-    router: &Frontend,
+    frontend: &Frontend,
     barrier: &str,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().remove(&inside(barrier, "closed"));
-    Ok(router.execute(steps, name, deadline).await?.store)
+    Ok(frontend.execute(steps, name, deadline).await?.store)
 }
 
 /// Returns the status of a barrier.
 pub async fn show(
-    router: &Frontend,
+    frontend: &Frontend,
     barrier: &str,
     deadline: Instant,
 ) -> Result<(BarrierStatus, Revision), Error> {
@@ -113,7 +113,7 @@ pub async fn show(
         .read(&inside(barrier, "closed"))
         .read(&inside(barrier, "ready"))
         .range(count(barrier));
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let status = BarrierStatus {
         closed: done.record(0).is_some(),
         ready: done.record(1).is_some(),
@@ -132,13 +132,13 @@ fn count(barrier: &str) -> caucus_api::shard::RangeRead {
 
 /// Waits until a single barrier is open.
 pub async fn wait(
-    router: &Frontend,
+    frontend: &Frontend,
     barrier: &str,
     until: Instant,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let closed = inside(barrier, "closed");
-    let mut mirror = Mirror::open(router, &closed, deadline).await?;
+    let mut mirror = Mirror::open(frontend, &closed, deadline).await?;
     while mirror.keys().contains_key(&closed) {
         match timeout_at(until, mirror.next()).await {
             Ok(changed) => _ = changed?,
@@ -151,7 +151,7 @@ pub async fn wait(
 /// Enters a double barrier and waits until `parties` have entered. A caller that gives up leaves again. Retries with
 /// the same idempotency key enter only once.
 pub async fn enter(
-    router: &Frontend,
+    frontend: &Frontend,
     barrier: &str,
     (parties, ttl_s): (usize, u64),
     name: Option<IdempotencyKey>,
@@ -159,7 +159,7 @@ pub async fn enter(
     deadline: Instant,
 ) -> Result<Entered, Error> {
     let place = directory(KIND, barrier);
-    let lease = router.draw_beside(&place, name, deadline).await?;
+    let lease = frontend.draw_beside(&place, name, deadline).await?;
     let key = inside(barrier, &format!("in/{lease:016x}"));
     let ready = inside(barrier, "ready");
     let put = |lease| Put {
@@ -172,16 +172,16 @@ pub async fn enter(
         .put(&key, put(lease));
     // Clean up a finished round first, because the idempotency key allows only one attempt to enter.
     let steps = TxnBuilder::new().read(&ready);
-    let mut begun = router.execute(steps, None, deadline).await?;
+    let mut begun = frontend.execute(steps, None, deadline).await?;
     if begun.record(0).is_some() {
-        reset_if_empty(router, barrier, deadline).await?;
+        reset_if_empty(frontend, barrier, deadline).await?;
     }
-    let done = router.execute(go_in, name, deadline).await?;
+    let done = frontend.execute(go_in, name, deadline).await?;
     if !done.held {
         return Err(Error::Begun);
     }
     let mut party = Party {
-        router: router.clone(),
+        frontend: frontend.clone(),
         lease,
         // A retry may be waiting on the same entry. If none is, the lease expires.
         stays: name.is_some(),
@@ -199,18 +199,18 @@ pub async fn enter(
 
 /// Resets the barrier for the next round if all parties have left. Returns whether they had.
 async fn reset_if_empty(
-    router: &Frontend,
+    frontend: &Frontend,
     barrier: &str,
     deadline: Instant,
 ) -> Result<bool, caucus_router::Error> {
     let steps = TxnBuilder::new().if_none(&inside(barrier, "in/"));
     let steps = steps.remove(&inside(barrier, "ready"));
-    Ok(router.execute(steps, None, deadline).await?.held)
+    Ok(frontend.execute(steps, None, deadline).await?.held)
 }
 
 /// A guard that revokes the party's lease on drop, unless `stays` is set.
 struct Party {
-    router: Frontend,
+    frontend: Frontend,
     lease: u64,
     stays: bool,
 }
@@ -218,11 +218,11 @@ struct Party {
 impl Drop for Party {
     fn drop(&mut self) {
         if !self.stays {
-            let (router, lease) = (self.router.clone(), self.lease);
+            let (frontend, lease) = (self.frontend.clone(), self.lease);
             tokio::spawn(async move {
-                let deadline = Instant::now() + router.options().timeout;
+                let deadline = Instant::now() + frontend.options().timeout;
                 // If this fails, the lease expires.
-                _ = router.revoke(lease, deadline).await;
+                _ = frontend.revoke(lease, deadline).await;
             });
         }
     }
@@ -238,7 +238,7 @@ impl Party {
     ) -> Result<Revision, Error> {
         let under = |rest: &[u8]| Bytes::from([&place[..], rest].concat());
         let (ready, entered) = (under(b"ready"), under(b"in/"));
-        let mut mirror = Mirror::open(&self.router, place, deadline).await?;
+        let mut mirror = Mirror::open(&self.frontend, place, deadline).await?;
         let every = Duration::from_secs(ttl_s) / 3;
         let mut turns = interval_at(Instant::now() + every, every);
         while !mirror.keys().contains_key(&ready) {
@@ -251,8 +251,8 @@ impl Party {
             if entered.len() >= parties && last.is_some_and(|(last, _)| *last == key) {
                 let steps = TxnBuilder::new().if_created(&ready, 0);
                 let steps = steps.put(&ready, Put::default());
-                let deadline = Instant::now() + self.router.options().timeout;
-                self.router.execute(steps, None, deadline).await?;
+                let deadline = Instant::now() + self.frontend.options().timeout;
+                self.frontend.execute(steps, None, deadline).await?;
             }
             tokio::select! {
                 changed = mirror.next() => {
@@ -269,8 +269,8 @@ impl Party {
     }
 
     async fn alive(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + self.router.options().timeout;
-        match self.router.keep_alive(self.lease, deadline).await {
+        let deadline = Instant::now() + self.frontend.options().timeout;
+        match self.frontend.keep_alive(self.lease, deadline).await {
             Ok(_) => Ok(()),
             Err(LeaseError::NotFound | LeaseError::Exists) => Err(Error::Lost),
             Err(LeaseError::Store(error)) => Err(error.into()),
@@ -280,7 +280,7 @@ impl Party {
 
 /// Leaves a double barrier and waits until all other parties have left.
 pub async fn leave(
-    router: &Frontend,
+    frontend: &Frontend,
     barrier: &str,
     (key, token): (&Bytes, u64),
     until: Instant,
@@ -296,12 +296,12 @@ pub async fn leave(
         .if_created(key, token)
         .remove(key)
         .drop(lease);
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     if let Some(ProblemKind::LeaseHasKeys) = done.problem.map(|problem| problem.kind()) {
         let steps = TxnBuilder::new().if_created(key, token).remove(key);
-        done = router.execute(steps, None, deadline).await?;
+        done = frontend.execute(steps, None, deadline).await?;
         if done.held {
-            router.revoke_released(lease, deadline).await?;
+            frontend.revoke_released(lease, deadline).await?;
         }
     }
     if !done.held || done.problem.is_some() {
@@ -310,7 +310,7 @@ pub async fn leave(
     // A party that entered later belongs to the next round. That round can already have started, if others saw this one
     // finish first.
     let left = done.revision.0;
-    let mut mirror = Mirror::open(router, &parties, deadline).await?;
+    let mut mirror = Mirror::open(frontend, &parties, deadline).await?;
     let is_of_round = |record: &caucus_api::shard::Record| record.create_revision < left;
     while mirror.keys().values().any(is_of_round) {
         match timeout_at(until, mirror.next()).await {
@@ -318,6 +318,6 @@ pub async fn leave(
             Err(_) => return Err(Error::Late("other parties have not left yet")),
         }
     }
-    reset_if_empty(router, barrier, deadline).await?;
+    reset_if_empty(frontend, barrier, deadline).await?;
     Ok(mirror.revision())
 }

@@ -135,7 +135,12 @@ impl JsonParts<'_> {
 }
 
 /// Compares two values recursively. `at` is their JSON pointer and is restored before returning.
-fn json(at: &mut String, from: Option<&RawValue>, to: Option<&RawValue>, found: &mut JsonDiffState) {
+fn json(
+    at: &mut String,
+    from: Option<&RawValue>,
+    to: Option<&RawValue>,
+    found: &mut JsonDiffState,
+) {
     if found.bytes > BYTES_MAX {
         return;
     }

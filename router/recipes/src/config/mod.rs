@@ -26,7 +26,9 @@ mod watch;
 pub use self::diff::{Difference, JsonChange, compare};
 pub use self::path::Path;
 pub use self::publish::{Edit, Expect, Publication, Published, publish, set_policy};
-pub use self::read::{ConfigEntry, Listed, ConfigVersion, effective, get, history, list, policy, version};
+pub use self::read::{
+    ConfigEntry, ConfigVersion, Listed, effective, get, history, list, policy, version,
+};
 pub use self::stored::{Meta, VersionPolicy};
 pub(crate) use self::turns::PathLocks;
 pub use self::watch::{ConfigChange, ConfigWatch};

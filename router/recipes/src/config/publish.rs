@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::path::{self, Path};
-use super::stored::{Meta, VersionPolicy, Request};
+use super::stored::{Meta, Request, VersionPolicy};
 use super::{Error, read};
 use crate::State;
 
@@ -148,26 +148,26 @@ fn published_before(
 
 /// Publishes the changes, at most once per idempotency key.
 pub async fn publish(
-    router: &Frontend,
+    frontend: &Frontend,
     publication: &Publication,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Published, Error> {
     let paths = publication.edits.iter().map(|(path, ..)| path);
-    let turn = timeout_at(deadline, State::of(router).turns.take(paths));
+    let turn = timeout_at(deadline, State::of(frontend).turns.take(paths));
     let _turn = turn.await.map_err(|_| Error::Contended)?;
     let mut pause = PAUSE_MIN;
     loop {
-        let known = read_state(router, publication, name, deadline).await?;
+        let known = read_state(frontend, publication, name, deadline).await?;
         if let Some(published) = published_before(publication, name, &known)? {
             return Ok(published);
         }
         for ((path, edit, expect), before) in publication.edits.iter().zip(&known.paths) {
             check(path, edit, expect.as_ref(), before)?;
         }
-        let time_ms = (router.options().unix_ms)();
+        let time_ms = (frontend.options().unix_ms)();
         let steps = write(publication, name, &known, time_ms);
-        let done = router.execute(steps, None, deadline).await?;
+        let done = frontend.execute(steps, None, deadline).await?;
         if done.held {
             let versions = publication.edits.iter().zip(&known.paths);
             let versions =
@@ -194,7 +194,7 @@ const READS_OF_PATH: usize = 5;
 const READS_OF_SPACE: usize = 3;
 
 async fn read_state(
-    router: &Frontend,
+    frontend: &Frontend,
     publication: &Publication,
     name: Option<IdempotencyKey>,
     deadline: Instant,
@@ -235,7 +235,7 @@ async fn read_state(
                 ..RangeRead::default()
             });
     }
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let count = publication.edits.len();
     Ok(PublishSnapshot {
         paths: (0..count).map(|at| path_before(&mut done, at)).collect(),
@@ -284,7 +284,12 @@ fn space_before(done: &mut ExecutedTxn, namespace: &str, at: usize) -> Namespace
     }
 }
 
-fn check(path: &Path, edit: &Edit, expect: Option<&Expect>, before: &PathState) -> Result<(), Error> {
+fn check(
+    path: &Path,
+    edit: &Edit,
+    expect: Option<&Expect>,
+    before: &PathState,
+) -> Result<(), Error> {
     let found = if before.has_value {
         before.version()
     } else {
@@ -425,11 +430,11 @@ fn write_path(
 
 /// Sets the retention policy of a namespace.
 pub async fn set_policy(
-    router: &Frontend,
+    frontend: &Frontend,
     namespace: &str,
     policy: &VersionPolicy,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().put(&read::policy_key(namespace), policy.put());
-    Ok(router.execute(steps, None, deadline).await?.revision)
+    Ok(frontend.execute(steps, None, deadline).await?.revision)
 }

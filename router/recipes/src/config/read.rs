@@ -77,12 +77,12 @@ pub(super) fn missing(path: &Path, version: u64, newest: Option<&Meta>) -> Error
 
 /// Reads a value.
 pub async fn get(
-    router: &Frontend,
+    frontend: &Frontend,
     path: &Path,
     deadline: Instant,
 ) -> Result<(ConfigEntry, Revision), Error> {
     let steps = TxnBuilder::new().read(&path.value()).read(&path.newest());
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let record = done.record(0);
     let entry = ConfigEntry {
         path: path.clone(),
@@ -94,7 +94,7 @@ pub async fn get(
 
 /// Reads a version.
 pub async fn version(
-    router: &Frontend,
+    frontend: &Frontend,
     path: &Path,
     version: u64,
     deadline: Instant,
@@ -103,7 +103,7 @@ pub async fn version(
         .read(&path.version("h/", version))
         .read(&path.version("m/", version))
         .read(&path.newest());
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let meta = done.record(1).as_ref().and_then(Meta::read);
     let newest = done.record(2).as_ref().and_then(Meta::read);
     let found = ConfigVersion {
@@ -115,14 +115,14 @@ pub async fn version(
 
 /// Returns the versions below `before` (0 for all), newest first, and whether there are more.
 pub async fn history(
-    router: &Frontend,
+    frontend: &Frontend,
     path: &Path,
     before: u64,
     limit: usize,
     deadline: Instant,
 ) -> Result<(Vec<Meta>, bool, Revision), Error> {
     let steps = TxnBuilder::new().read(&path.newest());
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let newest = done.record(0).as_ref().and_then(Meta::read);
     let newest = newest.ok_or_else(|| Error::NotFound(path.to_string()))?;
     // Retained versions are contiguous, so the start of the page can be computed.
@@ -138,7 +138,7 @@ pub async fn history(
         }),
         ..RangeRead::default()
     });
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items.into_iter().rev();
     let versions = items.filter_map(|item| Meta::read(item.record.as_ref()?));
     let more = start > newest.oldest;
@@ -147,19 +147,19 @@ pub async fn history(
 
 /// Returns the retention policy of a namespace.
 pub async fn policy(
-    router: &Frontend,
+    frontend: &Frontend,
     namespace: &str,
     deadline: Instant,
 ) -> Result<VersionPolicy, Error> {
     let key = policy_key(namespace);
-    let found = router.get(key, false, Revision(0), deadline).await?;
+    let found = frontend.get(key, false, Revision(0), deadline).await?;
     Ok(VersionPolicy::read(found.record.as_ref()))
 }
 
 /// Lists the values under a prefix in ascending order, starting after `after`, or the single value of a path. A page
 /// has up to `limit` values, and fewer if they are large.
 pub async fn list(
-    router: &Frontend,
+    frontend: &Frontend,
     prefix: &Path,
     after: Option<&Path>,
     limit: usize,
@@ -178,7 +178,7 @@ pub async fn list(
     let mut entries: Vec<ConfigEntry> = Vec::new();
     let mut bytes = 0;
     loop {
-        let page = router.list(&listing, Revision(0), deadline).await?;
+        let page = frontend.list(&listing, Revision(0), deadline).await?;
         for (key, record) in page
             .items
             .into_iter()
@@ -228,18 +228,18 @@ fn push_record(entries: &mut Vec<ConfigEntry>, namespace: &str, key: &[u8], reco
 
 /// Merges layers at one revision. For each name, the value in the last layer that has it wins.
 pub async fn effective(
-    router: &Frontend,
+    frontend: &Frontend,
     layers: &[Path],
     deadline: Instant,
 ) -> Result<(BTreeMap<String, ConfigEntry>, Revision), Error> {
-    let revision = router.granted(deadline).await?;
+    let revision = frontend.granted(deadline).await?;
     let mut merged: BTreeMap<String, ConfigEntry> = BTreeMap::new();
     let mut bytes = 0;
     for layer in layers {
         let mut after: Option<Path> = None;
         loop {
             let listed = list(
-                router,
+                frontend,
                 layer,
                 after.as_ref(),
                 EFFECTIVE_MAX,

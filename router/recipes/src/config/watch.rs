@@ -29,7 +29,7 @@ pub struct ConfigWatch {
 impl ConfigWatch {
     /// Starts watching after a revision.
     pub async fn open(
-        router: &Frontend,
+        frontend: &Frontend,
         path: &Path,
         after: Revision,
         deadline: Instant,
@@ -37,7 +37,7 @@ impl ConfigWatch {
         let from = Revision(after.0 + 1);
         Ok(ConfigWatch {
             namespace: path.namespace().to_owned(),
-            changes: RangeChanges::open(router, path.span(), from, deadline).await?,
+            changes: RangeChanges::open(frontend, path.span(), from, deadline).await?,
         })
     }
 

@@ -51,8 +51,10 @@ fn key(name: &str) -> Bytes {
 }
 
 /// Reads a counter.
-pub async fn read(router: &Frontend, name: &str, deadline: Instant) -> Result<Count, Error> {
-    let read = router.get(key(name), false, Revision(0), deadline).await?;
+pub async fn read(frontend: &Frontend, name: &str, deadline: Instant) -> Result<Count, Error> {
+    let read = frontend
+        .get(key(name), false, Revision(0), deadline)
+        .await?;
     let record = read.record.unwrap_or_default();
     Ok(Count {
         value: number(&record)?,
@@ -63,14 +65,14 @@ pub async fn read(router: &Frontend, name: &str, deadline: Instant) -> Result<Co
 
 /// Adds to a counter and returns the new value.
 pub async fn add(
-    router: &Frontend,
+    frontend: &Frontend,
     counter: &str,
     number: i64,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Count, Error> {
     let steps = TxnBuilder::new().add(&key(counter), number);
-    let mut done = router.execute(steps, name, deadline).await?;
+    let mut done = frontend.execute(steps, name, deadline).await?;
     match done.problem.as_ref().map(|problem| problem.kind()) {
         None => {}
         Some(ProblemKind::Overflow) => return Err(Error::Overflow),
@@ -86,7 +88,7 @@ pub async fn add(
 
 /// Sets a counter unconditionally.
 pub async fn set(
-    router: &Frontend,
+    frontend: &Frontend,
     counter: &str,
     value: i64,
     name: Option<IdempotencyKey>,
@@ -98,7 +100,7 @@ pub async fn set(
         ..Put::default()
     };
     let steps = TxnBuilder::new().put(&key(counter), put);
-    let done = router.execute(steps, name, deadline).await?;
+    let done = frontend.execute(steps, name, deadline).await?;
     Ok(Count {
         value,
         changed: done.revision,
@@ -108,13 +110,13 @@ pub async fn set(
 
 /// Deletes a counter, which resets it to 0.
 pub async fn remove(
-    router: &Frontend,
+    frontend: &Frontend,
     counter: &str,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().remove(&key(counter));
-    Ok(router.execute(steps, name, deadline).await?.store)
+    Ok(frontend.execute(steps, name, deadline).await?.store)
 }
 
 fn number(record: &Record) -> Result<i64, Error> {

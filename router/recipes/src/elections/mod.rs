@@ -19,7 +19,9 @@ use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
 
 use super::directory;
-use super::queue::{QueueAttempt, AttemptFailure, QueueEntry, HeldEntry, WaitQueue, HoldMode, release_entry};
+use super::queue::{
+    AttemptFailure, HeldEntry, HoldMode, QueueAttempt, QueueEntry, WaitQueue, release_entry,
+};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "election";
@@ -84,7 +86,7 @@ pub fn queue(election: &str) -> WaitQueue {
 
 /// Becomes a candidate and waits for leadership. Retries with the same idempotency key campaign only once.
 pub async fn campaign(
-    router: &Frontend,
+    frontend: &Frontend,
     election: &str,
     candidacy: &Candidacy,
     name: Option<IdempotencyKey>,
@@ -94,7 +96,7 @@ pub async fn campaign(
     let queue = queue(election);
     let lease = match candidacy.lease {
         Some(lease) => lease,
-        None => router.draw_beside(&queue.prefix, name, deadline).await?,
+        None => frontend.draw_beside(&queue.prefix, name, deadline).await?,
     };
     let entry = QueueEntry {
         key: queue.key(lease, candidacy.lease.is_none()),
@@ -107,7 +109,7 @@ pub async fn campaign(
         grant_s: candidacy.lease.is_none().then_some(candidacy.ttl_s),
     };
     let at_once = until.is_some_and(|until| until <= Instant::now());
-    let entered = QueueAttempt::enter(router, &queue, entry, at_once, name, deadline);
+    let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);
     let (mut attempt, seen) = entered.await?;
     let revision = attempt.wait(&queue, seen, until).await?;
     Ok(attempt.keep(revision))
@@ -115,7 +117,7 @@ pub async fn campaign(
 
 /// Updates the leader's value.
 pub async fn proclaim(
-    router: &Frontend,
+    frontend: &Frontend,
     election: &str,
     (key, token): (&Bytes, u64),
     put: Put,
@@ -124,7 +126,7 @@ pub async fn proclaim(
 ) -> Result<Revision, Error> {
     let queue = queue(election);
     queue.lease(key).ok_or(Error::NotLeader)?;
-    let leader = leader(router, &queue, deadline).await?;
+    let leader = leader(frontend, &queue, deadline).await?;
     // A leader stays the leader as long as its key exists.
     let leads = leader
         .0
@@ -135,7 +137,7 @@ pub async fn proclaim(
     let steps = TxnBuilder::new()
         .if_created(key, token)
         .put_under_same_lease(key, put);
-    let done = router.execute(steps, name, deadline).await?;
+    let done = frontend.execute(steps, name, deadline).await?;
     match done.held && done.problem.is_none() {
         true => Ok(done.revision),
         false => Err(Error::NotLeader),
@@ -144,7 +146,7 @@ pub async fn proclaim(
 
 /// Gives up leadership or a candidacy.
 pub async fn resign(
-    router: &Frontend,
+    frontend: &Frontend,
     election: &str,
     (key, token): (&Bytes, u64),
     name: Option<IdempotencyKey>,
@@ -152,31 +154,31 @@ pub async fn resign(
 ) -> Result<Revision, Error> {
     let (lease, own) = queue(election).lease(key).ok_or(Error::NotLeader)?;
     let own = own.then_some(lease);
-    let given = release_entry(router, key, token, own, name, deadline).await?;
+    let given = release_entry(frontend, key, token, own, name, deadline).await?;
     given.ok_or(Error::NotLeader)
 }
 
 /// Returns all candidates, leader first, with the revision of the read.
 pub async fn show(
-    router: &Frontend,
+    frontend: &Frontend,
     election: &str,
     deadline: Instant,
 ) -> Result<(Vec<ElectionCandidate>, Revision), Error> {
-    Ok(first(router, &queue(election), 0, deadline).await?)
+    Ok(first(frontend, &queue(election), 0, deadline).await?)
 }
 
 /// Returns the current leader, if any.
 pub async fn leader(
-    router: &Frontend,
+    frontend: &Frontend,
     queue: &WaitQueue,
     deadline: Instant,
 ) -> Result<(Option<ElectionCandidate>, Revision), caucus_router::Error> {
-    let (first, revision) = first(router, queue, 1, deadline).await?;
+    let (first, revision) = first(frontend, queue, 1, deadline).await?;
     Ok((first.into_iter().next(), revision))
 }
 
 async fn first(
-    router: &Frontend,
+    frontend: &Frontend,
     queue: &WaitQueue,
     limit: u64,
     deadline: Instant,
@@ -188,7 +190,7 @@ async fn first(
         target: Target::Create as i32,
         ..RangeRead::default()
     });
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items.into_iter();
     let leaders = items.filter_map(|item| {
         let record = item.record?;

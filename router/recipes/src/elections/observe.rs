@@ -20,21 +20,21 @@ pub struct Observer {
 impl Observer {
     /// Observes the election with this name.
     pub async fn of(
-        router: &Frontend,
+        frontend: &Frontend,
         election: &str,
         deadline: Instant,
     ) -> Result<Observer, Error> {
-        Observer::begin(router, &super::queue(election), deadline).await
+        Observer::begin(frontend, &super::queue(election), deadline).await
     }
 
     /// Observes the election whose candidates are in a queue.
     pub async fn begin(
-        router: &Frontend,
+        frontend: &Frontend,
         queue: &WaitQueue,
         deadline: Instant,
     ) -> Result<Observer, Error> {
         Ok(Observer {
-            mirror: Mirror::open(router, &queue.prefix, deadline).await?,
+            mirror: Mirror::open(frontend, &queue.prefix, deadline).await?,
             reported: (0, 0),
         })
     }

@@ -11,7 +11,7 @@ use crate::queue::{self, QueueAttempt};
 
 /// Acquires a lock, waiting if necessary. Retries with the same idempotency key acquire it only once.
 pub async fn acquire(
-    router: &Frontend,
+    frontend: &Frontend,
     lock: &str,
     acquire_options: &AcquireOptions,
     name: Option<IdempotencyKey>,
@@ -21,18 +21,22 @@ pub async fn acquire(
     let queue = entry::queue(lock);
     let lease = match acquire_options.lease {
         Some(lease) => lease,
-        None => router.draw_beside(&queue.prefix, name, deadline).await?,
+        None => frontend.draw_beside(&queue.prefix, name, deadline).await?,
     };
     let entry = queue::QueueEntry {
         key: queue.key(lease, acquire_options.lease.is_none()),
         put: QueueEntry::of(acquire_options).put(lease),
         grant_s: match acquire_options.lease {
-            None => Some(acquire_options.ttl_s.saturating_add(acquire_options.delay_s)),
+            None => Some(
+                acquire_options
+                    .ttl_s
+                    .saturating_add(acquire_options.delay_s),
+            ),
             Some(_) => None,
         },
     };
     let at_once = acquire_options.wait.is_zero();
-    let entered = QueueAttempt::enter(router, &queue, entry, at_once, name, deadline);
+    let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);
     let (mut attempt, seen) = entered.await?;
     check_kinds(&attempt.value, &seen.items, acquire_options)?;
     let revision = attempt.wait(&queue, seen, Some(until)).await?;
@@ -43,13 +47,15 @@ pub async fn acquire(
 /// has one entry per lock and cannot reacquire it as another kind.
 fn check_kinds(mine: &[u8], items: &[Item], acquire_options: &AcquireOptions) -> Result<(), Error> {
     let mine = QueueEntry::parse(mine).map(|entry| entry.kind);
-    let other = mine.filter(|kind| *kind != acquire_options.kind).or_else(|| {
-        let mut kinds = items.iter().filter_map(|item| {
-            let record = item.record.as_ref()?;
-            Some(QueueEntry::read(record)?.kind)
+    let other = mine
+        .filter(|kind| *kind != acquire_options.kind)
+        .or_else(|| {
+            let mut kinds = items.iter().filter_map(|item| {
+                let record = item.record.as_ref()?;
+                Some(QueueEntry::read(record)?.kind)
+            });
+            kinds.find(|kind| !kind.agrees(acquire_options.kind))
         });
-        kinds.find(|kind| !kind.agrees(acquire_options.kind))
-    });
     match other {
         Some(kind) => Err(Error::OtherKind { used: kind.name() }),
         None => Ok(()),

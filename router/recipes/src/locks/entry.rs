@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AcquireOptions, KIND};
 use crate::directory;
-use crate::queue::{WaitQueue, HoldMode};
+use crate::queue::{HoldMode, WaitQueue};
 
 /// The maximum number of permits of a semaphore.
 pub const PERMITS_MAX: u32 = 1_000_000;

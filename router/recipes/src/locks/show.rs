@@ -9,7 +9,7 @@ use caucus_ring::Revision;
 use tokio::time::Instant;
 
 use super::Error;
-use super::entry::{self, QueueEntry, LockKind};
+use super::entry::{self, LockKind, QueueEntry};
 use crate::queue::QueueOrder;
 
 /// An attempt in a lock's queue.
@@ -31,7 +31,7 @@ pub struct LockAttempt {
 
 /// Returns all attempts in order, with the revision of the read.
 pub async fn show(
-    router: &Frontend,
+    frontend: &Frontend,
     lock: &str,
     deadline: Instant,
 ) -> Result<(Vec<LockAttempt>, Revision), Error> {
@@ -42,7 +42,7 @@ pub async fn show(
         target: Target::Create as i32,
         ..RangeRead::default()
     });
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items;
     let line = QueueOrder::of(queue.share, &items);
     let attempts = items.into_iter().filter_map(|item| {

@@ -108,7 +108,7 @@ fn read(group: &str, key: &[u8], record: &Record) -> Option<GroupMember> {
 
 /// Joins a group, at most once per idempotency key.
 pub async fn join(
-    router: &Frontend,
+    frontend: &Frontend,
     group: &str,
     joining: &Joining,
     name: Option<IdempotencyKey>,
@@ -119,7 +119,7 @@ pub async fn join(
         Some(lease) => lease,
         None => {
             let place = directory(KIND, group);
-            router.draw_beside(&place, name, deadline).await?
+            frontend.draw_beside(&place, name, deadline).await?
         }
     };
     let id = joining.id.clone();
@@ -130,7 +130,7 @@ pub async fn join(
         steps = steps.grant(lease, joining.ttl_s);
     }
     let steps = steps.put(&key, put(&joining.metadata, own, lease));
-    let done = router.execute(steps, name, deadline).await;
+    let done = frontend.execute(steps, name, deadline).await;
     let done = done.map_err(|error| match error.reason {
         caucus_router::Reason::LeaseNotFound => Error::LeaseNotFound,
         _ => Error::Store(error),
@@ -154,7 +154,7 @@ pub async fn join(
 
 /// Updates a member's metadata. If `joined` is set, the member must have joined at that revision.
 pub async fn change(
-    router: &Frontend,
+    frontend: &Frontend,
     group: &str,
     id: &str,
     joined: Option<u64>,
@@ -163,13 +163,13 @@ pub async fn change(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let key = key(group, id);
-    let Some((record, own)) = find(router, &key, joined, deadline).await? else {
-        return executed_before(router, &key, joined, name, deadline).await;
+    let Some((record, own)) = find(frontend, &key, joined, deadline).await? else {
+        return executed_before(frontend, &key, joined, name, deadline).await;
     };
     let steps = TxnBuilder::new()
         .if_created(&key, record.create_revision)
         .put_under_same_lease(&key, put(metadata, own, 0));
-    let done = router.execute(steps, name, deadline).await?;
+    let done = frontend.execute(steps, name, deadline).await?;
     match done.held && done.problem.is_none() {
         true => Ok(done.revision),
         false => Err(Error::NotFound),
@@ -178,7 +178,7 @@ pub async fn change(
 
 /// Removes a member. `joined` is as for [`change`].
 pub async fn leave(
-    router: &Frontend,
+    frontend: &Frontend,
     group: &str,
     id: &str,
     joined: Option<u64>,
@@ -186,18 +186,18 @@ pub async fn leave(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let key = key(group, id);
-    let Some((record, own)) = find(router, &key, joined, deadline).await? else {
-        return executed_before(router, &key, joined, name, deadline).await;
+    let Some((record, own)) = find(frontend, &key, joined, deadline).await? else {
+        return executed_before(frontend, &key, joined, name, deadline).await;
     };
     let (created, own) = (record.create_revision, own.then_some(record.lease));
-    let given = release_entry(router, &key, created, own, name, deadline).await?;
+    let given = release_entry(frontend, &key, created, own, name, deadline).await?;
     given.ok_or(Error::NotFound)
 }
 
 /// Handles a retry for a member that no longer exists, and returns the revision at which the original request was
 /// executed. A deduplicated transaction is evaluated at its original revision, when the member still existed.
 async fn executed_before(
-    router: &Frontend,
+    frontend: &Frontend,
     key: &Bytes,
     joined: Option<u64>,
     name: Option<IdempotencyKey>,
@@ -206,12 +206,12 @@ async fn executed_before(
     if name.is_none() {
         return Err(Error::NotFound);
     }
-    let before = router.granted(deadline).await?;
+    let before = frontend.granted(deadline).await?;
     let steps = match joined {
         Some(joined) => TxnBuilder::new().if_created(key, joined),
         None => TxnBuilder::new().if_there(key),
     };
-    let done = router.execute(steps.read(key), name, deadline).await?;
+    let done = frontend.execute(steps.read(key), name, deadline).await?;
     match done.held && done.revision <= before {
         true => Ok(done.revision),
         false => Err(Error::NotFound),
@@ -220,12 +220,12 @@ async fn executed_before(
 
 /// Returns the matching member's record and whether it owns its lease, or `None` if there is no such member.
 async fn find(
-    router: &Frontend,
+    frontend: &Frontend,
     key: &Bytes,
     joined: Option<u64>,
     deadline: Instant,
 ) -> Result<Option<(Record, bool)>, Error> {
-    let found = router
+    let found = frontend
         .get(key.clone(), false, Revision(0), deadline)
         .await?;
     let is_meant = |record: &Record| joined.is_none_or(|joined| joined == record.create_revision);
@@ -239,7 +239,7 @@ async fn find(
 
 /// Returns all members in join order, with the revision of the read.
 pub async fn list(
-    router: &Frontend,
+    frontend: &Frontend,
     group: &str,
     deadline: Instant,
 ) -> Result<(Vec<GroupMember>, Revision), Error> {
@@ -249,7 +249,7 @@ pub async fn list(
         target: Target::Create as i32,
         ..RangeRead::default()
     });
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items.into_iter();
     let members = items.filter_map(|item| read(group, &item.key, item.record.as_ref()?));
     Ok((members.collect(), done.store))
@@ -275,13 +275,13 @@ pub enum MemberEvent {
 impl MemberWatch {
     /// Loads the current members and starts watching.
     pub async fn open(
-        router: &Frontend,
+        frontend: &Frontend,
         group: &str,
         deadline: Instant,
     ) -> Result<MemberWatch, caucus_router::Error> {
         Ok(MemberWatch {
             group: group.to_owned(),
-            mirror: Mirror::open(router, &directory(KIND, group), deadline).await?,
+            mirror: Mirror::open(frontend, &directory(KIND, group), deadline).await?,
         })
     }
 
@@ -312,7 +312,9 @@ impl MemberWatch {
                 (Some(before), Some(now)) if before.joined == now.joined => {
                     vec![MemberEvent::Changed(now)]
                 }
-                (Some(before), Some(now)) => vec![MemberEvent::Left(before), MemberEvent::Joined(now)],
+                (Some(before), Some(now)) => {
+                    vec![MemberEvent::Left(before), MemberEvent::Joined(now)]
+                }
                 (None, None) => Vec::new(),
             }
         });

@@ -11,13 +11,10 @@ use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LeaseError};
 use tokio::time::{Instant, sleep_until};
 
-use super::{QueueOrder, WaitQueue, QueueSnapshot, QueueWaitResult};
+use super::{QueueOrder, QueueSnapshot, QueueWaitResult, WaitQueue};
 
 /// The minimum interval between a waiter's lease keepalives.
 const KEEP_ALIVE_MIN: Duration = Duration::from_millis(300);
-
-/// The format level from which only the responding replica reads the queue ([`RangeRead::aside`]).
-const ASIDE_LEVEL: u32 = 5;
 
 /// The number of entries to read from a queue that is already followed: enough to see one other entry and check its
 /// kind.
@@ -40,7 +37,7 @@ pub struct QueueEntry {
 /// because the request that created it may already have reported it as held.
 #[derive(Debug)]
 pub struct QueueAttempt {
-    router: Frontend,
+    frontend: Frontend,
     /// The key of its entry.
     pub key: Bytes,
     /// The create revision of its entry.
@@ -97,15 +94,15 @@ impl Drop for QueueAttempt {
         if self.done {
             return;
         }
-        let (router, key) = (self.router.clone(), self.key.clone());
+        let (frontend, key) = (self.frontend.clone(), self.key.clone());
         let steps = TxnBuilder::new()
             .if_changed(&key, self.modified)
             .remove(&key);
         let own_lease = Some(self.lease).filter(|_| self.own_lease);
         tokio::spawn(async move {
-            let deadline = Instant::now() + router.options().timeout;
+            let deadline = Instant::now() + frontend.options().timeout;
             // If this fails, the entry is removed when its lease expires.
-            _ = leave(&router, steps, own_lease, deadline).await;
+            _ = leave(&frontend, steps, own_lease, deadline).await;
         });
     }
 }
@@ -116,21 +113,22 @@ impl QueueAttempt {
     /// If this router already follows the queue, a waiter reads only a sample, because a full read per waiter would be
     /// quadratic. `at_once` means that the caller will not wait, which requires the full read.
     pub async fn enter(
-        router: &Frontend,
+        frontend: &Frontend,
         queue: &WaitQueue,
         entry: QueueEntry,
         at_once: bool,
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<(QueueAttempt, QueueSnapshot), AttemptFailure> {
-        let whole = at_once || !super::follows(router, queue);
+        let whole = at_once || !super::follows(frontend, queue);
         let some = RangeRead {
             span: Some(below(&queue.prefix)),
             limit: if whole { 0 } else { SAMPLE },
             uncounted: true,
-            aside: router
+            // From this level on, only the responding replica reads the queue.
+            aside: frontend
                 .map()
-                .is_some_and(|map| map.under_way().level >= ASIDE_LEVEL),
+                .is_some_and(|map| map.under_way().supports(caucus_ring::FormatLevel::Settle)),
             ..RangeRead::default()
         };
         let QueueEntry { key, put, grant_s } = entry;
@@ -142,7 +140,7 @@ impl QueueAttempt {
         let steps = steps.put(&key, put).read(&key).range(some.clone());
         // Touch an existing entry, so that the request that created it no longer removes it.
         let steps = steps.otherwise().touch(&key).read(&key).range(some);
-        let done = router.execute(steps, name, deadline);
+        let done = frontend.execute(steps, name, deadline);
         let mut done = done.await.map_err(no_lease)?;
         match done.problem.map(|problem| problem.kind()) {
             None => {}
@@ -162,7 +160,7 @@ impl QueueAttempt {
             items: others.items,
         };
         let mut attempt = QueueAttempt {
-            router: router.clone(),
+            frontend: frontend.clone(),
             key,
             created: mine.create_revision,
             modified: mine.mod_revision,
@@ -186,7 +184,7 @@ impl QueueAttempt {
         self.done = true;
         let steps = TxnBuilder::new().if_created(&self.key, self.created);
         let touched = self
-            .router
+            .frontend
             .execute(steps.touch(&self.key), None, deadline)
             .await?;
         if !touched.held || touched.problem.is_some() {
@@ -219,7 +217,7 @@ impl QueueAttempt {
                 return Err(self.late(queue, ahead).await);
             }
         }
-        let mut waiting = super::wait_in(&self.router, queue, self.created, seen);
+        let mut waiting = super::wait_in(&self.frontend, queue, self.created, seen);
         // The TTL is unknown until the first keepalive, so assume the shortest one.
         let mut due = Instant::now() + KEEP_ALIVE_MIN;
         let late = async {
@@ -234,7 +232,7 @@ impl QueueAttempt {
                 turn = waiting.turn() => return match turn {
                     Some(QueueWaitResult::Holds) => {
                         self.alive().await?;
-                        Ok(self.router.highest())
+                        Ok(self.frontend.highest())
                     }
                     Some(QueueWaitResult::Gone) => {
                         self.done = !self.own_lease;
@@ -255,8 +253,8 @@ impl QueueAttempt {
         if let Some(ahead) = ahead {
             return AttemptFailure::Late { ahead };
         }
-        let deadline = Instant::now() + self.router.options().timeout;
-        match read(&self.router, queue, deadline).await {
+        let deadline = Instant::now() + self.frontend.options().timeout;
+        match read(&self.frontend, queue, deadline).await {
             Ok(seen) => AttemptFailure::Late {
                 ahead: self::ahead(&seen.items, self.created),
             },
@@ -277,8 +275,8 @@ impl QueueAttempt {
 
     /// Verifies and renews the attempt's lease, and returns its TTL.
     async fn alive(&mut self) -> Result<Duration, AttemptFailure> {
-        let deadline = Instant::now() + self.router.options().timeout;
-        match self.router.keep_alive(self.lease, deadline).await {
+        let deadline = Instant::now() + self.frontend.options().timeout;
+        match self.frontend.keep_alive(self.lease, deadline).await {
             Ok(ttl) => Ok(ttl),
             Err(LeaseError::NotFound | LeaseError::Exists) => {
                 self.done = true;
@@ -292,7 +290,7 @@ impl QueueAttempt {
 /// Releases a held entry or leaves the queue. Returns `None` if the entry does not exist. A lease that was granted with
 /// the entry is revoked, which deletes any other keys attached to it.
 pub(crate) async fn release_entry(
-    router: &Frontend,
+    frontend: &Frontend,
     key: &Bytes,
     created: u64,
     own_lease: Option<u64>,
@@ -303,13 +301,13 @@ pub(crate) async fn release_entry(
     if let Some(lease) = own_lease {
         steps = steps.drop(lease);
     }
-    let done = router.execute(steps, name, deadline).await?;
+    let done = frontend.execute(steps, name, deadline).await?;
     match done.problem {
         None => Ok(done.held.then_some(done.store)),
         // The lease has other keys, so it must be revoked separately.
         Some(_) => {
             let steps = TxnBuilder::new().if_created(key, created).remove(key);
-            leave(router, steps, own_lease, deadline).await
+            leave(frontend, steps, own_lease, deadline).await
         }
     }
 }
@@ -317,21 +315,21 @@ pub(crate) async fn release_entry(
 /// Removes an attempt with the given transaction, and revokes its own lease. Returns the store's revision, or `None` if
 /// the compares failed.
 async fn leave(
-    router: &Frontend,
+    frontend: &Frontend,
     steps: TxnBuilder,
     own_lease: Option<u64>,
     deadline: Instant,
 ) -> Result<Option<Revision>, caucus_router::Error> {
-    let done = router.execute(steps, None, deadline).await?;
+    let done = frontend.execute(steps, None, deadline).await?;
     if let Some(lease) = own_lease.filter(|_| done.held) {
-        router.revoke_released(lease, deadline).await?;
+        frontend.revoke_released(lease, deadline).await?;
     }
     Ok(done.held.then_some(done.store))
 }
 
 /// Reads the whole queue.
 async fn read(
-    router: &Frontend,
+    frontend: &Frontend,
     queue: &WaitQueue,
     deadline: Instant,
 ) -> Result<QueueSnapshot, caucus_router::Error> {
@@ -340,7 +338,7 @@ async fn read(
         uncounted: true,
         ..RangeRead::default()
     };
-    let mut done = router
+    let mut done = frontend
         .execute(TxnBuilder::new().range(all), None, deadline)
         .await?;
     Ok(QueueSnapshot {

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::line::QueueOrder;
-use super::{WaitQueue, QueueSnapshot, QueueWaitResult};
+use super::{QueueSnapshot, QueueWaitResult, WaitQueue};
 use crate::State;
 
 /// The ID of a follower's only watch.
@@ -34,7 +34,7 @@ pub(super) enum Command {
 }
 
 pub(super) struct QueueFollower {
-    router: Frontend,
+    frontend: Frontend,
     queue: WaitQueue,
     commands: mpsc::UnboundedReceiver<Command>,
     line: QueueOrder,
@@ -46,13 +46,13 @@ pub(super) struct QueueFollower {
 
 impl QueueFollower {
     pub(super) fn new(
-        router: Frontend,
+        frontend: Frontend,
         queue: WaitQueue,
         seen: Option<QueueSnapshot>,
         commands: mpsc::UnboundedReceiver<Command>,
     ) -> QueueFollower {
         QueueFollower {
-            router,
+            frontend,
             commands,
             position: seen.as_ref().map_or(0, |seen| seen.revision.0),
             line: seen.map_or_else(
@@ -84,7 +84,7 @@ impl QueueFollower {
 
     /// Watches the queue until there are no more waiters. Returns `false` if the watch fails to open or ends.
     async fn follow(&mut self) -> bool {
-        let mut watches = self.router.watches();
+        let mut watches = self.frontend.watches();
         let spec = WatchSpec {
             start: self.queue.prefix.clone(),
             end: Some(self.end()),
@@ -125,7 +125,7 @@ impl QueueFollower {
     /// Reloads the queue at the latest revision, and notifies the waiters whose entries are gone.
     async fn reload(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
-        let revision = self.router.granted(deadline).await?;
+        let revision = self.frontend.granted(deadline).await?;
         let mut listing = Listing {
             start: self.queue.prefix.clone(),
             end: self.end(),
@@ -135,7 +135,7 @@ impl QueueFollower {
         };
         let mut line = QueueOrder::new(self.queue.share);
         loop {
-            let page = self.router.list(&listing, Revision(0), deadline).await?;
+            let page = self.frontend.list(&listing, Revision(0), deadline).await?;
             for item in &page.items {
                 line.set(&item.key, item.record.as_ref());
             }
@@ -190,7 +190,7 @@ impl QueueFollower {
 
     /// Deregisters the follower unless a command has just arrived. Returns whether the follower should stop.
     fn ends(&mut self) -> bool {
-        let mut followed = State::of(&self.router).queues.lock();
+        let mut followed = State::of(&self.frontend).queues.lock();
         if !self.commands.is_empty() {
             return false;
         }
@@ -203,7 +203,7 @@ impl QueueFollower {
     }
 
     fn deadline(&self) -> Instant {
-        Instant::now() + self.router.options().timeout
+        Instant::now() + self.frontend.options().timeout
     }
 }
 

@@ -25,7 +25,7 @@ use caucus_ring::Revision;
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::attempt::release_entry;
-pub use self::attempt::{QueueAttempt, AttemptFailure, QueueEntry, HeldEntry};
+pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
 use self::follow::{Command, QueueFollower};
 pub(crate) use self::line::QueueOrder;
 use crate::State;
@@ -132,21 +132,29 @@ impl Drop for QueueWaiter {
 }
 
 /// Whether this router already follows the queue.
-fn follows(router: &Frontend, queue: &WaitQueue) -> bool {
-    State::of(router).queues.lock().contains_key(&queue.prefix)
+fn follows(frontend: &Frontend, queue: &WaitQueue) -> bool {
+    State::of(frontend)
+        .queues
+        .lock()
+        .contains_key(&queue.prefix)
 }
 
 /// Registers a waiter for the entry with this create revision. `seen` is an optional snapshot of the whole queue at or
 /// after that revision.
-fn wait_in(router: &Frontend, queue: &WaitQueue, created: u64, seen: Option<QueueSnapshot>) -> QueueWaiter {
+fn wait_in(
+    frontend: &Frontend,
+    queue: &WaitQueue,
+    created: u64,
+    seen: Option<QueueSnapshot>,
+) -> QueueWaiter {
     let (notify, receiver) = oneshot::channel();
-    let mut followed = State::of(router).queues.lock();
+    let mut followed = State::of(frontend).queues.lock();
     let known = followed.get(&queue.prefix).cloned();
     let commands = known.unwrap_or_else(|| {
         let (sender, commands) = mpsc::unbounded_channel();
         followed.insert(queue.prefix.clone(), sender.clone());
         // The follower is shared by all waiters, each of which was authorized to write to the queue.
-        let follower = QueueFollower::new(router.as_system(), queue.clone(), seen, commands);
+        let follower = QueueFollower::new(frontend.as_system(), queue.clone(), seen, commands);
         tokio::spawn(follower.run());
         sender
     });

@@ -17,7 +17,7 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::networks::{Network, connect};
-use super::{InstanceCheck, Error, Health, Instance, Probe, Status, heartbeat, instance_key};
+use super::{Error, Health, Instance, InstanceCheck, Probe, Status, heartbeat, instance_key};
 use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
 use crate::{Mirror, directory};
@@ -51,17 +51,17 @@ fn parse_index_key(key: &[u8]) -> Option<(String, String)> {
 /// Runs the health checks whenever this router is the elected checker, until `shutdown`. Checks connect only to the
 /// `allowed` networks; an empty list allows all but link-local addresses.
 pub fn run(
-    router: Frontend,
+    frontend: Frontend,
     allowed: &[Network],
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(check_all(router.as_system(), allowed.into(), shutdown))
+    Box::pin(check_all(frontend.as_system(), allowed.into(), shutdown))
 }
 
-async fn check_all(router: Frontend, allowed: Arc<[Network]>, shutdown: CancellationToken) {
+async fn check_all(frontend: Frontend, allowed: Arc<[Network]>, shutdown: CancellationToken) {
     let work = async {
         loop {
-            if let Err(error) = turn(&router, &allowed).await {
+            if let Err(error) = turn(&frontend, &allowed).await {
                 tracing::debug!(%error, "health checker failed; restarting");
             }
             sleep(RETRY_DELAY).await;
@@ -70,9 +70,9 @@ async fn check_all(router: Frontend, allowed: Arc<[Network]>, shutdown: Cancella
     shutdown.run_until_cancelled(work).await;
 }
 
-async fn turn(router: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_router::Error> {
-    let deadline = || Instant::now() + router.options().timeout;
-    let mut index = Mirror::open(router, &directory(KIND, NAME), deadline()).await?;
+async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_router::Error> {
+    let deadline = || Instant::now() + frontend.options().timeout;
+    let mut index = Mirror::open(frontend, &directory(KIND, NAME), deadline()).await?;
     while index.keys().is_empty() {
         index.next().await?;
     }
@@ -84,21 +84,21 @@ async fn turn(router: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_
         lease: None,
     };
     let name = format!("{KIND}-{NAME}");
-    let elected = match elections::campaign(router, &name, &candidacy, None, deadline()).await {
+    let elected = match elections::campaign(frontend, &name, &candidacy, None, deadline()).await {
         Ok(elected) => elected,
         Err(elections::Error::Store(error)) => return Err(error),
         Err(_) => return Ok(()),
     };
-    let led = lead(router, allowed, &mut index, elected.lease).await;
+    let led = lead(frontend, allowed, &mut index, elected.lease).await;
     let candidate = (&elected.key, elected.token);
     // If this fails, the lease expires.
-    _ = elections::resign(router, &name, candidate, None, deadline()).await;
+    _ = elections::resign(frontend, &name, candidate, None, deadline()).await;
     led
 }
 
 /// Runs the checks until the index is empty or the lease is lost.
 async fn lead(
-    router: &Frontend,
+    frontend: &Frontend,
     allowed: &Arc<[Network]>,
     index: &mut Mirror,
     lease: u64,
@@ -121,12 +121,12 @@ async fn lead(
         for name in named {
             running.entry(name).or_insert_with_key(|(service, id)| {
                 let stop = CancellationToken::new();
-                let (router, service, id) = (router.clone(), service.clone(), id.clone());
+                let (frontend, service, id) = (frontend.clone(), service.clone(), id.clone());
                 let (ended, stopped) = (stop.clone().drop_guard(), stop.clone());
                 let allowed = allowed.clone();
                 checks.spawn(async move {
                     let _ended = ended;
-                    let work = check_periodically(&router, &allowed, &service, &id);
+                    let work = check_periodically(&frontend, &allowed, &service, &id);
                     stopped.run_until_cancelled(work).await;
                 });
                 stop
@@ -141,7 +141,7 @@ async fn lead(
             }
             _ = turns.tick() => {
                 let deadline = Instant::now() + every;
-                match router.keep_alive(lease, deadline).await {
+                match frontend.keep_alive(lease, deadline).await {
                     Ok(_) => {}
                     Err(caucus_router::LeaseError::Store(error)) => return Err(error),
                     Err(_) => return Ok(()),
@@ -152,11 +152,11 @@ async fn lead(
 }
 
 /// Checks an instance periodically until it is removed or no longer has a check.
-async fn check_periodically(router: &Frontend, allowed: &[Network], service: &str, id: &str) {
+async fn check_periodically(frontend: &Frontend, allowed: &[Network], service: &str, id: &str) {
     loop {
-        let deadline = Instant::now() + router.options().timeout;
+        let deadline = Instant::now() + frontend.options().timeout;
         let key = instance_key(service, id);
-        let found = router.get(key, false, caucus_ring::Revision(0), deadline);
+        let found = frontend.get(key, false, caucus_ring::Revision(0), deadline);
         let Ok(found) = found.await else {
             sleep(RETRY_DELAY).await;
             continue;
@@ -169,8 +169,8 @@ async fn check_periodically(router: &Frontend, allowed: &[Network], service: &st
         let health = probe(allowed, &instance, &check).await;
         metrics::histogram!(SERVICES_CHECK_SECONDS, "result" => health.status.name())
             .record(begun.elapsed().as_secs_f64());
-        let deadline = Instant::now() + router.options().timeout;
-        match heartbeat(router, service, id, &health, deadline).await {
+        let deadline = Instant::now() + frontend.options().timeout;
+        match heartbeat(frontend, service, id, &health, deadline).await {
             Ok(_) | Err(Error::Contended | Error::Store(_)) => {}
             Err(Error::NotFound) => return,
         }

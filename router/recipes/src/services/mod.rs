@@ -17,7 +17,7 @@ mod networks;
 mod register;
 mod show;
 
-pub use self::instance::{InstanceCheck, Health, Instance, Probe, Status};
+pub use self::instance::{Health, Instance, InstanceCheck, Probe, Status};
 pub use self::networks::Network;
 pub use self::register::{deregister, heartbeat, register};
 pub use self::show::{Registered, ServiceWatch, show};

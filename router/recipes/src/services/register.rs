@@ -58,13 +58,13 @@ impl InstanceRecords {
 }
 
 async fn find(
-    router: &Frontend,
+    frontend: &Frontend,
     keys: &InstanceKeys,
     deadline: Instant,
 ) -> Result<InstanceRecords, caucus_router::Error> {
     let steps = TxnBuilder::new().read(&keys.instance);
     let steps = steps.read(&keys.health).read(&keys.why);
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     Ok(InstanceRecords {
         instance: done.record(0),
         health: done.record(1),
@@ -74,7 +74,7 @@ async fn find(
 
 /// Registers or replaces an instance. `health` applies until the first heartbeat or check.
 pub async fn register(
-    router: &Frontend,
+    frontend: &Frontend,
     service: &str,
     id: &str,
     instance: &Instance,
@@ -83,12 +83,12 @@ pub async fn register(
 ) -> Result<Revision, Error> {
     let keys = InstanceKeys::of(service, id);
     for _ in 0..ATTEMPTS_MAX {
-        let found = find(router, &keys, deadline).await?;
+        let found = find(frontend, &keys, deadline).await?;
         let mut steps = TxnBuilder::new().if_changed(&keys.instance, found.created());
         let lease = match instance.lease_s() {
             None => 0,
             Some(ttl_s) => {
-                let lease = router.draw_beside(&keys.instance, None, deadline).await?;
+                let lease = frontend.draw_beside(&keys.instance, None, deadline).await?;
                 steps = steps.grant(lease, ttl_s);
                 lease
             }
@@ -97,17 +97,17 @@ pub async fn register(
         steps = match health.status {
             Status::Critical => steps.remove(&keys.health).put(&keys.why, health.put(lease)),
             Status::Passing | Status::Warning => {
-                let alive = router.draw_beside(&keys.health, None, deadline).await?;
+                let alive = frontend.draw_beside(&keys.health, None, deadline).await?;
                 let steps = steps.remove(&keys.why).grant(alive, instance.ttl);
                 steps.put(&keys.health, health.put(alive))
             }
         };
-        let done = router.execute(steps, None, deadline).await?;
+        let done = frontend.execute(steps, None, deadline).await?;
         if !done.held || done.problem.is_some() {
             continue;
         }
         for before in found.leases() {
-            router.revoke_released(before, deadline).await?;
+            frontend.revoke_released(before, deadline).await?;
         }
         // Only nodes write the index, so it is updated as the system principal.
         let index = index_key(service, id);
@@ -124,7 +124,7 @@ pub async fn register(
             None if found.has_check() => still.remove(&index),
             None => return Ok(done.store),
         };
-        let indexed = router.as_system().execute(index, None, deadline).await;
+        let indexed = frontend.as_system().execute(index, None, deadline).await;
         indexed.map_err(done_before)?;
         return Ok(done.store);
     }
@@ -141,7 +141,7 @@ fn done_before(error: caucus_router::Error) -> caucus_router::Error {
 
 /// Records a heartbeat with the instance's health.
 pub async fn heartbeat(
-    router: &Frontend,
+    frontend: &Frontend,
     service: &str,
     id: &str,
     health: &Health,
@@ -149,17 +149,17 @@ pub async fn heartbeat(
 ) -> Result<Revision, Error> {
     let keys = InstanceKeys::of(service, id);
     for _ in 0..ATTEMPTS_MAX {
-        let found = find(router, &keys, deadline).await?;
+        let found = find(frontend, &keys, deadline).await?;
         let record = found.instance.as_ref().ok_or(Error::NotFound)?;
         let instance = Instance::read(record).ok_or(Error::NotFound)?;
         let known = found.health.as_ref().or(found.why.as_ref());
         if known.and_then(Health::read).as_ref() == Some(health) {
             if health.status == Status::Critical {
-                return Ok(router.highest());
+                return Ok(frontend.highest());
             }
-            let alive = router.keep_all_alive(found.leases(), deadline).await?;
+            let alive = frontend.keep_all_alive(found.leases(), deadline).await?;
             if alive.iter().all(|(_, ttl)| ttl.is_some()) {
-                return Ok(router.highest());
+                return Ok(frontend.highest());
             }
             continue;
         }
@@ -176,15 +176,15 @@ pub async fn heartbeat(
                 steps = steps.put(&keys.health, health.put(alive.lease));
             }
             (Status::Passing | Status::Warning, None) => {
-                let alive = router.draw_beside(&keys.health, None, deadline).await?;
+                let alive = frontend.draw_beside(&keys.health, None, deadline).await?;
                 steps = steps.remove(&keys.why).grant(alive, instance.ttl);
                 steps = steps.put(&keys.health, health.put(alive));
             }
         }
-        let done = router.execute(steps, None, deadline).await?;
+        let done = frontend.execute(steps, None, deadline).await?;
         if done.held && done.problem.is_none() {
             if health.status != Status::Critical {
-                router.keep_all_alive(found.leases(), deadline).await?;
+                frontend.keep_all_alive(found.leases(), deadline).await?;
             }
             return Ok(done.store);
         }
@@ -194,28 +194,28 @@ pub async fn heartbeat(
 
 /// Removes an instance.
 pub async fn deregister(
-    router: &Frontend,
+    frontend: &Frontend,
     service: &str,
     id: &str,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let keys = InstanceKeys::of(service, id);
-    let found = find(router, &keys, deadline).await?;
+    let found = find(frontend, &keys, deadline).await?;
     let steps = TxnBuilder::new()
         .if_changed(&keys.instance, found.created())
         .remove(&keys.instance)
         .remove(&keys.health)
         .remove(&keys.why);
-    let done = router.execute(steps, None, deadline).await?;
+    let done = frontend.execute(steps, None, deadline).await?;
     for lease in found.leases() {
-        router.revoke_released(lease, deadline).await?;
+        frontend.revoke_released(lease, deadline).await?;
     }
     // If the instance is gone, an earlier attempt may have failed before removing the index entry.
     if found.instance.is_none() || found.has_check() {
         // The instance may have been registered again meanwhile.
         let steps = TxnBuilder::new().if_created(&keys.instance, 0);
         let steps = steps.remove(&index_key(service, id));
-        let removed = router.as_system().execute(steps, None, deadline).await;
+        let removed = frontend.as_system().execute(steps, None, deadline).await;
         removed.map_err(done_before)?;
     }
     match found.instance {

@@ -27,7 +27,7 @@ pub struct Registered {
 
 /// Returns all instances of a service in ID order, with the revision of the read.
 pub async fn show(
-    router: &Frontend,
+    frontend: &Frontend,
     service: &str,
     deadline: Instant,
 ) -> Result<(Vec<Registered>, Revision), caucus_router::Error> {
@@ -35,7 +35,7 @@ pub async fn show(
         span: Some(below(&directory(KIND, service))),
         ..Default::default()
     });
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items.into_iter();
     let keys = items.filter_map(|item| Some((item.key, item.record?)));
     Ok((read(service, &keys.collect()), done.store))
@@ -73,13 +73,13 @@ pub struct ServiceWatch {
 impl ServiceWatch {
     /// Loads the current instances and starts watching.
     pub async fn open(
-        router: &Frontend,
+        frontend: &Frontend,
         service: &str,
         deadline: Instant,
     ) -> Result<ServiceWatch, caucus_router::Error> {
         Ok(ServiceWatch {
             service: service.to_owned(),
-            mirror: Mirror::open(router, &directory(KIND, service), deadline).await?,
+            mirror: Mirror::open(frontend, &directory(KIND, service), deadline).await?,
         })
     }
 

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batch::StoredMessage;
 use super::consumer::{ATTEMPTS_MAX, Consumer, FetchedRange, read_state, write};
-use super::{StartOffset, Error, inside, page};
+use super::{Error, StartOffset, inside, page};
 use crate::Mirror;
 
 /// The size limit of a fetch. Claimed messages beyond it are redelivered after the visibility timeout.
@@ -120,16 +120,17 @@ impl Consumer {
 
 /// Acknowledges the offsets `from..to`. For an exclusive consumer, this includes all earlier offsets.
 pub async fn ack(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     (from, to): (u64, u64),
     deadline: Instant,
 ) -> Result<Consumer, Error> {
     for _ in 0..ATTEMPTS_MAX {
-        let (mut consumer, revision, (_, next)) = read_state(router, topic, name, deadline).await?;
+        let (mut consumer, revision, (_, next)) =
+            read_state(frontend, topic, name, deadline).await?;
         consumer.acknowledge(from, to, next)?;
-        if write(router, topic, name, &consumer, revision, deadline).await? {
+        if write(frontend, topic, name, &consumer, revision, deadline).await? {
             return Ok(consumer);
         }
     }
@@ -139,30 +140,36 @@ pub async fn ack(
 /// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
 /// for messages until `until`, and returns none on timeout.
 pub async fn fetch(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     (member, count, visible): (&str, u64, Duration),
     until: Instant,
 ) -> Result<Fetched, Error> {
-    let deadline = || Instant::now() + router.options().timeout;
+    let deadline = || Instant::now() + frontend.options().timeout;
     let mut mirror: Option<Mirror> = None;
     let mut attempts = 0;
     loop {
-        let looked = read_state(router, topic, name, deadline()).await?;
+        let looked = read_state(frontend, topic, name, deadline()).await?;
         let (mut consumer, revision, (_, next)) = looked;
         if !consumer.shared {
             let why = "only shared consumers support fetch; read this consumer's `messages` or `subscribe` instead";
             return Err(Error::Kind(why));
         }
-        let now_ms = (router.options().unix_ms)();
+        let now_ms = (frontend.options().unix_ms)();
         let until_ms = now_ms.saturating_add(visible.as_millis() as u64);
         if let Some(taken) = consumer.take(member, count, until_ms, now_ms, next)? {
-            if write(router, topic, name, &consumer, revision, deadline()).await? {
+            if write(frontend, topic, name, &consumer, revision, deadline()).await? {
                 let limit = (taken.to - taken.from) as usize;
                 let from = StartOffset::Offset(taken.from);
-                let (messages, ..) =
-                    page(router, topic, from, (limit, FETCHED_BYTES_MAX), deadline()).await?;
+                let (messages, ..) = page(
+                    frontend,
+                    topic,
+                    from,
+                    (limit, FETCHED_BYTES_MAX),
+                    deadline(),
+                )
+                .await?;
                 return Ok(Fetched {
                     messages,
                     times: taken.times,
@@ -183,7 +190,7 @@ pub async fn fetch(
         }
         let Some(watched) = &mut mirror else {
             // Open the watch, then read again so that no publication is missed.
-            mirror = Some(Mirror::open(router, &inside(topic, "n"), deadline()).await?);
+            mirror = Some(Mirror::open(frontend, &inside(topic, "n"), deadline()).await?);
             continue;
         };
         let free = consumer.next_free_ms().map(|free_ms| {

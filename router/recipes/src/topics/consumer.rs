@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::retain::{self, RetentionState, json};
 use super::subscribe::begin;
-use super::{StartOffset, Error, inside};
+use super::{Error, StartOffset, inside};
 
 /// The maximum number of attempts under concurrent updates of a consumer.
 pub(super) const ATTEMPTS_MAX: usize = 64;
@@ -66,7 +66,7 @@ pub(super) fn key(topic: &str, name: &str) -> Bytes {
 
 /// Returns a consumer, its record's revision, and the topic's first and next offsets.
 pub(super) async fn read_state(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     deadline: Instant,
@@ -75,7 +75,7 @@ pub(super) async fn read_state(
         .read(&key(topic, name))
         .read(&inside(topic, "n"))
         .read(&inside(topic, "r"));
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let record = done.record(0).ok_or(Error::NoConsumer)?;
     let next = done.record(1).as_ref().and_then(retain::number);
     let removed = RetentionState::read(done.record(2).as_ref());
@@ -102,7 +102,7 @@ impl Consumer {
 
 /// Writes a consumer if its record is still at `revision`. Returns whether it was written.
 pub(super) async fn write(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     consumer: &Consumer,
@@ -112,26 +112,26 @@ pub(super) async fn write(
     let key = key(topic, name);
     let steps = TxnBuilder::new().if_changed(&key, revision);
     let steps = steps.put(&key, json(consumer));
-    Ok(router.execute(steps, None, deadline).await?.held)
+    Ok(frontend.execute(steps, None, deadline).await?.held)
 }
 
 /// Creates a consumer that starts at `from`, and returns it with the topic's next offset.
 pub async fn create_consumer(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     from: StartOffset,
     shared: bool,
     deadline: Instant,
 ) -> Result<(Consumer, u64), Error> {
-    let (at, next) = begin(router, topic, from, deadline).await?;
+    let (at, next) = begin(frontend, topic, from, deadline).await?;
     let consumer = Consumer {
         acked: at,
         shared,
         next: at,
         ranges: Vec::new(),
     };
-    match write(router, topic, name, &consumer, 0, deadline).await? {
+    match write(frontend, topic, name, &consumer, 0, deadline).await? {
         true => Ok((consumer, next)),
         false => Err(Error::Exists),
     }
@@ -139,18 +139,18 @@ pub async fn create_consumer(
 
 /// Returns a consumer and the topic's next offset.
 pub async fn consumer(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     deadline: Instant,
 ) -> Result<(Consumer, u64), Error> {
-    let (consumer, _, (_, next)) = read_state(router, topic, name, deadline).await?;
+    let (consumer, _, (_, next)) = read_state(frontend, topic, name, deadline).await?;
     Ok((consumer, next))
 }
 
 /// Returns all consumers in name order, and the topic's next offset.
 pub async fn consumers(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     deadline: Instant,
 ) -> Result<(Vec<(String, Consumer)>, u64), Error> {
@@ -161,7 +161,7 @@ pub async fn consumers(
             span: Some(below(&prefix)),
             ..RangeRead::default()
         });
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let next = done.record(0).as_ref().and_then(retain::number);
     let items = done.ranged(1).items.into_iter();
     let consumers = items.filter_map(|item| {
@@ -174,15 +174,15 @@ pub async fn consumers(
 
 /// Removes a consumer.
 pub async fn remove_consumer(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let (_, revision, _) = read_state(router, topic, name, deadline).await?;
+    let (_, revision, _) = read_state(frontend, topic, name, deadline).await?;
     let key = key(topic, name);
     let steps = TxnBuilder::new().if_changed(&key, revision).remove(&key);
-    match router.execute(steps, None, deadline).await?.held {
+    match frontend.execute(steps, None, deadline).await?.held {
         true => Ok(()),
         false => Err(Error::Contended),
     }
@@ -190,14 +190,14 @@ pub async fn remove_consumer(
 
 /// Moves a consumer forward or back to an offset, discarding its in-flight ranges.
 pub async fn seek(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     name: &str,
     offset: u64,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
     for _ in 0..ATTEMPTS_MAX {
-        let (before, revision, (first, next)) = read_state(router, topic, name, deadline).await?;
+        let (before, revision, (first, next)) = read_state(frontend, topic, name, deadline).await?;
         if offset < first {
             return Err(Error::Gone { offset, first });
         }
@@ -210,7 +210,7 @@ pub async fn seek(
             next: offset,
             ranges: Vec::new(),
         };
-        if write(router, topic, name, &consumer, revision, deadline).await? {
+        if write(frontend, topic, name, &consumer, revision, deadline).await? {
             return Ok(consumer);
         }
     }

@@ -25,14 +25,14 @@ pub struct Published {
 
 /// Publishes one or more messages at consecutive offsets, at most once per idempotency key.
 pub async fn publish(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     messages: Vec<Message>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Published, Error> {
     let count = messages.len() as u64;
-    let time_ms = (router.options().unix_ms)();
+    let time_ms = (frontend.options().unix_ms)();
     let batch = Batch { messages, time_ms }.encode_to_vec();
     let bytes = batch.len();
     let steps = TxnBuilder::new()
@@ -49,7 +49,7 @@ pub async fn publish(
         .add(&inside(topic, "b"), bytes as i64)
         .read(&inside(topic, "p"))
         .read(&inside(topic, "r"));
-    let mut done = router.execute(steps, name, deadline).await?.possible()?;
+    let mut done = frontend.execute(steps, name, deadline).await?.possible()?;
     let sequenced = done.sequenced(0);
     let published = Published {
         first: sequenced.first,
@@ -62,14 +62,14 @@ pub async fn publish(
         let removed = RetentionState::read(done.record(3).as_ref());
         let (next, bytes) = (published.last + 1, total.unwrap_or(0));
         if policy.is_exceeded(next, bytes, time_ms, &removed)
-            && let Some(turn) = retain::TrimGuard::take(router, topic)
+            && let Some(turn) = retain::TrimGuard::take(frontend, topic)
         {
             // Retention runs as the system principal, regardless of the publisher's permissions.
-            let (router, topic) = (router.as_system(), topic.to_owned());
+            let (frontend, topic) = (frontend.as_system(), topic.to_owned());
             tokio::spawn(async move {
                 let _turn = turn;
-                let deadline = Instant::now() + router.options().timeout;
-                if let Err(error) = retain::trim(&router, &topic, deadline).await {
+                let deadline = Instant::now() + frontend.options().timeout;
+                if let Err(error) = retain::trim(&frontend, &topic, deadline).await {
                     tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
                 }
             });

@@ -118,16 +118,16 @@ pub(crate) struct TrimmingTopics(Mutex<HashSet<String>>);
 
 /// Reserves the trimming of a topic until dropped. Concurrent runs would only duplicate work.
 pub(super) struct TrimGuard {
-    router: Frontend,
+    frontend: Frontend,
     topic: String,
 }
 
 impl TrimGuard {
     /// Returns `None` if the topic is already being trimmed.
-    pub(super) fn take(router: &Frontend, topic: &str) -> Option<TrimGuard> {
-        let is_first = State::of(router).trimming.lock().insert(topic.to_owned());
+    pub(super) fn take(frontend: &Frontend, topic: &str) -> Option<TrimGuard> {
+        let is_first = State::of(frontend).trimming.lock().insert(topic.to_owned());
         is_first.then(|| TrimGuard {
-            router: router.clone(),
+            frontend: frontend.clone(),
             topic: topic.to_owned(),
         })
     }
@@ -135,7 +135,7 @@ impl TrimGuard {
 
 impl Drop for TrimGuard {
     fn drop(&mut self) {
-        State::of(&self.router)
+        State::of(&self.frontend)
             .trimming
             .lock()
             .remove(&self.topic);
@@ -150,11 +150,11 @@ impl TrimmingTopics {
 
 /// Removes a bounded number of the batches that exceed the retention policy. Concurrent runs are safe, because only one
 /// commits.
-pub(super) async fn trim(router: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
-    let (status, removed, revision) = read_state(router, topic, deadline).await?;
-    let now_ms = (router.options().unix_ms)();
+pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
+    let (status, removed, revision) = read_state(frontend, topic, deadline).await?;
+    let now_ms = (frontend.options().unix_ms)();
     // Read one extra batch to prove that the last candidate is not the newest.
-    let page = oldest(router, topic, REMOVED_MAX + 1, deadline).await?;
+    let page = oldest(frontend, topic, REMOVED_MAX + 1, deadline).await?;
     let mut after = removed;
     let mut steps = TxnBuilder::new().if_changed(&inside(topic, "r"), revision);
     for pair in page.items.windows(2) {
@@ -174,14 +174,14 @@ pub(super) async fn trim(router: &Frontend, topic: &str, deadline: Instant) -> R
     }
     if after != removed {
         let steps = steps.put(&inside(topic, "r"), json(&after));
-        router.execute(steps, None, deadline).await?;
+        frontend.execute(steps, None, deadline).await?;
     }
     Ok(())
 }
 
 /// Returns the oldest retained batches.
 async fn oldest(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     limit: usize,
     deadline: Instant,
@@ -193,7 +193,7 @@ async fn oldest(
         limit,
         ..Listing::default()
     };
-    Ok(router.list(&listing, Revision(0), deadline).await?)
+    Ok(frontend.list(&listing, Revision(0), deadline).await?)
 }
 
 fn size(item: &Item) -> u64 {
@@ -207,7 +207,7 @@ fn batch(item: &Item) -> Batch {
 
 /// Returns the topic's status, its retention state and that record's revision.
 pub(super) async fn read_state(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     deadline: Instant,
 ) -> Result<(TopicStatus, RetentionState, u64), Error> {
@@ -216,7 +216,7 @@ pub(super) async fn read_state(
         .read(&inside(topic, "b"))
         .read(&inside(topic, "p"))
         .read(&inside(topic, "r"));
-    let mut done = router.execute(steps, None, deadline).await?;
+    let mut done = frontend.execute(steps, None, deadline).await?;
     let next = done.record(0).as_ref().and_then(number).unwrap_or(0);
     let bytes = done.record(1).as_ref().and_then(number).unwrap_or(0);
     let policy = done.record(2).as_ref().and_then(Policy::read);
@@ -236,34 +236,42 @@ pub(super) async fn read_state(
 }
 
 /// Returns the status of a topic.
-pub async fn show(router: &Frontend, topic: &str, deadline: Instant) -> Result<TopicStatus, Error> {
-    Ok(read_state(router, topic, deadline).await?.0)
+pub async fn show(
+    frontend: &Frontend,
+    topic: &str,
+    deadline: Instant,
+) -> Result<TopicStatus, Error> {
+    Ok(read_state(frontend, topic, deadline).await?.0)
 }
 
 /// Sets the retention policy.
 pub async fn set_policy(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     policy: &Policy,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().put(&inside(topic, "p"), json(policy));
-    let done = router.execute(steps, None, deadline).await?;
-    trim(router, topic, deadline).await?;
+    let done = frontend.execute(steps, None, deadline).await?;
+    trim(frontend, topic, deadline).await?;
     Ok(done.revision)
 }
 
 /// Removes a topic with its consumers, which resets its offsets. If the topic is too large for one transaction, its
 /// messages are removed first.
-pub async fn remove(router: &Frontend, topic: &str, deadline: Instant) -> Result<Revision, Error> {
+pub async fn remove(
+    frontend: &Frontend,
+    topic: &str,
+    deadline: Instant,
+) -> Result<Revision, Error> {
     let all: Bytes = directory(KIND, topic);
     for has_messages in [true, false] {
         let steps = TxnBuilder::new().remove_below(&all);
-        let done = router.execute(steps, None, deadline).await?;
+        let done = frontend.execute(steps, None, deadline).await?;
         if done.problem.is_none() {
             return Ok(done.revision);
         }
-        while has_messages && remove_oldest(router, topic, deadline).await? {}
+        while has_messages && remove_oldest(frontend, topic, deadline).await? {}
     }
     Err(caucus_router::Error {
         reason: Reason::Invalid(
@@ -275,8 +283,8 @@ pub async fn remove(router: &Frontend, topic: &str, deadline: Instant) -> Result
 }
 
 /// Removes the oldest batches. Returns `false` if there are none.
-async fn remove_oldest(router: &Frontend, topic: &str, deadline: Instant) -> Result<bool, Error> {
-    let page = oldest(router, topic, REMOVED_MAX, deadline).await?;
+async fn remove_oldest(frontend: &Frontend, topic: &str, deadline: Instant) -> Result<bool, Error> {
+    let page = oldest(frontend, topic, REMOVED_MAX, deadline).await?;
     let mut steps = TxnBuilder::new();
     let mut bytes = 0;
     for message in &page.items {
@@ -287,7 +295,7 @@ async fn remove_oldest(router: &Frontend, topic: &str, deadline: Instant) -> Res
         }
     }
     if !page.items.is_empty() {
-        router.execute(steps, None, deadline).await?;
+        frontend.execute(steps, None, deadline).await?;
     }
     Ok(!page.items.is_empty())
 }

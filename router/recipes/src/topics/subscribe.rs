@@ -10,7 +10,7 @@ use caucus_router::watch::{End, WatchSpec, WatchUpdate};
 use tokio::time::Instant;
 
 use super::batch::{Batch, MESSAGES_MAX, StoredMessage};
-use super::{StartOffset, Error, inside, messages_at, offset_of, retain};
+use super::{Error, StartOffset, inside, messages_at, offset_of, retain};
 
 /// The ID of the only watch.
 const WATCH: u64 = 0;
@@ -20,18 +20,18 @@ const PAGE: usize = 64;
 /// Reads up to `limit` messages starting at `from`, stopping once they reach `bytes_max`. Also returns the offset after
 /// them and the topic's next offset.
 pub async fn page(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     from: StartOffset,
     (limit, bytes_max): (usize, usize),
     deadline: Instant,
 ) -> Result<(Vec<StoredMessage>, u64, u64), Error> {
-    let (offset, next) = begin(router, topic, from, deadline).await?;
+    let (offset, next) = begin(frontend, topic, from, deadline).await?;
     let mut offset = offset;
     let mut messages = Vec::new();
     let mut bytes = 0;
     while messages.len() < limit && bytes < bytes_max && offset < next {
-        let (found, _, _) = read(router, topic, offset, None, deadline).await?;
+        let (found, _, _) = read(frontend, topic, offset, None, deadline).await?;
         let Some(last) = found.last() else { break };
         offset = last.offset + 1;
         bytes += found
@@ -47,12 +47,12 @@ pub async fn page(
 
 /// Resolves the start offset, which must be retained or the next one. Also returns the topic's next offset.
 pub(super) async fn begin(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     from: StartOffset,
     deadline: Instant,
 ) -> Result<(u64, u64), Error> {
-    let status = retain::show(router, topic, deadline).await?;
+    let status = retain::show(frontend, topic, deadline).await?;
     let (first, next) = (status.first, status.next);
     match from {
         StartOffset::First => Ok((first, next)),
@@ -66,7 +66,7 @@ pub(super) async fn begin(
 /// Reads a page of messages from `offset`, at a revision or at the latest state. Also returns whether more follow, and
 /// the revision.
 async fn read(
-    router: &Frontend,
+    frontend: &Frontend,
     topic: &str,
     offset: u64,
     at: Option<Revision>,
@@ -82,7 +82,7 @@ async fn read(
         ..Listing::default()
     };
     loop {
-        let page = router.list(&listing, Revision(0), deadline).await?;
+        let page = frontend.list(&listing, Revision(0), deadline).await?;
         let mut messages = Vec::new();
         for item in &page.items {
             let first = offset_of(topic, &item.key);
@@ -101,7 +101,7 @@ async fn read(
 
 /// Delivers all messages from an offset onward, once each and in order.
 pub struct Subscription {
-    router: Frontend,
+    frontend: Frontend,
     topic: String,
     /// The next offset to deliver.
     offset: u64,
@@ -119,15 +119,15 @@ enum Stage {
 impl Subscription {
     /// Opens a subscription at `from`.
     pub async fn open(
-        router: &Frontend,
+        frontend: &Frontend,
         topic: &str,
         from: StartOffset,
         deadline: Instant,
     ) -> Result<Subscription, Error> {
-        let (offset, _) = begin(router, topic, from, deadline).await?;
-        let revision = router.granted(deadline).await?;
+        let (offset, _) = begin(frontend, topic, from, deadline).await?;
+        let revision = frontend.granted(deadline).await?;
         Ok(Subscription {
-            router: router.clone(),
+            frontend: frontend.clone(),
             topic: topic.to_owned(),
             offset,
             stage: Stage::CatchUp(revision),
@@ -147,7 +147,7 @@ impl Subscription {
             if !self.ahead.is_empty() {
                 return Ok(self.take());
             }
-            let deadline = Instant::now() + self.router.options().timeout;
+            let deadline = Instant::now() + self.frontend.options().timeout;
             match &mut self.stage {
                 Stage::CatchUp(revision) => {
                     let revision = *revision;
@@ -174,7 +174,7 @@ impl Subscription {
                     }
                     // Messages outlive the store's history, so read the missed ones again.
                     WatchUpdate::Ended(End::Compacted { .. } | End::Lagging { .. }) => {
-                        let revision = self.router.granted(deadline).await?;
+                        let revision = self.frontend.granted(deadline).await?;
                         self.stage = Stage::CatchUp(revision);
                     }
                     WatchUpdate::Ended(End::Denied(denial)) => {
@@ -196,13 +196,13 @@ impl Subscription {
 
     async fn catch_up(&mut self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         let at = Some(revision);
-        let found = read(&self.router, &self.topic, self.offset, at, deadline).await;
+        let found = read(&self.frontend, &self.topic, self.offset, at, deadline).await;
         let (messages, more, _) = match found {
             // The revision is compacted, but the messages are live keys. Retry at a newer revision.
             Err(Error::Store(error))
                 if matches!(error.reason, caucus_router::Reason::Compacted { .. }) =>
             {
-                let revision = self.router.granted(deadline).await?;
+                let revision = self.frontend.granted(deadline).await?;
                 self.stage = Stage::CatchUp(revision);
                 return Ok(());
             }
@@ -223,7 +223,7 @@ impl Subscription {
                 from: Some(Revision(revision.0 + 1)),
                 ..WatchSpec::default()
             };
-            let mut watches = self.router.watches();
+            let mut watches = self.frontend.watches();
             watches.open(WATCH, &spec, deadline).await?;
             self.stage = Stage::Follow(watches);
         }

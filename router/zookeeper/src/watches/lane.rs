@@ -14,7 +14,7 @@ use caucus_zookeeper::EventType;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::table::{ZnodeChange, ZkWatchKind, WatchSubscriber, ZkWatchTable, Notification};
+use super::table::{Notification, WatchSubscriber, ZkWatchKind, ZkWatchTable, ZnodeChange};
 
 /// The id of the single underlying watch.
 const WATCH: u64 = 0;
@@ -194,7 +194,12 @@ impl TreeWatch {
     }
 
     /// Removes a pending watch whose read did not set it.
-    pub(in super::super) fn give_up(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) {
+    pub(in super::super) fn give_up(
+        &self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+    ) {
         self.lock().take_kept(reader, path, kind);
     }
 
@@ -218,7 +223,13 @@ impl TreeWatch {
     }
 
     /// Adds an active watch for events above revision `seen`.
-    pub(in super::super) fn add(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind, seen: u64) {
+    pub(in super::super) fn add(
+        &self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+        seen: u64,
+    ) {
         self.lock().add(reader, path, kind, seen, false);
     }
 

@@ -9,9 +9,9 @@
 //! Invariant: an event is sent before any response that reflects its revision or a later one. Lock recipes depend on
 //! this.
 
-mod restore;
 mod lane;
+mod restore;
 mod table;
 
 pub(super) use lane::TreeWatch;
-pub(super) use table::{ZkWatchKind, WatchSubscriber, Notification};
+pub(super) use table::{Notification, WatchSubscriber, ZkWatchKind};

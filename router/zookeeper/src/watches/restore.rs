@@ -1,10 +1,10 @@
 //! Restores a client's watches after a reconnect, and reports the changes that it missed.
 
-use caucus_zookeeper::{ZkResponse, Code, EventType, Read, Request, SetWatches, Stat};
+use caucus_zookeeper::{Code, EventType, Read, Request, SetWatches, Stat, ZkResponse};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use tokio::time::Instant;
 
-use super::{ZkWatchKind, Notification};
+use super::{Notification, ZkWatchKind};
 use crate::client::Client;
 use crate::failure::ZkFailure;
 
@@ -34,7 +34,9 @@ impl WatchedState {
             (WatchedState::Absence, Some(_)) => Some(EventType::NodeCreated),
             (WatchedState::Absence, None) => None,
             (WatchedState::Data | WatchedState::Children, None) => Some(EventType::NodeDeleted),
-            (WatchedState::Data, Some(now)) => (now.mzxid > seen).then_some(EventType::NodeDataChanged),
+            (WatchedState::Data, Some(now)) => {
+                (now.mzxid > seen).then_some(EventType::NodeDataChanged)
+            }
             (WatchedState::Children, Some(now)) => {
                 (now.pzxid > seen).then_some(EventType::NodeChildrenChanged)
             }

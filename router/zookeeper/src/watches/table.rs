@@ -118,7 +118,12 @@ impl WatchSubscriber {
 
     /// Delivers an event to a watch, unless another watch of the connection has received it. Returns whether the watch
     /// remains.
-    fn stays(&self, watch: &mut ZkWatch, happened: &ZnodeChange<'_>, heard: &mut HashSet<u64>) -> bool {
+    fn stays(
+        &self,
+        watch: &mut ZkWatch,
+        happened: &ZnodeChange<'_>,
+        heard: &mut HashSet<u64>,
+    ) -> bool {
         let notification = Notification {
             revision: happened.revision,
             what: happened.what,
@@ -198,15 +203,25 @@ impl ZkWatchTable {
     }
 
     /// Adds a watch. `kept` marks it as pending, with its read still in flight.
-    pub(super) fn add(&mut self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind, seen: u64, kept: bool) {
+    pub(super) fn add(
+        &mut self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+        seen: u64,
+        kept: bool,
+    ) {
         let path = match self.paths.get_key_value(path) {
             Some((path, _)) => path.clone(),
             None => Arc::from(path),
         };
-        let known = self.known.entry(reader.number).or_insert_with(|| ConnectionWatches {
-            reader: reader.clone(),
-            watches: HashMap::new(),
-        });
+        let known = self
+            .known
+            .entry(reader.number)
+            .or_insert_with(|| ConnectionWatches {
+                reader: reader.clone(),
+                watches: HashMap::new(),
+            });
         let watches = known.watches.entry(path.clone()).or_default();
         let is_same = |watch: &ZkWatch| watch.kind == kind && watch.kept.is_none();
         if !kept && watches.iter().any(is_same) {
@@ -227,7 +242,12 @@ impl ZkWatchTable {
     }
 
     /// Removes the oldest pending watch and returns its buffered events.
-    pub(super) fn take_kept(&mut self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) -> Vec<Notification> {
+    pub(super) fn take_kept(
+        &mut self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+    ) -> Vec<Notification> {
         let is_it = |watch: &ZkWatch| watch.kind == kind && watch.kept.is_some();
         let watch = self.remove(reader, path, is_it);
         watch.and_then(|watch| watch.kept).unwrap_or_default()
@@ -296,7 +316,9 @@ impl ZkWatchTable {
         };
         let (mut gone, mut recursive) = (0, 0);
         for (path, watches) in known.watches {
-            let of_all = watches.iter().filter(|watch| watch.kind == ZkWatchKind::Recursive);
+            let of_all = watches
+                .iter()
+                .filter(|watch| watch.kind == ZkWatchKind::Recursive);
             recursive += of_all.count();
             gone += watches.len();
             self.forget(reader, &path);

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::jute::{Input, Jute, Malformed, frame};
 use crate::messages::{ConnectRequest, ConnectResponse, ReplyHeader, WatcherEvent};
-use crate::request::{ZkResponse, Request};
+use crate::request::{Request, ZkResponse};
 use crate::{Code, FRAME_BYTES_MAX, xid};
 
 /// A session on one connection. Responses must be read in request order.

@@ -28,7 +28,7 @@ mod request;
 
 pub use code::{Code, EventType, KeeperState};
 pub use messages::*;
-pub use request::{ZkResponse, MultiStepResult, Request, operation};
+pub use request::{MultiStepResult, Request, ZkResponse, operation};
 
 /// The default maximum message size (`jute.maxbuffer`).
 pub const FRAME_BYTES_MAX: usize = 0xfffff;

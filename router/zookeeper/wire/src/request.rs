@@ -285,7 +285,9 @@ impl ZkResponse {
             Request::GetChildren(_) | Request::GetEphemerals(_) => {
                 ZkResponse::Names(Jute::read(input)?)
             }
-            Request::GetChildren2(_) => ZkResponse::Children(Jute::read(input)?, Jute::read(input)?),
+            Request::GetChildren2(_) => {
+                ZkResponse::Children(Jute::read(input)?, Jute::read(input)?)
+            }
             Request::GetAllChildrenNumber(_) | Request::AddWatch(_) => {
                 ZkResponse::Number(Jute::read(input)?)
             }
@@ -319,7 +321,10 @@ fn read_steps(steps: &[Request], input: &mut Input) -> Result<Vec<MultiStepResul
             continue;
         }
         let step = steps.get(done.len()).ok_or(Malformed)?;
-        done.push(MultiStepResult::ZkResponse(header.kind, ZkResponse::read(step, input)?));
+        done.push(MultiStepResult::ZkResponse(
+            header.kind,
+            ZkResponse::read(step, input)?,
+        ));
     }
 }
 
@@ -381,7 +386,10 @@ mod tests {
                 MultiStepResult::ZkResponse(15, ZkResponse::Created(path(), stat)),
                 MultiStepResult::ZkResponse(2, ZkResponse::Empty),
             ],
-            vec![MultiStepResult::Refused(Code::Ok), MultiStepResult::Refused(Code::NoNode)],
+            vec![
+                MultiStepResult::Refused(Code::Ok),
+                MultiStepResult::Refused(Code::NoNode),
+            ],
         ];
         for answer in answers.map(ZkResponse::Multi) {
             let mut out = Vec::new();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_ring::{Group, GroupId, Node};
 
 use super::view::{Liveness, View, voters};
-use super::{Access, Kind, HealthProblem, Status, listed};
+use super::{Access, HealthProblem, Kind, Status, listed};
 use crate::placement::{About, HealthSummary};
 
 /// A smaller lag is normal under load, because reports are up to a second apart.

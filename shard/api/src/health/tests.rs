@@ -5,7 +5,7 @@ use caucus_ring::{
     ReplicaId, ReplicaRole, Roles, Rules,
 };
 
-use super::{Access, Kind, HealthProblem, Status, View};
+use super::{Access, HealthProblem, Kind, Status, View};
 use crate::placement::{About, Contact, HealthSummary, NodeSeen, ReplicaAbout};
 
 const GROUP: GroupId = GroupId(1);

@@ -3,8 +3,8 @@
 //! The constants were generated from `proto/shard.proto` by an independent encoder. A failure here means that stored
 //! data is no longer readable: change the code, never a constant.
 
-mod znodes;
 mod steps;
+mod znodes;
 
 use std::fmt::Debug;
 

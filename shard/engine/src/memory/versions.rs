@@ -189,13 +189,18 @@ impl VersionedMap {
             .get(key)
             .is_some_and(|versions| at(versions, self.last).is_some());
         if is_stored {
-            self.corrupt_keys.insert((space, Bytes::copy_from_slice(key)));
+            self.corrupt_keys
+                .insert((space, Bytes::copy_from_slice(key)));
         }
         is_stored
     }
 
     fn check(&self, space: Space, key: &[u8]) -> Result<()> {
-        if !self.corrupt_keys.is_empty() && self.corrupt_keys.contains(&(space, Bytes::copy_from_slice(key))) {
+        if !self.corrupt_keys.is_empty()
+            && self
+                .corrupt_keys
+                .contains(&(space, Bytes::copy_from_slice(key)))
+        {
             return Err(Error::Corruption {
                 context: "simulated".to_owned(),
             });

@@ -65,7 +65,10 @@ pub(super) struct RocksSnapshot {
 }
 
 impl RocksSnapshot {
-    #[allow(unsafe_code, reason = "the snapshot borrows from a database that the same struct owns")]
+    #[allow(
+        unsafe_code,
+        reason = "the snapshot borrows from a database that the same struct owns"
+    )]
     pub(super) fn new(store: Arc<RocksStore>) -> Self {
         let db: *const DB = store.db();
         // SAFETY: the reference is valid for as long as `snapshot` uses it. The `DB` lies inside the allocation of the

@@ -177,7 +177,8 @@ impl RocksStore {
         options.set_no_slowdown(true);
         let probed = self.db.write_opt(rocksdb::WriteBatch::default(), &options);
         probed.map_err(|error| self.write_failed(failure(error)))?;
-        self.errors_recovered.store(self.background_errors(), Relaxed);
+        self.errors_recovered
+            .store(self.background_errors(), Relaxed);
         if self.blocked.swap(false, Relaxed) {
             tracing::info!("storage accepts writes again");
         }
@@ -204,7 +205,8 @@ impl RocksStore {
         loop {
             match self.db.write_opt(self.encode(batch)?, &options) {
                 Ok(()) => {
-                    self.errors_recovered.store(self.background_errors(), Relaxed);
+                    self.errors_recovered
+                        .store(self.background_errors(), Relaxed);
                     return Ok(());
                 }
                 Err(error) if error.kind() != ErrorKind::Incomplete => return Err(failure(error)),

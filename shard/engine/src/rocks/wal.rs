@@ -61,7 +61,11 @@ pub(super) fn repair(database: &Path) -> Result<()> {
                 context: format!("{}: zero-filled gap in the WAL", hole.log.display()),
             });
         }
-        first = first.or(zeros.map(|at| Hole { log, at, has_later_data }));
+        first = first.or(zeros.map(|at| Hole {
+            log,
+            at,
+            has_later_data,
+        }));
     }
     match first {
         Some(hole) if hole.has_later_data => cut(&hole),
@@ -181,7 +185,11 @@ mod tests {
             repaired(&[&two, &hole, &[]]),
             Some(vec![two.clone(), two.clone(), vec![]])
         );
-        assert_eq!(repaired(&[&hole, &two]), None, "a newer file follows the gap");
+        assert_eq!(
+            repaired(&[&hole, &two]),
+            None,
+            "a newer file follows the gap"
+        );
         assert_eq!(repaired(&[&[0; 600], &two]), None);
     }
 

@@ -273,7 +273,9 @@ fn no_corruption_goes_undetected() {
                     let kind = kind(&file);
                     match template.judge(&file, damage, &mut random) {
                         None => break,
-                        Some(Ok(verdict)) if verdict != CorruptionResult::Shorter || kind == "log" => {
+                        Some(Ok(verdict))
+                            if verdict != CorruptionResult::Shorter || kind == "log" =>
+                        {
                             *seen.entry((kind, damage, verdict)).or_default() += 1;
                         }
                         Some(Ok(verdict)) => {
@@ -295,11 +297,23 @@ fn no_corruption_goes_undetected() {
     };
     // Check that each expected result occurred at least once.
     assert!(verdicts("log", CorruptionResult::Shorter) > 0, "{seen:?}");
-    assert!(verdicts("log", CorruptionResult::RefusedToOpen) > 0, "{seen:?}");
-    assert!(verdicts("sst", CorruptionResult::RefusedToRead) > 0, "{seen:?}");
-    assert!(verdicts("blob", CorruptionResult::RefusedToRead) > 0, "{seen:?}");
+    assert!(
+        verdicts("log", CorruptionResult::RefusedToOpen) > 0,
+        "{seen:?}"
+    );
+    assert!(
+        verdicts("sst", CorruptionResult::RefusedToRead) > 0,
+        "{seen:?}"
+    );
+    assert!(
+        verdicts("blob", CorruptionResult::RefusedToRead) > 0,
+        "{seen:?}"
+    );
     for kind in ["blob", "MANIFEST", "CURRENT", "FORMAT"] {
-        assert!(verdicts(kind, CorruptionResult::RefusedToOpen) > 0, "{seen:?}");
+        assert!(
+            verdicts(kind, CorruptionResult::RefusedToOpen) > 0,
+            "{seen:?}"
+        );
     }
     assert!(
         wrong.is_empty(),

@@ -58,7 +58,12 @@ impl CrashPlan {
 /// An engine under test that supports simulated power loss.
 pub(crate) trait Subject {
     /// Opens the engine, continues from the recovered state, and simulates a power loss.
-    fn run(&mut self, model: &RecoveryModel, plan: &CrashPlan, coverage: &mut Coverage) -> ReportedProgress;
+    fn run(
+        &mut self,
+        model: &RecoveryModel,
+        plan: &CrashPlan,
+        coverage: &mut Coverage,
+    ) -> ReportedProgress;
 
     /// Returns the contents that the next open recovers, or an error message.
     fn contents(&mut self) -> Result<Contents, String>;

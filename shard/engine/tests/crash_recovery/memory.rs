@@ -56,7 +56,12 @@ impl Memory {
 }
 
 impl Subject for Memory {
-    fn run(&mut self, model: &RecoveryModel, plan: &CrashPlan, _: &mut Coverage) -> ReportedProgress {
+    fn run(
+        &mut self,
+        model: &RecoveryModel,
+        plan: &CrashPlan,
+        _: &mut Coverage,
+    ) -> ReportedProgress {
         let synced = Arc::new(AtomicU64::new(0));
         let (mut number, mut flushed) = (model.count, model.made);
         self.engine.hold_syncs();

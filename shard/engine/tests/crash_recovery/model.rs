@@ -179,7 +179,11 @@ impl RecoveryModel {
     }
 
     /// Advances the model to the state recovered after a crash, or describes the violation.
-    pub(crate) fn advance_to(&mut self, reported: ReportedProgress, found: &Contents) -> Result<(), String> {
+    pub(crate) fn advance_to(
+        &mut self,
+        reported: ReportedProgress,
+        found: &Contents,
+    ) -> Result<(), String> {
         let [log, state] = Space::ALL.map(|space| count(found, space));
         if log != state {
             return Err(format!("{log} batches in the log, {state} in the state"));
@@ -210,7 +214,11 @@ impl RecoveryModel {
     }
 
     /// Advances the model's unlogged batches to the recovered state, or describes the violation.
-    fn advance_unlogged_to(&mut self, reported: ReportedProgress, found: &Contents) -> Result<(), String> {
+    fn advance_unlogged_to(
+        &mut self,
+        reported: ReportedProgress,
+        found: &Contents,
+    ) -> Result<(), String> {
         let made = stored(found, Space::State, MADE);
         let relied = stored(found, Space::Log, RELIED);
         let least = reported.flushed.max(self.made).max(relied);

@@ -72,7 +72,12 @@ impl Rocks {
 }
 
 impl Subject for Rocks {
-    fn run(&mut self, model: &RecoveryModel, plan: &CrashPlan, coverage: &mut Coverage) -> ReportedProgress {
+    fn run(
+        &mut self,
+        model: &RecoveryModel,
+        plan: &CrashPlan,
+        coverage: &mut Coverage,
+    ) -> ReportedProgress {
         let reported = self.path("told");
         // The file must exist even if the child crashes before it reports anything.
         File::create(&reported).expect("failed to create the progress file");
@@ -85,7 +90,9 @@ impl Subject for Rocks {
             "--nocapture",
         ]);
         command.envs(self.power.env());
-        command.env(DIR, self.path("data")).env(PROGRESS_FILE, &reported);
+        command
+            .env(DIR, self.path("data"))
+            .env(PROGRESS_FILE, &reported);
         command
             .env(SEED, model.seed.to_string())
             .env(LIFE, self.life.to_string());

@@ -86,8 +86,8 @@ fn decode(place: &LogPlace, key: &[u8], frame: &Bytes) -> Result<(Record, Entry)
     let index = keys::parse_entry(place.storage, key)
         .ok_or_else(|| OpenError::Quarantined("the log contains an invalid key".to_owned()))?;
     let record = decode_record(frame).map_err(damaged("a log record"))?;
-    let entry =
-        wire::WireEntry::decode(record.payload.clone()).map_err(damaged("a log record's content"))?;
+    let entry = wire::WireEntry::decode(record.payload.clone())
+        .map_err(damaged("a log record's content"))?;
     if entry.log_id.index != index {
         return Err(OpenError::Quarantined(format!(
             "the log record at {index} contains entry {}",

@@ -15,7 +15,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::tail::Tail;
 use super::writer::stopped;
-use super::{Mark, Marks, Needed, LogOp, LogWriterHandle};
+use super::{LogOp, LogWriterHandle, Mark, Marks, Needed};
 use crate::stop::Stop;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
@@ -366,7 +366,9 @@ impl Log {
     async fn write(self: &Arc<Self>, batch: WriteBatch) -> io::Result<()> {
         let (done, written) = oneshot::channel();
         let log = self.clone();
-        self.writer.push(LogOp::Written { log, batch, done }).await?;
+        self.writer
+            .push(LogOp::Written { log, batch, done })
+            .await?;
         written.await.map_err(|_| stopped())?
     }
 

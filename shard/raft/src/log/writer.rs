@@ -171,9 +171,9 @@ impl LogOp {
 
     fn take_batch(&mut self) -> WriteBatch {
         match self {
-            LogOp::Append { batch, .. } | LogOp::Vote { batch, .. } | LogOp::Written { batch, .. } => {
-                std::mem::take(batch)
-            }
+            LogOp::Append { batch, .. }
+            | LogOp::Vote { batch, .. }
+            | LogOp::Written { batch, .. } => std::mem::take(batch),
         }
     }
 

@@ -280,7 +280,8 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             };
             // Each request is queued when it is taken from `input`, so requests arrive in order. Only the responses are
             // awaited concurrently.
-            let requests = DelayedAppends::new(input, self.factory.appended.subscribe()).into_stream();
+            let requests =
+                DelayedAppends::new(input, self.factory.appended.subscribe()).into_stream();
             let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
             let answers = requests.map(move |rpc| {
                 let last = rpc.entries.last().map(|entry| entry.log_id);

@@ -126,7 +126,13 @@ impl Places {
     }
 
     /// Adds the write of a replica's pointer record to `batch`.
-    pub(crate) fn point(&self, group: u32, replica: u64, place: ReplicaStorage, batch: &mut WriteBatch) {
+    pub(crate) fn point(
+        &self,
+        group: u32,
+        replica: u64,
+        place: ReplicaStorage,
+        batch: &mut WriteBatch,
+    ) {
         batch.put(
             Space::State,
             keys::pointer(u64::from(group), replica),

@@ -8,7 +8,7 @@ use caucus_engine::{Engine, Reader, Space, keys};
 use prost::Message;
 
 use super::support::{LogFixture, until};
-use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 use crate::log::{Log, LogPlace, MILESTONE_BYTES_MAX};
 use crate::wire;
 

@@ -7,7 +7,7 @@ use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
 
 use super::support::{rocks, within};
-use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 use crate::{ConfirmError, ProposeError};
 
 async fn works(engines: Vec<Arc<dyn Engine>>) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Reader as _, Space, WriteBatch, keys};
 
 use super::support::{Tape, until, within};
-use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 use crate::state::Places;
 use crate::{ConfirmError, HostError, ProposeError};
 

@@ -55,7 +55,11 @@ async fn every_flipped_byte_is_detected() {
         rig.quarantine_reason(1);
         put(&rig, 1, index, whole);
     }
-    assert_eq!(contents(&mut rig.log(1)).await.len(), 5, "the log is repaired");
+    assert_eq!(
+        contents(&mut rig.log(1)).await.len(),
+        5,
+        "the log is repaired"
+    );
 }
 
 #[tokio::test]

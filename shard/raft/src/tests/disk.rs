@@ -7,7 +7,7 @@ use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
 
 use super::support::until;
-use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 use super::support_disk::BadDisk;
 use crate::log::Marks;
 use crate::{HostError, Options};

@@ -7,7 +7,7 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 
 use super::support::{META_TAPED, until, within};
-use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 use crate::HostError;
 use crate::log::Marks;
 use crate::state::applied;

@@ -6,7 +6,7 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, Space, keys};
 
 use super::support::{rocks, until};
-use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 
 /// Purges a node's log down to a few entries.
 async fn trim(cluster: &RaftTestCluster, node: u32) {

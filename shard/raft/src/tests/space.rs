@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_engine::{Error, SpaceState};
 
 use super::support::{Tape, until, within};
-use super::support_cluster::{RaftTestCluster, GROUP, commands, replica};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 
 fn others(node: u32) -> [u32; 2] {
     [node % 3 + 1, (node + 1) % 3 + 1]
@@ -25,7 +25,10 @@ async fn a_leader_short_of_space_transfers_its_leadership_while_a_quorum_has_roo
     let group = &cluster.nodes[&next].group;
     until("the report", || group.space().short_nodes == [low]).await;
     assert_eq!(group.space().quorum, SpaceState::Ok);
-    let last = group.transfer_targets().pop().expect("there are two transfer targets");
+    let last = group
+        .transfer_targets()
+        .pop()
+        .expect("there are two transfer targets");
     assert_eq!((last.node, last.space), (low, SpaceState::Low));
 
     // Without a quorum with room, the leader reports both nodes.

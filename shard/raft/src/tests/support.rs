@@ -15,7 +15,9 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::Reply;
-use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Marks, OpenError, LogWriterHandle};
+use crate::log::{
+    Log, LogHandle, LogPlace, LogWriterHandle, MILESTONE_BYTES_MAX, Marks, OpenError,
+};
 use crate::state::{Places, Position, StateMachine, StateView, Txn};
 use crate::types::{Entry, EntryPayload, Payload, TypeConfig, Vote};
 use crate::wire::LogId;

@@ -36,7 +36,10 @@ async fn leadership_transfer_loses_no_command() {
     let is_done = AtomicBool::new(false);
     let proposing = futures::future::join_all((0..8).map(|_| propose_on(&old.group, &is_done)));
     let giving_up = async {
-        let kept = old.host.transfer_all_leaderships(Instant::now() + TEST_TIMEOUT).await;
+        let kept = old
+            .host
+            .transfer_all_leaderships(Instant::now() + TEST_TIMEOUT)
+            .await;
         is_done.store(true, Ordering::Relaxed);
         kept
     };
@@ -63,7 +66,11 @@ async fn transfer_to_a_lagging_voter_is_rejected() {
     cluster.propose(leader, commands("a", 2000, 1)).await;
     let group = &cluster.nodes[&leader].group;
     let term = group.leadership().term;
-    let transfer_targets: Vec<u64> = group.transfer_targets().iter().map(|transfer_target| transfer_target.replica).collect();
+    let transfer_targets: Vec<u64> = group
+        .transfer_targets()
+        .iter()
+        .map(|transfer_target| transfer_target.replica)
+        .collect();
     let there = (1..=3).find(|node| ![leader, away].contains(node)).unwrap();
     assert_eq!(
         transfer_targets,

@@ -9,7 +9,7 @@ use caucus_engine::rocks::{Options, RocksEngine};
 use prost::Message;
 
 use super::super::{WriteRejection, WriteVerdict};
-use super::harness::{TestLogEntry, StateHarness, hash};
+use super::harness::{StateHarness, TestLogEntry, hash};
 use super::history::{GeneratedHistory, KEYS, bootstrap, rules};
 
 /// Returns an encoded put.

@@ -11,7 +11,7 @@ use super::super::{WriteRejection, WriteVerdict};
 use super::harness::StateHarness;
 use super::history::{GeneratedHistory, acts};
 use super::model::ModelFault;
-use super::random::{crash, matches_model, items_max, search, survives};
+use super::random::{crash, items_max, matches_model, search, survives};
 
 const SEED: u64 = 5;
 /// The number of histories within which each fault must be detected.
@@ -59,7 +59,12 @@ fn same_seed_shrinks_to_the_same_case() {
 fn replay_that_skips_an_entry_is_detected() {
     let strategy = (acts(), items_max(), crash());
     let found = search(SEED, 100, &strategy, |(acts, items_max, crash)| {
-        survives(&GeneratedHistory::of(&acts, items_max), items_max, &crash, 1)
+        survives(
+            &GeneratedHistory::of(&acts, items_max),
+            items_max,
+            &crash,
+            1,
+        )
     });
     assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
 }

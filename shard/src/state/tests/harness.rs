@@ -95,7 +95,10 @@ impl StateHarness {
     }
 
     /// Like `round`, for entries that may stop the replica. After an error the replica must be restarted.
-    pub(super) fn try_round(&mut self, entries: &[TestLogEntry]) -> Result<Vec<Option<AppliedBatch>>, Error> {
+    pub(super) fn try_round(
+        &mut self,
+        entries: &[TestLogEntry],
+    ) -> Result<Vec<Option<AppliedBatch>>, Error> {
         self.answered(entries)
     }
 

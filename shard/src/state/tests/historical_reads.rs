@@ -18,7 +18,7 @@ use super::super::changes::{self, HistoryQuery};
 use super::super::versions::{self, ReadAt};
 use super::super::{GroupState, WriteVerdict};
 use super::check::read_range;
-use super::harness::{TestLogEntry, StateHarness};
+use super::harness::{StateHarness, TestLogEntry};
 use super::history::{GeneratedHistory, KEYS, bootstrap, command, rules};
 use crate::compaction;
 

@@ -18,7 +18,7 @@ use super::super::WriteVerdict;
 use super::super::packing::pack_write;
 use super::generators::{Attach, RequestBuilder, TxnSpec, VALUES, attach, tree};
 use super::harness::TestLogEntry;
-use super::model::{ModelFault, GroupModel};
+use super::model::{GroupModel, ModelFault};
 
 pub(super) const VNODES: u32 = 16;
 const SESSIONS: u8 = 3;
@@ -152,14 +152,16 @@ fn spec() -> impl Strategy<Value = WriteSpec> {
         prop::option::weighted(0.2, any::<u8>()),
         prop::bool::weighted(0.7),
     );
-    (who, what(), flaw).prop_map(|((session, named, again, informed), what, flaw)| WriteSpec {
-        session,
-        named,
-        again,
-        informed,
-        what,
-        flaw,
-    })
+    (who, what(), flaw).prop_map(
+        |((session, named, again, informed), what, flaw)| WriteSpec {
+            session,
+            named,
+            again,
+            informed,
+            what,
+            flaw,
+        },
+    )
 }
 
 pub(super) fn acts() -> impl Strategy<Value = Vec<LogAction>> {
@@ -167,13 +169,14 @@ pub(super) fn acts() -> impl Strategy<Value = Vec<LogAction>> {
     let gap = prop_oneof![30 => 0..3_i64, 1 => -4..0_i64];
     let forget = prop::option::weighted(0.2, 0..6_u8);
     let writes = prop::collection::vec(spec(), 0..6);
-    let batch =
-        (writes, progress, gap, forget).prop_map(|(writes, progress, gap, forget)| LogAction::Batch {
+    let batch = (writes, progress, gap, forget).prop_map(|(writes, progress, gap, forget)| {
+        LogAction::Batch {
             writes,
             progress,
             gap,
             forget,
-        });
+        }
+    });
     let act = prop_oneof![
         24 => batch,
         2 => any::<u8>().prop_map(LogAction::Elsewhere),

@@ -3,7 +3,7 @@
 use caucus_api::shard::Batch;
 use caucus_engine::keys::state_kind;
 
-use super::harness::{TestLogEntry, StateDump, StateHarness};
+use super::harness::{StateDump, StateHarness, TestLogEntry};
 use super::history::{GeneratedHistory, KEYS};
 
 /// More than twice the number of rounds that the journal holds.

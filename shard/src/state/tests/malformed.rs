@@ -8,7 +8,7 @@ use caucus_api::CommandBody;
 use caucus_api::shard::{Batch, Bootstrap, Command};
 
 use super::super::{AppliedBatch, WriteRejection, WriteVerdict};
-use super::harness::{TestLogEntry, StateHarness};
+use super::harness::{StateHarness, TestLogEntry};
 use super::history::{GeneratedHistory, acts, bootstrap, command};
 
 fn next(index: u64, command: impl Into<Bytes>) -> TestLogEntry {
@@ -242,11 +242,14 @@ fn nested_transactions_decode_up_to_the_depth_limit() {
         match verdict {
             WriteVerdict::Refused(WriteRejection::Malformed) => assert!(depth >= 48, "{depth}"),
             // Later writes are rejected as overtaken, which still shows that they were decoded.
-            WriteVerdict::Txn(_) | WriteVerdict::Refused(WriteRejection::Overtaken) => assert!(depth < 51),
+            WriteVerdict::Txn(_) | WriteVerdict::Refused(WriteRejection::Overtaken) => {
+                assert!(depth < 51)
+            }
             verdict => panic!("{depth}: {verdict:?}"),
         }
     }
-    let kinds = |pairs: &super::harness::StateDump| pairs.keys().map(|key| key[0]).collect::<Vec<_>>();
+    let kinds =
+        |pairs: &super::harness::StateDump| pairs.keys().map(|key| key[0]).collect::<Vec<_>>();
     assert_eq!(kinds(&rig.dump()), kinds(&before));
     // Verify that the bytes above encode an internal transaction with nested transactions.
     let inner = Operation::from(TxnOp::Txn(Txn::default()));
@@ -312,5 +315,8 @@ fn revisions_do_not_wrap_at_the_maximum() {
     let answers = rig.one_by_one(&history.entries);
     let verdicts = answers[1].clone().unwrap().verdicts;
     assert_eq!(Some(verdicts.clone()), history.verdicts[1]);
-    assert_eq!(verdicts[3], WriteVerdict::Refused(WriteRejection::Overtaken));
+    assert_eq!(
+        verdicts[3],
+        WriteVerdict::Refused(WriteRejection::Overtaken)
+    );
 }

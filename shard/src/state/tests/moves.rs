@@ -15,7 +15,7 @@ use super::super::changes::{self, HistoryQuery};
 use super::super::departure::Departure;
 use super::super::versions::{self, ReadAt};
 use super::super::{AppliedBatch, MoveStep, WriteRejection, WriteVerdict, layout};
-use super::harness::{TestLogEntry, StateHarness};
+use super::harness::{StateHarness, TestLogEntry};
 
 pub(super) const VNODES: u32 = 16;
 const MOVE: u64 = 7;
@@ -190,7 +190,12 @@ fn freeze(moved: &VnodeSet) -> CommandBody {
 }
 
 /// Runs a complete, uninterrupted move.
-pub(super) fn move_vnodes(from: &mut MoveGroup, to: &mut MoveGroup, moved: &VnodeSet, revision: u64) {
+pub(super) fn move_vnodes(
+    from: &mut MoveGroup,
+    to: &mut MoveGroup,
+    moved: &VnodeSet,
+    revision: u64,
+) {
     assert_eq!(to.moves(adopt(moved, 1)), MoveStep::Done);
     assert_eq!(from.moves(freeze(moved)), MoveStep::Done);
     let mut reading = begin(from, moved);
@@ -268,7 +273,10 @@ fn vnodes_move_with_all_their_state() {
     assert_eq!(early, WriteVerdict::Refused(WriteRejection::Aborted));
     assert_eq!(from.moves(freeze(&moved)), MoveStep::Done);
     let late = put(6, &first, "late", 0);
-    assert_eq!(from.write(32, &late), WriteVerdict::Refused(WriteRejection::Moved));
+    assert_eq!(
+        from.write(32, &late),
+        WriteVerdict::Refused(WriteRejection::Moved)
+    );
     let (published, view) = (from.rig.published.clone(), from.rig.view());
     assert!(reading.start_next_pass(true, &published, &view).unwrap());
     let part = send_pass(&mut reading, &mut to, 1, part);

@@ -82,7 +82,11 @@ impl PodStore {
         let (engine, counter) = (MemoryEngine::new(), Counter::default());
         let counting = Counting(Arc::new(engine.clone()), counter.clone());
         PodStore {
-            side: MoveGroup::on(StateHarness::open(Arc::new(counting), 1, 1000, 0), group, owned),
+            side: MoveGroup::on(
+                StateHarness::open(Arc::new(counting), 1, 1000, 0),
+                group,
+                owned,
+            ),
             engine,
             revision: 0,
             counter,

@@ -16,7 +16,7 @@ use prost::Message;
 use super::super::replica_view::ReplicaView;
 use super::super::{Holder, WriteRejection, WriteVerdict};
 use super::check::{check, check_history};
-use super::harness::{TestLogEntry, StateHarness};
+use super::harness::{StateHarness, TestLogEntry};
 use super::history::{GeneratedHistory, KEYS, VNODES, command, owned, rules};
 use crate::watch::Since;
 
@@ -262,10 +262,16 @@ fn idempotency_key_executes_once_for_the_first_request_decided() {
     scenario.one(5, write(id, 1, prepare(tree.clone(), 5, 0)));
     let other = write(id, 2, WriteAction::Txn(txn([place(second)])));
     assert!(matches!(scenario.one(6, other), WriteVerdict::Txn(_)));
-    assert_eq!(scenario.one(7, decide), WriteVerdict::Refused(WriteRejection::Aborted));
+    assert_eq!(
+        scenario.one(7, decide),
+        WriteVerdict::Refused(WriteRejection::Aborted)
+    );
     assert!(!scenario.history.model.keys.contains_key(first));
     let again = write(id, 1, prepare(tree, 5, 0));
-    assert_eq!(scenario.one(8, again), WriteVerdict::Refused(WriteRejection::NameTaken));
+    assert_eq!(
+        scenario.one(8, again),
+        WriteVerdict::Refused(WriteRejection::NameTaken)
+    );
 }
 
 /// A decided transaction executes completely, even if the history that it reads was compacted.
@@ -372,7 +378,8 @@ fn entry_limits_the_bytes_it_replaces() {
     let both = || WriteAction::Txn(txn([large(first), large(second)]));
     let one = || WriteAction::Txn(txn([large(first)]));
     assert!(matches!(batch(0, vec![both()])[0], WriteVerdict::Txn(_)));
-    let WriteVerdict::Refused(WriteRejection::Problem(problem)) = &batch(1500, vec![both()])[0] else {
+    let WriteVerdict::Refused(WriteRejection::Problem(problem)) = &batch(1500, vec![both()])[0]
+    else {
         panic!("replacing 2000 bytes must be rejected");
     };
     assert_eq!(
@@ -391,7 +398,10 @@ fn entry_limits_the_bytes_it_replaces() {
     batch(0, vec![abort]);
     // Each transaction fits, but not all three in one entry.
     let verdicts = batch(1500, vec![one(), one(), one()]);
-    assert!(matches!(verdicts[..2], [WriteVerdict::Txn(_), WriteVerdict::Txn(_)]));
+    assert!(matches!(
+        verdicts[..2],
+        [WriteVerdict::Txn(_), WriteVerdict::Txn(_)]
+    ));
     assert_eq!(verdicts[2], WriteVerdict::Refused(WriteRejection::Later));
 }
 

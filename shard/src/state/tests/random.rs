@@ -8,8 +8,8 @@ use proptest::test_runner::{RngSeed, TestCaseError, TestError, TestRunner};
 use std::sync::Arc;
 
 use super::check::{check, check_history, same};
-use super::harness::{TestLogEntry, StateHarness, hash};
-use super::history::{LogAction, GeneratedHistory, KEYS, acts};
+use super::harness::{StateHarness, TestLogEntry, hash};
+use super::history::{GeneratedHistory, KEYS, LogAction, acts};
 use super::model::ModelFault;
 
 /// The environment variable that overrides the fixed seed.
@@ -138,7 +138,11 @@ fn rounds_of_any_size_make_the_same_state() {
                 singly.published.hash(),
                 "the hash"
             );
-            same!(gathered.logical_state(), singly.logical_state(), "the state");
+            same!(
+                gathered.logical_state(),
+                singly.logical_state(),
+                "the state"
+            );
         }
         check(&gathered, &history)
     });
@@ -267,7 +271,12 @@ fn a_crash_and_a_replay_make_the_same_state() {
     let name = "a_crash_and_a_replay_make_the_same_state";
     let cases = (acts(), items_max(), crash());
     property(name, 700, &cases, |(acts, items_max, crash)| {
-        survives(&GeneratedHistory::of(&acts, items_max), items_max, &crash, 0)
+        survives(
+            &GeneratedHistory::of(&acts, items_max),
+            items_max,
+            &crash,
+            0,
+        )
     });
 }
 

@@ -49,7 +49,8 @@ fn closed_vnodes_open_with_newer_rules() {
     let mut side = MoveGroup::new(1, 0..16);
     let key = key(3, 0);
     assert_eq!(side.moves(close(2, vnode(&key))), MoveStep::Done);
-    let refused = |verdict: &WriteVerdict| matches!(verdict, WriteVerdict::Refused(WriteRejection::Moved));
+    let refused =
+        |verdict: &WriteVerdict| matches!(verdict, WriteVerdict::Refused(WriteRejection::Moved));
     assert!(refused(&side.write(10, &put(1, &key, "a", 0))));
     // Older rules, which a leader may propose late, do not reopen the vnodes.
     let others = |version| encoded(&rules(version, "/other/"));
@@ -62,7 +63,10 @@ fn closed_vnodes_open_with_newer_rules() {
     assert!(refused(&side.write(11, &ruled(2, 1))));
     assert_eq!(side.moves(others(2)), MoveStep::Done);
     let old = side.write(12, &ruled(3, 1));
-    assert!(matches!(old, WriteVerdict::Refused(WriteRejection::Rules)), "{old:?}");
+    assert!(
+        matches!(old, WriteVerdict::Refused(WriteRejection::Rules)),
+        "{old:?}"
+    );
     // Close is rejected for rules that are already in effect.
     assert_eq!(side.moves(close(2, vnode(&key))), MoveStep::Refused);
     side.done(13, &ruled(4, 2));

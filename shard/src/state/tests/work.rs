@@ -25,7 +25,10 @@ type PodOperation = fn(&mut PodStore);
 
 /// Asserts that an operation does the same work at both sizes, and returns the work at the larger one.
 #[track_caller]
-pub(super) fn constant(stores: &mut [PodStore; 2], operation: impl Fn(&mut PodStore)) -> EngineWork {
+pub(super) fn constant(
+    stores: &mut [PodStore; 2],
+    operation: impl Fn(&mut PodStore),
+) -> EngineWork {
     let [small, large] = stores.each_mut().map(|pods| pods.work(&operation));
     let counts = |work: EngineWork| (work.reads, work.values_read, work.writes);
     assert_eq!(counts(small), counts(large));

@@ -34,7 +34,10 @@ fn update(pods: &PodStore, coordinator: u32) -> Prepare {
 fn prepare(pods: &mut PodStore) {
     let prepare = WriteAction::Prepare(update(pods, OTHER_GROUP));
     let verdict = pods.write(key(1), prepare);
-    assert!(matches!(verdict, WriteVerdict::Prepared { .. }), "{verdict:?}");
+    assert!(
+        matches!(verdict, WriteVerdict::Prepared { .. }),
+        "{verdict:?}"
+    );
 }
 
 #[test]
@@ -51,7 +54,10 @@ fn a_participant_of_a_transaction_does_constant_work() {
             path: vec![true],
         };
         let verdict = pods.write(key(1), WriteAction::Commit(commit));
-        assert!(matches!(verdict, WriteVerdict::Committed { .. }), "{verdict:?}");
+        assert!(
+            matches!(verdict, WriteVerdict::Committed { .. }),
+            "{verdict:?}"
+        );
     });
     assert_eq!((committed.values_read, committed.values_written), (1, 1));
     stores.iter_mut().for_each(prepare);
@@ -72,7 +78,10 @@ fn the_coordinator_of_a_transaction_does_constant_work() {
             parts: Vec::new(),
         };
         let verdict = pods.write(key(1), WriteAction::Settle(settle));
-        assert!(matches!(verdict, WriteVerdict::Committed { .. }), "{verdict:?}");
+        assert!(
+            matches!(verdict, WriteVerdict::Committed { .. }),
+            "{verdict:?}"
+        );
     });
     assert_eq!((settled.values_read, settled.values_written), (1, 1));
     assert!(

@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::super::{WriteRejection, WriteVerdict};
-use super::harness::{TestLogEntry, StateHarness};
+use super::harness::{StateHarness, TestLogEntry};
 use super::history::{GeneratedHistory, VNODES, command, owned, rules};
 
 /// A znode tree in its own replica, with a session.

@@ -34,4 +34,4 @@ pub(crate) use merge::{known, merge_answers, merge_parts};
 pub(crate) use share::{for_owner, share, without_tree};
 pub(crate) use tree::{attaching, check, chosen, has_compares, path, read_write_set, vnodes};
 pub(crate) use trial::trial_problems;
-pub(crate) use view::{LocalStore, ExecError, View};
+pub(crate) use view::{ExecError, LocalStore, View};

@@ -11,13 +11,13 @@ use caucus_engine::{Error, Reader, keys};
 use caucus_ring::{Vnode, VnodeSet};
 
 use crate::state::directories;
-use crate::state::read_cache::ReadCache;
 use crate::state::leases::{self, LeaseChanges, LeaseTable};
 use crate::state::range_scan::{FirstKeys, KeyRange, RangeScan};
-use crate::state::write_cache::WriteCache;
+use crate::state::read_cache::ReadCache;
 use crate::state::replica_view::Routing;
 use crate::state::values::StoredRecord;
 use crate::state::versions::{self, Needs, ReadAt};
+use crate::state::write_cache::WriteCache;
 
 /// The memory overhead of a record in addition to its contents.
 const RECORD_BYTES: usize = 128;
@@ -90,7 +90,9 @@ impl LocalStore<'_> {
         };
         match known.map(|known| known.as_ref().map(|known| known.stored.as_ref())) {
             Some(None) => return Ok(None),
-            Some(Some(Some(stored))) => return StoredRecord::decode(vnode, stored.clone()).map(Some),
+            Some(Some(Some(stored))) => {
+                return StoredRecord::decode(vnode, stored.clone()).map(Some);
+            }
             // The cache omits the bytes of a large inline record.
             Some(Some(None)) | None => {}
         }
@@ -118,7 +120,9 @@ enum RecordSource<'a> {
 impl RecordSource<'_> {
     fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
         match self {
-            RecordSource::Cached(known) => Ok(known.next().map(|(key, record)| (key, record.into()))),
+            RecordSource::Cached(known) => {
+                Ok(known.next().map(|(key, record)| (key, record.into())))
+            }
             RecordSource::Engine(scan) => scan.next(),
         }
     }
@@ -280,7 +284,9 @@ impl<'a> View<'a> {
             Some(Err(_)) | None => None,
         };
         match at {
-            Some(at) if at < self.store.compacted => Err(ExecError::problem(ProblemKind::Compacted)),
+            Some(at) if at < self.store.compacted => {
+                Err(ExecError::problem(ProblemKind::Compacted))
+            }
             Some(at) if at >= self.revision => Err(ExecError::problem(ProblemKind::FutureRevision)),
             Some(at) => Ok((Some(at), ReadAt::Revision(at))),
             None => Ok((None, self.when)),
@@ -423,7 +429,10 @@ impl<'a> View<'a> {
     /// Checks that a put may attach its key, and returns the grant revision of its lease.
     pub(super) fn may_attach(&self, put: &Put) -> Result<u64, ExecError> {
         match self.store.leases {
-            Some(table) => self.leases.may_attach(table, put).map_err(ExecError::problem),
+            Some(table) => self
+                .leases
+                .may_attach(table, put)
+                .map_err(ExecError::problem),
             None => Ok(put.lease_grant),
         }
     }

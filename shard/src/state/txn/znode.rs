@@ -55,7 +55,10 @@ struct ZnodeExecutor<'v, 'a> {
 }
 
 /// Executes all steps atomically. Returns `None` if the tree belongs to another group.
-pub(super) fn execute(request: &Znodes, view: &mut View<'_>) -> Result<Option<ZnodesDone>, ExecError> {
+pub(super) fn execute(
+    request: &Znodes,
+    view: &mut View<'_>,
+) -> Result<Option<ZnodesDone>, ExecError> {
     if view.mine(&request.root).is_none() {
         return Ok(None);
     }
@@ -244,7 +247,12 @@ impl ZnodeExecutor<'_, '_> {
     }
 
     /// Records that a child was created or deleted.
-    fn count(&mut self, path: &[u8], directory: Directory, is_new: bool) -> Result<(), ZnodeStepError> {
+    fn count(
+        &mut self,
+        path: &[u8],
+        directory: Directory,
+        is_new: bool,
+    ) -> Result<(), ZnodeStepError> {
         let key = znode::directory(&self.request.root, path);
         let old = self.get(&key)?;
         let record = counted(old, directory, is_new, self.view.revision);
@@ -275,7 +283,12 @@ impl ZnodeExecutor<'_, '_> {
     }
 
     /// Rewrites a znode with new data or a new ACL.
-    fn replace(&mut self, step: &ZnodeStep, old: Record, znode: Znode) -> Result<ZnodeDone, ZnodeStepError> {
+    fn replace(
+        &mut self,
+        step: &ZnodeStep,
+        old: Record,
+        znode: Znode,
+    ) -> Result<ZnodeDone, ZnodeStepError> {
         let record = Record {
             mod_revision: self.view.revision,
             version: old.version + 1,
@@ -283,7 +296,10 @@ impl ZnodeExecutor<'_, '_> {
             ..old
         };
         let below = znode::directory(&self.request.root, &step.path);
-        let directory = self.view.get_for_response(&below).map_err(ExecError::from)?;
+        let directory = self
+            .view
+            .get_for_response(&below)
+            .map_err(ExecError::from)?;
         let key = znode::key(&self.request.root, &step.path);
         self.set(key, Some(record.clone()));
         Ok(step_result(record, directory))

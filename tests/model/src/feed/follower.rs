@@ -125,7 +125,11 @@ impl Feed {
                 }
                 let live = start > follower.position;
                 follower.second = FeedWatch {
-                    phase: if live { FeedWatchPhase::Live } else { FeedWatchPhase::Catching },
+                    phase: if live {
+                        FeedWatchPhase::Live
+                    } else {
+                        FeedWatchPhase::Catching
+                    },
                     claimed: if live { follower.position } else { start - 1 },
                     read: start - 1,
                     since: if self.first & self.second == self.second {

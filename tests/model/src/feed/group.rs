@@ -66,7 +66,13 @@ impl Feed {
         mark > 0 && r == s.leader && applied == s.length && !undecided
     }
 
-    fn append(&self, s: &State, what: &'static str, entry: FeedLogEntry, out: &mut Vec<(Action, State)>) {
+    fn append(
+        &self,
+        s: &State,
+        what: &'static str,
+        entry: FeedLogEntry,
+        out: &mut Vec<(Action, State)>,
+    ) {
         let mut n = *s;
         n.log[usize::from(s.length)] = entry;
         n.length += 1;

@@ -360,7 +360,11 @@ impl TransitionSystem for StoreModel {
             return Some("a transaction stays prepared forever");
         }
         for o in 0..NO {
-            if matches!(self.ops[o], StoreOp::R(..) | StoreOp::D(..) | StoreOp::S(..)) && s.ops[o].ph != 9 {
+            if matches!(
+                self.ops[o],
+                StoreOp::R(..) | StoreOp::D(..) | StoreOp::S(..)
+            ) && s.ops[o].ph != 9
+            {
                 return Some("a read waits forever");
             }
         }

@@ -44,9 +44,12 @@ impl StoreModel {
                 let is_seq = j == gr.qn as usize;
                 let relevant = match self.wait {
                     ReadWait::None => false,
-                    ReadWait::AtLeast => it.rev > 0 && it.rev <= al && (!is_seq || self.waits_for_requested),
+                    ReadWait::AtLeast => {
+                        it.rev > 0 && it.rev <= al && (!is_seq || self.waits_for_requested)
+                    }
                     ReadWait::Key => {
-                        self.keys_of(it.op as usize) & mask != 0 && (!is_seq || self.waits_for_requested)
+                        self.keys_of(it.op as usize) & mask != 0
+                            && (!is_seq || self.waits_for_requested)
                     }
                 };
                 if relevant {

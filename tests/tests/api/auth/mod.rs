@@ -10,7 +10,7 @@ mod table;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
-use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::process::{run, run_at};
 use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::{DevCluster, Options};
@@ -27,7 +27,12 @@ fn enable_auth(endpoints: &str) {
 }
 
 /// Sends a request with HTTP Basic authentication.
-fn ask(node: &mut Client, user: &str, (method, target): (&str, &str), body: &Value) -> HttpResponse {
+fn ask(
+    node: &mut Client,
+    user: &str,
+    (method, target): (&str, &str),
+    body: &Value,
+) -> HttpResponse {
     use base64::Engine as _;
     let pair = base64::prelude::BASE64_STANDARD.encode(user);
     let authorization = format!("Basic {pair}");
@@ -70,7 +75,12 @@ fn roles_are_enforced_on_every_node_and_audited() {
         wrong.assert_problem(401, "not_signed_in");
     }
     let batch = json!({"operations": [{"delete": {"key": "/app/a"}}]});
-    let batch = ask(&mut cluster.client(1), "ann:pw", ("POST", "/v1/batch"), &batch);
+    let batch = ask(
+        &mut cluster.client(1),
+        "ann:pw",
+        ("POST", "/v1/batch"),
+        &batch,
+    );
     assert_eq!(batch.status, 200, "{}", batch.text());
     let lock = format!("lock x --endpoints {endpoints} --user ann:pw -- true");
     run(&lock[..]).fails(1, &["permission_denied"]);

@@ -3,7 +3,7 @@
 use std::thread::spawn;
 
 use caucus_tests::DevCluster;
-use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::http::{Client, HttpResponse};
 use serde_json::{Value, json};
 
 fn with(client: &mut Client, method: &str, target: &str, header: (&str, &str)) -> HttpResponse {

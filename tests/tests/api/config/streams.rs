@@ -89,8 +89,9 @@ fn resumes(cluster: &DevCluster, last: &Value) {
         told["event"] == "state"
     });
     // An event id from a different cluster.
-    let state = NdjsonMessages::open_after(&cluster.address(2), target, Some(4_000_000_000_000_000))
-        .expect_next();
+    let state =
+        NdjsonMessages::open_after(&cluster.address(2), target, Some(4_000_000_000_000_000))
+            .expect_next();
     assert_eq!(state["event"], "state", "{state}");
     let headers = [("last-event-id", "x")];
     let refused = client
@@ -177,7 +178,8 @@ fn publications_stay_ordered_while_nodes_are_killed() {
         "versions are consecutive"
     );
     let (mut seen, last) = read_until_disconnected(&mut cut, last);
-    let mut resumed = NdjsonMessages::open_after(&cluster.address(2), "/v1/config/busy/?watch", last);
+    let mut resumed =
+        NdjsonMessages::open_after(&cluster.address(2), "/v1/config/busy/?watch", last);
     while seen.len() < published.len() {
         seen.push(resumed.expect_next()["changes"][0]["value"].clone());
     }
@@ -190,7 +192,10 @@ fn publications_stay_ordered_while_nodes_are_killed() {
 }
 
 /// Returns the values that a stream delivers until its node is killed, and the id of its last message.
-fn read_until_disconnected(cut: &mut NdjsonMessages, mut last: Option<u64>) -> (Vec<Value>, Option<u64>) {
+fn read_until_disconnected(
+    cut: &mut NdjsonMessages,
+    mut last: Option<u64>,
+) -> (Vec<Value>, Option<u64>) {
     let mut seen = Vec::new();
     while let Ok(Some(message)) = cut.message() {
         if message["event"] == "published" {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use caucus_sdk::{Client, encoded};
 use caucus_tests::json::{assert_fields, count};
-use caucus_tests::process::{self, Finished, ChildProcess, Words};
+use caucus_tests::process::{self, ChildProcess, Finished, Words};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{DevCluster, Options};
 use rustix::process::Signal;
@@ -369,9 +369,7 @@ fn sdk_fails_over_while_nodes_are_killed() {
         for node in [1, 2] {
             let (message, ()) = tokio::join!(watch.next(), async { cluster.kill(node) });
             last = Some(message.expect("a change"));
-            tokio::task::block_in_place(|| {
-                cluster.revive(node);
-            });
+            tokio::task::block_in_place(|| _ = cluster.revive(node));
         }
         first.await.expect("the writer task panicked");
         let value = |message: &Value| message["changes"][0]["value"].as_u64().expect("a number");
@@ -382,16 +380,11 @@ fn sdk_fails_over_while_nodes_are_killed() {
             seen = next;
         }
         assert!(lock.lease().is_alive() && leader.lease().is_alive() && lease.is_alive());
-        let found = client
-            .election("boss")
-            .leader()
-            .await
-            .expect("failed to get the leader");
+        let found = client.election("boss").leader().await;
+        let found = found.expect("failed to get the leader");
         assert_eq!(found.expect("a leader")["token"], json!(leader.token()));
-        leader
-            .proclaim(json!("w"))
-            .await
-            .expect("failed to proclaim");
+        let proclaimed = leader.proclaim(json!("w")).await;
+        proclaimed.expect("failed to proclaim");
         leader.resign().await.expect("failed to resign");
         lock.release().await.expect("failed to release the lock");
         lease.revoke().await.expect("failed to revoke the lease");

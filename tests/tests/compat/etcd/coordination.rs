@@ -151,13 +151,8 @@ fn lock_service_grants_queues_and_releases() {
         .expect("failed to acquire the lock")
         .into_inner();
     assert_eq!(first.key, format!("/locks/service/a/{one:x}"));
-    assert_eq!(
-        lock(2, one)
-            .expect("failed to reacquire the lock with the same lease")
-            .into_inner()
-            .key,
-        first.key
-    );
+    let again = lock(2, one).expect("failed to reacquire the lock with the same lease");
+    assert_eq!(again.into_inner().key, first.key);
     let (sender, answers) = mpsc::channel();
     let (address, asked) = (cluster.address(2), ask(two));
     let waits = std::thread::spawn(move || {
@@ -302,10 +297,8 @@ fn election_service_campaigns_proclaims_and_resigns() {
     run(async {
         let mut client = ElectionClient::new(node(&cluster, 1));
         let mut other = ElectionClient::new(node(&cluster, 2));
-        let nobody = client
-            .leader(leader_of())
-            .await
-            .expect_err("the election has no leader");
+        let nobody = client.leader(leader_of()).await;
+        let nobody = nobody.expect_err("the election has no leader");
         assert_eq!(nobody.message(), "election: no leader");
         let mut seen = other
             .observe(leader_of())
@@ -333,10 +326,8 @@ fn election_service_campaigns_proclaims_and_resigns() {
             leader: Some(first.clone()),
             value: "v1b".into(),
         };
-        client
-            .proclaim(say.clone())
-            .await
-            .expect("failed to proclaim");
+        let proclaimed = client.proclaim(say.clone()).await;
+        proclaimed.expect("failed to proclaim");
         assert_eq!(told(seen.message().await.expect("a message")), "v1b");
         let found = other
             .leader(leader_of())
@@ -355,10 +346,8 @@ fn election_service_campaigns_proclaims_and_resigns() {
             .into_inner();
         assert_eq!(second.leader.expect("a leader").lease, two);
         assert_eq!(told(seen.message().await.expect("a message")), "v2");
-        let late = client
-            .proclaim(say)
-            .await
-            .expect_err("a resigned leader cannot proclaim");
+        let late = client.proclaim(say).await;
+        let late = late.expect_err("a resigned leader cannot proclaim");
         assert_eq!(late.message(), "election: not leader");
     });
 }

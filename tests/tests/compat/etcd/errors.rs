@@ -82,8 +82,16 @@ fn cases() -> Vec<EtcdErrorCase> {
 fn revisions() -> Vec<EtcdErrorCase> {
     let reads = |revision| then(vec![Request::RequestRange(range("there", revision))]);
     vec![
-        case(RejectedRequest::Range(range("there", 2)), Code::OutOfRange, COMPACTED),
-        case(RejectedRequest::Range(range("there", FAR)), Code::OutOfRange, FUTURE),
+        case(
+            RejectedRequest::Range(range("there", 2)),
+            Code::OutOfRange,
+            COMPACTED,
+        ),
+        case(
+            RejectedRequest::Range(range("there", FAR)),
+            Code::OutOfRange,
+            FUTURE,
+        ),
         case(RejectedRequest::Txn(reads(2)), Code::OutOfRange, COMPACTED),
         case(RejectedRequest::Txn(reads(FAR)), Code::OutOfRange, FUTURE),
         case(compact(2), Code::OutOfRange, COMPACTED),
@@ -109,17 +117,29 @@ fn operations() -> Vec<EtcdErrorCase> {
     vec![
         case(RejectedRequest::Range(range("", 0)), bad, NO_KEY),
         case(RejectedRequest::Put(put("")), bad, NO_KEY),
-        case(RejectedRequest::Delete(DeleteRangeRequest::default()), bad, NO_KEY),
+        case(
+            RejectedRequest::Delete(DeleteRangeRequest::default()),
+            bad,
+            NO_KEY,
+        ),
         case(one(put("")), bad, NO_KEY),
         case(RejectedRequest::Put(kept("gone")), bad, NOT_FOUND),
         case(one(kept("gone")), bad, NOT_FOUND),
-        case(RejectedRequest::Put(valued), bad, "etcdserver: value is provided"),
+        case(
+            RejectedRequest::Put(valued),
+            bad,
+            "etcdserver: value is provided",
+        ),
         case(
             RejectedRequest::Put(keeps_lease),
             bad,
             "etcdserver: lease is provided",
         ),
-        case(RejectedRequest::Put(leased("there")), Code::NotFound, NO_LEASE),
+        case(
+            RejectedRequest::Put(leased("there")),
+            Code::NotFound,
+            NO_LEASE,
+        ),
         case(one(leased("there")), Code::NotFound, NO_LEASE),
     ]
 }
@@ -143,7 +163,11 @@ fn sizes() -> Vec<EtcdErrorCase> {
             bad,
             "etcdserver: too many operations in txn request",
         ),
-        case(RejectedRequest::Put(large), bad, "etcdserver: request is too large"),
+        case(
+            RejectedRequest::Put(large),
+            bad,
+            "etcdserver: request is too large",
+        ),
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use caucus_tests::{DevCluster, SecureCluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, SecureCluster, say_skipped};
 
 const PYTHON: &str = "/usr/bin/python3";
 

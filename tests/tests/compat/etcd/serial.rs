@@ -273,7 +273,9 @@ impl KeyHistories {
                     "{event:?}"
                 );
             }
-            SerialOperation::Deleted { key } => assert_eq!(self.changed(key, at), Some(&None), "{event:?}"),
+            SerialOperation::Deleted { key } => {
+                assert_eq!(self.changed(key, at), Some(&None), "{event:?}")
+            }
             SerialOperation::Read { prefix, found } => {
                 let keys = self.0.keys().filter(|key| key.starts_with(prefix));
                 let state = keys.filter_map(|key| Some((key.clone(), self.at(key, at)?)));

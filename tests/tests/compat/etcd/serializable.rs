@@ -156,7 +156,9 @@ fn is_served(cluster: &DevCluster, before: &RangeResponse, first: i64) {
             success: reads.into(),
             ..TxnRequest::default()
         };
-        let done = KvClient::new(channel(&address)).txn(with_timeout(reads)).await;
+        let done = KvClient::new(channel(&address))
+            .txn(with_timeout(reads))
+            .await;
         let done = done.expect("the read-only transaction failed").into_inner();
         assert!(done.succeeded && done.responses.len() == 2);
         let mut maintenance = MaintenanceClient::new(channel(&address));

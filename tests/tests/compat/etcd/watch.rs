@@ -71,7 +71,8 @@ impl WatchExchange {
 
     async fn next(&mut self) -> WatchResponse {
         let next = tokio::time::timeout(RESPONSE_TIMEOUT, self.answers.message()).await;
-        let next = next.unwrap_or_else(|_| panic!("no further response after {:#?}", self.transcript));
+        let next =
+            next.unwrap_or_else(|_| panic!("no further response after {:#?}", self.transcript));
         next.expect("the stream failed")
             .expect("the stream ended unexpectedly")
     }

@@ -145,7 +145,12 @@ impl Http2 {
             }
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
             match head[3] {
-                HEADERS => return ServerFrame::ResponseHeaders(stream, payload.first() == Some(&STATUS_200)),
+                HEADERS => {
+                    return ServerFrame::ResponseHeaders(
+                        stream,
+                        payload.first() == Some(&STATUS_200),
+                    );
+                }
                 DATA if !payload.is_empty() => return ServerFrame::Body(payload),
                 RESET => return ServerFrame::Reset(stream),
                 GOAWAY => return ServerFrame::End,

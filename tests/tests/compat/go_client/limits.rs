@@ -82,7 +82,11 @@ fn an_authority_may_be_anything(cluster: &DevCluster) {
     ] {
         for written in [&authority(value.as_bytes())[..], NEWEST] {
             let stream = http2.get("/healthz", written);
-            assert_eq!(http2.next(), ServerFrame::ResponseHeaders(stream, true), "{value}");
+            assert_eq!(
+                http2.next(),
+                ServerFrame::ResponseHeaders(stream, true),
+                "{value}"
+            );
             assert!(matches!(http2.next(), ServerFrame::Body(_)));
         }
     }

@@ -10,7 +10,7 @@ mod snapshot;
 use std::path::PathBuf;
 use std::process::Command;
 
-use caucus_tests::{DevCluster, SecureCluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, SecureCluster, say_skipped};
 
 /// Runs a program to completion. Panics with its output lines that start with `FAILED`.
 fn run(command: &mut Command) {
@@ -58,7 +58,12 @@ fn go_client_works_with_tls_and_auth() {
     };
     let guarded = SecureCluster::start(3);
     run(Command::new(checks)
-        .args(["-endpoints", &guarded.endpoints, "-user", SecureCluster::ROOT])
+        .args([
+            "-endpoints",
+            &guarded.endpoints,
+            "-user",
+            SecureCluster::ROOT,
+        ])
         .arg("-cacert")
         .arg(&guarded.ca)
         .arg("-etcdctl")

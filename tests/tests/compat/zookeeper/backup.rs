@@ -4,7 +4,7 @@
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{ZkResponse, Path, Request, SetData};
+use caucus_zookeeper::{Path, Request, SetData, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, delete, read};
 use crate::zookeeper::{SESSION_MS, address, run};
@@ -34,7 +34,10 @@ async fn look(address: &str) {
         (&b"kept"[..], 1, 1)
     );
     let names = call(&mut client, Request::GetChildren(read("/a"))).await;
-    assert_eq!(names, Ok(ZkResponse::Names(vec!["s-0000000000".to_owned()])));
+    assert_eq!(
+        names,
+        Ok(ZkResponse::Names(vec!["s-0000000000".to_owned()]))
+    );
     let next = call(&mut client, create("/a/s-", 2)).await;
     assert_eq!(next, Ok(ZkResponse::Path("/a/s-0000000002".to_owned())));
     // Every znode can be deleted again, so each parent's child list is correct.

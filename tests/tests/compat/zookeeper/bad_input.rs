@@ -8,7 +8,7 @@ use caucus_tests::random::Random;
 use caucus_tests::{DevCluster, Options, parts};
 use caucus_zookeeper::client::Client;
 use caucus_zookeeper::jute::{Jute as _, frame};
-use caucus_zookeeper::{ZkResponse, ConnectRequest, Read, Request, WatchOf};
+use caucus_zookeeper::{ConnectRequest, Read, Request, WatchOf, ZkResponse};
 
 use crate::zookeeper::calls::read;
 use crate::zookeeper::{SESSION_MS, address, run};

@@ -1,7 +1,7 @@
 //! Request builders for the single-client tests.
 
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, ZkResponse, Code, Create, Read, Request, Versioned};
+use caucus_zookeeper::{Acl, Code, Create, Read, Request, Versioned, ZkResponse};
 
 pub(crate) async fn call(client: &mut Client, request: Request) -> Result<ZkResponse, Code> {
     client

@@ -10,7 +10,7 @@ use caucus_etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse}
 use caucus_tests::wait::Stopwatch;
 use caucus_tests::{DevCluster, Options, parts};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{ZkResponse, Request};
+use caucus_zookeeper::{Request, ZkResponse};
 use futures::StreamExt as _;
 use serde_json::json;
 use tokio::time::{sleep, timeout};

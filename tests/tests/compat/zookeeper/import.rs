@@ -3,7 +3,7 @@
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{ZkResponse, Code, Path, Read, Request, SetData};
+use caucus_zookeeper::{Code, Path, Read, Request, SetData, ZkResponse};
 use serde_json::json;
 
 use crate::zookeeper::calls::{call, create, create_for, delete, read};

@@ -1,14 +1,14 @@
 //! ZooKeeper clients against Caucus, which must return the same responses as a real ZooKeeper server.
 
+mod backup;
 mod bad_input;
 mod calls;
 mod clients;
 mod idle;
 mod import;
 mod kafka;
-mod real;
 mod permissions;
-mod backup;
+mod real;
 mod script;
 
 use std::time::Duration;
@@ -40,7 +40,8 @@ fn responses_match_zookeeper() {
     let Some(zookeeper) = real::Server::start() else {
         return;
     };
-    let cluster = DevCluster::start(Options::nodes(3).set(&format!("zookeeper.super_digest={SUPER}")));
+    let cluster =
+        DevCluster::start(Options::nodes(3).set(&format!("zookeeper.super_digest={SUPER}")));
     let mut differences = Vec::new();
     for seed in 0..script::SEEDS {
         let theirs = run(script::run(

@@ -3,7 +3,7 @@
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{ZkResponse, Code, Request};
+use caucus_zookeeper::{Code, Request, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, read};
 use crate::zookeeper::script::show;
@@ -28,7 +28,10 @@ fn client_has_the_permissions_of_its_user() {
         let read = || Request::GetData(read("/app"));
         assert_eq!(call(client, read()).await, Err(Code::NoAuth));
         assert_eq!(call(client, create("/app", 0)).await, Err(Code::NoAuth));
-        assert_eq!(call(client, show("ann:secret")).await, Ok(ZkResponse::Empty));
+        assert_eq!(
+            call(client, show("ann:secret")).await,
+            Ok(ZkResponse::Empty)
+        );
         let made = call(client, create("/app", 0)).await;
         assert_eq!(made, Ok(ZkResponse::Path("/app".to_owned())));
         assert!(call(client, read()).await.is_ok());

@@ -6,8 +6,8 @@ use std::time::Duration;
 use caucus_tests::random::Random;
 use caucus_zookeeper::client::{Client, ZkReply};
 use caucus_zookeeper::{
-    Acl, ZkResponse, Auth, Create, CreateTtl, MultiStepResult, Path, Read, Request, SetAcl, SetData, Stat,
-    Versioned, WatchOf, WatcherEvent,
+    Acl, Auth, Create, CreateTtl, MultiStepResult, Path, Read, Request, SetAcl, SetData, Stat,
+    Versioned, WatchOf, WatcherEvent, ZkResponse,
 };
 
 use crate::zookeeper::SESSION_MS;
@@ -107,7 +107,11 @@ async fn call(client: &mut Client, request: Request) -> ZkReply {
 }
 
 /// Returns the first difference between two runs of a script.
-pub(super) fn difference(seed: u64, theirs: &[ScriptExchange], ours: &[ScriptExchange]) -> Option<String> {
+pub(super) fn difference(
+    seed: u64,
+    theirs: &[ScriptExchange],
+    ours: &[ScriptExchange],
+) -> Option<String> {
     let both = theirs.iter().zip(ours);
     let (theirs, ours) = both
         .into_iter()
@@ -120,7 +124,9 @@ pub(super) fn difference(seed: u64, theirs: &[ScriptExchange], ours: &[ScriptExc
 
 fn is_done(reply: &ZkReply) -> bool {
     match &reply.answer {
-        Ok(ZkResponse::Multi(done)) => !done.iter().any(|done| matches!(done, MultiStepResult::Refused(_))),
+        Ok(ZkResponse::Multi(done)) => !done
+            .iter()
+            .any(|done| matches!(done, MultiStepResult::Refused(_))),
         answer => answer.is_ok(),
     }
 }
@@ -360,7 +366,9 @@ impl Script {
             ZkResponse::Children(names, stat) => format!("{:?} {}", sorted(names), self.stat(stat)),
             ZkResponse::Multi(done) => {
                 let words = done.iter().map(|done| match done {
-                    MultiStepResult::ZkResponse(kind, answer) => format!("{kind} {}", self.answer(answer)),
+                    MultiStepResult::ZkResponse(kind, answer) => {
+                        format!("{kind} {}", self.answer(answer))
+                    }
                     MultiStepResult::Refused(code) => format!("{code:?}"),
                 });
                 words.collect::<Vec<_>>().join("; ")

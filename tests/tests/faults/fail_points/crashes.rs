@@ -50,7 +50,9 @@ fn node_crashes_at_each_fail_point() {
     let begun = Stopwatch::start();
     let mut since: [Option<Stopwatch>; 3] = [None; 3];
     while !wanted.is_empty() {
-        let only_cuts = wanted.iter().all(|at| TRUNCATION_POINTS.contains(&POINTS[*at].name));
+        let only_cuts = wanted
+            .iter()
+            .all(|at| TRUNCATION_POINTS.contains(&POINTS[*at].name));
         let turn = if only_cuts { TURN_OF_CUTS } else { TURN };
         for node in cluster.nodes() {
             let since = &mut since[node as usize - 1];

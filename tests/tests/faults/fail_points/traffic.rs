@@ -174,7 +174,11 @@ impl Traffic {
         let ledgers = self.load.finish();
         let mut outcomes = self.outcomes.lock().expect("the mutex is not poisoned");
         outcomes.await_unlocked(&mut client, LIMIT);
-        assert!(outcomes.done.len() > 50, "only {} transfers", outcomes.done.len());
+        assert!(
+            outcomes.done.len() > 50,
+            "only {} transfers",
+            outcomes.done.len()
+        );
         for node in cluster.nodes() {
             let (who, mut client) = (format!("node {node}"), cluster.client(node));
             ledgers
@@ -415,7 +419,8 @@ impl TransferStream {
     /// Consumes one stream until it ends.
     fn follow(&mut self, until: &AtomicU64, stop: &AtomicBool) {
         let query = format!("/v1/watch?prefix={}", encoded("/log/"));
-        let Ok(Ok(mut watching)) = NdjsonMessages::try_open(&self.address, &query, Some(self.at)) else {
+        let Ok(Ok(mut watching)) = NdjsonMessages::try_open(&self.address, &query, Some(self.at))
+        else {
             return pause();
         };
         watching.set_response_timeout(STREAM_IDLE_TIMEOUT);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caucus_tests::DevCluster;
-use caucus_tests::http::{HttpResponse, Client};
+use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::kv;
 use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_for, wait_until};
@@ -38,7 +38,12 @@ impl FailoverClient {
     }
 
     /// Makes one attempt. On a transport or server error, returns `None` and switches to the next node.
-    fn try_send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> Option<HttpResponse> {
+    fn try_send(
+        &mut self,
+        what: (&str, &str),
+        name: Option<&str>,
+        body: &Value,
+    ) -> Option<HttpResponse> {
         let at = self.at % self.clients.len();
         let sent = self.clients[at].try_send_as(name, what, body);
         let answer = sent.ok().filter(|answer| answer.status < 500);
@@ -280,7 +285,11 @@ pub(super) fn read_messages(any: FailoverClient, over: &AtomicBool) -> Vec<(u64,
 }
 
 /// Asserts that each message was stored and read exactly once, at its offset, without gaps.
-pub(super) fn check_messages(any: &mut FailoverClient, said: &BTreeMap<u64, u64>, read: &[(u64, u64)]) {
+pub(super) fn check_messages(
+    any: &mut FailoverClient,
+    said: &BTreeMap<u64, u64>,
+    read: &[(u64, u64)],
+) {
     assert!(said.len() > 100, "only {} messages", said.len());
     for (at, (offset, value)) in said.iter().enumerate() {
         assert_eq!((*offset, *value), (at as u64, at as u64));

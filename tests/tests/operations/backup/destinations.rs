@@ -6,7 +6,7 @@ use std::process::Command;
 use std::thread;
 
 use caucus_tests::metrics::Scrape;
-use caucus_tests::process::{Finished, command, wrapped_command, finish, run, run_at};
+use caucus_tests::process::{Finished, command, finish, run, run_at, wrapped_command};
 use caucus_tests::strace::Strace;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{DevCluster, Options, say_skipped};

@@ -10,7 +10,7 @@ use std::thread;
 
 use caucus_tests::disk::Disks;
 use caucus_tests::http::Client;
-use caucus_tests::process::{wrapped_command, finish, run, run_at};
+use caucus_tests::process::{finish, run, run_at, wrapped_command};
 use caucus_tests::random::Random;
 use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::{DevCluster, Options, say_skipped};

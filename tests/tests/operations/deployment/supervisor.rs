@@ -28,7 +28,9 @@ impl Notifying {
         std::fs::write(&file, config).expect("failed to write the configuration file");
         let socket = dir.path().join("notify");
         let notifications = UnixDatagram::bind(&socket).expect("a socket");
-        notifications.set_read_timeout(Some(LIMIT)).expect("a limit");
+        notifications
+            .set_read_timeout(Some(LIMIT))
+            .expect("a limit");
         let mut server = command(&["server", "--config", plain(&file)]);
         server.env("NOTIFY_SOCKET", &socket);
         server.env("WATCHDOG_USEC", "100000");

@@ -20,15 +20,31 @@ const CRATES: [&str; 11] = [
     "tower",
 ];
 
+/// The targets of earlier releases, which existing configurations may name, and the targets that replace them.
+const FORMER_TARGETS: [(&str, &str); 11] = [
+    ("caucus::", "caucus_server::"),
+    ("caucus_frontend", "caucus_access"),
+    ("caucus_frontend", "caucus_recipes"),
+    ("caucus_frontend", "caucus_http"),
+    ("caucus_frontend", "caucus_etcd_server"),
+    ("caucus_frontend", "caucus_zookeeper_server"),
+    ("caucus_frontend::access", "caucus_access"),
+    ("caucus_frontend::recipes", "caucus_recipes"),
+    ("caucus_frontend::http", "caucus_http"),
+    ("caucus_frontend::etcd", "caucus_etcd_server"),
+    ("caucus_frontend::zookeeper", "caucus_zookeeper_server"),
+];
+
 impl LogConfig {
     /// Returns the filter without spaces around its directives, which the library would treat as part of a name.
     pub(crate) fn normalized_filter(&self) -> String {
         let mut directives: Vec<String> = self.directives().map(str::to_owned).collect();
-        // Existing configurations may name this crate's modules as `caucus::node`.
-        let modules = self
-            .directives()
-            .filter_map(|it| it.strip_prefix("caucus::"));
-        directives.extend(modules.map(|module| format!("caucus_server::{module}")));
+        for (former, current) in FORMER_TARGETS {
+            let rests = self.directives().filter_map(|it| it.strip_prefix(former));
+            // A directive for one module must not extend to the other crates.
+            let rests = rests.filter(|rest| former.contains("::") || !rest.starts_with("::"));
+            directives.extend(rests.map(|rest| format!("{current}{rest}")));
+        }
         directives.join(",")
     }
 
@@ -75,4 +91,25 @@ impl LogConfig {
 fn is_module(target: &str) -> bool {
     let is_path = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
     target.chars().all(is_path) && CRATES.iter().any(|name| target.starts_with(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{LogConfig, LogFormat};
+
+    #[test]
+    fn targets_of_earlier_releases_select_their_successors() {
+        let added = |filter: &str| {
+            let log = LogConfig {
+                filter: filter.to_owned(),
+                format: LogFormat::Text,
+                slow_request_ms: 0,
+            };
+            log.normalized_filter()[filter.len()..].to_owned()
+        };
+        assert_eq!(added("info,caucus_raft=debug"), "");
+        assert_eq!(added("caucus::node=off"), ",caucus_server::node=off");
+        assert_eq!(added("caucus_frontend::http=debug"), ",caucus_http=debug");
+        assert_eq!(added("caucus_frontend=warn").matches("=warn").count(), 5);
+    }
 }

@@ -22,8 +22,8 @@ use caucus_tls::Acceptor;
 use metrics::{counter, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-use self::state::MetricsPage;
 pub(super) use self::state::MetricSources;
+use self::state::MetricsPage;
 use crate::config::{HistoryConfig, MemoryPlan};
 
 /// The interval at which histogram samples are aggregated, even without scrapes. Each sample uses memory until then.

@@ -11,8 +11,8 @@ mod under_way;
 use prost::Message;
 
 pub use self::under_way::{
-    changes, draining, emptying, heirs, decode_heirs, decode_moves, decode_next_rules, decode_planned,
-    level_number, moves, next_rules, planned, under_way,
+    changes, decode_heirs, decode_moves, decode_next_rules, decode_planned, draining, emptying,
+    heirs, level_number, moves, next_rules, planned, under_way,
 };
 use crate::{
     ClusterId, ClusterMap, Epoch, GroupId, MapContent, MapError, NodeId, ReplicaId, RulesError,
@@ -42,10 +42,10 @@ pub struct Map {
     pub nodes: Vec<Node>,
     /// All data groups.
     #[prost(message, repeated, tag = "7")]
-    pub groups: Vec<Group>,
+    pub groups: Vec<GroupMessage>,
     /// The placement group.
     #[prost(message, optional, tag = "8")]
-    pub placement: Option<Group>,
+    pub placement: Option<GroupMessage>,
     /// The owner of each vnode, indexed by vnode.
     #[prost(uint32, repeated, packed = "true", tag = "9")]
     pub owners: Vec<u32>,
@@ -207,7 +207,7 @@ pub struct Node {
 
 /// A group.
 #[derive(Clone, PartialEq, Message)]
-pub struct Group {
+pub struct GroupMessage {
     /// The group id.
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -269,7 +269,7 @@ impl ClusterMap {
             vnodes: content.vnodes,
             rules: Some((&content.rules).into()),
             nodes: content.nodes.iter().map(Node::from).collect(),
-            groups: content.groups.iter().map(Group::from).collect(),
+            groups: content.groups.iter().map(GroupMessage::from).collect(),
             placement: Some((&content.placement).into()),
             owners: content.owners.iter().map(|group| group.0).collect(),
             level: level_number(&content.under_way),
@@ -432,14 +432,14 @@ pub fn roles(bits: u32) -> crate::Roles {
     }
 }
 
-impl From<&crate::Group> for Group {
-    fn from(group: &crate::Group) -> Group {
+impl From<&crate::Group> for GroupMessage {
+    fn from(group: &crate::Group) -> GroupMessage {
         let state = match group.state {
             crate::GroupState::Bootstrapping => 1,
             crate::GroupState::Active => 2,
         };
         let replicas = group.replicas.iter().map(Replica::from).collect();
-        Group {
+        GroupMessage {
             id: group.id.0,
             state,
             replicas,
@@ -447,10 +447,10 @@ impl From<&crate::Group> for Group {
     }
 }
 
-impl TryFrom<Group> for crate::Group {
+impl TryFrom<GroupMessage> for crate::Group {
     type Error = DecodeError;
 
-    fn try_from(group: Group) -> Result<crate::Group, DecodeError> {
+    fn try_from(group: GroupMessage) -> Result<crate::Group, DecodeError> {
         let state = match group.state {
             1 => crate::GroupState::Bootstrapping,
             2 => crate::GroupState::Active,

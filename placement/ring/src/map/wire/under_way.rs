@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{WireReplicaChange, DecodeError, NodeReplacement, Move, NextRules, unknown};
+use super::{DecodeError, Move, NextRules, NodeReplacement, WireReplicaChange, unknown};
 use crate::{
-    FormatLevel, GroupId, NodeId, PlannedMove, ReplicaChange, ReplicaId, Revision, RulesChange,
-    PendingChanges, VnodeMove, VnodeSet,
+    FormatLevel, GroupId, NodeId, PendingChanges, PlannedMove, ReplicaChange, ReplicaId, Revision,
+    RulesChange, VnodeMove, VnodeSet,
 };
 
 /// Encodes the format level of an [`PendingChanges`]. As with its other fields, the default value takes no bytes.
@@ -163,7 +163,11 @@ impl TryFrom<Move> for PlannedMove {
 }
 
 /// Decodes the output of [`level_number`], `changes` and `draining`.
-pub fn under_way(level: u32, changes: Vec<WireReplicaChange>, draining: Vec<u32>) -> PendingChanges {
+pub fn under_way(
+    level: u32,
+    changes: Vec<WireReplicaChange>,
+    draining: Vec<u32>,
+) -> PendingChanges {
     let replica = |id: u64| Some(ReplicaId(id)).filter(|id| id.0 != 0);
     let change = |change: WireReplicaChange| {
         let known = ReplicaChange {

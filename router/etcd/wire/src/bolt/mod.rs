@@ -10,8 +10,8 @@
 mod read;
 mod write;
 
-pub use read::{BoltError, Database, BucketIter};
-pub use write::{Entries, BoltLayout};
+pub use read::{BoltError, BucketIter, Database};
+pub use write::{BoltLayout, Entries};
 
 /// The page size of databases written by this module. Other databases may have larger pages.
 const PAGE_BYTES: usize = 4096;

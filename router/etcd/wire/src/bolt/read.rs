@@ -166,7 +166,11 @@ impl BoltNode {
                 let end = value + word(3)?;
                 let (key, value) = (self.bytes.get(key..value)?, self.bytes.get(value..end)?);
                 let is_bucket = word(0)? as u32 & IS_BUCKET != 0;
-                Some(Element::BucketEntry(is_bucket, key.to_vec(), value.to_vec()))
+                Some(Element::BucketEntry(
+                    is_bucket,
+                    key.to_vec(),
+                    value.to_vec(),
+                ))
             }
             _ => None,
         }

@@ -126,7 +126,12 @@ impl<'a> BoltLayout<'a> {
 
 /// Packs elements into as few nodes as possible. A node larger than a page gets overflow pages. Each node gets
 /// `at_least` elements, if there are that many.
-fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut u64) -> Vec<PlannedNode> {
+fn fill(
+    count: usize,
+    at_least: usize,
+    size: impl Fn(usize) -> usize,
+    next: &mut u64,
+) -> Vec<PlannedNode> {
     let size = |number| HEADER_BYTES + size(number);
     // The first element of each node. An empty bucket has a page too.
     let mut firsts = vec![0];

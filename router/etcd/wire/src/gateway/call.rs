@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::answer::{failure, http_status, line, set_json, success};
-use super::messages::{JsonMessageReader, JsonMessageError, too_large};
+use super::messages::{JsonMessageError, JsonMessageReader, too_large};
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
 use crate::json;
 
@@ -98,7 +98,10 @@ where
 }
 
 /// Re-encodes the messages as gRPC frames, the only input from which tonic builds a request stream.
-fn requests<I>(first: Option<Result<I, JsonMessageError>>, messages: JsonMessageReader) -> Streaming<I>
+fn requests<I>(
+    first: Option<Result<I, JsonMessageError>>,
+    messages: JsonMessageReader,
+) -> Streaming<I>
 where
     I: Message + DeserializeOwned + Default + 'static,
 {

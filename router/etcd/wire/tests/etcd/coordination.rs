@@ -34,7 +34,9 @@ enum CoordinationCall {
     Resign(election::ResignRequest),
 }
 
-use CoordinationCall::{Campaign, Grant, Leader, Lock, Proclaim, Resign, Revoke, TimeToLive, Unlock};
+use CoordinationCall::{
+    Campaign, Grant, Leader, Lock, Proclaim, Resign, Revoke, TimeToLive, Unlock,
+};
 
 /// The expected result of a request, and the layer that detects an error.
 enum ExpectedResult {

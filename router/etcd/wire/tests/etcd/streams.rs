@@ -20,7 +20,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use fake::{Fake, REFUSED, FakeWatchEvent};
+use fake::{Fake, FakeWatchEvent, REFUSED};
 use proxy::Proxy;
 
 use crate::fake;

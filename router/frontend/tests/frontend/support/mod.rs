@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions, AuthCache};
+use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions};
 use caucus_frontend::Frontend;
 use caucus_frontend::etcd::{Database, NodeFacts};
 use caucus_frontend::http::traces::Traces;
-use caucus_frontend::http::{ServingNode, HttpOptions, serve};
+use caucus_frontend::http::{HttpOptions, ServingNode, serve};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
@@ -110,7 +110,8 @@ fn router(options: RouterOptions, groups: &Arc<MemoryGroups>, maps: &Maps) -> Ro
 impl FrontendServer {
     /// Starts a server with a cluster map and healthy groups.
     pub async fn open() -> FrontendServer {
-        let server = FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
+        let server =
+            FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
         server.maps.publish(map(1));
         server
     }

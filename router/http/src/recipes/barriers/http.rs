@@ -114,12 +114,12 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
 
 async fn one(call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (router, name) = (call.router, call.idempotency_key(b"")?);
+    let (frontend, name) = (call.frontend, call.idempotency_key(b"")?);
     let revision = match *call.method() {
-        Method::PUT => barriers::close(router, barrier, name, deadline).await?,
-        Method::DELETE => barriers::open(router, barrier, name, deadline).await?,
+        Method::PUT => barriers::close(frontend, barrier, name, deadline).await?,
+        Method::DELETE => barriers::open(frontend, barrier, name, deadline).await?,
         Method::GET => {
-            let (status, revision) = barriers::show(router, barrier, deadline).await?;
+            let (status, revision) = barriers::show(frontend, barrier, deadline).await?;
             return Ok(reply::object_at(revision, |object| {
                 object.boolean("closed", status.closed);
                 object.boolean("ready", status.ready);
@@ -134,7 +134,7 @@ async fn one(call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
 async fn pass(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     let (requested, _, deadline) = call.post::<WaitBody>().await?;
     let until = until(requested.wait)?;
-    let revision = barriers::wait(call.router, barrier, until, deadline).await?;
+    let revision = barriers::wait(call.frontend, barrier, until, deadline).await?;
     Ok(reply::true_at("open", revision))
 }
 
@@ -146,9 +146,12 @@ async fn enter(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Proble
             "`parties` must be a number from 1 to {PARTIES_MAX}"
         )));
     }
-    let party = (requested.parties, ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?);
+    let party = (
+        requested.parties,
+        ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
+    );
     let until = until(requested.wait)?;
-    let entered = barriers::enter(call.router, barrier, party, name, until, deadline).await?;
+    let entered = barriers::enter(call.frontend, barrier, party, name, until, deadline).await?;
     Ok(reply::object_at(entered.revision, |object| {
         object.bytes("key", "key64", &entered.key);
         object.number("token", entered.token);
@@ -162,7 +165,7 @@ async fn leave(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Proble
     let until = until(requested.wait)?;
     let key = Bytes::from(requested.key);
     let party = (&key, requested.token);
-    let revision = barriers::leave(call.router, barrier, party, until, deadline).await?;
+    let revision = barriers::leave(call.frontend, barrier, party, until, deadline).await?;
     Ok(reply::true_at("left", revision))
 }
 

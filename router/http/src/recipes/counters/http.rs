@@ -104,17 +104,17 @@ async fn one_counter(
     counter: &str,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
-    let router = call.router;
+    let frontend = call.frontend;
     let count = match *call.method() {
-        Method::GET => counters::read(router, counter, deadline).await?,
+        Method::GET => counters::read(frontend, counter, deadline).await?,
         Method::PUT => {
             let (requested, body) = call.json::<SetBody>().await?;
             let name = call.idempotency_key(&body)?;
-            counters::set(router, counter, requested.value, name, deadline).await?
+            counters::set(frontend, counter, requested.value, name, deadline).await?
         }
         Method::DELETE => {
             let name = call.idempotency_key(b"")?;
-            let revision = counters::remove(router, counter, name, deadline).await?;
+            let revision = counters::remove(frontend, counter, name, deadline).await?;
             return Ok(reply::done_at(revision));
         }
         _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
@@ -122,16 +122,24 @@ async fn one_counter(
     Ok(answer(&count, |object| value(object, count.value)))
 }
 
-async fn add(mut call: RecipeCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+async fn add(
+    mut call: RecipeCall<'_>,
+    counter: &str,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
     let (requested, body) = call.json::<AddBody>().await?;
     let name = call.idempotency_key(&body)?;
     let by = requested.by.unwrap_or(1);
-    let count = counters::add(call.router, counter, by, name, deadline).await?;
+    let count = counters::add(call.frontend, counter, by, name, deadline).await?;
     Ok(answer(&count, |object| value(object, count.value)))
 }
 
-async fn next(mut call: RecipeCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+async fn next(
+    mut call: RecipeCall<'_>,
+    counter: &str,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
     call.only(&Method::POST, "POST")?;
     let (requested, body) = call.json::<NextBody>().await?;
     let taken = requested.count.unwrap_or(1);
@@ -142,7 +150,7 @@ async fn next(mut call: RecipeCall<'_>, counter: &str, deadline: Instant) -> Res
         ));
     }
     let name = call.idempotency_key(&body)?;
-    let count = counters::add(call.router, counter, taken, name, deadline).await?;
+    let count = counters::add(call.frontend, counter, taken, name, deadline).await?;
     Ok(answer(&count, |object| {
         // The addition did not overflow, so this cannot either.
         object.integer("first", count.value - (taken - 1));

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use caucus_api::shard::Put;
-use caucus_recipes::elections::{self, Candidacy, Error, ElectionCandidate, Observer};
+use caucus_recipes::elections::{self, Candidacy, ElectionCandidate, Error, Observer};
 use caucus_recipes::queue::AttemptFailure;
 use http::{Method, Response};
 use serde_json::value::RawValue;
@@ -147,7 +147,7 @@ async fn campaign(call: RecipeCall<'_>, election: &str) -> Result<Answer, Proble
         lease,
     };
     let name = call.idempotency_key(&body)?;
-    let elected = elections::campaign(call.router, election, &candidacy, name, deadline).await?;
+    let elected = elections::campaign(call.frontend, election, &candidacy, name, deadline).await?;
     Ok(reply::object_at(elected.revision, |object| {
         object.bytes("key", "key64", &elected.key);
         object.number("token", elected.token);
@@ -180,7 +180,7 @@ async fn proclaim(call: RecipeCall<'_>, election: &str) -> Result<Answer, Proble
     let put = put_of(requested.value, &body)?;
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
-    let proclaimed = elections::proclaim(call.router, election, candidate, put, name, deadline);
+    let proclaimed = elections::proclaim(call.frontend, election, candidate, put, name, deadline);
     Ok(reply::true_at("proclaimed", proclaimed.await?))
 }
 
@@ -192,7 +192,7 @@ async fn resign(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem>
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
-    let resigned = elections::resign(call.router, election, candidate, name, deadline);
+    let resigned = elections::resign(call.frontend, election, candidate, name, deadline);
     Ok(reply::true_at("resigned", resigned.await?))
 }
 
@@ -200,7 +200,7 @@ async fn leader(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem>
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let queue = elections::queue(election);
-    let (leader, revision) = elections::leader(call.router, &queue, deadline).await?;
+    let (leader, revision) = elections::leader(call.frontend, &queue, deadline).await?;
     let leader = leader.ok_or(Error::NoLeader)?;
     Ok(reply::object_at(revision, |object| {
         write_candidate(object, &leader);
@@ -210,7 +210,7 @@ async fn leader(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem>
 async fn candidates(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (candidates, revision) = elections::show(call.router, election, deadline).await?;
+    let (candidates, revision) = elections::show(call.frontend, election, deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.text("election", election);
         object.objects("candidates", &candidates, |object, candidate| {
@@ -230,7 +230,7 @@ fn write_candidate(object: &mut ObjectWriter<'_>, candidate: &ElectionCandidate)
 async fn observe(call: RecipeCall<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let observer = Observer::of(call.router, election, deadline).await?;
+    let observer = Observer::of(call.frontend, election, deadline).await?;
     let mut frames = Frames::requested(call.parts);
     // Report immediately that there is no leader.
     if !observer.has_unreported_change() {
@@ -257,7 +257,9 @@ impl MessageSource for Observer {
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
         let code = match error {
-            Error::Store(error) | Error::AttemptFailure(AttemptFailure::Store(error)) => return error.into(),
+            Error::Store(error) | Error::AttemptFailure(AttemptFailure::Store(error)) => {
+                return error.into();
+            }
             Error::AttemptFailure(AttemptFailure::LeaseNotFound) => Code::LeaseNotFound,
             Error::AttemptFailure(AttemptFailure::Lost) => Code::SessionExpired,
             Error::AttemptFailure(AttemptFailure::Late { .. }) => Code::NotAcquired,

@@ -136,7 +136,7 @@ async fn grant(mut call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let ttl = ttl(requested.ttl)?;
     let lease = requested.lease.as_deref().map(id).transpose()?;
     let name = call.idempotency_key(&body)?;
-    let granted = call.router.grant(lease, ttl, name, deadline).await?;
+    let granted = call.frontend.grant(lease, ttl, name, deadline).await?;
     let mut answer = reply::object(StatusCode::CREATED, |object| {
         object.text("lease", &show(granted.id));
         object.number("ttl", granted.ttl.as_secs());
@@ -152,7 +152,7 @@ async fn list(call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let limit = params.number("limit", 1..=LEASES_MAX)?;
     let limit = limit.unwrap_or(LEASES_DEFAULT);
     let after = params.text("after")?.map(id).transpose()?.unwrap_or(0);
-    let mut leases = call.router.leases(deadline).await?;
+    let mut leases = call.frontend.leases(deadline).await?;
     leases.retain(|lease| lease.id > after);
     let more = leases.len() > limit;
     leases.truncate(limit);
@@ -165,14 +165,14 @@ async fn list(call: RecipeCall<'_>) -> Result<Answer, Problem> {
 }
 
 async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
-    let router = call.router;
+    let frontend = call.frontend;
     match *call.method() {
         Method::GET => {
             let params = call.params(GET_PARAMS)?;
             let deadline = call.deadline(&params)?;
-            let status = router.lease(lease, deadline).await?;
+            let status = frontend.lease(lease, deadline).await?;
             let keys = match params.flag("keys")? {
-                true => Some(router.lease_keys(&status, deadline).await?),
+                true => Some(frontend.lease_keys(&status, deadline).await?),
                 false => None,
             };
             Ok(reply::object(StatusCode::OK, |object| {
@@ -186,8 +186,8 @@ async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
         }
         Method::DELETE => {
             let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-            router.revoke(lease, deadline).await?;
-            Ok(reply::done_at(router.highest()))
+            frontend.revoke(lease, deadline).await?;
+            Ok(reply::done_at(frontend.highest()))
         }
         _ => Err(Problem::method_not_allowed("GET, DELETE")),
     }
@@ -195,7 +195,7 @@ async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
 
 async fn keep_alive(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let ttl = call.router.keep_alive(lease, deadline).await?;
+    let ttl = call.frontend.keep_alive(lease, deadline).await?;
     Ok(reply::object(StatusCode::OK, |object| {
         write_alive(object, lease, Some(ttl))
     }))
@@ -211,7 +211,7 @@ async fn keep_alive_many(mut call: RecipeCall<'_>) -> Result<Answer, Problem> {
         ));
     }
     let ids: Result<Vec<u64>, Problem> = requested.leases.iter().map(|lease| id(lease)).collect();
-    let alive = call.router.keep_all_alive(ids?, deadline).await?;
+    let alive = call.frontend.keep_all_alive(ids?, deadline).await?;
     Ok(reply::object(StatusCode::OK, |object| {
         object.objects("leases", alive, |object, (lease, ttl)| {
             write_alive(object, lease, ttl);

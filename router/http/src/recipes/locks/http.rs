@@ -141,7 +141,7 @@ async fn acquire(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem
     let (requested, body, deadline) = call.post::<AcquireBody>().await?;
     let acquire_options = acquire_options(requested)?;
     let name = call.idempotency_key(&body)?;
-    let held = locks::acquire(call.router, lock, &acquire_options, name, deadline).await?;
+    let held = locks::acquire(call.frontend, lock, &acquire_options, name, deadline).await?;
     Ok(reply::object_at(held.revision, |object| {
         object.bytes("key", "key64", &held.key);
         object.number("token", held.token);
@@ -198,27 +198,27 @@ async fn release(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem
     let (held, body, deadline) = call.post::<HeldBody>().await?;
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(held.key);
-    let revision = locks::release(call.router, lock, &key, held.token, name, deadline).await?;
+    let revision = locks::release(call.frontend, lock, &key, held.token, name, deadline).await?;
     Ok(reply::true_at("released", revision))
 }
 
 async fn check(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let (held, _, deadline) = call.post::<HeldBody>().await?;
     let key = Bytes::from(held.key);
-    let revision = locks::check(call.router, lock, &key, held.token, deadline).await?;
+    let revision = locks::check(call.frontend, lock, &key, held.token, deadline).await?;
     Ok(reply::true_at("held", revision))
 }
 
 async fn force(call: RecipeCall<'_>, lock: &str, lease: u64) -> Result<Answer, Problem> {
     call.only(&Method::DELETE, "DELETE")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let revision = locks::force(call.router, lock, lease, deadline).await?;
+    let revision = locks::force(call.frontend, lock, lease, deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn one(call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (attempts, revision) = locks::show(call.router, lock, deadline).await?;
+    let (attempts, revision) = locks::show(call.frontend, lock, deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.text("lock", lock);
         for (field, holds) in [("holders", true), ("waiters", false)] {

@@ -5,7 +5,7 @@
 //! apply only to the member that joined at that revision. `GET /v1/members` lists the groups.
 
 use caucus_recipes::Written;
-use caucus_recipes::members::{self, Error, MemberEvent, Joining, GroupMember, MemberWatch};
+use caucus_recipes::members::{self, Error, GroupMember, Joining, MemberEvent, MemberWatch};
 use http::{Method, Response, StatusCode};
 
 use crate::body::or_default;
@@ -137,7 +137,7 @@ async fn join(mut call: RecipeCall<'_>, group: &str) -> Result<Answer, Problem> 
         lease,
     };
     let name = call.idempotency_key(&body)?;
-    let joined = members::join(call.router, group, &joining, name, deadline).await;
+    let joined = members::join(call.frontend, group, &joining, name, deadline).await;
     let (member, revision) = joined?;
     let mut answer = reply::object_at(revision, |object| write_member(object, &member));
     *answer.status_mut() = StatusCode::CREATED;
@@ -156,7 +156,7 @@ pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
 
 async fn list(call: RecipeCall<'_>, group: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (members, revision) = members::list(call.router, group, deadline).await?;
+    let (members, revision) = members::list(call.frontend, group, deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.objects("members", &members, |object, member| {
             write_member(object, member);
@@ -169,18 +169,18 @@ async fn one(mut call: RecipeCall<'_>, group: &str, member: &str) -> Result<Answ
     let deadline = call.deadline(&params)?;
     let joined = params.number("joined", 1..=usize::MAX >> 1)?;
     let joined = joined.map(|joined| joined as u64);
-    let router = call.router;
+    let frontend = call.frontend;
     let revision = match *call.method() {
         Method::PUT => {
             let (requested, body) = call.json::<ChangeBody>().await?;
             check_metadata(&requested.metadata)?;
             let name = call.idempotency_key(&body)?;
             let metadata = &requested.metadata;
-            members::change(router, group, member, joined, metadata, name, deadline).await?
+            members::change(frontend, group, member, joined, metadata, name, deadline).await?
         }
         Method::DELETE => {
             let name = call.idempotency_key(b"")?;
-            members::leave(router, group, member, joined, name, deadline).await?
+            members::leave(frontend, group, member, joined, name, deadline).await?
         }
         _ => return Err(Problem::method_not_allowed("PUT, DELETE")),
     };
@@ -197,7 +197,7 @@ fn write_member(object: &mut ObjectWriter<'_>, member: &GroupMember) {
 
 async fn watch(call: RecipeCall<'_>, group: &str) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let watch = MemberWatch::open(call.router, group, deadline).await?;
+    let watch = MemberWatch::open(call.frontend, group, deadline).await?;
     let mut frames = Frames::requested(call.parts);
     let (members, revision) = (watch.members(), watch.revision().0);
     frames.message("members", Some(revision), |object| {

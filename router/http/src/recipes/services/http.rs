@@ -9,7 +9,7 @@
 use caucus_recipes::Written;
 use caucus_recipes::services::check::is_checkable;
 use caucus_recipes::services::{
-    self, InstanceCheck, Error, Health, Instance, Probe, Registered, Status, ServiceWatch,
+    self, Error, Health, Instance, InstanceCheck, Probe, Registered, ServiceWatch, Status,
 };
 use http::{Method, Response};
 
@@ -246,20 +246,20 @@ fn is_path(path: &str) -> bool {
 
 async fn one(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let router = call.router;
+    let frontend = call.frontend;
     match *call.method() {
         Method::PUT => {
             let (requested, _) = call.json::<RegisterBody>().await?;
             let (instance, health) = instance(requested)?;
-            let done = services::register(router, service, id, &instance, &health, deadline);
+            let done = services::register(frontend, service, id, &instance, &health, deadline);
             Ok(reply::done_at(done.await?))
         }
         Method::DELETE => {
-            let revision = services::deregister(router, service, id, deadline).await?;
+            let revision = services::deregister(frontend, service, id, deadline).await?;
             Ok(reply::done_at(revision))
         }
         Method::GET => {
-            let (all, revision) = services::show(router, service, deadline).await?;
+            let (all, revision) = services::show(frontend, service, deadline).await?;
             let found = all.into_iter().find(|instance| instance.id == id);
             let found = found.ok_or(Error::NotFound)?;
             Ok(reply::object_at(revision, |object| {
@@ -282,7 +282,7 @@ async fn heartbeat(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<
         status: requested.status.unwrap_or(Status::Passing),
         note: requested.note,
     };
-    let revision = services::heartbeat(call.router, service, id, &health, deadline).await?;
+    let revision = services::heartbeat(call.frontend, service, id, &health, deadline).await?;
     Ok(reply::done_at(revision))
 }
 
@@ -291,7 +291,7 @@ async fn list(call: RecipeCall<'_>, service: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&params)?;
     let healthy = params.flag("healthy")?;
     let tag = params.text("tag")?;
-    let (mut all, revision) = services::show(call.router, service, deadline).await?;
+    let (mut all, revision) = services::show(call.frontend, service, deadline).await?;
     all.retain(|found| !healthy || found.health.status != Status::Critical);
     if let Some(tag) = tag {
         all.retain(|found| found.instance.tags.iter().any(|has| has == tag));
@@ -336,7 +336,7 @@ fn write_instance(object: &mut ObjectWriter<'_>, found: &Registered) {
 
 async fn watch(call: RecipeCall<'_>, service: &str) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let watch = ServiceWatch::open(call.router, service, deadline).await?;
+    let watch = ServiceWatch::open(call.frontend, service, deadline).await?;
     let mut frames = Frames::requested(call.parts);
     write_all(&mut frames, &watch);
     let answer = frames::respond(frames, None, call.shutdown, watch);

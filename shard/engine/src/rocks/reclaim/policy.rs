@@ -4,7 +4,7 @@
 //! waits for a multiple of the previous step's duration, which bounds the share of time that forced work takes.
 
 use super::blob_policy::BlobStep;
-use super::deletions::{Deletions, PREFIXES_MAX, Prefix, Ranges, KeySpan};
+use super::deletions::{Deletions, KeySpan, PREFIXES_MAX, Prefix, Ranges};
 use crate::Space;
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -6,7 +6,7 @@ use caucus_ring::lease_key;
 
 use super::super::super::WriteRejection;
 use super::super::super::txn::Holder;
-use super::{ModelFault, GroupModel};
+use super::{GroupModel, ModelFault};
 
 /// A half-open, possibly unbounded key interval, and whether it is written.
 #[derive(Clone, Debug)]
@@ -38,8 +38,9 @@ impl KeyAccess {
     }
 
     fn meets(&self, other: &KeyAccess) -> bool {
-        let before =
-            |one: &KeyAccess, other: &KeyAccess| one.end.as_ref().is_some_and(|end| *end <= other.start);
+        let before = |one: &KeyAccess, other: &KeyAccess| {
+            one.end.as_ref().is_some_and(|end| *end <= other.start)
+        };
         !before(self, other) && !before(other, self)
     }
 }

@@ -23,7 +23,11 @@ pub(super) struct ModelState {
 
 impl ModelState {
     /// Returns the grant revision of a put's lease, if the put may attach to it.
-    pub(super) fn may_attach(&self, put: &Put, fault: Option<ModelFault>) -> Result<u64, ProblemKind> {
+    pub(super) fn may_attach(
+        &self,
+        put: &Put,
+        fault: Option<ModelFault>,
+    ) -> Result<u64, ProblemKind> {
         if put.lease == 0 {
             return Ok(0);
         }
@@ -126,7 +130,11 @@ pub(super) fn check(
     Ok(())
 }
 
-fn put(place: &Place, sight: &ModelView<'_>, world: &mut ModelState) -> Result<Placed, ProblemKind> {
+fn put(
+    place: &Place,
+    sight: &ModelView<'_>,
+    world: &mut ModelState,
+) -> Result<Placed, ProblemKind> {
     let old = world.keys.get(&place.key).cloned();
     if old.is_none() && (place.keep_value || place.keep_lease) {
         return Err(ProblemKind::KeyNotFound);
@@ -147,7 +155,11 @@ fn put(place: &Place, sight: &ModelView<'_>, world: &mut ModelState) -> Result<P
     })
 }
 
-fn delete(remove: &Remove, sight: &ModelView<'_>, world: &mut ModelState) -> Result<Removed, ProblemKind> {
+fn delete(
+    remove: &Remove,
+    sight: &ModelView<'_>,
+    world: &mut ModelState,
+) -> Result<Removed, ProblemKind> {
     let Some(span) = &remove.span else {
         return Ok(Removed::default());
     };
@@ -166,7 +178,11 @@ fn delete(remove: &Remove, sight: &ModelView<'_>, world: &mut ModelState) -> Res
     })
 }
 
-fn compute(change: &Change, sight: &ModelView<'_>, world: &mut ModelState) -> Result<Changed, ProblemKind> {
+fn compute(
+    change: &Change,
+    sight: &ModelView<'_>,
+    world: &mut ModelState,
+) -> Result<Changed, ProblemKind> {
     let old = world.keys.get(&change.key).cloned();
     let kept = old.clone().unwrap_or_default();
     let before = match &old {

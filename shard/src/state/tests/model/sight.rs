@@ -11,7 +11,7 @@ use caucus_api::{ProblemKind, TxnOp};
 use caucus_ring::VnodeSet;
 
 use super::ops::ModelState;
-use super::{ModelFault, GroupModel};
+use super::{GroupModel, ModelFault};
 
 /// A group's state before a transaction, and the vnodes that the transaction may access.
 pub(super) struct ModelView<'m> {
@@ -38,7 +38,12 @@ impl ModelView<'_> {
     }
 
     /// Returns the records of a span, either in `world` or at an earlier revision.
-    pub(super) fn find(&self, span: &Span, at: i64, world: &ModelState) -> Result<SpanRecords, ProblemKind> {
+    pub(super) fn find(
+        &self,
+        span: &Span,
+        at: i64,
+        world: &ModelState,
+    ) -> Result<SpanRecords, ProblemKind> {
         let model = self.model;
         let compacted = match model.has(ModelFault::NeverCompacted) {
             true => 0,
@@ -75,7 +80,11 @@ impl ModelView<'_> {
     }
 
     /// Evaluates all compares of a tree in this group.
-    pub(super) fn look_all(&self, tree: &Txn, world: &ModelState) -> Result<Vec<Compared>, ProblemKind> {
+    pub(super) fn look_all(
+        &self,
+        tree: &Txn,
+        world: &ModelState,
+    ) -> Result<Vec<Compared>, ProblemKind> {
         let own = tree
             .compares
             .iter()
@@ -95,7 +104,11 @@ impl ModelView<'_> {
     }
 
     /// Returns the response to a range read in a single-group transaction.
-    pub(super) fn read(&self, range: &RangeRead, world: &ModelState) -> Result<Ranged, ProblemKind> {
+    pub(super) fn read(
+        &self,
+        range: &RangeRead,
+        world: &ModelState,
+    ) -> Result<Ranged, ProblemKind> {
         let Some(span) = &range.span else {
             return Ok(Ranged::default());
         };
@@ -135,7 +148,11 @@ impl ModelView<'_> {
     }
 
     /// Returns this group's share of a cross-group range read: every item that may be in the merged response.
-    pub(super) fn share(&self, range: &RangeRead, world: &ModelState) -> Result<Ranged, ProblemKind> {
+    pub(super) fn share(
+        &self,
+        range: &RangeRead,
+        world: &ModelState,
+    ) -> Result<Ranged, ProblemKind> {
         let mut share = self.share_with_values(range, world)?;
         // The merge needs values only to sort by them.
         if range.keys_only && range.target() != caucus_api::shard::range_read::Target::Value {
@@ -145,7 +162,11 @@ impl ModelView<'_> {
         Ok(share)
     }
 
-    fn share_with_values(&self, range: &RangeRead, world: &ModelState) -> Result<Ranged, ProblemKind> {
+    fn share_with_values(
+        &self,
+        range: &RangeRead,
+        world: &ModelState,
+    ) -> Result<Ranged, ProblemKind> {
         if range.count_only || !first_only(range) {
             let whole = RangeRead {
                 keys_only: false,

@@ -11,7 +11,7 @@ use super::super::super::{WriteRejection, WriteVerdict};
 use super::locks::{KeyAccess, all_touched};
 use super::ops::{self, ModelState};
 use super::sight::ModelView;
-use super::{ModelFault, GroupModel};
+use super::{GroupModel, ModelFault};
 
 /// An operation with its number in the tree.
 pub(super) type Numbered<'t> = (u32, Option<&'t TxnOp>);
@@ -125,7 +125,8 @@ impl GroupModel {
                 all.insert(self.vnode(&span.start));
                 return Ok(());
             }
-            let named = VnodeSet::from_packed(&span.vnodes).map_err(|_| WriteRejection::Malformed)?;
+            let named =
+                VnodeSet::from_packed(&span.vnodes).map_err(|_| WriteRejection::Malformed)?;
             all.union_with(&named);
             Ok(())
         };
@@ -228,7 +229,11 @@ impl GroupModel {
         })
     }
 
-    pub(super) fn decide(&mut self, decide: &Decide, revision: u64) -> Result<WriteVerdict, WriteRejection> {
+    pub(super) fn decide(
+        &mut self,
+        decide: &Decide,
+        revision: u64,
+    ) -> Result<WriteVerdict, WriteRejection> {
         let attempt = self.attempts.get(&decide.attempt).cloned();
         let attempt = attempt.ok_or(WriteRejection::Aborted)?;
         if attempt.revision > 0 {
@@ -328,7 +333,11 @@ impl GroupModel {
     }
 }
 
-pub(super) fn committed(revision: u64, path: &[bool], answers: Option<Vec<Answer>>) -> WriteVerdict {
+pub(super) fn committed(
+    revision: u64,
+    path: &[bool],
+    answers: Option<Vec<Answer>>,
+) -> WriteVerdict {
     WriteVerdict::Committed {
         revision,
         path: path.to_vec(),

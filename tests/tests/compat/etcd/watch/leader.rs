@@ -11,7 +11,10 @@ async fn open(channel: Channel, wants_leader: bool) -> Streaming<WatchResponse> 
         request_union: Some(RequestUnion::CreateRequest(prefix())),
     };
     let request_stream = futures::stream::iter([create]);
-    let mut request = Request::new(futures::StreamExt::chain(request_stream, futures::stream::pending()));
+    let mut request = Request::new(futures::StreamExt::chain(
+        request_stream,
+        futures::stream::pending(),
+    ));
     if wants_leader {
         let headers = request.metadata_mut();
         headers.insert("hasleader", "true".parse().expect("a value"));

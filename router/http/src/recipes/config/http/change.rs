@@ -118,7 +118,7 @@ async fn one(
     let content = [content, &[0], query.as_bytes()].concat();
     let name = call.idempotency_key(&content)?;
     let deletes = call.method() == Method::DELETE;
-    let published = config::publish(call.router, &publication, name, deadline).await?;
+    let published = config::publish(call.frontend, &publication, name, deadline).await?;
     let mut answer = reply::object_at(published.revision, |object| {
         for (path, version) in &published.versions {
             object.text("path", &path.to_string());
@@ -209,7 +209,7 @@ pub(super) async fn publish(call: RecipeCall<'_>) -> Result<Answer, Problem> {
         return Err(invalid("a path may appear only once in a publication"));
     }
     let name = call.idempotency_key(&body)?;
-    let published = config::publish(call.router, &publication, name, deadline).await?;
+    let published = config::publish(call.frontend, &publication, name, deadline).await?;
     Ok(reply::object_at(published.revision, |object| {
         let versions = &published.versions;
         object.objects("published", versions, |object, (path, version)| {

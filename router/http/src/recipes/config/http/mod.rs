@@ -38,7 +38,9 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
     if text.is_empty() {
         let answer = match *call.method() {
             Method::POST => change::publish(call).await,
-            Method::GET | Method::HEAD if call.has_param("effective") => show::effective(call).await,
+            Method::GET | Method::HEAD if call.has_param("effective") => {
+                show::effective(call).await
+            }
             Method::GET | Method::HEAD => listing::names(call, "config", "namespaces").await,
             _ => Err(Problem::method_not_allowed("GET, HEAD, POST")),
         };

@@ -1,11 +1,11 @@
 //! Handlers that read current values and past versions.
 
-use caucus_recipes::config::{self, Difference, ConfigEntry, Error, Meta, Path, VersionPolicy};
+use caucus_recipes::config::{self, ConfigEntry, Difference, Error, Meta, Path, VersionPolicy};
 use http::{Method, StatusCode};
 
 use super::{bad_path, path};
 use crate::call::RecipeCall;
-use crate::condition::{ReadConditions, PreconditionResult};
+use crate::condition::{PreconditionResult, ReadConditions};
 use crate::json::ObjectWriter;
 use crate::params::{self, impossible};
 use crate::problem::{Problem, invalid};
@@ -45,7 +45,7 @@ pub(super) async fn one(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Pro
     object.text("path", &path.to_string());
     let (version, revision) = match params.number("version", 1..=usize::MAX >> 1)? {
         None => {
-            let (entry, revision) = config::get(call.router, path, deadline).await?;
+            let (entry, revision) = config::get(call.frontend, path, deadline).await?;
             object.value(&entry.record);
             if let Some(meta) = &entry.meta {
                 write_meta(&mut object, meta);
@@ -54,7 +54,7 @@ pub(super) async fn one(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Pro
             (entry.meta.map(|meta| meta.version), revision)
         }
         Some(version) => {
-            let found = config::version(call.router, path, version as u64, deadline);
+            let found = config::version(call.frontend, path, version as u64, deadline);
             let (found, revision) = found.await?;
             if let Some(record) = &found.record {
                 object.value(record);
@@ -95,7 +95,7 @@ pub(super) async fn history(call: RecipeCall<'_>, path: &Path) -> Result<Answer,
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     let before = params.number("before", 1..=usize::MAX >> 1)?.unwrap_or(0);
-    let found = config::history(call.router, path, before as u64, limit, deadline);
+    let found = config::history(call.frontend, path, before as u64, limit, deadline);
     let (versions, more, revision) = found.await?;
     let mut out = Vec::new();
     let mut object = ObjectWriter::begin(&mut out);
@@ -117,8 +117,8 @@ pub(super) async fn diff(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Pr
         Some((version(from)?, version(to)?))
     });
     let (from, to) = versions.ok_or_else(|| impossible("diff", "two versions, as in `2..5`"))?;
-    let (before, _) = config::version(call.router, path, from, deadline).await?;
-    let (after, revision) = config::version(call.router, path, to, deadline).await?;
+    let (before, _) = config::version(call.frontend, path, from, deadline).await?;
+    let (after, revision) = config::version(call.frontend, path, to, deadline).await?;
     let mut out = Vec::new();
     let mut object = ObjectWriter::begin(&mut out);
     object.text("path", &path.to_string());
@@ -160,7 +160,7 @@ pub(super) async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, 
         None => None,
     };
     let limit = limit.unwrap_or(PAGE_DEFAULT);
-    let listed = config::list(call.router, prefix, after.as_ref(), limit, None, deadline);
+    let listed = config::list(call.frontend, prefix, after.as_ref(), limit, None, deadline);
     let listed = listed.await?;
     Ok(reply::object_at(listed.revision, |object| {
         write_entries(object, &listed.entries);
@@ -193,7 +193,7 @@ pub(super) async fn effective(call: RecipeCall<'_>) -> Result<Answer, Problem> {
     if layers.len() > LAYERS_MAX {
         return Err(invalid(format!("at most {LAYERS_MAX} layers are allowed")));
     }
-    let (merged, revision) = config::effective(call.router, &layers, deadline).await?;
+    let (merged, revision) = config::effective(call.frontend, &layers, deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.objects("entries", &merged, |object, (name, entry)| {
             object.text("name", name);
@@ -214,9 +214,9 @@ pub(super) async fn policy(mut call: RecipeCall<'_>, path: &Path) -> Result<Answ
     if path.to_string() != path.namespace() {
         return Err(invalid("a policy applies only to a whole namespace"));
     }
-    let (router, namespace) = (call.router, path.namespace());
+    let (frontend, namespace) = (call.frontend, path.namespace());
     let policy = match *call.method() {
-        Method::GET => config::policy(router, namespace, deadline).await?,
+        Method::GET => config::policy(frontend, namespace, deadline).await?,
         Method::PUT => {
             let (requested, _) = call.json::<PolicyBody>().await?;
             let versions_max = requested.versions_max;
@@ -229,12 +229,12 @@ pub(super) async fn policy(mut call: RecipeCall<'_>, path: &Path) -> Result<Answ
                     "`versions_max` must be a number from 1 to {VERSIONS_MAX}"
                 )));
             }
-            config::set_policy(router, namespace, &policy, deadline).await?;
+            config::set_policy(frontend, namespace, &policy, deadline).await?;
             policy
         }
         _ => return Err(Problem::method_not_allowed("GET, PUT")),
     };
-    Ok(reply::object_at(router.highest(), |object| {
+    Ok(reply::object_at(frontend.highest(), |object| {
         object.number("versions_max", policy.versions_max);
         if let Some(age) = policy.age_seconds_max {
             object.number("age_seconds_max", age);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use caucus_access::Frontend;
-use caucus_recipes::config::{self, ConfigChange, Path, ConfigWatch};
+use caucus_recipes::config::{self, ConfigChange, ConfigWatch, Path};
 use caucus_ring::Revision;
 use caucus_router::{Error, Reason};
 use http::Response;
@@ -21,17 +21,20 @@ pub(super) const PARAMS: &[&str] = &["timeout", "watch"];
 /// The maximum number of values per `state` message.
 const STATE_MAX: usize = 1000;
 
-pub(super) async fn begin(call: RecipeCall<'_>, path: Path) -> Result<Response<reply::Body>, Problem> {
+pub(super) async fn begin(
+    call: RecipeCall<'_>,
+    path: Path,
+) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(PARAMS)?)?;
-    let granted = call.router.granted(deadline).await?;
+    let granted = call.frontend.granted(deadline).await?;
     let last = frames::last_event_id(call.parts)?.map(Revision);
     // An ID from the future belongs to another store, so ignore it.
     let resumed = last.filter(|last| *last <= granted);
     let at = resumed.unwrap_or(granted);
     let watching = Watching {
-        watch: ConfigWatch::open(call.router, &path, at, deadline).await?,
+        watch: ConfigWatch::open(call.frontend, &path, at, deadline).await?,
         path,
-        router: call.router.clone(),
+        frontend: call.frontend.clone(),
         state: match resumed {
             Some(_) => None,
             None => Some(State::at(at)),
@@ -48,7 +51,7 @@ pub(super) async fn begin(call: RecipeCall<'_>, path: Path) -> Result<Response<r
 struct Watching {
     watch: ConfigWatch,
     path: Path,
-    router: Frontend,
+    frontend: Frontend,
     /// The position in the snapshot; `None` once the snapshot is complete.
     state: Option<State>,
 }
@@ -73,17 +76,17 @@ impl State {
 impl Watching {
     /// Sends the next page of the snapshot.
     async fn send_state(&mut self, state: State, frames: &mut Frames) -> Result<(), Error> {
-        let deadline = Instant::now() + self.router.options().timeout;
+        let deadline = Instant::now() + self.frontend.options().timeout;
         let at = match state.at {
             Some(at) => at,
             None => {
-                let at = self.router.granted(deadline).await?;
-                self.watch = ConfigWatch::open(&self.router, &self.path, at, deadline).await?;
+                let at = self.frontend.granted(deadline).await?;
+                self.watch = ConfigWatch::open(&self.frontend, &self.path, at, deadline).await?;
                 at
             }
         };
         let listed = config::list(
-            &self.router,
+            &self.frontend,
             &self.path,
             state.after.as_ref(),
             STATE_MAX,

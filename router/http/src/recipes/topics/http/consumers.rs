@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::limits::PAGE_BYTES_MAX;
-use caucus_recipes::topics::{self, StartOffset, Consumer, Error, MESSAGES_MAX};
+use caucus_recipes::topics::{self, Consumer, Error, MESSAGES_MAX, StartOffset};
 use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -76,8 +76,8 @@ pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "limit"];
 pub(super) async fn list(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (consumers, next) = topics::consumers(call.router, topic, deadline).await?;
-    Ok(reply::object_at(call.router.highest(), |object| {
+    let (consumers, next) = topics::consumers(call.frontend, topic, deadline).await?;
+    Ok(reply::object_at(call.frontend.highest(), |object| {
         object.objects("consumers", &consumers, |object, (name, consumer)| {
             write_consumer(object, name, consumer, next);
         });
@@ -94,12 +94,16 @@ fn write_consumer(object: &mut ObjectWriter<'_>, name: &str, consumer: &Consumer
     }
 }
 
-pub(super) async fn one(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+pub(super) async fn one(
+    mut call: RecipeCall<'_>,
+    topic: &str,
+    name: &str,
+) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let router = call.router;
+    let frontend = call.frontend;
     match *call.method() {
         Method::GET => {
-            let (consumer, next) = topics::consumer(router, topic, name, deadline).await?;
+            let (consumer, next) = topics::consumer(frontend, topic, name, deadline).await?;
             Ok(shown(&call, name, &consumer, next))
         }
         Method::PUT => {
@@ -109,14 +113,15 @@ pub(super) async fn one(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Re
                 Value::String(text) => begin_of(text.as_bytes())?,
                 other => begin_of(other.to_string().as_bytes())?,
             };
-            let made = topics::create_consumer(router, topic, name, from, requested.shared, deadline);
+            let made =
+                topics::create_consumer(frontend, topic, name, from, requested.shared, deadline);
             let (consumer, next) = made.await?;
             let mut answer = shown(&call, name, &consumer, next);
             *answer.status_mut() = StatusCode::CREATED;
             Ok(answer)
         }
         Method::DELETE => {
-            topics::remove_consumer(router, topic, name, deadline).await?;
+            topics::remove_consumer(frontend, topic, name, deadline).await?;
             Ok(reply::empty(StatusCode::NO_CONTENT))
         }
         _ => Err(Problem::method_not_allowed("GET, PUT, DELETE")),
@@ -124,7 +129,7 @@ pub(super) async fn one(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Re
 }
 
 fn shown(call: &RecipeCall<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
-    reply::object_at(call.router.highest(), |object| {
+    reply::object_at(call.frontend.highest(), |object| {
         write_consumer(object, name, consumer, next);
     })
 }
@@ -150,15 +155,21 @@ async fn messages(call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answe
     let params = call.params(PAGE_PARAMS)?;
     let deadline = call.deadline(&params)?;
     let limit = params.number("limit", 1..=PAGE_MAX)?;
-    let (consumer, _) = topics::consumer(call.router, topic, name, deadline).await?;
+    let (consumer, _) = topics::consumer(call.frontend, topic, name, deadline).await?;
     if consumer.shared {
         return Err(Error::Kind("a shared consumer must use `fetch`").into());
     }
     let from = StartOffset::Offset(consumer.acked);
     let limit = limit.unwrap_or(PAGE_DEFAULT);
-    let (messages, after, next) =
-        topics::page(call.router, topic, from, (limit, PAGE_BYTES_MAX), deadline).await?;
-    Ok(page_answer(&messages, after, next, call.router.highest()))
+    let (messages, after, next) = topics::page(
+        call.frontend,
+        topic,
+        from,
+        (limit, PAGE_BYTES_MAX),
+        deadline,
+    )
+    .await?;
+    Ok(page_answer(&messages, after, next, call.frontend.highest()))
 }
 
 async fn ack(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
@@ -172,18 +183,18 @@ async fn ack(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer
             ));
         }
     };
-    let consumer = topics::ack(call.router, topic, name, range, deadline).await?;
+    let consumer = topics::ack(call.frontend, topic, name, range, deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
 async fn seek(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
     let (requested, _, deadline) = call.post::<SeekBody>().await?;
-    let consumer = topics::seek(call.router, topic, name, requested.offset, deadline).await?;
+    let consumer = topics::seek(call.frontend, topic, name, requested.offset, deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
 fn acked(call: &RecipeCall<'_>, consumer: &Consumer) -> Answer {
-    reply::object_at(call.router.highest(), |object| {
+    reply::object_at(call.frontend.highest(), |object| {
         object.number("acked", consumer.acked);
     })
 }
@@ -209,8 +220,8 @@ async fn fetch(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answ
     })?;
     let until = Instant::now() + wait(requested.wait)?;
     let ask = (&requested.member[..], count as u64, visible);
-    let fetched = topics::fetch(call.router, topic, name, ask, until).await?;
-    Ok(reply::object_at(call.router.highest(), |object| {
+    let fetched = topics::fetch(call.frontend, topic, name, ask, until).await?;
+    Ok(reply::object_at(call.frontend.highest(), |object| {
         object.objects("messages", &fetched.messages, write_message);
         object.number("times", u64::from(fetched.times));
     }))

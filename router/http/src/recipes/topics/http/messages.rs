@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caucus_api::limits::PAGE_BYTES_MAX;
-use caucus_recipes::topics::{self, StartOffset, MESSAGES_MAX, Message, Published, StoredMessage};
+use caucus_recipes::topics::{self, MESSAGES_MAX, Message, Published, StartOffset, StoredMessage};
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
 use serde_json::value::RawValue;
@@ -84,7 +84,7 @@ pub(super) async fn publish_many(call: RecipeCall<'_>, topic: &str) -> Result<An
     let messages = messages.map(|message| message.message(&body));
     let messages: Result<Vec<Message>, Problem> = messages.collect();
     let name = call.idempotency_key(&body)?;
-    let published = topics::publish(call.router, topic, messages?, name, deadline).await?;
+    let published = topics::publish(call.frontend, topic, messages?, name, deadline).await?;
     Ok(published_answer(&published))
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn publish_one(call: RecipeCall<'_>, topic: &str) -> Result<Ans
         value,
         content_type: content_type.to_owned(),
     };
-    let published = topics::publish(call.router, topic, vec![message], name, deadline).await?;
+    let published = topics::publish(call.frontend, topic, vec![message], name, deadline).await?;
     Ok(published_answer(&published))
 }
 
@@ -129,10 +129,17 @@ pub(super) async fn page(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Pr
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     let key = params.get("key");
-    let read = topics::page(call.router, topic, from, (limit, PAGE_BYTES_MAX), deadline).await?;
+    let read = topics::page(
+        call.frontend,
+        topic,
+        from,
+        (limit, PAGE_BYTES_MAX),
+        deadline,
+    )
+    .await?;
     let (mut messages, after, next) = read;
     messages.retain(|stored| key.is_none_or(|key| stored.message.key == *key));
-    Ok(page_answer(&messages, after, next, call.router.highest()))
+    Ok(page_answer(&messages, after, next, call.frontend.highest()))
 }
 
 /// Builds a page response. `after` is the start of the next page, and `next` is the topic's next offset.

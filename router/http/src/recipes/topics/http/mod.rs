@@ -23,7 +23,7 @@ mod described;
 mod messages;
 mod stream;
 
-use caucus_recipes::topics::{self, StartOffset, Error, Policy};
+use caucus_recipes::topics::{self, Error, Policy, StartOffset};
 use http::{Method, Response};
 
 use crate::body::or_default;
@@ -74,21 +74,21 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
 
 async fn one(mut call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let router = call.router;
+    let frontend = call.frontend;
     match *call.method() {
         Method::GET => {}
         Method::PUT => {
             let (requested, _) = call.json::<TopicBody>().await?;
-            topics::set_policy(router, topic, &requested.retention, deadline).await?;
+            topics::set_policy(frontend, topic, &requested.retention, deadline).await?;
         }
         Method::DELETE => {
-            let revision = topics::remove(router, topic, deadline).await?;
+            let revision = topics::remove(frontend, topic, deadline).await?;
             return Ok(reply::done_at(revision));
         }
         _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
     }
-    let status = topics::show(router, topic, deadline).await?;
-    Ok(reply::object_at(router.highest(), |object| {
+    let status = topics::show(frontend, topic, deadline).await?;
+    Ok(reply::object_at(frontend.highest(), |object| {
         object.text("topic", topic);
         object.number("first", status.first);
         object.number("next", status.next);

@@ -1,7 +1,7 @@
 //! Streams subscriptions over HTTP.
 
 use bytes::Bytes;
-use caucus_recipes::topics::{self, StartOffset, Error, StoredMessage, Subscription};
+use caucus_recipes::topics::{self, Error, StartOffset, StoredMessage, Subscription};
 use http::{Method, Response};
 use tokio::time::Instant;
 
@@ -23,7 +23,7 @@ pub(super) async fn begin_as(
     call.only(&Method::GET, "GET")?;
     let params = call.params(AS_PARAMS)?;
     let deadline = call.deadline(&params)?;
-    let (consumer, _) = topics::consumer(call.router, topic, name, deadline).await?;
+    let (consumer, _) = topics::consumer(call.frontend, topic, name, deadline).await?;
     if consumer.shared {
         let why = "a shared consumer must use `fetch`";
         return Err(Error::Kind(why).into());
@@ -60,7 +60,7 @@ async fn stream(
     deadline: Instant,
 ) -> Result<Response<reply::Body>, Problem> {
     let subscribed = Subscribed {
-        subscription: Subscription::open(call.router, topic, from, deadline).await?,
+        subscription: Subscription::open(call.frontend, topic, from, deadline).await?,
         key,
     };
     let frames = Frames::requested(call.parts);
