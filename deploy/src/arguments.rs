@@ -21,20 +21,20 @@ const SHORT: &str = "-o";
 /// Returns the command line with the options that precede the subcommand moved after it.
 pub(crate) fn arranged(
     root: &clap::Command,
-    words: impl IntoIterator<Item = OsString>,
+    args: impl IntoIterator<Item = OsString>,
 ) -> Vec<OsString> {
-    let mut words = words.into_iter().peekable();
-    let mut verbs: Vec<OsString> = words.next().into_iter().collect();
+    let mut args = args.into_iter().peekable();
+    let mut verbs: Vec<OsString> = args.next().into_iter().collect();
     let mut moved = Vec::new();
     let mut command = root;
     while command.has_subcommands()
-        && let Some(word) = words.peek().and_then(|word| word.to_str())
+        && let Some(word) = args.peek().and_then(|word| word.to_str())
     {
         if let Some(length) = option(word) {
-            moved.extend(words.by_ref().take(length));
+            moved.extend(args.by_ref().take(length));
         } else if let Some(inner) = command.find_subcommand(word) {
             command = inner;
-            verbs.extend(words.next());
+            verbs.extend(args.next());
         } else {
             break;
         }
@@ -43,7 +43,7 @@ pub(crate) fn arranged(
     if !command.has_subcommands() {
         verbs.extend(moved);
     }
-    verbs.extend(words);
+    verbs.extend(args);
     verbs
 }
 
@@ -65,9 +65,9 @@ mod tests {
     use crate::cli::Cli;
 
     fn arrange(line: &str) -> String {
-        let words = arranged(&Cli::command(), line.split(' ').map(OsString::from));
-        let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
-        words.join(" ")
+        let args = arranged(&Cli::command(), line.split(' ').map(OsString::from));
+        let args: Vec<_> = args.iter().map(|word| word.to_string_lossy()).collect();
+        args.join(" ")
     }
 
     #[test]

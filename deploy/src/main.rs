@@ -40,8 +40,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     caucus_server::allow_huge_pages(false);
-    let words = arguments::arranged(&Cli::command(), std::env::args_os());
-    match check_test_binary().and_then(|()| execute(Cli::parse_from(words).command)) {
+    let args = arguments::arranged(&Cli::command(), std::env::args_os());
+    match check_test_binary().and_then(|()| execute(Cli::parse_from(args).command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(fatal) => {
             if !fatal.message.is_empty() {

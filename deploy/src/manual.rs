@@ -31,20 +31,20 @@ mod tests {
     use crate::arguments::arranged;
 
     /// Splits an example into arguments as a shell would, up to a pipe, a redirection or a trailing remark.
-    fn words(line: &str) -> Vec<OsString> {
-        let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    fn split_args(line: &str) -> Vec<OsString> {
+        let (mut args, mut word, mut quote) = (Vec::new(), String::new(), None);
         for c in line.split("   ").next().unwrap_or_default().chars() {
             match (quote, c) {
                 (Some(open), c) if open == c => quote = None,
                 (None, '\'' | '"') => quote = Some(c),
                 (None, '|' | ';' | '<' | '>' | ')') => break,
-                (None, ' ') => words.push(std::mem::take(&mut word)),
+                (None, ' ') => args.push(std::mem::take(&mut word)),
                 (_, c) => word.push(c),
             }
         }
-        words.push(word);
-        let words = words.into_iter().filter(|word| !word.is_empty());
-        words.map(OsString::from).collect()
+        args.push(word);
+        let args = args.into_iter().filter(|word| !word.is_empty());
+        args.map(OsString::from).collect()
     }
 
     /// Parses the examples of a command and its subcommands. Each example is an indented line in the text after the
@@ -56,8 +56,8 @@ mod tests {
                 .strip_prefix("  ")
                 .and_then(|line| line.find("caucus ").map(|at| &line[at..]));
             let Some(example) = example else { continue };
-            let words = arranged(&Cli::command(), words(example));
-            if let Err(error) = Cli::command().try_get_matches_from(words) {
+            let args = arranged(&Cli::command(), split_args(example));
+            if let Err(error) = Cli::command().try_get_matches_from(args) {
                 panic!("{example}: {error}");
             }
             *checked += 1;

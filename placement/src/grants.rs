@@ -119,7 +119,7 @@ impl Grants {
 
     /// Whether revisions may be granted in `term` on the fast path, which starts no raise and must not starve requests
     /// that are waiting for one.
-    pub(crate) fn has_plenty(&self, term: u64) -> bool {
+    pub(crate) fn has_headroom(&self, term: u64) -> bool {
         let has = |memory: Memory| {
             memory.term == term && !memory.is_short && memory.left() >= memory.step / 2
         };

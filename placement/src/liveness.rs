@@ -96,7 +96,7 @@ pub struct NodeLiveness {
     options: Options,
     started: Duration,
     /// The time of each node's last report.
-    heard: BTreeMap<NodeId, Duration>,
+    last_report: BTreeMap<NodeId, Duration>,
     /// The leader of each group in the highest term reported.
     leaders: BTreeMap<GroupId, ReportedLeader>,
 }
@@ -107,7 +107,7 @@ impl NodeLiveness {
         NodeLiveness {
             options,
             started: now,
-            heard: BTreeMap::new(),
+            last_report: BTreeMap::new(),
             leaders: BTreeMap::new(),
         }
     }
@@ -126,13 +126,13 @@ impl NodeLiveness {
 
     /// Marks a newly registered node as alive without a report.
     pub fn expect(&mut self, node: NodeId, now: Duration) {
-        let heard = self.heard.entry(node).or_insert(now);
-        *heard = now.max(*heard);
+        let last_report = self.last_report.entry(node).or_insert(now);
+        *last_report = now.max(*last_report);
     }
 
     /// Forgets a node that was removed from the cluster. The leaders that it reported are kept.
     pub fn forget(&mut self, node: NodeId) {
-        self.heard.remove(&node);
+        self.last_report.remove(&node);
     }
 
     /// Returns the time since tracking started.
@@ -141,13 +141,13 @@ impl NodeLiveness {
     }
 
     /// Whether a node has reported or registered since tracking started.
-    pub fn has_heard(&self, node: NodeId) -> bool {
-        self.heard.contains_key(&node)
+    pub fn has_reported(&self, node: NodeId) -> bool {
+        self.last_report.contains_key(&node)
     }
 
     /// Returns the time since a node's last report, or since tracking started if it never reported.
     pub fn silent_for(&self, node: NodeId, now: Duration) -> Duration {
-        now.saturating_sub(self.heard.get(&node).copied().unwrap_or(self.started))
+        now.saturating_sub(self.last_report.get(&node).copied().unwrap_or(self.started))
     }
 
     /// Returns the liveness of a node.

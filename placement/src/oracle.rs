@@ -143,14 +143,14 @@ impl Oracle {
         confirmed: Confirmed,
     ) -> Option<Granted> {
         let mut grants = self.stock.grants();
-        if !grants.has_plenty(confirmed.term) {
+        if !grants.has_headroom(confirmed.term) {
             return None;
         }
         self.stock.grant(&mut grants, wanted, Duration::ZERO)
     }
 
     /// Queues a request without blocking.
-    pub(crate) fn ask(&self, wanted: OracleRequest, answer: OracleCallback) {
+    pub(crate) fn request_revisions(&self, wanted: OracleRequest, answer: OracleCallback) {
         let question = QueuedOracleRequest {
             wanted,
             arrived: (self.clock)(),

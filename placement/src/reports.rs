@@ -85,7 +85,7 @@ impl Reports {
             };
             (known.id.0 == leads.replica).then_some((GroupId(leads.group), leader))
         };
-        let heard = liveness::Report {
+        let liveness_report = liveness::Report {
             node,
             leaders: report.leads.iter().filter_map(leader).collect(),
         };
@@ -96,7 +96,7 @@ impl Reports {
             if !liveness.state(node, now).can_take_replicas() {
                 self.revived.notify_one();
             }
-            liveness.report(&heard, now);
+            liveness.report(&liveness_report, now);
             self.remember(&catalog, node, report.about.as_ref());
             if let Some(load) = &report.load {
                 work.take(node, load, now);
@@ -112,7 +112,7 @@ impl Reports {
                 true => self.all(&catalog, liveness, now),
                 false => Vec::new(),
             },
-            load: report.asks_load.then(|| work.told()),
+            load: report.asks_load.then(|| work.recorded_load()),
             // The request handler fills in the accounts version. A report without `about` is only a query, whose sender
             // would not act on a leadership transfer.
             accounts: 0,
@@ -150,9 +150,9 @@ impl Reports {
             return;
         };
         let mut about = about.clone();
-        about.replicas.retain(|told| {
-            let group = catalog.group(GroupId(told.group));
-            let is_placement = told.group == GroupId::PLACEMENT.0;
+        about.replicas.retain(|reported| {
+            let group = catalog.group(GroupId(reported.group));
+            let is_placement = reported.group == GroupId::PLACEMENT.0;
             is_placement || group.is_some_and(|group| group.replica_on(node).is_some())
         });
         known.insert(node, about);
@@ -164,7 +164,7 @@ impl Reports {
         let seen = nodes.map(|node| NodeSeen {
             node: node.0,
             silent_ms: liveness.silent_for(node, now).as_millis() as u64,
-            unheard: !liveness.has_heard(node),
+            unheard: !liveness.has_reported(node),
             // A node that has registered but not yet reported has provided only its format level.
             about: known
                 .get(&node)
@@ -209,7 +209,7 @@ impl Reports {
                 health.silent.insert(id);
             }
             // A level reported in an earlier term may come from a different release.
-            if let Some(about) = known.get(&id).filter(|_| liveness.has_heard(id)) {
+            if let Some(about) = known.get(&id).filter(|_| liveness.has_reported(id)) {
                 health
                     .levels
                     .insert(id, about.level.max(FormatLevel::Initial.number()));

@@ -47,21 +47,24 @@ pub(crate) enum TaskRequest {
 
 /// Validates and classifies a request. Returns the error response for an invalid one.
 pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
-    let asked = match request.body {
-        Some(PlacementRequestBody::Ask(ask)) => {
-            if !(1..=BLOCK_REVISIONS_MAX).contains(&ask.count) {
+    let task = match request.body {
+        Some(PlacementRequestBody::Ask(outgoing)) => {
+            if !(1..=BLOCK_REVISIONS_MAX).contains(&outgoing.count) {
                 return Err(invalid(format!(
                     "a block must have 1 to {BLOCK_REVISIONS_MAX} revisions, not {}",
-                    ask.count
+                    outgoing.count
                 )));
             }
             return Ok(ClassifiedRequest::Oracle(
-                OracleRequest::Block(ask.count),
-                ask.backing,
+                OracleRequest::Block(outgoing.count),
+                outgoing.backing,
             ));
         }
-        Some(PlacementRequestBody::LastGranted(ask)) => {
-            return Ok(ClassifiedRequest::Oracle(OracleRequest::Last, ask.backing));
+        Some(PlacementRequestBody::LastGranted(outgoing)) => {
+            return Ok(ClassifiedRequest::Oracle(
+                OracleRequest::Last,
+                outgoing.backing,
+            ));
         }
         Some(PlacementRequestBody::FollowMap(follow)) => TaskRequest::FollowMap(follow),
         Some(PlacementRequestBody::Register(register)) => {
@@ -82,10 +85,10 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
         Some(PlacementRequestBody::MoveNews(news)) => TaskRequest::MoveNews(news),
         Some(PlacementRequestBody::RulesNews(news)) => TaskRequest::RulesNews(news),
         Some(PlacementRequestBody::AccountsSince(since)) => TaskRequest::AccountsSince(since),
-        Some(PlacementRequestBody::FindMember(asked)) => TaskRequest::FindMember(asked.replica),
+        Some(PlacementRequestBody::FindMember(task)) => TaskRequest::FindMember(task.replica),
         None => return Err(invalid("unknown request type".to_owned())),
     };
-    Ok(ClassifiedRequest::Other(asked))
+    Ok(ClassifiedRequest::Other(task))
 }
 
 fn registration(register: Register) -> Result<RegisterNode, Response> {
@@ -107,7 +110,7 @@ fn registration(register: Register) -> Result<RegisterNode, Response> {
 }
 
 impl Placement {
-    pub(crate) fn ask_oracle(
+    pub(crate) fn call_oracle(
         &self,
         wanted: OracleRequest,
         backing: Option<Backing>,
@@ -150,12 +153,12 @@ impl Placement {
         let confirmed = backing.and_then(confirm);
         match confirmed.and_then(|confirmed| self.oracle.grant_at_once(wanted, confirmed)) {
             Some(granted) => answer(Ok(granted)),
-            None => self.oracle.ask(wanted, Box::new(answer)),
+            None => self.oracle.request_revisions(wanted, Box::new(answer)),
         }
     }
 
-    pub(crate) async fn answer(&self, asked: TaskRequest) -> Response {
-        let response = match asked {
+    pub(crate) async fn answer(&self, task: TaskRequest) -> Response {
+        let response = match task {
             TaskRequest::FollowMap(follow) => self.follow_map(follow).await,
             TaskRequest::Register(register) => self.register(register).await,
             TaskRequest::Report(report) => self.report(&report),

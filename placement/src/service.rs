@@ -34,7 +34,7 @@ pub struct Placement {
     pub(crate) oracle: Oracle,
     pub(crate) reports: Arc<Reports>,
     pub(crate) limits: PlannerLimits,
-    pub(crate) heard: AckedAccountVersions,
+    pub(crate) acked_versions: AckedAccountVersions,
     /// The peer addresses of the initial members, used until they register.
     pub(crate) seeds: BTreeMap<u32, String>,
     permits: Arc<Semaphore>,
@@ -64,7 +64,7 @@ impl Placement {
             oracle,
             reports,
             limits: parts.limits,
-            heard: AckedAccountVersions::default(),
+            acked_versions: AckedAccountVersions::default(),
             seeds: seeds.map(|voter| (voter.node, voter.peer_addr)).collect(),
             permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
             paused,
@@ -78,7 +78,7 @@ impl Placement {
         match requests::sort(request) {
             Ok(ClassifiedRequest::Oracle(wanted, backing)) => {
                 let (sender, answer) = oneshot::channel();
-                self.ask_oracle(wanted, backing, move |response| {
+                self.call_oracle(wanted, backing, move |response| {
                     // The caller may have stopped waiting.
                     let _ = sender.send(response);
                 });
@@ -86,7 +86,7 @@ impl Placement {
                     .await
                     .unwrap_or_else(|_| requests::unavailable("the service has shut down"))
             }
-            Ok(ClassifiedRequest::Other(asked)) => self.answer(asked).await,
+            Ok(ClassifiedRequest::Other(task)) => self.answer(task).await,
             Err(invalid) => invalid,
         }
     }
@@ -137,13 +137,13 @@ impl Placement {
 
     fn take(&self, link: &Arc<Link>, frame: Frame, request: Request) {
         let to = link.clone();
-        let asked = match requests::sort(request) {
+        let sorted = match requests::sort(request) {
             Ok(ClassifiedRequest::Oracle(wanted, backing)) => {
-                return self.ask_oracle(wanted, backing, move |response| {
+                return self.call_oracle(wanted, backing, move |response| {
                     reply(&to, &frame, &response)
                 });
             }
-            Ok(ClassifiedRequest::Other(asked)) => asked,
+            Ok(ClassifiedRequest::Other(sorted)) => sorted,
             Err(invalid) => return reply(link, &frame, &invalid),
         };
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
@@ -155,7 +155,7 @@ impl Placement {
         };
         self.tasks.spawn(async move {
             tokio::select! {
-                response = this.answer(asked) => reply(&to, &frame, &response),
+                response = this.answer(sorted) => reply(&to, &frame, &response),
                 () = to.gone() => {}
                 () = shutdown.cancelled() => {}
             }

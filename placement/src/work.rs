@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use caucus_api::placement::{HandOver, KeyLoad, Load, VnodeLoad as Told};
+use caucus_api::placement::{HandOver, KeyLoad, Load, VnodeLoad as LoadReport};
 use caucus_ring::{GroupId, NodeId, Vnode};
 
 use crate::catalog::Catalog;
@@ -37,14 +37,14 @@ pub(crate) struct LoadTracker {
     /// The version of the pending routing rules, and the time at which their timeout started.
     rules_since: Option<(u64, Duration)>,
     /// The pending leadership transfer, with the node that is currently the leader.
-    hand_over: Option<(NodeId, HandOver)>,
+    pending_transfer: Option<(NodeId, HandOver)>,
 }
 
 /// A vnode's load, as last reported by the leader of its group.
 #[derive(Debug)]
 struct VnodeLoadRecord {
     node: NodeId,
-    heard: Duration,
+    last_report: Duration,
     now: VnodeLoad,
     /// The load with request rates replaced by their moving averages.
     mean: VnodeLoad,
@@ -53,27 +53,27 @@ struct VnodeLoadRecord {
 impl LoadTracker {
     /// Records the load of the vnodes that a node serves. A vnode that the node no longer lists counts as idle.
     pub(crate) fn take(&mut self, node: NodeId, load: &Load, now: Duration) {
-        let told = load.vnodes.iter().filter_map(|told| {
-            let vnode = Vnode(u16::try_from(told.vnode).ok()?);
+        let reported = load.vnodes.iter().filter_map(|reported| {
+            let vnode = Vnode(u16::try_from(reported.vnode).ok()?);
             let load = VnodeLoad {
-                bytes: told.bytes,
-                reads: told.reads.into(),
-                writes: told.writes.into(),
+                bytes: reported.bytes,
+                reads: reported.reads.into(),
+                writes: reported.writes.into(),
             };
             Some((vnode, load))
         });
-        let mut told: BTreeMap<Vnode, VnodeLoad> = told.collect();
+        let mut reported: BTreeMap<Vnode, VnodeLoad> = reported.collect();
         for (vnode, known) in self
             .vnodes
             .iter_mut()
             .filter(|(_, known)| known.node == node)
         {
-            known.record_sample(told.remove(vnode).unwrap_or_default(), now);
+            known.record_sample(reported.remove(vnode).unwrap_or_default(), now);
         }
-        for (vnode, load) in told {
+        for (vnode, load) in reported {
             let known = self.vnodes.entry(vnode).or_insert(VnodeLoadRecord {
                 node,
-                heard: now,
+                last_report: now,
                 now: load,
                 mean: load,
             });
@@ -86,8 +86,8 @@ impl LoadTracker {
     }
 
     /// Returns all recorded load, for hot spot analysis.
-    pub(crate) fn told(&self) -> Load {
-        let vnodes = self.vnodes.iter().map(|(vnode, known)| Told {
+    pub(crate) fn recorded_load(&self) -> Load {
+        let vnodes = self.vnodes.iter().map(|(vnode, known)| LoadReport {
             vnode: vnode.0.into(),
             bytes: known.now.bytes,
             reads: known.now.reads as f32,
@@ -158,20 +158,22 @@ impl LoadTracker {
         let wanted = planner::lead(catalog, leaders, usable, weights);
         let since = lasts(&mut self.leads_uneven_since, wanted.is_some(), now);
         let wanted = wanted.filter(|_| since >= LEADS_UNEVEN_FOR);
-        self.hand_over = wanted.and_then(|(group, to)| {
-            let hand_over = HandOver {
+        self.pending_transfer = wanted.and_then(|(group, to)| {
+            let pending_transfer = HandOver {
                 group: group.0,
                 to: to.0,
             };
-            Some((*leaders.get(&group)?, hand_over))
+            Some((*leaders.get(&group)?, pending_transfer))
         });
     }
 
     /// Returns the leadership transfer that a node should perform. Each transfer is returned once.
     pub(crate) fn advice(&mut self, node: NodeId, now: Duration) -> Option<HandOver> {
-        let (_, hand_over) = self.hand_over.take_if(|(leader, _)| *leader == node)?;
+        let (_, pending_transfer) = self
+            .pending_transfer
+            .take_if(|(leader, _)| *leader == node)?;
         self.leads_uneven_since = Some((now + TRANSFER_COOLDOWN).saturating_sub(LEADS_UNEVEN_FOR));
-        Some(hand_over)
+        Some(pending_transfer)
     }
 }
 
@@ -188,7 +190,7 @@ fn lasts(since: &mut Option<Duration>, is_so: bool, now: Duration) -> Duration {
 
 impl VnodeLoadRecord {
     fn record_sample(&mut self, load: VnodeLoad, now: Duration) {
-        let passed = now.saturating_sub(self.heard).as_secs_f64();
+        let passed = now.saturating_sub(self.last_report).as_secs_f64();
         let new = 1.0 - (-passed / MEAN_OVER.as_secs_f64()).exp();
         let mean = |old: f64, now: f64| old + (now - old) * new;
         self.mean = VnodeLoad {
@@ -196,7 +198,7 @@ impl VnodeLoadRecord {
             reads: mean(self.mean.reads, load.reads),
             writes: mean(self.mean.writes, load.writes),
         };
-        (self.now, self.heard) = (load, now);
+        (self.now, self.last_report) = (load, now);
     }
 
     fn is_idle(&self) -> bool {
@@ -214,13 +216,13 @@ mod tests {
     use super::*;
 
     fn load(reads: f32) -> Load {
-        let told = Told {
+        let reported = LoadReport {
             vnode: 7,
             reads,
-            ..Told::default()
+            ..LoadReport::default()
         };
         Load {
-            vnodes: vec![told],
+            vnodes: vec![reported],
             keys: Vec::new(),
         }
     }

@@ -87,23 +87,25 @@ impl Router {
         }
         loop {
             let now = Instant::now();
-            let asked = (&*body, retry.sparing());
-            let (sent, error) = match self.submit(target, asked, at_least, wanted, now, deadline) {
-                Err(failed) => failed,
-                Ok((sent, pending)) => {
-                    let ends = deadline.min(now + self.shared.options.attempt_timeout);
-                    let answer = match slow::is_scan(&body) {
-                        true => {
-                            Box::pin(self.await_scan(&sent, pending, &mut retry, deadline)).await
+            let attempt_input = (&*body, retry.sparing());
+            let (sent, error) =
+                match self.submit(target, attempt_input, at_least, wanted, now, deadline) {
+                    Err(failed) => failed,
+                    Ok((sent, pending)) => {
+                        let ends = deadline.min(now + self.shared.options.attempt_timeout);
+                        let answer = match slow::is_scan(&body) {
+                            true => {
+                                Box::pin(self.await_scan(&sent, pending, &mut retry, deadline))
+                                    .await
+                            }
+                            false => timeout_at(ends, pending).await,
+                        };
+                        match self.judge(&sent, answer, now) {
+                            Ok(reply) => return Ok(reply),
+                            Err(error) => (Some(sent), error),
                         }
-                        false => timeout_at(ends, pending).await,
-                    };
-                    match self.judge(&sent, answer, now) {
-                        Ok(reply) => return Ok(reply),
-                        Err(error) => (Some(sent), error),
                     }
-                }
-            };
+                };
             let is_rules_mismatch = is_rules_mismatch(&error);
             // This rare path is boxed to keep the common future small.
             let next = self.after_error(target, sent, error, &mut retry, deadline);
@@ -167,8 +169,8 @@ impl Router {
         now: Instant,
         deadline: Instant,
     ) -> Result<(Sent, Pending), (Option<Sent>, AttemptError)> {
-        let asked = (body, Sparing::Not);
-        self.submit(target, asked, at_least, wanted, now, deadline)
+        let attempt_input = (body, Sparing::Not);
+        self.submit(target, attempt_input, at_least, wanted, now, deadline)
     }
 
     fn submit(

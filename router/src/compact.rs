@@ -25,14 +25,14 @@ impl Router {
         });
         let body = &body;
         let groups = table.groups().iter().filter(|group| group.can_serve());
-        let asked = groups.map(|group| {
+        let requests = groups.map(|group| {
             let retry = Retry::new(true, u64::from(group.id().0));
             let target = RouteTarget::Group(&table, group.id());
             self.run_target(target, body, 0, retry, deadline, None)
         });
         let mut already = None;
         let mut done = 0;
-        for answer in join_all(asked).await {
+        for answer in join_all(requests).await {
             match answer {
                 Ok(_) => done += 1,
                 Err(RequestError::Failed(error))

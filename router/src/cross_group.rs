@@ -12,7 +12,7 @@ use crate::{Error, Outcome, Reason, Router};
 impl Router {
     /// Sends a request to a group's leader and retries until a response or the deadline. The request is sent unchanged:
     /// it may be delivered twice, and the sender is responsible for any vnodes that it names.
-    pub async fn ask_group(
+    pub async fn call_group(
         &self,
         group: u32,
         body: &RequestBody,

@@ -51,7 +51,7 @@ impl Router {
     }
 
     /// Reads a key linearizably, atomically with a second key in the same vnode.
-    pub async fn get_beside(
+    pub async fn get_with_sibling(
         &self,
         key: Bytes,
         beside: Bytes,
@@ -64,8 +64,8 @@ impl Router {
             ..shard::Get::default()
         });
         let retry = Retry::new(false, key.len() as u64);
-        let asked = self.run(RouteTarget::Key(&key), &body, at_least.0, retry, deadline);
-        let mut reply = asked.await?;
+        let call = self.run(RouteTarget::Key(&key), &body, at_least.0, retry, deadline);
+        let mut reply = call.await?;
         let beside = match &mut reply.body {
             Some(ReplyBody::Found(found)) => found.beside.take(),
             Some(_) | None => None,

@@ -36,7 +36,7 @@ pub(crate) struct OracleBatcher {
 #[derive(Default)]
 struct OracleWaiters {
     /// Whether a task has a request in flight. That task serves the queued callers next.
-    asking: bool,
+    in_flight: bool,
     waiting: Vec<RevisionWaiter>,
 }
 
@@ -54,11 +54,11 @@ pub struct PlacementFacts {
 impl Router {
     /// Returns the last revision granted in the cluster, confirmed by the oracle after this call began.
     pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
-        let (told, answer) = oneshot::channel();
+        let (reply_sender, answer) = oneshot::channel();
         let begins = {
             let mut queue = self.queue();
-            queue.waiting.push(told);
-            !std::mem::replace(&mut queue.asking, true)
+            queue.waiting.push(reply_sender);
+            !std::mem::replace(&mut queue.in_flight, true)
         };
         if begins {
             tokio::spawn(self.clone().serve_waiters());
@@ -93,7 +93,7 @@ impl Router {
             count,
             ..Ask::default()
         });
-        match self.shared.placement.ask(question, deadline).await {
+        match self.shared.placement.call(question, deadline).await {
             Ok(PlacementResponseBody::Granted(block)) => {
                 Ok(block.first + u64::from(block.count).saturating_sub(1))
             }
@@ -120,14 +120,14 @@ impl Router {
             let waiting = {
                 let mut queue = self.queue();
                 let waiting = std::mem::take(&mut queue.waiting);
-                queue.asking = !waiting.is_empty();
+                queue.in_flight = !waiting.is_empty();
                 waiting
             };
             if waiting.is_empty() {
                 return;
             }
             let deadline = Instant::now() + self.options().timeout;
-            let answer = self.ask_oracle(deadline).await;
+            let answer = self.call_oracle(deadline).await;
             for waits in waiting {
                 // A dropped receiver has passed its deadline.
                 let _ = waits.send(answer.clone());
@@ -135,7 +135,7 @@ impl Router {
         }
     }
 
-    async fn ask_oracle(&self, deadline: Instant) -> Result<Revision, Error> {
+    async fn call_oracle(&self, deadline: Instant) -> Result<Revision, Error> {
         let last = self.last_granted(deadline).await?;
         self.note(&last);
         // A read at this revision then needs no check that the revision was granted.
@@ -146,7 +146,7 @@ impl Router {
     /// Sends one request to the oracle, without any effect on this router's reads.
     pub(crate) async fn last_granted(&self, deadline: Instant) -> Result<LastGrantedIs, Error> {
         let question = PlacementRequestBody::LastGranted(LastGranted::default());
-        match self.shared.placement.ask(question, deadline).await {
+        match self.shared.placement.call(question, deadline).await {
             Ok(PlacementResponseBody::LastGranted(last)) => Ok(last),
             Ok(_) => Err(unavailable(
                 "unexpected response from the oracle".to_owned(),

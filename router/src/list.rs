@@ -140,7 +140,7 @@ impl Router {
         let parts = groups.len();
         let is_buffered = parts > 1 && listing.revision.is_some() && !listing.count_only;
         let ahead = listing.read_ahead.as_ref().filter(|_| is_buffered);
-        let ask = &|(group, vnodes), at_least| async move {
+        let send_request = &|(group, vnodes), at_least| async move {
             let reusable = ahead.filter(|_| !listing.count);
             let rest = reusable.and_then(|ahead| ahead.rest(table.epoch(), group, &listing.start));
             if let Some(rest) = rest {
@@ -153,16 +153,19 @@ impl Router {
             }
             Ok::<Reply, RequestError>(reply)
         };
-        let first = groups.iter().cloned().map(|group| ask(group, at_least));
+        let first = groups
+            .iter()
+            .cloned()
+            .map(|group| send_request(group, at_least));
         let mut replies = try_join_all(first).await?;
         if listing.revision.is_some() {
             return Ok(replies);
         }
         let newest = replies.iter().filter_map(newest_item).max().unwrap_or(0);
-        let asked = replies.iter_mut().zip(groups);
-        let behind = asked.filter(|(reply, _)| reply.revision < newest);
+        let requests = replies.iter_mut().zip(groups);
+        let behind = requests.filter(|(reply, _)| reply.revision < newest);
         let again = behind.map(|(reply, group)| async move {
-            *reply = ask(group, Revision(newest)).await?;
+            *reply = send_request(group, Revision(newest)).await?;
             Ok::<(), RequestError>(())
         });
         try_join_all(again).await?;

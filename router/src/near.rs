@@ -168,17 +168,18 @@ impl Router {
     ) -> Result<Revision, Error> {
         let table = self.serving_table(deadline).await?;
         let near = &self.shared.near;
-        let told = near.lowest.load(Ordering::Relaxed);
-        let ask = RequestBody::Resolve(Resolve {
+        let lowest_seen = near.lowest.load(Ordering::Relaxed);
+        let body = RequestBody::Resolve(Resolve {
             revision: match near.used_quorum_read.load(Ordering::Relaxed) {
-                true => told.max(self.highest().0),
-                false => told,
+                true => lowest_seen.max(self.highest().0),
+                false => lowest_seen,
             },
         });
         let groups = groups_of(&table, spans);
-        let asks = groups.iter();
-        let asks = asks.map(|(group, _)| self.send_to_any_replica(&table, *group, &ask, deadline));
-        let replies = try_join_all(asks).await.map_err(|failed| match failed {
+        let calls = groups.iter();
+        let calls =
+            calls.map(|(group, _)| self.send_to_any_replica(&table, *group, &body, deadline));
+        let replies = try_join_all(calls).await.map_err(|failed| match failed {
             RequestError::Failed(error) => error,
             RequestError::Stale { .. } => given_up(AttemptError::NoGroup),
         })?;
@@ -305,18 +306,18 @@ impl Router {
         let body = &RequestBody::Resolve(Resolve {
             revision: granted.0,
         });
-        let asks = table.local_replicas().map(|(group, node)| {
+        let calls = table.local_replicas().map(|(group, node)| {
             let known = before.behind.get(&group).copied();
             let deadline = match known {
                 Some((rounds, _)) if rounds > BEHIND_MAX => Instant::now() + BEHIND_WAIT,
                 Some(_) | None => deadline,
             };
-            let asked = self.send_to_replica(&table, (group, node), body, deadline);
-            async move { (group, known, asked.await) }
+            let call = self.send_to_replica(&table, (group, node), body, deadline);
+            async move { (group, known, call.await) }
         });
         let mut behind = BTreeMap::new();
-        for (group, known, asked) in join_all(asks).await {
-            match asked {
+        for (group, known, call) in join_all(calls).await {
+            match call {
                 Ok(_) => {}
                 // The group's leader runs an earlier release.
                 Err(AttemptError::Failure(Failure::Invalid(_))) => {

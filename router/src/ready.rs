@@ -143,7 +143,7 @@ impl Router {
     /// The health of the cluster according to the placement leader.
     pub async fn health(&self, deadline: Instant) -> HealthSummary {
         let request = PlacementRequestBody::Report(Report::default());
-        match self.shared.placement.ask(request, deadline).await {
+        match self.shared.placement.call(request, deadline).await {
             // A leader of an earlier release sends no summary.
             Ok(PlacementResponseBody::Reported(reported)) => reported.health.unwrap_or_default(),
             Ok(_) | Err(_) => HealthSummary::without_placement(),

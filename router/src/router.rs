@@ -350,7 +350,7 @@ impl Router {
             asks_all: true,
             ..Report::default()
         });
-        match self.shared.placement.ask(question, deadline).await {
+        match self.shared.placement.call(question, deadline).await {
             Ok(PlacementResponseBody::Reported(reported)) => Some(*reported),
             Ok(_) | Err(_) => None,
         }
@@ -362,7 +362,7 @@ impl Router {
             asks_load: true,
             ..Report::default()
         });
-        match self.shared.placement.ask(question, deadline).await {
+        match self.shared.placement.call(question, deadline).await {
             Ok(PlacementResponseBody::Reported(reported)) => reported.load,
             Ok(_) | Err(_) => None,
         }
@@ -382,7 +382,7 @@ impl Router {
         let question = PlacementRequestBody::Operate(Operate {
             operation: Some(operation),
         });
-        match self.shared.placement.ask(question, deadline).await? {
+        match self.shared.placement.call(question, deadline).await? {
             PlacementResponseBody::Operated(operated) => Ok(*operated),
             _ => Err(PlacementError::Invalid(
                 "unexpected response type".to_owned(),

@@ -354,7 +354,7 @@ fn visit(txn: &mut Txn, seen: &mut dyn FnMut(Touched<'_>)) {
             Some(TxnOp::Change(change)) => seen(Touched::Key(&mut change.key)),
             Some(TxnOp::Lease(step)) => seen(Touched::Lease(step.id)),
             Some(TxnOp::Sequence(sequence)) => seen(Touched::Key(&mut sequence.counter)),
-            Some(TxnOp::Znodes(asked)) => seen(Touched::Key(&mut asked.root)),
+            Some(TxnOp::Znodes(znodes)) => seen(Touched::Key(&mut znodes.root)),
             Some(TxnOp::Txn(inner)) => visit(inner, seen),
             None => {}
         }

@@ -42,11 +42,11 @@ caucus_metrics::table! {
     /// Keepalives that renewed a lease
     KEEPALIVES = describe_counter "caucus_shard_keepalives_total" in Count;
     /// Latency of oracle requests for a block of revisions
-    ASK_SECONDS = describe_histogram "caucus_shard_ask_seconds" in Seconds;
+    ORACLE_REQUEST_SECONDS = describe_histogram "caucus_shard_ask_seconds" in Seconds;
     /// Oracle requests abandoned after a timeout
-    ASKS_VOID = describe_counter "caucus_shard_void_asks_total" in Count;
+    VOID_ORACLE_REQUESTS = describe_counter "caucus_shard_void_asks_total" in Count;
     /// Oracle requests that failed
-    ASKS_FAILED = describe_counter "caucus_shard_failed_asks_total" in Count;
+    FAILED_ORACLE_REQUESTS = describe_counter "caucus_shard_failed_asks_total" in Count;
     /// Writes waiting in the fullest sequencer queue
     WRITE_QUEUE = describe_gauge "caucus_shard_write_queue_requests" in Count;
     /// Reads waiting in the fullest read queue
@@ -91,8 +91,8 @@ pub(crate) struct Meters {
     pub(crate) leases_revoked: Counter,
     pub(crate) keepalives: Counter,
     pub(crate) txn_seconds: Histogram,
-    pub(crate) ask_seconds: Histogram,
-    pub(crate) asks_void: Counter,
+    pub(crate) oracle_request_seconds: Histogram,
+    pub(crate) void_requests: Counter,
     pub(crate) entry_seconds: Histogram,
     pub(crate) moved_vnodes: Counter,
     pub(crate) moved_bytes: Counter,
@@ -129,8 +129,8 @@ impl Meters {
             leases_revoked: metrics::counter!(LEASES_ENDED, "reason" => "revoked"),
             keepalives: metrics::counter!(KEEPALIVES),
             txn_seconds: metrics::histogram!(TXN_SECONDS),
-            ask_seconds: metrics::histogram!(ASK_SECONDS),
-            asks_void: metrics::counter!(ASKS_VOID),
+            oracle_request_seconds: metrics::histogram!(ORACLE_REQUEST_SECONDS),
+            void_requests: metrics::counter!(VOID_ORACLE_REQUESTS),
             entry_seconds: metrics::histogram!(ENTRY_SECONDS),
             moved_vnodes: metrics::counter!(MOVED_VNODES),
             moved_bytes: metrics::counter!(MOVED_BYTES),
@@ -146,8 +146,8 @@ pub(crate) fn leases() -> Gauge {
     metrics::gauge!(LEASES)
 }
 
-pub(crate) fn ask_failed() {
-    metrics::counter!(ASKS_FAILED).increment(1);
+pub(crate) fn count_oracle_failure() {
+    metrics::counter!(FAILED_ORACLE_REQUESTS).increment(1);
 }
 
 pub(crate) fn queues() -> (Gauge, Gauge) {

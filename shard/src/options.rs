@@ -26,7 +26,7 @@ pub struct Options {
     pub pipelined_bytes_min: usize,
     /// The timeout after which an oracle request is abandoned; see `Sequencer`. A group with a slower oracle extends
     /// it; see `AdaptiveTimeout`.
-    pub ask_timeout: Duration,
+    pub oracle_timeout: Duration,
     /// The minimum retention of idempotency keys (`Idempotency-Key`).
     pub idempotency_window: Duration,
     /// The maximum number of idempotency keys per group. At the limit, new keys are rejected until old ones expire.
@@ -47,7 +47,7 @@ impl Default for Options {
             entries_in_flight_max: 2,
             pipelined_writes_min: 64,
             pipelined_bytes_min: 64 << 10,
-            ask_timeout: Duration::from_millis(50),
+            oracle_timeout: Duration::from_millis(50),
             idempotency_window: Duration::from_secs(3600),
             idempotency_keys_max: 100_000,
             move_bytes_per_second: 128 << 20,

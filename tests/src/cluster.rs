@@ -300,7 +300,7 @@ impl DevCluster {
         let seeds: Vec<String> = (1..=self.options.nodes)
             .map(|seed| self.peer_address(seed))
             .collect();
-        let mut words = ["join", "--seed", &seeds.join(",")]
+        let mut args = ["join", "--seed", &seeds.join(",")]
             .map(str::to_owned)
             .to_vec();
         for field in [
@@ -310,9 +310,9 @@ impl DevCluster {
             format!("listen.client={}", self.address(node)),
             format!("listen.peer={}", self.peer_address(node)),
         ] {
-            words.extend(["--set".to_owned(), field]);
+            args.extend(["--set".to_owned(), field]);
         }
-        words
+        args
     }
 
     /// Returns the client address of a node.
@@ -367,9 +367,9 @@ impl DevCluster {
         if let Some(process) = &self.revived[node as usize - 1] {
             return process.pid();
         }
-        let said = self.dev.as_ref().expect("the cluster is running").stderr();
+        let output = self.dev.as_ref().expect("the cluster is running").stderr();
         let begin = format!("node {node} pid ");
-        let line = said.lines().find_map(|line| line.strip_prefix(&begin));
+        let line = output.lines().find_map(|line| line.strip_prefix(&begin));
         let pid = line.and_then(|rest| rest.split(' ').next()?.parse().ok());
         pid.expect("caucus dev prints the PID of each node")
     }
@@ -404,10 +404,10 @@ impl DevCluster {
     /// Restarts a node with the given fail points armed, without waiting. [`DevCluster::said`] returns the node's fail
     /// point messages.
     pub fn revive_armed(&mut self, node: u32, places: Option<&str>) -> &mut ChildProcess {
-        let words = self.args_of(node);
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let args = self.args_of(node);
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let name = format!("node-{node}");
-        let mut command = command(places, &[], &words);
+        let mut command = command(places, &[], &args);
         command.envs(self.power.iter().flat_map(Power::env));
         // Drop the previous process first, because it writes to the same files.
         self.revived[node as usize - 1] = None;
@@ -416,13 +416,13 @@ impl DevCluster {
     }
 
     /// Returns a node's standard error since its last start.
-    pub fn said(&self, node: u32) -> String {
+    pub fn log_output(&self, node: u32) -> String {
         match (&self.revived[node as usize - 1], &self.dev) {
             (Some(process), _) => process.stderr(),
             (None, Some(dev)) => {
                 let begin = format!("[node {node}] ");
-                let said = dev.stderr();
-                let lines = said.lines().filter_map(|line| line.strip_prefix(&begin));
+                let output = dev.stderr();
+                let lines = output.lines().filter_map(|line| line.strip_prefix(&begin));
                 lines.flat_map(|line| [line, "\n"]).collect()
             }
             (None, None) => String::new(),
@@ -437,12 +437,12 @@ impl DevCluster {
             let answer = client.request("GET", "/readyz", &[], b"");
             let is_ready = answer.as_ref().is_ok_and(|answer| answer.status == 200);
             if !is_ready && begun.elapsed() > START_LIMIT {
-                let said = answer.map_or_else(|error| error.to_string(), |answer| answer.text());
+                let message = answer.map_or_else(|error| error.to_string(), |answer| answer.text());
                 let log = self.revived[node as usize - 1]
                     .as_ref()
                     .map(ChildProcess::stderr);
                 panic!(
-                    "node {node} is not ready: {said}\n{}",
+                    "node {node} is not ready: {message}\n{}",
                     log.unwrap_or_default()
                 );
             }

@@ -35,7 +35,7 @@ impl Disks {
 
     /// Returns the command prefix that runs a process inside the mount namespace.
     pub fn enter(&self) -> Vec<String> {
-        let mut words = vec![
+        let mut args = vec![
             "nsenter".to_owned(),
             "--target".to_owned(),
             self.holder.id().to_string(),
@@ -44,8 +44,8 @@ impl Disks {
             Some(&"--user") => &["--user", "--preserve-credentials", "--mount"],
             Some(_) | None => &["--mount"],
         };
-        words.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        words
+        args.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        args
     }
 
     /// Returns the path through which the test can access `path` inside the namespace.

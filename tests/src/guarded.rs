@@ -34,21 +34,21 @@ impl SecureCluster {
                 .join("ca.crt"),
             cluster,
         };
-        for words in [
+        for args in [
             "user set root --roles root --new-password secret",
             "auth enable",
         ] {
             let ca = guarded.ca.display();
             let endpoints = &guarded.endpoints;
-            run(&format!("{words} --endpoints {endpoints} --cacert {ca}")[..]).succeeds();
+            run(&format!("{args} --endpoints {endpoints} --cacert {ca}")[..]).succeeds();
         }
         guarded
     }
 
     /// Runs a command as the root user.
-    pub fn run(&self, words: &str) -> Finished {
+    pub fn run(&self, args: &str) -> Finished {
         let (endpoints, ca) = (&self.endpoints, self.ca.display());
         let who = SecureCluster::ROOT;
-        run(&format!("{words} --endpoints {endpoints} --cacert {ca} --user {who}")[..])
+        run(&format!("{args} --endpoints {endpoints} --cacert {ca} --user {who}")[..])
     }
 }

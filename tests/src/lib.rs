@@ -58,7 +58,7 @@ pub use guarded::SecureCluster;
 ///
 /// In strict mode (`CAUCUS_TEST_STRICT=1`), so that the test fails.
 #[track_caller]
-pub fn say_skipped(why: &str) {
+pub fn report_skip(why: &str) {
     use std::io::Write;
     let is_strict = std::env::var_os("CAUCUS_TEST_STRICT").is_some_and(|value| value == "1");
     assert!(!is_strict, "strict mode does not allow a skip: {why}");

@@ -60,35 +60,35 @@ fn built(name: &str, remedy: &str) -> PathBuf {
 /// Command-line arguments, given as a list or as one whitespace-separated string.
 pub trait Words {
     /// Returns the individual arguments.
-    fn words(&self) -> Vec<&str>;
+    fn to_args(&self) -> Vec<&str>;
 }
 
 impl Words for str {
-    fn words(&self) -> Vec<&str> {
+    fn to_args(&self) -> Vec<&str> {
         self.split_whitespace().collect()
     }
 }
 
 impl Words for String {
-    fn words(&self) -> Vec<&str> {
-        self.as_str().words()
+    fn to_args(&self) -> Vec<&str> {
+        self.as_str().to_args()
     }
 }
 
 impl Words for [&str] {
-    fn words(&self) -> Vec<&str> {
+    fn to_args(&self) -> Vec<&str> {
         self.to_vec()
     }
 }
 
 impl<const N: usize> Words for [&str; N] {
-    fn words(&self) -> Vec<&str> {
+    fn to_args(&self) -> Vec<&str> {
         self.to_vec()
     }
 }
 
 impl Words for Vec<&str> {
-    fn words(&self) -> Vec<&str> {
+    fn to_args(&self) -> Vec<&str> {
         self.clone()
     }
 }
@@ -96,7 +96,7 @@ impl Words for Vec<&str> {
 /// Returns a `caucus` command with these arguments. Removes all `CAUCUS_` environment variables except the one that
 /// selects a planted bug.
 pub fn command(args: &(impl Words + ?Sized)) -> Command {
-    wrapped_command(&[], &args.words())
+    wrapped_command(&[], &args.to_args())
 }
 
 /// Like `command`, but runs `caucus` through the wrapper command `before`.
@@ -263,18 +263,18 @@ impl Finished {
 
     /// Asserts that the command exited with `code` and that its standard error contains all of `words`.
     #[track_caller]
-    pub fn says(&self, code: i32, words: &[&str]) {
+    pub fn assert_stderr(&self, code: i32, expected: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
-        for word in words {
+        for word in expected {
             let found = self.stderr.contains(word);
             assert!(found, "`{word}` not found in {}", self.stderr);
         }
     }
 
-    /// Like [`says`](Self::says), but also asserts that standard error is a single line and standard output is empty.
+    /// Like [`assert_stderr`](Self::assert_stderr), but also asserts that standard error is a single line and standard output is empty.
     #[track_caller]
-    pub fn fails(&self, code: i32, words: &[&str]) {
-        self.says(code, words);
+    pub fn fails(&self, code: i32, expected: &[&str]) {
+        self.assert_stderr(code, expected);
         assert_eq!(self.stdout, "");
         assert_eq!(self.stderr.lines().count(), 1, "{}", self.stderr);
     }
@@ -287,7 +287,7 @@ pub fn run(args: &(impl Words + ?Sized)) -> Finished {
 
 /// Runs `caucus` to completion against comma-separated endpoints.
 pub fn run_at(endpoints: &str, args: &(impl Words + ?Sized)) -> Finished {
-    run(&[&args.words()[..], &["--endpoints", endpoints]].concat())
+    run(&[&args.to_args()[..], &["--endpoints", endpoints]].concat())
 }
 
 /// Runs a command to completion.

@@ -26,8 +26,8 @@ const HASH_WAIT: Duration = Duration::from_secs(5);
 /// `cluster_name` must match the nodes' configuration. `addresses` are the peer addresses of the nodes, which must all
 /// be ready.
 pub fn agree(cluster_name: &str, client: &mut Client, addresses: &[(u32, String)]) -> usize {
-    let asked = client.request("GET", "/v1/cluster", &[], b"");
-    let cluster = asked.expect("the node responds").json();
+    let response = client.request("GET", "/v1/cluster", &[], b"");
+    let cluster = response.expect("the node responds").json();
     let groups = cluster["groups"].as_array().expect("groups").iter();
     let groups: Vec<u32> = groups
         .filter_map(|group| u32::try_from(group["group"].as_u64()?).ok())

@@ -94,10 +94,11 @@ impl Servers {
     }
 
     fn config(&self, node: u32, settings: &str) -> String {
-        let founders = (1..=self.founders).map(|node| (node, self.wires.door(node)));
+        let founders = (1..=self.founders).map(|node| (node, self.wires.proxy_address(node)));
         let (id, others) = match node <= self.founders {
             true => {
-                let member = |(id, door)| format!("{{ id = {id}, peer = \"{door}\" }}");
+                let member =
+                    |(id, proxy_address)| format!("{{ id = {id}, peer = \"{proxy_address}\" }}");
                 let members: Vec<String> = founders.map(member).collect();
                 (
                     node,
@@ -106,7 +107,9 @@ impl Servers {
             }
             // This matches the configuration of `caucus join`.
             false => {
-                let seeds: Vec<String> = founders.map(|(_, door)| format!("\"{door}\"")).collect();
+                let seeds: Vec<String> = founders
+                    .map(|(_, proxy_address)| format!("\"{proxy_address}\""))
+                    .collect();
                 (0, format!("seeds = [{}]", seeds.join(", ")))
             }
         };
@@ -119,7 +122,7 @@ impl Servers {
             self.address(node),
             self.base + 10 * u16::try_from(node - 1).expect("the node index fits in a u16") + 2,
             inside(self.base, node),
-            self.wires.door(node),
+            self.wires.proxy_address(node),
         )
     }
 
@@ -215,7 +218,7 @@ impl Servers {
     }
 
     /// Returns a node's log output since its last start.
-    pub fn said(&self, node: u32) -> String {
+    pub fn log_output(&self, node: u32) -> String {
         std::fs::read_to_string(self.log(node)).unwrap_or_default()
     }
 
@@ -237,22 +240,25 @@ impl Servers {
     pub fn await_ready(&mut self, node: u32) {
         let mut client = self.client(node);
         client.set_response_timeout(Duration::from_secs(5));
-        let mut said = String::new();
+        let mut output = String::new();
         for _ in 0..2 {
             let begun = crate::wait::Stopwatch::start();
             while begun.elapsed() < START_LIMIT {
                 match client.request("GET", "/readyz", &[], b"") {
                     Ok(answer) if answer.status == 200 => return,
-                    Ok(answer) => said = answer.text(),
-                    Err(error) => said = error.to_string(),
+                    Ok(answer) => output = answer.text(),
+                    Err(error) => output = error.to_string(),
                 }
                 if let Some(status) = self.ended(node) {
-                    panic!("node {node} exited, {status}: {}", self.said(node));
+                    panic!("node {node} exited, {status}: {}", self.log_output(node));
                 }
                 crate::wait::pause();
             }
         }
-        panic!("node {node} is not ready: {said}\n{}", self.said(node));
+        panic!(
+            "node {node} is not ready: {output}\n{}",
+            self.log_output(node)
+        );
     }
 
     /// Starts a stopped node and waits until it is ready.
@@ -292,7 +298,7 @@ impl Servers {
     /// Shuts down a node gracefully.
     pub fn stop(&mut self, node: u32) {
         self.signal(node, Signal::TERM);
-        assert_eq!(self.await_end(node), Some(0), "{}", self.said(node));
+        assert_eq!(self.await_end(node), Some(0), "{}", self.log_output(node));
     }
 
     /// Sends a signal to a node.
@@ -325,9 +331,9 @@ impl Servers {
         std::fs::remove_file(self.disk(node).join("ballast")).expect("the ballast file exists");
     }
 
-    /// Returns the leader of each group, excluding the placement group, as reported by node `asked`.
-    pub fn leaders(&self, asked: u32) -> Vec<u32> {
-        let found = self.client(asked).request("GET", "/v1/cluster", &[], b"");
+    /// Returns the leader of each group, excluding the placement group, as reported by node `request`.
+    pub fn leaders(&self, request: u32) -> Vec<u32> {
+        let found = self.client(request).request("GET", "/v1/cluster", &[], b"");
         let cluster = found.map_or(Value::Null, |answer| answer.json());
         let groups = cluster["groups"].as_array().into_iter().flatten();
         let leaders = groups.filter_map(|group| group["leader"].as_u64());
@@ -370,13 +376,13 @@ impl Servers {
             let sent = sent.ok().filter(|answer| answer.status < 300)?;
             Some((before..=wall_ms(), sent.json()["first"].as_u64()?))
         });
-        let said = wait_for("the message's timestamp", START_LIMIT, || {
+        let output = wait_for("the message's timestamp", START_LIMIT, || {
             let target = format!("/v1/topics/clock/messages?limit=1&from={offset}");
             let read = client.request("GET", &target, &[], b"").ok()?;
             read.json()["messages"][0]["time_ms"].as_u64()
         });
         let (begin, end) = between.into_inner();
-        begin.saturating_sub(said).max(said.saturating_sub(end))
+        begin.saturating_sub(output).max(output.saturating_sub(end))
     }
 
     /// Returns the number of replicas that have stopped on their own, as reported by the node's metrics.
@@ -406,8 +412,8 @@ impl Drop for Servers {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in self.nodes() {
-                let said = self.said(node);
-                let tail: Vec<&str> = said.lines().rev().take(30).collect();
+                let output = self.log_output(node);
+                let tail: Vec<&str> = output.lines().rev().take(30).collect();
                 for line in tail.into_iter().rev() {
                     eprintln!("node {node}: {line}");
                 }

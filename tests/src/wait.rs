@@ -27,11 +27,11 @@ impl Stopwatch {
     }
 }
 
-/// Polls `ask` until it returns a value. Panics with `what` after `limit`.
-pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Option<T>) -> T {
+/// Polls `poll` until it returns a value. Panics with `what` after `limit`.
+pub fn wait_for<T>(what: &str, limit: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
-        if let Some(answer) = ask() {
+        if let Some(answer) = poll() {
             return answer;
         }
         assert!(
@@ -42,7 +42,7 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Option<
     }
 }
 
-/// Polls `ask` until it returns true. Panics with `what` after `limit`.
-pub fn wait_until(what: &str, limit: Duration, mut ask: impl FnMut() -> bool) {
-    wait_for(what, limit, || ask().then_some(()));
+/// Polls `poll` until it returns true. Panics with `what` after `limit`.
+pub fn wait_until(what: &str, limit: Duration, mut poll: impl FnMut() -> bool) {
+    wait_for(what, limit, || poll().then_some(()));
 }

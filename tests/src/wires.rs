@@ -87,19 +87,19 @@ impl Wires {
             accept_threads: Vec::new(),
         };
         for (node, inside) in (1..).zip(nodes.iter().copied()) {
-            let door = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+            let proxy = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
             wires
                 .proxy_addresses
-                .push(door.local_addr().expect("the listener is bound"));
+                .push(proxy.local_addr().expect("the listener is bound"));
             let shared = Arc::clone(&wires.shared);
-            let accept_thread = std::thread::spawn(move || shared.admit(node, &door, inside));
+            let accept_thread = std::thread::spawn(move || shared.admit(node, &proxy, inside));
             wires.accept_threads.push(accept_thread);
         }
         wires
     }
 
     /// Returns the proxy address through which peers reach a node.
-    pub fn door(&self, node: u32) -> SocketAddr {
+    pub fn proxy_address(&self, node: u32) -> SocketAddr {
         self.proxy_addresses[node as usize - 1]
     }
 
@@ -186,9 +186,9 @@ impl Drop for Wires {
         state.connections.iter().for_each(ProxiedConnection::reset);
         drop(state);
         self.shared.changed.notify_all();
-        for door in &self.proxy_addresses {
+        for proxy in &self.proxy_addresses {
             // Wake the accept thread so that it sees the shutdown flag.
-            let _ = TcpStream::connect_timeout(door, CONNECT_TIMEOUT);
+            let _ = TcpStream::connect_timeout(proxy, CONNECT_TIMEOUT);
         }
         for accept_thread in self.accept_threads.drain(..) {
             let _ = accept_thread.join();
@@ -212,8 +212,8 @@ impl ProxyShared {
     }
 
     /// Accepts connections to a node.
-    fn admit(self: Arc<ProxyShared>, node: u32, door: &TcpListener, inside: SocketAddr) {
-        while let Ok((caller, from)) = door.accept() {
+    fn admit(self: Arc<ProxyShared>, node: u32, proxy: &TcpListener, inside: SocketAddr) {
+        while let Ok((caller, from)) = proxy.accept() {
             if self.lock().is_closed {
                 return;
             }
@@ -355,7 +355,8 @@ mod tests {
         let socket = socket.expect("a socket");
         rustix::net::bind(&socket, &SocketAddr::new(peer_ip(1), 0))
             .expect("failed to bind the loopback address");
-        rustix::net::connect(&socket, &wires.door(2)).expect("failed to connect to the proxy");
+        rustix::net::connect(&socket, &wires.proxy_address(2))
+            .expect("failed to connect to the proxy");
         let caller = TcpStream::from(socket);
         let (called, _) = inside.accept().expect("failed to accept the connection");
         for end in [&caller, &called] {

@@ -53,9 +53,9 @@ fn sim(args: &[&str]) -> (bool, String) {
 
 #[test]
 fn simulated_seeds_pass() {
-    let (holds, said) = sim(&["--from", FIRST, "--seeds", SEEDS, "--length", LENGTH]);
-    eprint!("{said}");
-    assert!(holds, "{said}");
+    let (holds, output) = sim(&["--from", FIRST, "--seeds", SEEDS, "--length", LENGTH]);
+    eprint!("{output}");
+    assert!(holds, "{output}");
 }
 
 /// The seeds above never draw these faults. Only newer seeds do.
@@ -63,23 +63,23 @@ fn simulated_seeds_pass() {
 fn simulated_seeds_pass_with_splits_new_rules_and_backups() {
     let seeds = ["--from", FIRST, "--seeds", "20", "--length", LENGTH];
     for faults in ["split", "set-rule,slow-disk", "back-up"] {
-        let (holds, said) = sim(&[&seeds[..], &["--with", faults]].concat());
-        let has_happened = faults.split(',').all(|fault| said.contains(fault));
-        assert!(holds && has_happened, "{faults}: {said}");
+        let (holds, output) = sim(&[&seeds[..], &["--with", faults]].concat());
+        let has_happened = faults.split(',').all(|fault| output.contains(fault));
+        assert!(holds && has_happened, "{faults}: {output}");
     }
 }
 
 #[test]
 fn unknown_planted_bug_is_not_reported_as_found() {
-    let (is_found, said) = sim(&["--planted", "no-such-bug", "--seeds", "2"]);
-    assert!(!is_found, "{said}");
+    let (is_found, output) = sim(&["--planted", "no-such-bug", "--seeds", "2"]);
+    assert!(!is_found, "{output}");
 }
 
 #[test]
 fn simulated_regression_seeds_pass() {
     for (seed, what) in FAILED {
-        let (holds, said) = sim(&["--seed", &seed.to_string(), "--length", "300"]);
-        assert!(holds, "seed {seed} ({what}): {said}");
+        let (holds, output) = sim(&["--seed", &seed.to_string(), "--length", "300"]);
+        assert!(holds, "seed {seed} ({what}): {output}");
     }
 }
 

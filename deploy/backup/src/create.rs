@@ -22,7 +22,7 @@ const LAST_REVISION: u64 = u64::MAX >> 1;
 
 /// A request to read a cluster's keys or changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ask {
+pub struct SourceRequest {
     /// The revision to read at; `None` for the current revision.
     pub revision: Option<u64>,
     /// If set, only the changes after this revision are read.
@@ -53,7 +53,7 @@ pub enum SourceError {
 /// The cluster to back up.
 pub trait BackupSource: Send + Sync {
     /// Starts a read.
-    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, SourceError>>;
+    fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>>;
 }
 
 /// The options for creating a backup.
@@ -138,9 +138,9 @@ impl BackupWriter<'_> {
             made.backups.push(resumed);
             self.inventory = self.place.list().await?;
         }
-        let nothing = Ask {
+        let nothing = SourceRequest {
             after: Some(LAST_REVISION),
-            ..Ask::default()
+            ..SourceRequest::default()
         };
         self.cluster = self.source.read(nothing).await.map_err(refused)?.cluster;
         let unreadable = self.inventory.unreadable().iter();
@@ -159,11 +159,11 @@ impl BackupWriter<'_> {
             }
         }
         if revision.is_none() || self.backup_options.full && !is_full {
-            let ask = Ask {
+            let request = SourceRequest {
                 revision,
-                ..Ask::default()
+                ..SourceRequest::default()
             };
-            let contents = self.source.read(ask).await.map_err(refused)?;
+            let contents = self.source.read(request).await.map_err(refused)?;
             let full = self.write(claim, Kind::Full, None, contents).await?;
             made.backups.push(full);
         }
@@ -213,7 +213,7 @@ impl BackupWriter<'_> {
         interrupted: Interrupted,
     ) -> Result<Option<Manifest>, Error> {
         let PartialBackup { manifest, last } = &interrupted.begun;
-        let mut ask = Ask {
+        let mut request = SourceRequest {
             revision: Some(manifest.revision),
             after: None,
             from: Bytes::new(),
@@ -223,13 +223,15 @@ impl BackupWriter<'_> {
                 let mut from = BASE64_STANDARD.decode(last).unwrap_or_default();
                 // Resume at the successor of the last key.
                 from.push(0);
-                ask.from = from.into();
+                request.from = from.into();
             }
             // Some changes of the last revision may be missing.
-            Kind::Changes => ask.after = last.parse().ok().map(|last: u64| last.saturating_sub(1)),
+            Kind::Changes => {
+                request.after = last.parse().ok().map(|last: u64| last.saturating_sub(1))
+            }
         }
         if interrupted.has_same_key
-            && let Ok(contents) = self.source.read(ask).await
+            && let Ok(contents) = self.source.read(request).await
             && contents.cluster == manifest.cluster
         {
             return self
@@ -246,11 +248,11 @@ impl BackupWriter<'_> {
         claim: &mut Claim<'_>,
         base: &Manifest,
     ) -> Result<IncrementalOutcome, Error> {
-        let ask = Ask {
+        let request = SourceRequest {
             after: Some(base.revision),
-            ..Ask::default()
+            ..SourceRequest::default()
         };
-        let contents = match self.source.read(ask).await {
+        let contents = match self.source.read(request).await {
             Ok(contents) => contents,
             Err(SourceError::Compacted) => return Ok(IncrementalOutcome::BaseCompacted),
             Err(SourceError::Other(why)) => return Err(Error::Cluster(why)),
@@ -381,7 +383,10 @@ pub async fn write_tar(
     source: &dyn BackupSource,
     backup_options: &BackupOptions,
 ) -> Result<Manifest, Error> {
-    let contents = source.read(Ask::default()).await.map_err(refused)?;
+    let contents = source
+        .read(SourceRequest::default())
+        .await
+        .map_err(refused)?;
     let manifest = begin(Kind::Full, None, &contents, backup_options);
     let last = String::new();
     let mut parts = PartSplitter::new(

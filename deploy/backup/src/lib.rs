@@ -51,7 +51,7 @@ mod verify;
 
 pub use chain::{Chain, RestorePoint};
 pub use create::{
-    Ask, BackupOptions, BackupSource, Contents, Created, SourceError, create, write_tar,
+    BackupOptions, BackupSource, Contents, Created, SourceError, SourceRequest, create, write_tar,
 };
 pub use destination::Destination;
 pub use dry_run::DryRun;

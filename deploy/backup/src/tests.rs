@@ -72,16 +72,16 @@ fn item(key: &Bytes, value: &Bytes, revision: u64) -> Entry {
 }
 
 impl BackupSource for FakeStore {
-    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, SourceError>> {
-        let revision = ask.revision.unwrap_or(self.revision());
-        if ask.after.unwrap_or(revision) < self.compacted {
+    fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
+        let revision = request.revision.unwrap_or(self.revision());
+        if request.after.unwrap_or(revision) < self.compacted {
             return async { Err(SourceError::Compacted) }.boxed();
         }
         let mut entries = vec![Entry::from(EntryKind::Lease(Lease { id: 1, ttl_s: 10 }))];
-        match ask.after {
+        match request.after {
             None => {
                 let keys = self.at(revision);
-                let keys = keys.range(ask.from..);
+                let keys = keys.range(request.from..);
                 entries.extend(keys.map(|(key, (value, at))| item(key, value, *at)));
             }
             Some(after) => {
@@ -355,12 +355,12 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
         .await
         .unwrap();
     let backup = folder.path().join(&made[0].id);
-    let told = async |key: Option<&Arc<Key>>| {
+    let restore_error = async |key: Option<&Arc<Key>>| {
         let failed = restored(&place, RestorePoint::Latest, key).await;
         failed.expect_err("the restore should fail").to_string()
     };
-    assert!(told(None).await.contains("--key-file"));
-    assert!(told(Some(&wrong)).await.contains("wrong key"));
+    assert!(restore_error(None).await.contains("--key-file"));
+    assert!(restore_error(Some(&wrong)).await.contains("wrong key"));
 
     let files = std::fs::read_dir(&backup).unwrap();
     for file in files.map(|file| file.unwrap().path()) {
@@ -370,20 +370,20 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
             let mut flipped = whole.clone();
             flipped[at] ^= 1 << (at % 8);
             std::fs::write(&file, flipped).unwrap();
-            let told = told(Some(&right)).await;
+            let restore_error = restore_error(Some(&right)).await;
             assert!(
-                told.contains("corrupt") && told.contains(&name),
-                "{name}, byte {at}: {told}"
+                restore_error.contains("corrupt") && restore_error.contains(&name),
+                "{name}, byte {at}: {restore_error}"
             );
         }
         std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
-        assert!(told(Some(&right)).await.contains(&name));
+        assert!(restore_error(Some(&right)).await.contains(&name));
         std::fs::remove_file(&file).unwrap();
-        let told = told(Some(&right)).await;
+        let restore_error = restore_error(Some(&right)).await;
         let is_manifest = name == "manifest.json";
         assert!(
-            told.contains(if is_manifest { "no backup" } else { "missing" }),
-            "{told}"
+            restore_error.contains(if is_manifest { "no backup" } else { "missing" }),
+            "{restore_error}"
         );
         std::fs::write(&file, &whole).unwrap();
     }
@@ -398,7 +398,7 @@ async fn corrupt_file_is_reported_and_fails_the_restore() {
         ..made[0].clone()
     };
     std::fs::write(backup.join("manifest.json"), newer.finish(None).unwrap()).unwrap();
-    assert!(told(Some(&right)).await.contains("later"));
+    assert!(restore_error(Some(&right)).await.contains("later"));
     assert!(matches!(Key::of(b"short\n"), Err(Error::WeakKey)));
 }
 

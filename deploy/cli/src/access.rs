@@ -198,12 +198,12 @@ pub enum Duty {
 
 /// Runs `caucus auth`.
 pub(crate) async fn auth(command: Auth) -> Result<(), Fatal> {
-    let (target, ask) = match command {
+    let (target, request) = match command {
         Auth::Status(target) => (target, get("/v1/auth".to_owned())),
         Auth::Enable(target) => (target, switch(true)),
         Auth::Disable(target) => (target, switch(false)),
     };
-    target.print(&ask).await
+    target.print(&request).await
 }
 
 fn switch(is_on: bool) -> Ask {
@@ -213,7 +213,7 @@ fn switch(is_on: bool) -> Ask {
 /// Runs `caucus user`.
 pub(crate) async fn user(command: User) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/users/{}", encoded(name));
-    let (target, ask) = match command {
+    let (target, request) = match command {
         User::List(target) => return list(target, "users").await,
         User::Get { name, target } => (target, get(path(&name))),
         User::Delete { name, target } => (target, delete(path(&name))),
@@ -240,13 +240,13 @@ pub(crate) async fn user(command: User) -> Result<(), Fatal> {
             (target, put(path(&name), &body))
         }
     };
-    target.print(&ask).await
+    target.print(&request).await
 }
 
 /// Runs `caucus role`.
 pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/roles/{}", encoded(name));
-    let (target, ask) = match command {
+    let (target, request) = match command {
         Role::List(target) => return list(target, "roles").await,
         Role::Get { name, target } => (target, get(path(&name))),
         Role::Delete { name, target } => (target, delete(path(&name))),
@@ -279,13 +279,13 @@ pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
             (target, put(path(&name), &body))
         }
     };
-    target.print(&ask).await
+    target.print(&request).await
 }
 
 /// Runs `caucus quota`.
 pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
     let path = |prefix: &str| format!("/v1/quotas?prefix={}", encoded(key_prefix(prefix)));
-    let (target, ask) = match command {
+    let (target, request) = match command {
         Quota::List(target) => (target, get("/v1/quotas".to_owned())),
         Quota::Remove { prefix, target } => (target, delete(path(&prefix))),
         Quota::Set {
@@ -299,7 +299,7 @@ pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
         ),
     };
     let endpoints = target.cluster.connect()?;
-    let mut response = endpoints.send_for_json(&ask).await?;
+    let mut response = endpoints.send_for_json(&request).await?;
     target.output.print(&response["quotas"].take())
 }
 

@@ -18,8 +18,8 @@ pub struct ClientArgs {
 
 impl ClientArgs {
     /// Sends one request and prints the response.
-    pub(crate) async fn print(&self, ask: &Ask) -> Result<(), Fatal> {
-        let response = self.cluster.connect()?.send_for_text(ask).await?;
+    pub(crate) async fn print(&self, request: &Ask) -> Result<(), Fatal> {
+        let response = self.cluster.connect()?.send_for_text(request).await?;
         self.output.print(&response)
     }
 }

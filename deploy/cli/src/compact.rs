@@ -34,15 +34,15 @@ pub struct Args {
 /// Compacts, and prints the result.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let Some(seconds) = args.keep else {
-        let ask = request(&json!({ "revision": args.revision }))?;
-        return args.target.print(&ask).await;
+        let http_request = request(&json!({ "revision": args.revision }))?;
+        return args.target.print(&http_request).await;
     };
-    let ask = request(&json!({ "keep_seconds": seconds }))?;
+    let http_request = request(&json!({ "keep_seconds": seconds }))?;
     let mut cluster = args.target.cluster;
     cluster.endpoints = listed(&cluster.endpoints);
     let mut untried = cluster.endpoints.len();
     loop {
-        match cluster.connect()?.send_for_text(&ask).await {
+        match cluster.connect()?.send_for_text(&http_request).await {
             // Another node may have run for longer.
             Err(error) if error.code() == Some("age_unknown") && untried > 1 => {
                 eprintln!("{error}; trying another node");
@@ -55,9 +55,9 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 fn request(body: &Value) -> Result<Ask, Fatal> {
-    let ask = Ask::new(Method::POST, "/v1/compact".to_owned());
-    let ask = ask.header(CONTENT_TYPE, "application/json")?;
-    Ok(ask.body(body.to_string()))
+    let request = Ask::new(Method::POST, "/v1/compact".to_owned());
+    let request = request.header(CONTENT_TYPE, "application/json")?;
+    Ok(request.body(body.to_string()))
 }
 
 /// The unit is mandatory: a number that was meant as hours must not be read as seconds.

@@ -159,7 +159,7 @@ pub(crate) fn visible(text: &str) -> Cow<'_, str> {
 }
 
 /// Pretty-prints a value, with one line per field and item.
-pub(crate) fn laid_out(json: &RawValue) -> String {
+pub(crate) fn pretty(json: &RawValue) -> String {
     let mut layout = Layout {
         out: String::with_capacity(json.get().len() * 2),
         level: 0,
@@ -253,19 +253,19 @@ mod tests {
         let raw: &RawValue = serde_json::from_str(WRITTEN).unwrap();
         let expected = "{\n  \"b\": 1.10,\n  \"a\": [\n    12e5,\n    {},\n    [],\n    \"x\\\"y,{\"\n  ],\n  \
                         \"n\": 12345678901234567890123\n}";
-        assert_eq!(laid_out(raw), expected);
+        assert_eq!(pretty(raw), expected);
         let again: &RawValue = serde_json::from_str(expected).unwrap();
-        assert_eq!(laid_out(again), expected);
+        assert_eq!(pretty(again), expected);
         let deep = format!("{}1{}", "[".repeat(5000), "]".repeat(5000));
         let deep: Box<RawValue> = value_of(&deep);
-        assert!(laid_out(&deep).len() < 30_000);
+        assert!(pretty(&deep).len() < 30_000);
     }
 
     #[test]
     fn pretty_printing_matches_serde_json() {
         let value = serde_json::json!({"a": [1, {"b": []}, "ü\\"], "c": {"d": null}});
         let raw = value_of(&value.to_string());
-        assert_eq!(laid_out(&raw), format!("{value:#}"));
+        assert_eq!(pretty(&raw), format!("{value:#}"));
     }
 
     #[test]

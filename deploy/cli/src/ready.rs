@@ -8,9 +8,9 @@ use crate::fatal::Fatal;
 /// Probes each endpoint individually, and fails at the first one that is not ready.
 pub(crate) async fn run(cluster: Cluster) -> Result<(), Fatal> {
     let endpoints = cluster.connect()?;
-    let ask = Ask::new(Method::GET, "/readyz".to_owned());
+    let request = Ask::new(Method::GET, "/readyz".to_owned());
     for index in 0..endpoints.len() {
-        match endpoints.attempt(index, &ask).await {
+        match endpoints.attempt(index, &request).await {
             Ok(_) => {}
             Err(Error::Refused(_)) => {
                 let endpoint = endpoints.base(index);

@@ -67,14 +67,14 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
             .get()
             .to_owned(),
     };
-    let mut ask = Ask::new(Method::POST, "/v1/txn".to_owned());
-    ask = ask.header(CONTENT_TYPE, "application/json")?;
+    let mut request = Ask::new(Method::POST, "/v1/txn".to_owned());
+    request = request.header(CONTENT_TYPE, "application/json")?;
     if let Some(name) = &args.idempotency_key {
         let header = hyper::header::HeaderName::from_static("idempotency-key");
-        ask = ask.header(header, name)?;
+        request = request.header(header, name)?;
     }
     let endpoints = args.target.cluster.connect()?;
-    let response = endpoints.send_for_text(&ask.body(body)).await?;
+    let response = endpoints.send_for_text(&request.body(body)).await?;
     args.target.output.print(&response)?;
     let done: Option<TxnVerdict> = serde_json::from_str(response.get()).ok();
     match args.check && done.is_some_and(|done| !done.succeeded) {

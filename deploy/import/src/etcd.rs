@@ -287,7 +287,7 @@ impl EtcdImport {
         let now = now.map_err(|status| self.source.failure(&status))?;
         self.state.revision = now.header.unwrap_or_default().revision;
         let newer = self.state.revision;
-        self.progress.say(&format!(
+        self.progress.report_progress(&format!(
             "revision {gone} is compacted; continuing at {newer}"
         ));
         Ok(())
@@ -303,9 +303,9 @@ impl EtcdImport {
             .into_iter()
             .filter(|pair| !skips || pair.lease == 0)
             .collect();
-        let patience = Duration::from_secs(self.args.patience);
+        let stall_timeout = Duration::from_secs(self.args.patience);
         let (target, parallel) = (&self.target, usize::from(self.args.parallel));
-        let puts = futures::stream::iter(wanted).map(|pair| target.put(pair, patience));
+        let puts = futures::stream::iter(wanted).map(|pair| target.put(pair, stall_timeout));
         let done: Vec<Result<(), PutFailure>> = puts.buffer_unordered(parallel).collect().await;
         let mut copied = 0;
         for put in done {
@@ -317,9 +317,9 @@ impl EtcdImport {
                     is_final: true,
                 }) => {
                     self.failed += 1;
-                    let said = status.message();
+                    let message = status.message();
                     self.progress
-                        .say(&format!("{}: {said}", key.escape_ascii()));
+                        .report_progress(&format!("{}: {message}", key.escape_ascii()));
                 }
                 Err(refused) => return Err(self.target.failure(&refused.status)),
             }
@@ -372,7 +372,7 @@ struct ImportProgress {
     total: u64,
     quiet: bool,
     lines: bool,
-    said: std::cell::Cell<Instant>,
+    last_reported: std::cell::Cell<Instant>,
 }
 
 impl ImportProgress {
@@ -389,19 +389,19 @@ impl ImportProgress {
             total,
             quiet,
             lines: !quiet && !is_seen,
-            said: std::cell::Cell::new(Instant::now()),
+            last_reported: std::cell::Cell::new(Instant::now()),
         }
     }
 
     fn set(&self, copied: u64) {
         self.bar.set_position(copied);
-        if self.lines && self.said.get().elapsed() >= LINE_EVERY {
-            self.said.set(Instant::now());
+        if self.lines && self.last_reported.get().elapsed() >= LINE_EVERY {
+            self.last_reported.set(Instant::now());
             eprintln!("{copied} of {} keys", self.total);
         }
     }
 
-    fn say(&self, what: &str) {
+    fn report_progress(&self, what: &str) {
         if !self.quiet {
             self.bar.suspend(|| eprintln!("{what}"));
         }

@@ -120,10 +120,10 @@ fn check(file: &mut File) -> Result<(), String> {
         sum.update(&buffer[..some]);
         left -= some as u64;
     }
-    let mut said = [0; SHA256_OUTPUT_LEN];
-    file.read_exact(&mut said).map_err(failed)?;
+    let mut reply_byte = [0; SHA256_OUTPUT_LEN];
+    file.read_exact(&mut reply_byte).map_err(failed)?;
     file.seek(SeekFrom::Start(0)).map_err(failed)?;
-    match sum.finish().as_ref() == said {
+    match sum.finish().as_ref() == reply_byte {
         true => Ok(()),
         false => Err("the file is corrupt: checksum mismatch".to_owned()),
     }

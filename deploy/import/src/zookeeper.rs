@@ -138,7 +138,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
             Ok(pass) => {
                 passes += 1;
                 changed += pass.changed;
-                copy.say(&format!(
+                copy.report_progress(&format!(
                     "{} znodes, {} of them new or changed",
                     pass.nodes, pass.changed
                 ));
@@ -149,7 +149,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
                 tokio::time::sleep(PAUSE).await;
             }
             Err(PassError::Source(error)) if last.elapsed().as_secs() < copy.args.patience => {
-                copy.say(&format!("{error}; trying another server"));
+                copy.report_progress(&format!("{error}; trying another server"));
                 source = open(&copy.args).await?;
             }
             Err(PassError::Source(error)) => return Err(Fatal::failed(error)),
@@ -237,7 +237,7 @@ async fn newest(source: &mut Client) -> std::io::Result<i64> {
 }
 
 impl ZookeeperImport {
-    fn say(&self, what: &str) {
+    fn report_progress(&self, what: &str) {
         if !self.args.quiet {
             eprintln!("{what}");
         }
@@ -418,9 +418,9 @@ async fn read(
             path: path.clone(),
             watch: false,
         };
-        source.ask(Request::GetAcl(Path { path: path.clone() }));
-        source.ask(Request::GetChildren2(read()));
-        source.ask(Request::GetData(read()));
+        source.enqueue(Request::GetAcl(Path { path: path.clone() }));
+        source.enqueue(Request::GetChildren2(read()));
+        source.enqueue(Request::GetData(read()));
     }
     source.flush().await?;
     let mut nodes = Vec::with_capacity(paths.len());

@@ -82,7 +82,7 @@ impl CatchUp {
             return false;
         };
         let target = *self.targets.entry(voter.id.0).or_insert(commit);
-        replica.hurry(target);
+        replica.expedite_commit(target);
         replica.progress().applied >= target
     }
 }

@@ -145,7 +145,10 @@ impl PlacementLifecycle {
                 continue;
             }
             let request = PlacementRequestBody::FindMember(FindMember { replica });
-            let response = self.client.ask(request, Instant::now() + FIND_WITHIN).await;
+            let response = self
+                .client
+                .call(request, Instant::now() + FIND_WITHIN)
+                .await;
             let Ok(PlacementResponseBody::MemberIs(MemberIs { is_member: false })) = response
             else {
                 return false;

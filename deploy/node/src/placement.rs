@@ -23,7 +23,7 @@ use crate::own_placement::OwnPlacement;
 use crate::{Error, NodeHooks, NodeSettings};
 
 /// The timeout of a revision request. The waiting batch retries much sooner.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+const ORACLE_TIMEOUT: Duration = Duration::from_millis(500);
 const ACTIVATE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for reporting a step of a move. The vnodes are frozen in the meantime.
@@ -90,7 +90,7 @@ pub(crate) fn monotonic() -> Arc<dyn Fn() -> Duration + Send + Sync> {
 
 /// Sends a request to the placement group. The local replica is tried first, and responds immediately if it is the
 /// leader.
-pub(crate) async fn ask_placement(
+pub(crate) async fn call_placement(
     own: &OwnPlacement,
     client: &PlacementClient,
     question: PlacementRequestBody,
@@ -98,10 +98,10 @@ pub(crate) async fn ask_placement(
 ) -> Result<PlacementResponseBody, PlacementError> {
     let deadline = Instant::now() + limit;
     let here = own.now().clone();
-    if let Ok(Some(response)) = timeout_at(deadline, ask_own(here.as_deref(), &question)).await {
+    if let Ok(Some(response)) = timeout_at(deadline, call_local(here.as_deref(), &question)).await {
         return Ok(response);
     }
-    client.ask(question, deadline).await
+    client.call(question, deadline).await
 }
 
 /// Returns this node's cache of users and roles, which is fed by the placement group.
@@ -115,7 +115,7 @@ pub(crate) fn roster(node: NodeId, own: Arc<OwnPlacement>, client: PlacementClie
                 wait_ms: wait.as_millis() as u32,
             });
             let limit = wait + ACCOUNTS_TIMEOUT;
-            match ask_placement(&own, &client, question, limit).await? {
+            match call_placement(&own, &client, question, limit).await? {
                 PlacementResponseBody::Accounts(news) => Ok(news),
                 _ => Err(PlacementError::Unavailable {
                     last: "unexpected response type".to_owned(),
@@ -126,7 +126,7 @@ pub(crate) fn roster(node: NodeId, own: Arc<OwnPlacement>, client: PlacementClie
 }
 
 /// Sends a request to the local replica. Returns `None` if there is no replica or it cannot serve the request.
-async fn ask_own(
+async fn call_local(
     own: Option<&Placement>,
     question: &PlacementRequestBody,
 ) -> Option<PlacementResponseBody> {
@@ -148,12 +148,12 @@ pub(crate) struct PlacementProxy {
 }
 
 impl RevisionSource for PlacementProxy {
-    fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
+    fn request_revisions(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
         let question = PlacementRequestBody::Ask(Ask {
             count,
             ..Ask::default()
         });
-        let response = self.ask_placement(question, ASK_TIMEOUT);
+        let response = self.call_placement(question, ORACLE_TIMEOUT);
         Box::pin(async move {
             match response.await {
                 Ok(PlacementResponseBody::Granted(granted)) if granted.count == count => {
@@ -172,7 +172,7 @@ impl RevisionSource for PlacementProxy {
 impl PlacementReporter for PlacementProxy {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
         let question = PlacementRequestBody::Activate(Activate { group });
-        let response = self.ask_placement(question, ACTIVATE_TIMEOUT);
+        let response = self.call_placement(question, ACTIVATE_TIMEOUT);
         Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
     }
 
@@ -202,7 +202,7 @@ impl PlacementReporter for PlacementProxy {
             r#move: number,
             step: step.into(),
         });
-        let response = self.ask_placement(question, MOVE_TIMEOUT);
+        let response = self.call_placement(question, MOVE_TIMEOUT);
         Box::pin(async move {
             match response.await {
                 Ok(PlacementResponseBody::MoveIs(is)) => Some(is.state()),
@@ -215,7 +215,7 @@ impl PlacementReporter for PlacementProxy {
 impl PlacementProxy {
     /// Sends a notification to the placement group, and returns whether it was acknowledged.
     fn note(&self, news: PlacementRequestBody) -> BoxFuture<'static, bool> {
-        let response = self.ask_placement(news, CHANGE_TIMEOUT);
+        let response = self.call_placement(news, CHANGE_TIMEOUT);
         Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
     }
 
@@ -230,7 +230,7 @@ impl PlacementProxy {
             number,
             is_done,
         });
-        let response = self.ask_placement(question, CHANGE_TIMEOUT);
+        let response = self.call_placement(question, CHANGE_TIMEOUT);
         async move {
             match response.await {
                 Ok(PlacementResponseBody::ChangeIs(change)) => Some(change),
@@ -239,12 +239,12 @@ impl PlacementProxy {
         }
     }
 
-    fn ask_placement(
+    fn call_placement(
         &self,
         question: PlacementRequestBody,
         limit: Duration,
     ) -> impl Future<Output = Result<PlacementResponseBody, PlacementError>> + Send + use<> {
         let (own, client) = (self.own.clone(), self.client.clone());
-        async move { ask_placement(&own, &client, question, limit).await }
+        async move { call_placement(&own, &client, question, limit).await }
     }
 }

@@ -80,7 +80,7 @@ impl Registration {
             node,
             ..self.request.clone()
         });
-        match self.client.ask(request, Instant::now() + limit).await {
+        match self.client.call(request, Instant::now() + limit).await {
             Ok(PlacementResponseBody::Registered(Registered { node: 0, .. })) => {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }

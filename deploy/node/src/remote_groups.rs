@@ -26,7 +26,7 @@ impl RemoteGroups {
 }
 
 impl OtherGroups for RemoteGroups {
-    fn ask(
+    fn call_leader(
         &self,
         group: u32,
         body: RequestBody,
@@ -35,7 +35,7 @@ impl OtherGroups for RemoteGroups {
         let router = self.router.load_full();
         Box::pin(async move {
             let router = router.ok_or_else(closed)?;
-            router.ask_group(group, &body, deadline).await
+            router.call_group(group, &body, deadline).await
         })
     }
 

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::NodeHooks;
 use crate::catch_up::CatchUp;
 use crate::own_placement::OwnPlacement;
-use crate::placement::ask_placement;
+use crate::placement::call_placement;
 
 /// The release version, which all crates of the workspace share.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -142,7 +142,7 @@ impl Reporter {
             ..Report::default()
         };
         let request = PlacementRequestBody::Report(report);
-        match ask_placement(&self.own, &self.client, request, REPORT_EVERY).await {
+        match call_placement(&self.own, &self.client, request, REPORT_EVERY).await {
             Ok(PlacementResponseBody::Reported(reported)) => {
                 self.follow(*reported).await;
                 true
@@ -160,7 +160,7 @@ impl Reporter {
         // A leader of an earlier release sends no summary.
         (self.hooks.on_health)(&reported.health.unwrap_or_default());
         if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {
-            shard.hand_over(wanted).await;
+            shard.start_transfer(wanted).await;
         }
     }
 }

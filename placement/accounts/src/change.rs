@@ -131,7 +131,7 @@ pub struct PermissionRevocation {
 
 impl Change {
     /// Returns the operation name and its target, without secrets.
-    pub fn told(&self) -> (&'static str, &str) {
+    pub fn summary(&self) -> (&'static str, &str) {
         match self {
             Change::EnableAuth(_) => ("auth_enable", ""),
             Change::DisableAuth(()) => ("auth_disable", ""),
@@ -156,8 +156,8 @@ impl Change {
 
 impl fmt::Debug for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, whom) = self.told();
-        write!(f, "{what} {whom:?}")
+        let (what, target) = self.summary();
+        write!(f, "{what} {target:?}")
     }
 }
 

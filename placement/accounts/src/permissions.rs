@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{Access, Accounts, ClusterPrivilege, Permission, ROOT, UserLimits};
 
-/// A user's effective permissions, as computed by [`Accounts::rights`].
+/// A user's effective permissions, as computed by [`Accounts::permissions_of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectivePermissions {
     since: u64,
@@ -22,7 +22,7 @@ struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
 impl Accounts {
     /// Returns a user's effective permissions, or `None` if the user does not exist.
-    pub fn rights(&self, user: &str) -> Option<EffectivePermissions> {
+    pub fn permissions_of(&self, user: &str) -> Option<EffectivePermissions> {
         let user = self.user(user)?;
         let roles = user.roles.iter().filter_map(|name| self.role(name));
         let (mut read, mut write) = (Vec::new(), Vec::new());

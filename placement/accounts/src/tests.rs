@@ -84,8 +84,11 @@ fn strictest_role_limit_applies_except_to_root() {
             accounts.apply(granted).unwrap();
         }
     }
-    assert_eq!(accounts.rights("a").unwrap().limits(), limits(3, 7));
-    assert_eq!(accounts.rights(ROOT).unwrap().limits(), limits(0, 0));
+    assert_eq!(accounts.permissions_of("a").unwrap().limits(), limits(3, 7));
+    assert_eq!(
+        accounts.permissions_of(ROOT).unwrap().limits(),
+        limits(0, 0)
+    );
 }
 
 #[test]
@@ -251,7 +254,7 @@ proptest! {
                 taken.push(permission);
             }
         }
-        let rights = accounts.rights("u").unwrap();
+        let effective_permissions = accounts.permissions_of("u").unwrap();
         let has = |access: Access, key: &Bytes| taken.iter().any(|permission| {
             let is_in = match &permission.range_end[..] {
                 [] => permission.key == key,
@@ -262,7 +265,7 @@ proptest! {
         });
         for access in [Access::Read, Access::Write] {
             for key in keys().iter().skip(1) {
-                prop_assert_eq!(rights.may(access, key), has(access, key), "{:?}", key);
+                prop_assert_eq!(effective_permissions.may(access, key), has(access, key), "{:?}", key);
             }
             // Longer keys in the range sort between the keys checked here.
             if end.is_empty() || start < end {
@@ -270,7 +273,7 @@ proptest! {
                 let mut within = keys.iter().filter(|key| !key.is_empty())
                     .filter(|key| **key >= start && (end.is_empty() || **key < end));
                 let all = within.all(|key| has(access, key));
-                if rights.may_all(access, &start, &end) {
+                if effective_permissions.may_all(access, &start, &end) {
                     prop_assert!(all, "{:?} {:?}", start, end);
                 }
             }
@@ -280,18 +283,18 @@ proptest! {
     /// Applying deltas and decoding the stored records both reproduce the accounts.
     #[test]
     fn deltas_and_records_reproduce_the_state(changes in vec(change(), 1..30), hears in vec(any::<bool>(), 30)) {
-        let (mut accounts, mut heard) = (Accounts::default(), Accounts::default());
+        let (mut accounts, mut received) = (Accounts::default(), Accounts::default());
         let mut stored = std::collections::BTreeMap::new();
         for (change, hears) in changes.into_iter().zip(hears) {
             let before = accounts.clone();
-            let told = accounts.apply(change);
-            prop_assert_eq!(accounts != before, told == Ok(true));
-            prop_assert_eq!(accounts.version() > before.version(), told == Ok(true));
+            let cached = accounts.apply(change);
+            prop_assert_eq!(accounts != before, cached == Ok(true));
+            prop_assert_eq!(accounts.version() > before.version(), cached == Ok(true));
             stored.extend(accounts.records(before.version()));
             if hears {
-                let news = accounts.news(heard.version()).encode_to_vec();
-                heard.take(AccountsDelta::decode(&news[..]).unwrap());
-                prop_assert_eq!(&heard, &accounts);
+                let news = accounts.news(received.version()).encode_to_vec();
+                received.take(AccountsDelta::decode(&news[..]).unwrap());
+                prop_assert_eq!(&received, &accounts);
             }
         }
         prop_assert_eq!(Accounts::read(stored.into_iter()).unwrap(), accounts);
@@ -315,7 +318,7 @@ fn compacts(accounts: &Accounts, role: &str) -> bool {
     accounts
         .apply(Change::GrantRole(role_of("u", role)))
         .unwrap();
-    accounts.rights("u").unwrap().compacts()
+    accounts.permissions_of("u").unwrap().compacts()
 }
 
 #[test]

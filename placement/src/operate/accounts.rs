@@ -12,7 +12,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{told, word};
+use super::{to_response, word};
 use crate::catalog::{Command, CommandOutput};
 use crate::requests::{invalid, response_of, unavailable};
 use crate::service::Placement;
@@ -43,7 +43,7 @@ impl Placement {
         match self.try_propose(&Command::ChangeAccounts(change)).await {
             Ok(Ok(CommandOutput::Accounts { version })) => {
                 self.wait_for_acks(version).await;
-                told(Operated {
+                to_response(Operated {
                     change: version,
                     ..Operated::default()
                 })
@@ -60,10 +60,14 @@ impl Placement {
         let nodes = catalog.nodes().map(|record| &record.node);
         let nodes = nodes.filter(|node| node.roles.router && health.usable.contains(&node.id));
         let nodes: Vec<NodeId> = nodes.map(|node| node.id).collect();
-        let mut heard = self.heard.0.subscribe();
-        let all = heard.wait_for(|heard| {
-            let has_heard = |node| heard.get(node).is_some_and(|heard| *heard >= version);
-            nodes.iter().all(has_heard)
+        let mut acked_versions = self.acked_versions.0.subscribe();
+        let all = acked_versions.wait_for(|acked_versions| {
+            let has_acked = |node| {
+                acked_versions
+                    .get(node)
+                    .is_some_and(|acked| *acked >= version)
+            };
+            nodes.iter().all(has_acked)
         });
         if timeout(ACK_TIMEOUT, all).await.is_err() {
             tracing::warn!(
@@ -81,9 +85,9 @@ impl Placement {
         }
         if since.node != 0 {
             let node = NodeId(since.node);
-            self.heard
-                .0
-                .send_if_modified(|heard| heard.insert(node, since.version) != Some(since.version));
+            self.acked_versions.0.send_if_modified(|acked_versions| {
+                acked_versions.insert(node, since.version) != Some(since.version)
+            });
         }
         let wait = Duration::from_millis(since.wait_ms.into()).min(ACCOUNTS_WAIT_MAX);
         let mut accounts = self.view.watch_accounts();

@@ -104,7 +104,7 @@ impl Placement {
             Ok(_) => 0,
             Err(refusal) => return self.refused((word(&refusal), refusal.to_string())),
         };
-        told(Operated {
+        to_response(Operated {
             level: self.view.catalog().under_way().level,
             change,
             ..Operated::default()
@@ -112,7 +112,7 @@ impl Placement {
     }
 
     fn refused(&self, (refusal, detail): OperatorRejection) -> Response {
-        told(Operated {
+        to_response(Operated {
             level: self.view.catalog().under_way().level,
             refusal: refusal.to_owned(),
             detail,
@@ -129,7 +129,7 @@ impl Placement {
                 Ok(leader) => (leader, ("", String::new())),
                 Err(refused) => (own, refused),
             };
-            told(Operated {
+            to_response(Operated {
                 leader,
                 refusal: refusal.to_owned(),
                 detail,
@@ -326,7 +326,7 @@ impl Placement {
     }
 }
 
-fn told(operated: Operated) -> Response {
+fn to_response(operated: Operated) -> Response {
     response_of(PlacementResponseBody::Operated(Box::new(operated)))
 }
 

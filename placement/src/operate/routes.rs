@@ -3,7 +3,7 @@
 use caucus_api::placement::{Operated, Response, RulesNews, SetRoute};
 use caucus_ring::{GroupId, Revision, RuleEntry, wire};
 
-use super::{OperatorRejection, told, word};
+use super::{OperatorRejection, to_response, word};
 use crate::catalog::{Command, CommandOutput, Refusal, RulesStep, SetRules};
 use crate::requests::{invalid, unavailable};
 use crate::service::Placement;
@@ -44,7 +44,7 @@ impl Placement {
             match self.try_propose(&set).await {
                 Err(response) => return response,
                 Ok(Ok(CommandOutput::RulesSet { version })) => {
-                    return told(Operated {
+                    return to_response(Operated {
                         level: catalog.under_way().level,
                         change: version,
                         ..Operated::default()

@@ -6,7 +6,7 @@ use caucus_api::PlacementResponseBody;
 use caucus_api::placement::{self, Held, MoveReplica, MoveVnodes, Operated, Response};
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
 
-use super::{OperatorRejection, told, word};
+use super::{OperatorRejection, to_response, word};
 use crate::catalog::{Catalog, Command, MoveStep, Plan, Refusal};
 use crate::planner;
 use crate::service::Placement;
@@ -26,7 +26,7 @@ impl Placement {
             why: held.why,
             remedy: held.remedy,
         });
-        told(Operated {
+        to_response(Operated {
             level: catalog.under_way().level,
             held: held.collect(),
             ..Operated::default()
@@ -58,7 +58,7 @@ impl Placement {
             from: number(change.from),
             to: number(change.to),
         });
-        told(Operated {
+        to_response(Operated {
             level: catalog.under_way().level,
             epoch: catalog.epoch().0,
             planned: forecast.moves.iter().map(encode_move).collect(),
@@ -196,16 +196,16 @@ fn encode_move(planned: &PlannedMove) -> placement::PlannedMove {
     }
 }
 
-fn planned_move(told: &placement::PlannedMove) -> Result<PlannedMove, OperatorRejection> {
-    let vnodes = told.vnodes.iter();
+fn planned_move(reported: &placement::PlannedMove) -> Result<PlannedMove, OperatorRejection> {
+    let vnodes = reported.vnodes.iter();
     let vnodes = vnodes.map(|vnode| {
         u16::try_from(*vnode)
             .map(Vnode)
             .map_err(|_| no_vnode(*vnode))
     });
     Ok(PlannedMove {
-        from: GroupId(told.from),
-        to: GroupId(told.to),
+        from: GroupId(reported.from),
+        to: GroupId(reported.to),
         vnodes: vnodes.collect::<Result<_, _>>()?,
     })
 }

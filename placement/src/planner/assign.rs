@@ -20,11 +20,11 @@ pub struct Candidate {
 /// have equally many replicas; and each node shares groups with many others, which spreads the load after a failure.
 /// Leaders are then balanced as far as the chosen members allow.
 pub fn assign(candidates: &[Candidate], groups: usize, replicas: usize) -> Vec<Vec<NodeId>> {
-    assign_beside(&[], candidates, groups, replicas)
+    assign_with_existing(&[], candidates, groups, replicas)
 }
 
 /// Like `assign`, but takes the existing groups `others` into account without changing them.
-pub fn assign_beside(
+pub fn assign_with_existing(
     others: &[Vec<NodeId>],
     candidates: &[Candidate],
     groups: usize,

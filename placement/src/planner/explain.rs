@@ -22,7 +22,7 @@ pub struct Held {
 pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) -> Vec<Held> {
     let under_way = catalog.under_way();
     let mut found = Vec::new();
-    let mut say = |what: String, why: String, remedy: &str| {
+    let mut add_finding = |what: String, why: String, remedy: &str| {
         found.push(Held {
             what,
             why,
@@ -30,14 +30,14 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
         });
     };
     if !under_way.supports(FormatLevel::Moves) {
-        say(
+        add_finding(
             "replica and vnode moves".to_owned(),
             "the cluster's format level still allows a downgrade to a release that does not support moves".to_owned(),
             "caucus cluster upgrade",
         );
     }
     if under_way.is_paused {
-        say(
+        add_finding(
             "automatic rebalancing".to_owned(),
             "paused by an operator".to_owned(),
             "caucus rebalance resume",
@@ -45,7 +45,7 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
     }
     for record in catalog.nodes().filter(|r| !usable.contains(&r.node.id)) {
         let id = record.node.id;
-        say(
+        add_finding(
             format!("node {id}"),
             "the node is silent and receives no new replicas".to_owned(),
             &format!("start the node, or run `caucus node remove {id} --dead`"),
@@ -60,7 +60,7 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
             }
             None => "a replica is being removed".to_owned(),
         };
-        say(format!("the replicas of {}", name(*id)), why, "");
+        add_finding(format!("the replicas of {}", name(*id)), why, "");
     }
     let placement = catalog.placement();
     for group in placement.iter().chain(catalog.groups()) {
@@ -68,7 +68,7 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
             && let Some((why, remedy)) = stuck(catalog, group, usable)
         {
             let what = format!("the replicas of {}", name(group.id));
-            say(what, why.to_owned(), remedy);
+            add_finding(what, why.to_owned(), remedy);
         }
     }
     found.extend(of_vnodes(catalog));

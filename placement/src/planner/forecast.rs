@@ -53,7 +53,7 @@ pub fn forecast(
     let moves = moves.map(|((from, to), vnodes)| PlannedMove { from, to, vnodes });
     let moves: Vec<PlannedMove> = moves.collect();
     let under_way = catalog.under_way();
-    let is_asked_for = |moved: &PlannedMove| under_way.emptying.contains(&moved.from);
+    let is_requested = |moved: &PlannedMove| under_way.emptying.contains(&moved.from);
     let begins =
         || !under_way.moves.is_empty() || rebalance(catalog, limits, weights, false).is_some();
     let waits_for = if moves.is_empty() && replicas.is_empty() {
@@ -62,9 +62,9 @@ pub fn forecast(
         Some("the cluster's format level does not support moves: run `caucus cluster upgrade`")
     } else if !under_way.replicas.is_empty() {
         Some("replicas are moving to other nodes: vnode moves resume afterwards")
-    } else if !limits.is_auto && !moves.iter().any(is_asked_for) {
+    } else if !limits.is_auto && !moves.iter().any(is_requested) {
         Some("`balance.auto` is off on the placement leader: only operators start moves")
-    } else if under_way.is_paused && !moves.iter().any(is_asked_for) {
+    } else if under_way.is_paused && !moves.iter().any(is_requested) {
         Some("rebalancing is paused: run `caucus rebalance resume`")
     } else if !moves.is_empty() && !begins() {
         Some(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use caucus_ring::{Group, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, Ring, Vnode, VnodeSet};
 
-use super::assign::{Candidate, assign, assign_beside};
+use super::assign::{Candidate, assign, assign_with_existing};
 use super::spread::by_weight;
 use super::{PlacementPlan, PlacementStep, PlannedGroup};
 use crate::catalog::{Catalog, ClusterSettings, Command, GROUPS_MAX, GroupRecord};
@@ -71,7 +71,7 @@ pub fn more_groups(
     let nodes = |group: &Group| group.replicas.iter().map(|replica| replica.node).collect();
     let others: Vec<Vec<NodeId>> = catalog.groups().map(nodes).collect();
     let count = count.min(GROUPS_MAX as usize + 1);
-    let assigned = assign_beside(&others, &candidates, count, settings.replication as usize);
+    let assigned = assign_with_existing(&others, &candidates, count, settings.replication as usize);
     Ok(Command::CreateGroups(records(catalog, assigned)))
 }
 

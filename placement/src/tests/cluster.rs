@@ -196,11 +196,11 @@ pub(super) fn client(members: &BTreeMap<u32, PlacementTestNode>) -> PlacementCli
 }
 
 /// Sends a request to the leader.
-pub(super) async fn ask(
+pub(super) async fn call_placement(
     client: &PlacementClient,
     body: PlacementRequestBody,
 ) -> PlacementResponseBody {
-    client.ask(body, Instant::now() + LIMIT).await.unwrap()
+    client.call(body, Instant::now() + LIMIT).await.unwrap()
 }
 
 /// Registers a shard node. A node that is not a member gets an address where nothing listens.
@@ -221,7 +221,7 @@ pub(super) async fn register(
         placement: node <= 3,
         level: 1,
     });
-    match ask(client, body).await {
+    match call_placement(client, body).await {
         PlacementResponseBody::Registered(registered) => {
             (registered.node, registered.cluster_id.to_vec())
         }

@@ -58,16 +58,16 @@ fn a_new_term_grants_nothing_below_the_ceiling_it_found() {
 
 #[test]
 fn fast_path_is_closed_while_a_raise_is_needed() {
-    assert!(!Grants::default().has_plenty(0));
+    assert!(!Grants::default().has_headroom(0));
     let mut grants = ready(1, 0);
-    assert!(grants.has_plenty(1) && !grants.has_plenty(2));
+    assert!(grants.has_headroom(1) && !grants.has_headroom(2));
     grants.grant(STEP as u32 / 2 + 1);
-    assert!(!grants.has_plenty(1), "a raise is due");
+    assert!(!grants.has_headroom(1), "a raise is due");
     let raise = grants.raise(3 * STEP).unwrap();
     grants.raised(raise);
-    assert!(!grants.has_plenty(1), "waiting requests have priority");
+    assert!(!grants.has_headroom(1), "waiting requests have priority");
     assert_eq!(grants.raise(0), None);
-    assert!(grants.has_plenty(1));
+    assert!(grants.has_headroom(1));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{GroupId, GroupState};
 
 use super::cluster::{
-    LIMIT, PlacementTestNode, ask, client, leader, map_at, peers, register, start,
+    LIMIT, PlacementTestNode, call_placement, client, leader, map_at, peers, register, start,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -40,7 +40,7 @@ async fn one_node_becomes_a_cluster() {
     for _ in 0..2 {
         let activate = PlacementRequestBody::Activate(Activate { group: 1 });
         assert_eq!(
-            ask(&client, activate).await,
+            call_placement(&client, activate).await,
             PlacementResponseBody::Activated(Activated {})
         );
     }
@@ -105,7 +105,7 @@ async fn reports_reach_the_leader(
         leads: vec![leads, wrong],
         ..Report::default()
     };
-    match ask(client, PlacementRequestBody::Report(report.clone())).await {
+    match call_placement(client, PlacementRequestBody::Report(report.clone())).await {
         PlacementResponseBody::Reported(reported) => {
             assert_eq!(reported.epoch, map.epoch().0);
             assert_eq!(reported.leads, [leads]);
@@ -129,20 +129,25 @@ async fn invalid_requests_are_rejected() {
     let members = start(&[MemoryEngine::new()], 1).await;
     leader(&members).await;
     let placement = &members[&1].placement;
-    let ask = |count| {
+    let send_request = |count| {
         PlacementRequestBody::Ask(caucus_api::placement::Ask {
             count,
             ..Default::default()
         })
     };
     let register = PlacementRequestBody::Register(Default::default());
-    for body in [None, Some(ask(0)), Some(ask(u32::MAX)), Some(register)] {
-        let asked = format!("{body:?}");
+    for body in [
+        None,
+        Some(send_request(0)),
+        Some(send_request(u32::MAX)),
+        Some(register),
+    ] {
+        let description = format!("{body:?}");
         match placement.handle(Request { body }).await.body {
             Some(PlacementResponseBody::Error(error)) => {
-                assert_eq!(error.code(), Code::Invalid, "{asked}")
+                assert_eq!(error.code(), Code::Invalid, "{description}")
             }
-            other => panic!("{asked}: {other:?}"),
+            other => panic!("{description}: {other:?}"),
         }
     }
     let client = client(&members);
@@ -170,6 +175,6 @@ async fn register_is_refused(client: &PlacementClient, members: &BTreeMap<u32, P
         ..Default::default()
     });
     let deadline = tokio::time::Instant::now() + LIMIT;
-    let refused = client.ask(other, deadline).await.unwrap_err();
+    let refused = client.call(other, deadline).await.unwrap_err();
     assert!(matches!(refused, PlacementError::Refused(_)), "{refused}");
 }

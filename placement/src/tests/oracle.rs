@@ -8,7 +8,7 @@ use caucus_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
 use tokio::sync::watch;
 
-use super::cluster::{LIMIT, ask, client, leader, replica, start};
+use super::cluster::{LIMIT, call_placement, client, leader, replica, start};
 
 /// The number of blocks that each client requests sequentially.
 const ROUNDS: u32 = 200;
@@ -18,7 +18,7 @@ async fn block(client: &PlacementClient, count: u32) -> u64 {
         count,
         ..Ask::default()
     });
-    match ask(client, body).await {
+    match call_placement(client, body).await {
         PlacementResponseBody::Granted(granted) => {
             assert_eq!(granted.count, count);
             granted.first
@@ -28,7 +28,7 @@ async fn block(client: &PlacementClient, count: u32) -> u64 {
 }
 
 async fn last_granted(client: &PlacementClient) -> u64 {
-    match ask(
+    match call_placement(
         client,
         PlacementRequestBody::LastGranted(LastGranted::default()),
     )
@@ -73,7 +73,7 @@ async fn restarted_replica_resumes_above_its_ceiling() {
 }
 
 /// Requests blocks sequentially and returns them in order.
-async fn asker(
+async fn request_blocks(
     client: PlacementClient,
     count: u32,
     granted: Arc<watch::Sender<u32>>,
@@ -93,9 +93,9 @@ async fn grants_increase_across_leader_changes() {
     let mut members = start(&engines, 3).await;
     let (granted, mut progress) = watch::channel(0);
     let granted = Arc::new(granted);
-    let askers: Vec<_> = [1, 7, 30_000]
+    let requesters: Vec<_> = [1, 7, 30_000]
         .into_iter()
-        .map(|count| tokio::spawn(asker(client(&members), count, granted.clone())))
+        .map(|count| tokio::spawn(request_blocks(client(&members), count, granted.clone())))
         .collect();
 
     // Stop the leader midway. The quorum needs two of three nodes, so the next leader stays up and transfers leadership
@@ -110,12 +110,12 @@ async fn grants_increase_across_leader_changes() {
     progress.wait_for(|granted| *granted >= at).await.unwrap();
     let leading = leader(&members).await;
     let other = *members.keys().find(|id| **id != leading).unwrap();
-    let asked = members[&leading].group.hand_over(replica(other)).await;
-    asked.unwrap();
+    let transfer = members[&leading].group.start_transfer(replica(other)).await;
+    transfer.unwrap();
 
     let mut all = Vec::new();
-    for asker in askers {
-        let blocks = asker.await.unwrap();
+    for requester in requesters {
+        let blocks = requester.await.unwrap();
         let rise = blocks.windows(2).all(|pair| pair[0].1 < pair[1].0);
         assert!(rise, "a client's grants decreased");
         all.extend(blocks);
@@ -135,17 +135,17 @@ async fn pending_map_request_returns_on_leader_change() {
     let first = leader(&members).await;
     let (before, client) = (members[&first].group.leadership().term, client(&members));
     let other = *members.keys().find(|id| **id != first).unwrap();
-    let (asking, addr) = (client.clone(), members[&other].addr.clone());
+    let (follower_client, addr) = (client.clone(), members[&other].addr.clone());
     let waiting = tokio::spawn(async move {
         let follow = PlacementRequestBody::FollowMap(FollowMap {
             known_epoch: u64::MAX,
             wait_ms: 60_000,
             term: before + 1,
         });
-        asking.call_replica(&addr, follow, 2 * LIMIT).await
+        follower_client.call_replica(&addr, follow, 2 * LIMIT).await
     });
-    let asked = members[&first].group.hand_over(replica(other)).await;
-    asked.unwrap();
+    let transfer = members[&first].group.start_transfer(replica(other)).await;
+    transfer.unwrap();
     let answered = tokio::time::timeout(LIMIT, waiting).await;
     let answered = answered
         .expect("the response arrives before the wait expires")

@@ -91,8 +91,8 @@ impl Frontend {
             deadline,
         )
         .await?;
-        let (did, whom) = change.told();
-        let draft = self.draft(did, || whom.into());
+        let (did, target) = change.summary();
+        let draft = self.draft(did, || target.into());
         let work = self.change_allowed(change, deadline);
         self.audited(draft, work.await).await
     }

@@ -24,15 +24,19 @@ pub enum AuthAction<'a> {
 }
 
 impl AuthAction<'_> {
-    pub(crate) fn is_granted(&self, rights: &EffectivePermissions) -> bool {
+    pub(crate) fn is_granted(&self, effective_permissions: &EffectivePermissions) -> bool {
         match *self {
             AuthAction::SignedIn => true,
-            AuthAction::Compact => rights.compacts(),
-            AuthAction::Lease(_) => rights.may_all(Access::Write, &[], &[]),
-            AuthAction::ClusterPrivilege(duty) => rights.has(duty),
-            AuthAction::Key(access, key) => rights.may(access, key),
-            AuthAction::Range(access, start, end) => rights.may_all(access, start, end),
-            AuthAction::Txn(txn) => rights.is_root() || may_transact(rights, txn),
+            AuthAction::Compact => effective_permissions.compacts(),
+            AuthAction::Lease(_) => effective_permissions.may_all(Access::Write, &[], &[]),
+            AuthAction::ClusterPrivilege(duty) => effective_permissions.has(duty),
+            AuthAction::Key(access, key) => effective_permissions.may(access, key),
+            AuthAction::Range(access, start, end) => {
+                effective_permissions.may_all(access, start, end)
+            }
+            AuthAction::Txn(txn) => {
+                effective_permissions.is_root() || may_transact(effective_permissions, txn)
+            }
         }
     }
 
@@ -100,10 +104,10 @@ impl AuthAction<'_> {
     }
 }
 
-fn may_transact(rights: &EffectivePermissions, txn: &Txn) -> bool {
+fn may_transact(effective_permissions: &EffectivePermissions, txn: &Txn) -> bool {
     let may = |access, span: &Option<Span>| match span {
-        Some(span) if span.range => rights.may_all(access, &span.start, &span.end),
-        Some(span) => rights.may(access, &span.start),
+        Some(span) if span.range => effective_permissions.may_all(access, &span.start, &span.end),
+        Some(span) => effective_permissions.may(access, &span.start),
         None => true,
     };
     let also_read = |reads| match reads {
@@ -115,21 +119,25 @@ fn may_transact(rights: &EffectivePermissions, txn: &Txn) -> bool {
     compares.all(|compare| may(Access::Read, &compare.span))
         && operations.all(|operation| match &operation.operation {
             Some(TxnOp::Range(read)) => may(Access::Read, &read.span),
-            Some(TxnOp::Place(place)) => rights.may(also_read(place.previous), &place.key),
+            Some(TxnOp::Place(place)) => {
+                effective_permissions.may(also_read(place.previous), &place.key)
+            }
             Some(TxnOp::Remove(remove)) => may(also_read(remove.previous), &remove.span),
-            Some(TxnOp::Txn(inner)) => may_transact(rights, inner),
+            Some(TxnOp::Txn(inner)) => may_transact(effective_permissions, inner),
             // The response contains the new value, which reveals the old one.
-            Some(TxnOp::Change(change)) => rights.may(Access::ReadWrite, &change.key),
+            Some(TxnOp::Change(change)) => {
+                effective_permissions.may(Access::ReadWrite, &change.key)
+            }
             Some(TxnOp::Sequence(sequence)) => {
-                rights.may(Access::ReadWrite, &sequence.counter)
-                    && rights.may(Access::Write, &sequence.prefix)
+                effective_permissions.may(Access::ReadWrite, &sequence.counter)
+                    && effective_permissions.may(Access::Write, &sequence.prefix)
             }
             Some(TxnOp::Znodes(requested)) => requested.steps.iter().all(|step| {
                 let access = match step.kind() {
                     ZnodeStepKind::Check => Access::Read,
                     _ => Access::Write,
                 };
-                rights.may(access, &znode::key_of_step(&requested.root, step))
+                effective_permissions.may(access, &znode::key_of_step(&requested.root, step))
             }),
             // Leases are authorized separately, because that reads their state (`leases`).
             Some(TxnOp::Lease(_)) | None => true,
@@ -144,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    fn rights(permissions: &[(&str, Access)]) -> EffectivePermissions {
+    fn permissions_of(permissions: &[(&str, Access)]) -> EffectivePermissions {
         let mut accounts = Accounts::default();
         let name = || "a".to_owned();
         let (user, role, password) = (name(), name(), String::new());
@@ -167,12 +175,12 @@ mod tests {
         for change in changes {
             accounts.apply(change).expect("the change is valid");
         }
-        accounts.rights("a").expect("the user exists")
+        accounts.permissions_of("a").expect("the user exists")
     }
 
     #[test]
     fn a_transaction_requires_permissions_for_all_branches() {
-        let rights = rights(&[
+        let effective_permissions = permissions_of(&[
             ("/r/", Access::Read),
             ("/w/", Access::Write),
             ("/b/", Access::ReadWrite),
@@ -190,7 +198,10 @@ mod tests {
         ];
         for txn in allowed {
             let txn = txn.build();
-            assert!(AuthAction::Txn(&txn).is_granted(&rights), "{txn:?}");
+            assert!(
+                AuthAction::Txn(&txn).is_granted(&effective_permissions),
+                "{txn:?}"
+            );
         }
         let denied = [
             begin().if_there(&key("/w/1")),
@@ -206,7 +217,10 @@ mod tests {
         ];
         for txn in denied {
             let txn = txn.build();
-            assert!(!AuthAction::Txn(&txn).is_granted(&rights), "{txn:?}");
+            assert!(
+                !AuthAction::Txn(&txn).is_granted(&effective_permissions),
+                "{txn:?}"
+            );
         }
     }
 }

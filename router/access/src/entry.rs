@@ -99,10 +99,13 @@ impl Frontend {
             return Some(self.for_caller(caller));
         }
         let mut principal = Box::pin(self.identify(headers, peer)).await;
-        if let Principal::User { name, rights, .. } = &mut principal {
+        if let Principal::User {
+            name, permissions, ..
+        } = &mut principal
+        {
             let known = self.shared.roster.now();
-            let found = known.as_ref().and_then(|known| known.rights(name));
-            *rights = found.map(|found| (version, found));
+            let found = known.as_ref().and_then(|known| known.permissions_of(name));
+            *permissions = found.map(|found| (version, found));
         }
         let is_user = matches!(principal, Principal::User { .. });
         let caller = Arc::new(CallerIdentity { principal, from });
@@ -132,7 +135,7 @@ impl Frontend {
                 Some(name) if known.accounts().user(name).is_some() => Principal::User {
                     name: name.clone(),
                     since: None,
-                    rights: None,
+                    permissions: None,
                 },
                 Some(name) => Principal::Anonymous(Denial::UnknownCommonName(name.to_string())),
                 None => Principal::default(),
@@ -164,7 +167,7 @@ impl Frontend {
             Ok(Some(since)) => Principal::User {
                 name: name.as_str().into(),
                 since: Some(since),
-                rights: None,
+                permissions: None,
             },
             Ok(None) => Principal::Anonymous(Denial::BadPassword),
             Err(_) => Principal::Anonymous(Denial::Crowded),

@@ -88,7 +88,7 @@ impl Frontend {
     }
 
     /// Reads `key`, and `beside` from the same vnode at the same revision. Only `key` requires read permission.
-    pub async fn get_beside(
+    pub async fn get_with_sibling(
         &self,
         key: Bytes,
         beside: Bytes,
@@ -100,7 +100,7 @@ impl Frontend {
         let read = self
             .shared
             .router
-            .get_beside(key, beside, at_least, deadline);
+            .get_with_sibling(key, beside, at_least, deadline);
         read.await
     }
 
@@ -298,7 +298,7 @@ impl Frontend {
     }
 
     /// Sends an operator request to a group, if the principal has the privilege for it.
-    pub async fn ask_group(
+    pub async fn call_group(
         &self,
         group: u32,
         body: &RequestBody,
@@ -311,7 +311,7 @@ impl Frontend {
             )
             .await;
         allowed.map_err(|error| Failure::Invalid(error.to_string()))?;
-        self.shared.router.ask_group(group, body, deadline).await
+        self.shared.router.call_group(group, body, deadline).await
     }
 }
 

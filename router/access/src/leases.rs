@@ -133,14 +133,14 @@ impl Frontend {
     }
 
     /// Chooses a lease id that belongs to the group of a key.
-    pub async fn draw_beside(
+    pub async fn draw_for_key(
         &self,
         key: &[u8],
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<u64, Error> {
         self.enter(AuthAction::SignedIn, deadline).await?;
-        self.shared.router.draw_beside(key, name, deadline).await
+        self.shared.router.draw_for_key(key, name, deadline).await
     }
 
     /// Renews a lease that the principal may use.
@@ -398,9 +398,11 @@ impl Frontend {
     fn owner_may_write(&self, lease: &LeaseStatus, keys: &[Bytes]) -> bool {
         let known = self.shared.roster.now();
         let owner = lease.owner.as_deref().zip(known.as_deref());
-        let rights = owner.and_then(|(owner, known)| known.rights(owner));
+        let permissions = owner.and_then(|(owner, known)| known.permissions_of(owner));
         !lease.is_session
-            && rights.is_none_or(|rights| keys.iter().all(|key| rights.may(Access::Write, key)))
+            && permissions.is_none_or(|permissions| {
+                keys.iter().all(|key| permissions.may(Access::Write, key))
+            })
     }
 
     fn may(&self, auth_action: AuthAction<'_>) -> bool {

@@ -111,10 +111,13 @@ fn limited(limit: Limit, is_write: bool, why: String) -> Error {
 impl Frontend {
     /// Returns the principal's name and limits, if it has any limits.
     fn limits(&self) -> Option<(&Arc<str>, UserLimits)> {
-        let Principal::User { name, rights, .. } = self.principal() else {
+        let Principal::User {
+            name, permissions, ..
+        } = self.principal()
+        else {
             return None;
         };
-        let limits = rights.as_ref()?.1.limits();
+        let limits = permissions.as_ref()?.1.limits();
         (limits != UserLimits::default()).then_some((name, limits))
     }
 

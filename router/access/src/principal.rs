@@ -22,7 +22,7 @@ pub(crate) enum Principal {
         /// The version of the password that authenticated the user; `None` for a client certificate.
         since: Option<u64>,
         /// The user's permissions, cached for one version of the accounts.
-        rights: Option<(u64, Arc<EffectivePermissions>)>,
+        permissions: Option<(u64, Arc<EffectivePermissions>)>,
     },
 }
 
@@ -63,22 +63,25 @@ impl Principal {
             Principal::User {
                 name,
                 since,
-                rights,
-            } => (name, *since, rights),
+                permissions,
+            } => (name, *since, permissions),
         };
         let known = known?;
         let newer;
-        let rights = match cached {
-            Some((version, rights)) if *version == known.accounts().version() => Some(rights),
+        let permissions = match cached {
+            Some((version, permissions)) if *version == known.accounts().version() => {
+                Some(permissions)
+            }
             Some(_) | None => {
-                newer = known.rights(name);
+                newer = known.permissions_of(name);
                 newer.as_ref()
             }
         };
-        let rights = rights.filter(|rights| since.is_none_or(|since| since == rights.since()));
-        Some(match rights {
+        let permissions = permissions
+            .filter(|permissions| since.is_none_or(|since| since == permissions.since()));
+        Some(match permissions {
             None => Err(Denial::BadToken),
-            Some(rights) if auth_action.is_granted(rights) => Ok(()),
+            Some(permissions) if auth_action.is_granted(permissions) => Ok(()),
             Some(_) => Err(Denial::NoRight(auth_action.refusal(name))),
         })
     }

@@ -39,7 +39,7 @@ impl PendingProgress {
     }
 
     /// Starts a request unless one is in flight. `every` is the progress interval.
-    pub fn ask(&mut self, router: &Frontend, every: Duration) {
+    pub fn request_progress(&mut self, router: &Frontend, every: Duration) {
         if self.0.is_none() {
             let router = router.clone();
             self.0 = Some(Box::pin(

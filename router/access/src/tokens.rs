@@ -41,7 +41,7 @@ fn known(accounts: &Accounts, token: &str, now_s: u64) -> Option<Principal> {
     (now_s < u64::from_be_bytes(*until)).then(|| Principal::User {
         name: name.into(),
         since: Some(u64::from_be_bytes(*since)),
-        rights: None,
+        permissions: None,
     })
 }
 
@@ -79,7 +79,7 @@ mod tests {
         let user = Principal::User {
             name: ROOT.into(),
             since: Some(1),
-            rights: None,
+            permissions: None,
         };
         let bad = Principal::Anonymous(Denial::BadToken);
         assert_eq!(read(&here, &token, until - 1), user);

@@ -175,7 +175,7 @@ answers! {
         let role = known.accounts().role(&req.role).ok_or(Refusal::RoleNotFound)?;
         let perm = match &*req.role {
             ROOT => vec![everything()],
-            _ => role.permissions.iter().map(told).collect(),
+            _ => role.permissions.iter().map(to_etcd_permission).collect(),
         };
         Ok(pb::AuthRoleGetResponse { header: etcd.auth_header(), perm })
     });
@@ -224,7 +224,7 @@ fn access_of(access: pb::permission::Type) -> Access {
     }
 }
 
-fn told(permission: &Permission) -> pb::Permission {
+fn to_etcd_permission(permission: &Permission) -> pb::Permission {
     let access = match permission.access() {
         Access::Read => pb::permission::Type::Read,
         Access::Write => pb::permission::Type::Write,

@@ -181,8 +181,11 @@ impl EtcdServices {
         operation: Operation,
         deadline: Instant,
     ) -> Result<Operated, Status> {
-        let asks = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
-        self.frontend.allow(asks, deadline).await.map_err(refused)?;
+        let action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
+        self.frontend
+            .allow(action, deadline)
+            .await
+            .map_err(refused)?;
         let operated = self.frontend.operate(operation, deadline).await;
         operated.map_err(|error| match error {
             // The placement leader runs an older release.

@@ -152,8 +152,8 @@ fn read_for<A: Clone + Send + 'static>(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // Use the read with the latest deadline. If that one times out, all other deadlines have passed too.
-        let patient = waiting.iter().max_by_key(|waits| waits.until);
-        let Some(reading) = patient.map(|waits| waits.reading.clone()) else {
+        let longest_waiter = waiting.iter().max_by_key(|waits| waits.until);
+        let Some(reading) = longest_waiter.map(|waits| waits.reading.clone()) else {
             return;
         };
         let answer = reading().await;
@@ -190,7 +190,7 @@ mod tests {
             }
         }
 
-        fn ask(&self, request_key: &'static str) -> JoinHandle<Option<u32>> {
+        fn spawn_request(&self, request_key: &'static str) -> JoinHandle<Option<u32>> {
             let (begun, ends, alike) = (self.begun.clone(), self.ends.clone(), self.alike.clone());
             let reading: ReadFn<u32> = Arc::new(move || {
                 let (begun, ends) = (begun.clone(), ends.clone());
@@ -222,10 +222,10 @@ mod tests {
     #[tokio::test]
     async fn requests_during_a_read_share_the_next_read() {
         let source = Source::new();
-        let first = source.ask("a");
+        let first = source.spawn_request("a");
         source.settle().await;
-        let others: Vec<_> = (0..5).map(|_| source.ask("a")).collect();
-        let other = source.ask("b");
+        let others: Vec<_> = (0..5).map(|_| source.spawn_request("a")).collect();
+        let other = source.spawn_request("b");
         source.settle().await;
         assert_eq!(source.begun(), 2, "one read per distinct request");
         source.ends.add_permits(3);
@@ -244,9 +244,9 @@ mod tests {
     #[tokio::test]
     async fn cancelled_read_starts_the_next_read() {
         let source = Source::new();
-        let first = source.ask("a");
+        let first = source.spawn_request("a");
         source.settle().await;
-        let second = source.ask("a");
+        let second = source.spawn_request("a");
         source.settle().await;
         first.abort();
         source.settle().await;
@@ -259,10 +259,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stalled_read_does_not_block_new_requests() {
         let source = Source::new();
-        let hangs = source.ask("a");
+        let hangs = source.spawn_request("a");
         source.settle().await;
         tokio::time::advance(JOINED_MAX + Duration::from_millis(1)).await;
-        let alone = source.ask("a");
+        let alone = source.spawn_request("a");
         source.settle().await;
         assert_eq!(source.begun(), 2);
         source.ends.add_permits(2);

@@ -58,11 +58,11 @@ impl Election for EtcdServices {
         let leaders = unfold(Some((this, observer)), |watching| async {
             let (this, mut observer) = watching?;
             loop {
-                let told = tokio::select! {
-                    told = observer.next() => told,
+                let update = tokio::select! {
+                    update = observer.next() => update,
                     () = this.shutdown.cancelled() => return None,
                 };
-                match told {
+                match update {
                     // Like etcd, send nothing while there is no leader.
                     Ok((_, None)) => {}
                     Ok((revision, Some(leader))) => {

@@ -17,7 +17,7 @@ type HealthStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status
 /// The health service, which reports `SERVING` until the token is cancelled.
 pub(super) struct Serving(pub(super) CancellationToken);
 
-fn told(status: ServingStatus) -> HealthCheckResponse {
+fn health_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse {
         status: status.into(),
     }
@@ -39,7 +39,7 @@ impl Health for Serving {
     async fn check(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthCheckResponse> {
         match self.now(&request.get_ref().service) {
             ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service")),
-            status => Ok(Response::new(told(status))),
+            status => Ok(Response::new(health_response(status))),
         }
     }
 
@@ -51,10 +51,10 @@ impl Health for Serving {
         let last = once(async move {
             ends.cancelled().await;
             let is_known = now != ServingStatus::ServiceUnknown;
-            is_known.then(|| Ok(told(ServingStatus::NotServing)))
+            is_known.then(|| Ok(health_response(ServingStatus::NotServing)))
         });
         let last = last.filter_map(std::future::ready);
-        let answers = iter([Ok(told(now))]).chain(last);
+        let answers = iter([Ok(health_response(now))]).chain(last);
         Ok(Response::new(Box::pin(answers)))
     }
 }
@@ -77,9 +77,15 @@ mod tests {
         assert_eq!(now.status(), ServingStatus::Serving);
         let unknown = serving.check(about("x")).await.unwrap_err();
         assert_eq!(unknown.code(), tonic::Code::NotFound);
-        let told = serving.watch(about("")).await.unwrap().into_inner();
+        let statuses = serving.watch(about("")).await.unwrap().into_inner();
         ends.cancel();
-        let told: Vec<_> = told.map(|told| told.unwrap().status()).collect().await;
-        assert_eq!(told, [ServingStatus::Serving, ServingStatus::NotServing]);
+        let statuses: Vec<_> = statuses
+            .map(|statuses| statuses.unwrap().status())
+            .collect()
+            .await;
+        assert_eq!(
+            statuses,
+            [ServingStatus::Serving, ServingStatus::NotServing]
+        );
     }
 }

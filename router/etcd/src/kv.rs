@@ -78,8 +78,10 @@ impl EtcdServices {
     ) -> Result<RangeResponse, Status> {
         check::range(&request)?;
         let spans = [tree::span(&request.key, &request.range_end)];
-        let asked = (request.revision, request.serializable);
-        let moment = self.moment(&spans, asked, call_deadlines.next()).await?;
+        let read_mode = (request.revision, request.serializable);
+        let moment = self
+            .moment(&spans, read_mode, call_deadlines.next())
+            .await?;
         let mut read = self.read_as_of(&request, moment, call_deadlines).await;
         if read.is_err()
             && let Some(older) = Box::pin(self.older(&spans, moment, call_deadlines.next())).await

@@ -33,8 +33,8 @@ pub(super) struct LeaderMonitor(pub(super) OracleLoss);
 
 /// Whether a call requires a leader, over gRPC or through the gateway.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
-    let asks = |name| headers.get(name).is_some_and(|value| value == "true");
-    asks("hasleader") || asks("grpc-metadata-hasleader")
+    let has_header = |name| headers.get(name).is_some_and(|value| value == "true");
+    has_header("hasleader") || has_header("grpc-metadata-hasleader")
 }
 
 impl LeaderMonitor {
@@ -95,8 +95,8 @@ mod tests {
 
     #[tokio::test]
     async fn streams_end_and_calls_fail_while_there_is_no_leader() {
-        let told = watch::Sender::new(false);
-        let leader = LeaderMonitor(OracleLoss::told(&told));
+        let sender = watch::Sender::new(false);
+        let leader = LeaderMonitor(OracleLoss::controlled_by(&sender));
         let endless = || {
             let frames = futures::stream::iter([Ok::<_, axum::Error>(Bytes::from("x"))]);
             let frames = frames.chain(futures::stream::pending());
@@ -105,7 +105,7 @@ mod tests {
         let grpc = leader.bound("/etcdserverpb.Lease/LeaseKeepAlive", endless());
         let json = leader.bound("/v3/election/observe", endless());
         assert!(leader.check().is_ok());
-        told.send_replace(true);
+        sender.send_replace(true);
         let ended = grpc.into_body().collect().await.unwrap();
         let trailers = ended.trailers().unwrap();
         assert_eq!(trailers["grpc-status"], "14");
@@ -113,7 +113,7 @@ mod tests {
         let line: serde_json::Value = serde_json::from_slice(&ended).unwrap();
         assert_eq!(line["error"]["message"], "etcdserver: no leader");
         assert_eq!(leader.check().unwrap_err().code(), tonic::Code::Unavailable);
-        told.send_replace(false);
+        sender.send_replace(false);
         assert!(leader.check().is_ok());
     }
 }

@@ -106,17 +106,17 @@ impl Lease for EtcdServices {
     ) -> RpcResult<KeepAlives> {
         let this = self.clone();
         let shutdown = self.shutdown.clone();
-        let asked = Arc::new(KeepaliveTracker::default());
-        let beginning = asked.clone();
+        let tracker = Arc::new(KeepaliveTracker::default());
+        let beginning = tracker.clone();
         let answers = request
             .into_inner()
             .try_filter(move |request| ready(beginning.begin(request.id)))
             .map_ok(move |request| {
-                let (this, asked) = (this.clone(), asked.clone());
+                let (this, tracker) = (this.clone(), tracker.clone());
                 async move {
                     let id = request.id;
                     let answer = this.keep_lease_alive(request).await;
-                    asked.end(id, answer)
+                    tracker.end(id, answer)
                 }
             })
             .try_buffer_unordered(KEEPALIVES_MAX)
@@ -183,11 +183,11 @@ impl EtcdServices {
         request: LeaseKeepAliveRequest,
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let deadline = Instant::now() + self.frontend.options().timeout;
-        let kept = match request.id {
+        let renewal = match request.id {
             0 => Err(LeaseError::NotFound),
             id => self.frontend.keep_alive(id as u64, deadline).await,
         };
-        let ttl = match kept {
+        let ttl = match renewal {
             Ok(ttl) => ttl.as_secs() as i64,
             // A missing lease is not an error, because other leases share this stream.
             Err(LeaseError::NotFound) => 0,

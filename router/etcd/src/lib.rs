@@ -124,10 +124,10 @@ struct CallDeadlines {
 impl CallDeadlines {
     /// Derives the deadlines from the client's optional timeout. `usual` is the step timeout if the client sets none,
     /// and `max` caps any step.
-    fn new(asked: Option<Duration>, usual: Duration, max: Duration) -> CallDeadlines {
+    fn new(requested: Option<Duration>, usual: Duration, max: Duration) -> CallDeadlines {
         CallDeadlines {
-            step: asked.unwrap_or(usual).min(max),
-            until: Instant::now() + asked.unwrap_or(LONG_MAX).min(LONG_MAX),
+            step: requested.unwrap_or(usual).min(max),
+            until: Instant::now() + requested.unwrap_or(LONG_MAX).min(LONG_MAX),
         }
     }
 
@@ -174,9 +174,9 @@ impl EtcdServices {
     }
 
     /// Authorizes an action that involves no keys.
-    async fn need(&self, asks: AuthAction<'_>) -> Result<(), Status> {
+    async fn need(&self, action: AuthAction<'_>) -> Result<(), Status> {
         let deadline = Instant::now() + self.frontend.options().timeout;
-        let allowed = self.frontend.allow(asks, deadline).await;
+        let allowed = self.frontend.allow(action, deadline).await;
         allowed.map_err(reply::refused)
     }
 
@@ -238,11 +238,11 @@ mod tests {
         let (usual, max) = (5 * second, 60 * second);
         let began = Instant::now();
         let unasked = CallDeadlines::new(None, usual, max);
-        let asked = CallDeadlines::new(Some(20 * second), usual, max);
+        let requested = CallDeadlines::new(Some(20 * second), usual, max);
         let later = Instant::now();
         assert!((began + LONG_MAX..=later + LONG_MAX).contains(&unasked.until));
         assert!(unasked.next() <= Instant::now() + usual);
-        assert!((began + 20 * second..=later + 20 * second).contains(&asked.next()));
+        assert!((began + 20 * second..=later + 20 * second).contains(&requested.next()));
         let over = CallDeadlines {
             until: began,
             ..unasked

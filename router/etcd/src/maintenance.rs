@@ -77,9 +77,9 @@ impl Maintenance for EtcdServices {
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
         let deadline = self.deadline(request.metadata());
-        let asked = request.get_ref().revision;
+        let requested_revision = request.get_ref().revision;
         let work = async {
-            let (moment, hash, compacted) = self.hash_at(asked, deadline).await?;
+            let (moment, hash, compacted) = self.hash_at(requested_revision, deadline).await?;
             Ok(HashKvResponse {
                 header: Some(self.header(moment.current)),
                 hash,
@@ -116,9 +116,9 @@ impl Maintenance for EtcdServices {
             return Err(Refusal::BadLeaderTransferee.into());
         }
         if target != own {
-            let asked = TransferPlacement { to: target as u32 };
+            let transfer = TransferPlacement { to: target as u32 };
             let moved = self
-                .operate(Operation::TransferLead(asked), deadline)
+                .operate(Operation::TransferLead(transfer), deadline)
                 .await?;
             match &*moved.refusal {
                 "" => {}
@@ -171,13 +171,16 @@ impl EtcdServices {
             alarm: AlarmType::Nospace.into(),
         }];
         let stands = self.node.database().is_full;
-        let asked = |alarm: &AlarmMember| {
+        let is_selected = |alarm: &AlarmMember| {
             let member = request.member_id == 0 || request.member_id == alarm.member_id;
             let kind = request.alarm() == AlarmType::None || request.alarm == alarm.alarm;
             member && kind
         };
         let alarms = match AlarmAction::try_from(request.action) {
-            Ok(AlarmAction::Get) => all.into_iter().filter(|a| stands && asked(a)).collect(),
+            Ok(AlarmAction::Get) => all
+                .into_iter()
+                .filter(|a| stands && is_selected(a))
+                .collect(),
             Ok(AlarmAction::Deactivate) => Vec::new(),
             Ok(AlarmAction::Activate) => return Err(unimplemented("raising an alarm manually")),
             Err(_) => Vec::new(),
@@ -235,17 +238,19 @@ impl EtcdServices {
     }
 
     /// Returns the hash of all keys at a revision, which is the same on every node regardless of vnode placement.
-    /// `asked` is the revision in the request.
+    /// `requested_revision` is the revision in the request.
     async fn hash_at(
         &self,
-        asked: i64,
+        requested_revision: i64,
         deadline: Instant,
     ) -> Result<(ReadPoint, u32, Revision), Status> {
         let spans = [Span {
             range: true,
             ..Span::default()
         }];
-        let moment = self.moment(&spans, (asked, true), deadline).await?;
+        let moment = self
+            .moment(&spans, (requested_revision, true), deadline)
+            .await?;
         let all = Listing {
             revision: Some(moment.revision()),
             near: moment.near,

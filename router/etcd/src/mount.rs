@@ -114,36 +114,32 @@ impl Mount {
         })
     }
 
-    /// Serves a gRPC call. `visitor` is the caller's frontend if authentication is enabled.
+    /// Serves a gRPC call. `caller` is the caller's frontend if authentication is enabled.
     ///
     /// This is not an `async fn`, because each async layer would embed the request in its future and copy it.
     pub fn grpc(
         &self,
         request: Request<Incoming>,
-        visitor: Option<&Frontend>,
+        caller: Option<&Frontend>,
     ) -> BoxFuture<'_, Response<Body>> {
-        let visitor = visitor.map(|frontend| self.of(frontend));
+        let caller = caller.map(|frontend| self.of(frontend));
         if !leaderless::requires_leader(request.headers()) {
-            return self.call(request, visitor);
+            return self.call(request, caller);
         }
         if let Err(status) = self.leader.check() {
             return Box::pin(ready(status.into_http()));
         }
         let path = request.uri().path().to_owned();
-        let called = self.call(request, visitor);
+        let called = self.call(request, caller);
         Box::pin(called.map(move |answer| self.leader.bound(&path, answer)))
     }
 
-    fn call(
-        &self,
-        request: Request<Incoming>,
-        visitor: Option<Arc<EtcdServices>>,
-    ) -> unary::Called {
+    fn call(&self, request: Request<Incoming>, caller: Option<Arc<EtcdServices>>) -> unary::Called {
         let path = request.uri().path();
         if !unary::is_compressed(request.headers())
             && let Some(call) = fast_path(path)
         {
-            return call(visitor.unwrap_or_else(|| self.etcd.clone()), request);
+            return call(caller.unwrap_or_else(|| self.etcd.clone()), request);
         }
         let bytes_max = match path.starts_with("/etcdserverpb.KV/") {
             true => gateway::MAX_MESSAGE_BYTES,
@@ -152,20 +148,20 @@ impl Mount {
         let request = request.map(|body| SizeLimit::new(body, bytes_max));
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         let called = match service {
-            "etcdserverpb.KV" => of(&self.kv, visitor, kv).call(request),
-            "etcdserverpb.Watch" => of(&self.watch, visitor, watch).call(request),
-            "etcdserverpb.Lease" => of(&self.lease, visitor, lease).call(request),
-            "v3lockpb.Lock" => of(&self.lock, visitor, LockServer::from_arc).call(request),
+            "etcdserverpb.KV" => of(&self.kv, caller, kv).call(request),
+            "etcdserverpb.Watch" => of(&self.watch, caller, watch).call(request),
+            "etcdserverpb.Lease" => of(&self.lease, caller, lease).call(request),
+            "v3lockpb.Lock" => of(&self.lock, caller, LockServer::from_arc).call(request),
             "v3electionpb.Election" => {
-                of(&self.election, visitor, ElectionServer::from_arc).call(request)
+                of(&self.election, caller, ElectionServer::from_arc).call(request)
             }
             "etcdserverpb.Cluster" => {
-                of(&self.cluster, visitor, ClusterServer::from_arc).call(request)
+                of(&self.cluster, caller, ClusterServer::from_arc).call(request)
             }
             "etcdserverpb.Maintenance" => {
-                of(&self.maintenance, visitor, MaintenanceServer::from_arc).call(request)
+                of(&self.maintenance, caller, MaintenanceServer::from_arc).call(request)
             }
-            "etcdserverpb.Auth" => of(&self.auth, visitor, AuthServer::from_arc).call(request),
+            "etcdserverpb.Auth" => of(&self.auth, caller, AuthServer::from_arc).call(request),
             "grpc.health.v1.Health" => self.health.clone().call(request),
             unknown => {
                 let unknown: String = unknown.chars().take(64).collect();
@@ -181,19 +177,19 @@ impl Mount {
     pub fn json<'a>(
         &'a self,
         request: Request<Incoming>,
-        visitor: Option<&'a Frontend>,
+        caller: Option<&'a Frontend>,
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>> {
-        Box::pin(self.call_gateway(request, visitor, limit))
+        Box::pin(self.call_gateway(request, caller, limit))
     }
 
     async fn call_gateway(
         &self,
         mut request: Request<Incoming>,
-        visitor: Option<&Frontend>,
+        caller: Option<&Frontend>,
         limit: Duration,
     ) -> Response<Body> {
-        if let Some(frontend) = visitor {
+        if let Some(frontend) = caller {
             request.extensions_mut().insert(self.of(frontend));
         }
         // `/v3beta/` is the prefix of the same paths from before they were stable. etcd 3.4 still serves it.
@@ -230,14 +226,15 @@ fn fast_path(path: &str) -> Option<FastPath> {
     macro_rules! call {
         ($method:path, $bytes_max:expr) => {
             |etcd, request| {
-                let work = |asked| async move { framed($method(&*etcd, asked).await?.get_ref()) };
+                let work =
+                    |message| async move { framed($method(&*etcd, message).await?.get_ref()) };
                 unary::call(request, $bytes_max, work)
             }
         };
     }
     Some(match path {
         "/etcdserverpb.KV/Range" => {
-            |etcd, request| unary::call(request, KV_MAX, |asked| etcd.answer_range(asked))
+            |etcd, request| unary::call(request, KV_MAX, |message| etcd.answer_range(message))
         }
         "/etcdserverpb.KV/Put" => call!(Kv::put, KV_MAX),
         "/etcdserverpb.KV/DeleteRange" => call!(Kv::delete_range, KV_MAX),
@@ -249,12 +246,8 @@ fn fast_path(path: &str) -> Option<FastPath> {
 }
 
 /// Returns a service bound to the caller's principal, or else the shared one.
-fn of<S: Clone>(
-    own: &S,
-    visitor: Option<Arc<EtcdServices>>,
-    make: fn(Arc<EtcdServices>) -> S,
-) -> S {
-    visitor.map_or_else(|| own.clone(), make)
+fn of<S: Clone>(own: &S, caller: Option<Arc<EtcdServices>>, make: fn(Arc<EtcdServices>) -> S) -> S {
+    caller.map_or_else(|| own.clone(), make)
 }
 
 fn kv(etcd: Arc<EtcdServices>) -> KvServer<EtcdServices> {

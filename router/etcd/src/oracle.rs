@@ -35,7 +35,7 @@ impl OracleLoss {
 
     /// Returns a subscription that the given sender controls.
     #[cfg(test)]
-    pub(crate) fn told(by: &watch::Sender<bool>) -> OracleLoss {
+    pub(crate) fn controlled_by(by: &watch::Sender<bool>) -> OracleLoss {
         OracleLoss(Some(by.subscribe()))
     }
 
@@ -65,10 +65,10 @@ impl Listeners {
     pub(crate) fn oracle_gone(self: &Arc<Self>) -> OracleLoss {
         let mut listeners = self.lock();
         let gone = match &*listeners {
-            Some(told) => told.subscribe(),
+            Some(sender) => sender.subscribe(),
             None => {
-                let (told, gone) = watch::channel(false);
-                *listeners = Some(told);
+                let (sender, gone) = watch::channel(false);
+                *listeners = Some(sender);
                 tokio::spawn(look(Arc::downgrade(self)));
                 gone
             }
@@ -81,15 +81,15 @@ impl Listeners {
     }
 
     /// Publishes the state. Returns `false` if no subscriber is left.
-    fn tell(&self, gone: bool) -> bool {
+    fn publish_state(&self, gone: bool) -> bool {
         let mut listeners = self.lock();
-        let listens = |told: &watch::Sender<bool>| told.receiver_count() > 0;
-        match listeners.take_if(|told| !listens(told)) {
+        let listens = |sender: &watch::Sender<bool>| sender.receiver_count() > 0;
+        match listeners.take_if(|sender| !listens(sender)) {
             Some(_) => false,
             None => {
-                if let Some(told) = &*listeners {
+                if let Some(sender) = &*listeners {
                     // Wake subscribers only on a change.
-                    told.send_if_modified(|told| std::mem::replace(told, gone) != gone);
+                    sender.send_if_modified(|sender| std::mem::replace(sender, gone) != gone);
                 }
                 true
             }
@@ -105,7 +105,7 @@ async fn look(shared: Weak<Listeners>) {
             true => 0,
             false => silent + 1,
         };
-        if !shared.tell(silent >= SILENT_MAX) {
+        if !shared.publish_state(silent >= SILENT_MAX) {
             return;
         }
         drop(shared);

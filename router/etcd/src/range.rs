@@ -46,8 +46,8 @@ pub(super) async fn one(
         key,
         record: Some(record),
     });
-    let asked = tree::range(request);
-    let ranged = arrange(&asked, items.into_iter().collect(), count);
+    let range_read = tree::range(request);
+    let ranged = arrange(&range_read, items.into_iter().collect(), count);
     let revision = match moment.near {
         true => moment.current,
         false => read.revision,
@@ -64,24 +64,24 @@ pub(super) async fn many(
     call_deadlines: impl Into<CallDeadlines>,
 ) -> Result<(Ranged, Revision), Status> {
     let call_deadlines = call_deadlines.into();
-    let asked = tree::range(request);
-    let in_order = asked.target() == Target::Key && asked.order() != Order::Descend;
-    let wanted = match usize::try_from(asked.limit) {
+    let range_read = tree::range(request);
+    let in_order = range_read.target() == Target::Key && range_read.order() != Order::Descend;
+    let wanted = match usize::try_from(range_read.limit) {
         // Read one extra key to determine `more`.
-        Ok(limit) if limit > 0 && (in_order || cuts_first(&asked)) => limit.saturating_add(1),
+        Ok(limit) if limit > 0 && (in_order || cuts_first(&range_read)) => limit.saturating_add(1),
         Ok(_) | Err(_) => usize::MAX,
     };
     // A read of the whole range needs no separate count.
-    let is_whole = wanted == usize::MAX && asked.filter.is_none() && !request.count_only;
-    let by_value = asked.target() == Target::Value;
-    let span = asked.span.clone().unwrap_or_default();
+    let is_whole = wanted == usize::MAX && range_read.filter.is_none() && !request.count_only;
+    let by_value = range_read.target() == Target::Value;
+    let span = range_read.span.clone().unwrap_or_default();
     let mut listing = Listing {
         start: span.start,
         end: span.end,
         keys_only: request.keys_only && !by_value,
         revision: Some(moment.revision()),
         near: moment.near,
-        filter: asked.filter,
+        filter: range_read.filter,
         count: !is_whole,
         count_only: request.count_only,
         ..Listing::default()
@@ -114,22 +114,22 @@ pub(super) async fn many(
         true => items.len() as u64,
         false => count.unwrap_or(0),
     };
-    let ranged = cut(&asked, items, count, in_order);
+    let ranged = cut(&range_read, items, count, in_order);
     Ok((ranged, moment.current))
 }
 
 /// Applies the sort order and the limit. Keys that are already in order are only truncated.
-fn cut(asked: &RangeRead, mut items: Vec<Item>, count: u64, in_order: bool) -> Ranged {
+fn cut(range_read: &RangeRead, mut items: Vec<Item>, count: u64, in_order: bool) -> Ranged {
     if !in_order {
-        let mut ranged = arrange(asked, items, count);
-        if asked.keys_only {
+        let mut ranged = arrange(range_read, items, count);
+        if range_read.keys_only {
             let records = ranged.items.iter_mut();
             let records = records.filter_map(|item| item.record.as_mut());
             records.for_each(|record| record.value.clear());
         }
         return ranged;
     }
-    let limit = usize::try_from(asked.limit).unwrap_or(usize::MAX);
+    let limit = usize::try_from(range_read.limit).unwrap_or(usize::MAX);
     let more = limit > 0 && items.len() > limit;
     if more {
         items.truncate(limit);

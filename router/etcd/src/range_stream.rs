@@ -49,8 +49,8 @@ impl EtcdServices {
         streams(&request)?;
         let deadline = self.page_deadline(until);
         let spans = [tree::span(&request.key, &request.range_end)];
-        let asked = (request.revision, request.serializable);
-        let moment = self.moment(&spans, asked, deadline).await?;
+        let read_mode = (request.revision, request.serializable);
+        let moment = self.moment(&spans, read_mode, deadline).await?;
         if request.range_end.is_empty() || request.count_only {
             let read = match request.range_end.is_empty() {
                 true => range::one(&self.frontend, &request, moment, deadline).await,

@@ -56,8 +56,8 @@ impl EtcdServices {
         call_deadlines: CallDeadlines,
     ) -> Result<Bytes, Status> {
         let span = tree::span(&request.key, &request.range_end);
-        let asks = AuthAction::Range(Access::Read, &span.start, &span.end);
-        let allowed = self.frontend.allow(asks, call_deadlines.next()).await;
+        let action = AuthAction::Range(Access::Read, &span.start, &span.end);
+        let allowed = self.frontend.allow(action, call_deadlines.next()).await;
         allowed.map_err(refused)?;
         let request_key = request.encode_to_vec().into();
         // The shared read runs as the system, because each request is authorized separately.

@@ -47,14 +47,16 @@ impl EtcdServices {
     ) -> Result<TxnResponse, Status> {
         let mut succeeded = true;
         for compare in &request.compare {
-            let asked = RangeRequest {
+            let range_request = RangeRequest {
                 key: compare.key.clone(),
                 range_end: compare.range_end.clone(),
                 ..RangeRequest::default()
             };
             // An undefined comparison evaluates to true.
             if let Some(compare) = tree::compare(compare) {
-                let found = self.read_one(&asked, moment, call_deadlines).await?;
+                let found = self
+                    .read_one(&range_request, moment, call_deadlines)
+                    .await?;
                 succeeded &= holds(&compare, &found.items);
             }
         }
@@ -64,10 +66,11 @@ impl EtcdServices {
         };
         let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
-            let Some(OpRequest::RequestRange(asked)) = &operation.request else {
+            let Some(OpRequest::RequestRange(range_request)) = &operation.request else {
                 return Err(reply::unexpected_response());
             };
-            let mut response = reply::range(self.read_one(asked, moment, call_deadlines).await?);
+            let mut response =
+                reply::range(self.read_one(range_request, moment, call_deadlines).await?);
             response.header = Some(ResponseHeader {
                 revision: moment.current.0 as i64,
                 ..ResponseHeader::default()
@@ -85,14 +88,14 @@ impl EtcdServices {
 
     async fn read_one(
         &self,
-        asked: &RangeRequest,
+        range_request: &RangeRequest,
         moment: ReadPoint,
         call_deadlines: CallDeadlines,
     ) -> Result<caucus_api::shard::Ranged, Status> {
-        let moment = moment.named(asked.revision)?.fixed();
-        let read = match asked.range_end.is_empty() {
-            true => range::one(&self.frontend, asked, moment, call_deadlines.next()).await,
-            false => range::many(&self.frontend, asked, moment, call_deadlines).await,
+        let moment = moment.named(range_request.revision)?.fixed();
+        let read = match range_request.range_end.is_empty() {
+            true => range::one(&self.frontend, range_request, moment, call_deadlines.next()).await,
+            false => range::many(&self.frontend, range_request, moment, call_deadlines).await,
         };
         read.map(|(ranged, _)| ranged)
     }

@@ -175,10 +175,10 @@ impl TxnResults {
         }
         let found = self.answers.next().and_then(|answer| answer.answer);
         match (request, found) {
-            (Request::RequestPut(asked), Some(TxnOpAnswer::Placed(placed))) => {
+            (Request::RequestPut(put_request), Some(TxnOpAnswer::Placed(placed))) => {
                 self.wrote = true;
                 let previous = placed.previous.map(|record| Item {
-                    key: asked.key.clone(),
+                    key: put_request.key.clone(),
                     record: Some(record),
                 });
                 Response::ResponsePut(PutResponse {

@@ -163,19 +163,20 @@ mod tests {
 
     #[test]
     fn mismatched_compare_operand_counts_as_zero() {
-        let mut asked = etcd::Compare {
+        let mut comparison = etcd::Compare {
             key: Bytes::from_static(b"k"),
             target: CompareTarget::Version.into(),
             target_union: Some(TargetUnion::ModRevision(7)),
             ..etcd::Compare::default()
         };
-        let target = |asked: &etcd::Compare| compare(asked).and_then(|compare| compare.target);
-        assert_eq!(target(&asked), Some(Target::Version(0)));
-        asked.target_union = Some(TargetUnion::Version(7));
-        assert_eq!(target(&asked), Some(Target::Version(7)));
-        asked.target = 17;
+        let target =
+            |comparison: &etcd::Compare| compare(comparison).and_then(|compare| compare.target);
+        assert_eq!(target(&comparison), Some(Target::Version(0)));
+        comparison.target_union = Some(TargetUnion::Version(7));
+        assert_eq!(target(&comparison), Some(Target::Version(7)));
+        comparison.target = 17;
         assert_eq!(
-            target(&asked),
+            target(&comparison),
             None,
             "etcd evaluates an undefined comparison to true"
         );

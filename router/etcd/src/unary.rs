@@ -95,11 +95,11 @@ fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
 /// Encodes a message with its gRPC length prefix.
 pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
     let length = message.encoded_len();
-    let told = u32::try_from(length)
+    let encoded_length = u32::try_from(length)
         .map_err(|_| Status::resource_exhausted("caucus: the response exceeds 4 GiB"))?;
     let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
     framed.put_u8(0);
-    framed.put_u32(told);
+    framed.put_u32(encoded_length);
     message.encode_raw(&mut framed);
     Ok(framed.into())
 }

@@ -62,7 +62,7 @@ impl Watch for EtcdServices {
         let session = EtcdWatchStream {
             watches: self.frontend.watches(),
             etcd: self.clone(),
-            asked: Some(request.into_inner()),
+            request_stream: Some(request.into_inner()),
             open: HashMap::new(),
             next_id: 0,
             answers: VecDeque::new(),
@@ -91,7 +91,7 @@ struct EtcdWatchStream {
     etcd: EtcdServices,
     watches: Watches,
     /// The request stream, or `None` after the client has closed it.
-    asked: Option<Streaming<WatchRequest>>,
+    request_stream: Option<Streaming<WatchRequest>>,
     open: HashMap<i64, OpenEtcdWatch>,
     /// The next candidate for an automatically assigned watch id.
     next_id: i64,
@@ -122,14 +122,14 @@ impl EtcdWatchStream {
             if let Some(answer) = self.answers.pop_front() {
                 return Ok(Some(answer));
             }
-            if self.asked.is_none() && self.open.is_empty() {
+            if self.request_stream.is_none() && self.open.is_empty() {
                 return Ok(None);
             }
             tokio::select! {
-                asked = asked(&mut self.asked) => match asked? {
-                    Some(request) => self.ask(request).await?,
+                received = next_request(&mut self.request_stream) => match received? {
+                    Some(request) => self.handle_request(request).await?,
                     // Open watches continue until the client disconnects.
-                    None => self.asked = None,
+                    None => self.request_stream = None,
                 },
                 message = self.watches.next() => self.take(message).await?,
                 () = sleep_until(self.next_look), if self.notifying > 0 => self.look(),
@@ -142,7 +142,7 @@ impl EtcdWatchStream {
         }
     }
 
-    async fn ask(&mut self, request: WatchRequest) -> Result<(), Status> {
+    async fn handle_request(&mut self, request: WatchRequest) -> Result<(), Status> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
@@ -281,7 +281,7 @@ impl EtcdWatchStream {
         let wanted = &open.wanted;
         let events = events.iter().filter(|event| wanted.passes(event));
         let events: Vec<_> = events
-            .map(|event| events::told(event, wanted.spec.previous))
+            .map(|event| events::to_etcd_event(event, wanted.spec.previous))
             .collect();
         let fragment = wanted.fragment;
         let speaks = open.pace.advance(!events.is_empty());
@@ -362,7 +362,8 @@ impl EtcdWatchStream {
             }
         }
         if !self.quiet.is_empty() {
-            self.lately.ask(&self.etcd.frontend, self.every);
+            self.lately
+                .request_progress(&self.etcd.frontend, self.every);
         }
     }
 
@@ -371,7 +372,11 @@ impl EtcdWatchStream {
         let quiet = std::mem::take(&mut self.quiet);
         let Some(revision) = revision else { return };
         for id in quiet {
-            if self.open.get_mut(&id).is_some_and(|open| open.pace.ask()) {
+            if self
+                .open
+                .get_mut(&id)
+                .is_some_and(|open| open.pace.request_progress())
+            {
                 self.watches.reach(id as u64, revision);
             }
         }
@@ -395,7 +400,7 @@ fn interrupted(_: Error) -> Status {
     Refusal::Timeout.into()
 }
 
-async fn asked(
+async fn next_request(
     stream: &mut Option<Streaming<WatchRequest>>,
 ) -> Result<Option<WatchRequest>, Status> {
     match stream {

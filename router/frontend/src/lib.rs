@@ -40,5 +40,5 @@ pub mod http {
     pub use caucus_access::BackupSelection;
     pub use caucus_http::{Backups, Code, MetricsText, Problem, traces};
 
-    pub use crate::serve::{ServingNode, HttpOptions, serve};
+    pub use crate::serve::{HttpOptions, ServingNode, serve};
 }

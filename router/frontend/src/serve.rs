@@ -56,7 +56,7 @@ pub struct HttpOptions {
     /// The allowed CORS origins, as browsers send them. `*` allows all.
     pub origins: Vec<String>,
     /// Accepts plaintext or TLS connections.
-    pub door: ClientAcceptor,
+    pub acceptor: ClientAcceptor,
     /// Options of the etcd API.
     pub etcd: EtcdOptions,
 }
@@ -71,7 +71,7 @@ impl Default for HttpOptions {
             streams_max: 100_000,
             shutdown_grace: Duration::from_secs(10),
             origins: Vec::new(),
-            door: ClientAcceptor::default(),
+            acceptor: ClientAcceptor::default(),
             etcd: EtcdOptions::default(),
         }
     }
@@ -179,13 +179,13 @@ pub(crate) async fn accept(
 /// Performs the TLS handshake, if any, within the timeout. Returns `None` on failure, timeout or shutdown.
 pub(crate) async fn enter(
     (stream, address): (TcpStream, SocketAddr),
-    (door, handshake_timeout): (&ClientAcceptor, Duration),
+    (acceptor, handshake_timeout): (&ClientAcceptor, Duration),
     shutdown: &CancellationToken,
 ) -> Option<(Stream, Peer)> {
     let entered = tokio::select! {
         // Poll the handshake first, so that a client that has completed it is served.
         biased;
-        entered = timeout(handshake_timeout, door.enter(stream)) => entered,
+        entered = timeout(handshake_timeout, acceptor.enter(stream)) => entered,
         () = shutdown.cancelled() => return None,
     };
     // The acceptor logs a failed handshake.
@@ -205,8 +205,8 @@ async fn serve_connection(
     options: &HttpOptions,
     (shutdown, grace_ended): (CancellationToken, CancellationToken),
 ) {
-    let door = (&options.door, options.header_read_timeout);
-    if let Some((stream, peer)) = enter(accepted, door, &grace_ended).await {
+    let acceptor = (&options.acceptor, options.header_read_timeout);
+    if let Some((stream, peer)) = enter(accepted, acceptor, &grace_ended).await {
         let ends = (shutdown, grace_ended);
         server.serve_connection(stream, peer, ends).await;
     }

@@ -72,8 +72,8 @@ async fn handle_connection(
     server: &Server,
     cut: CancellationToken,
 ) {
-    let door = (&server.options().door, GREETING_MAX);
-    let Some((stream, peer)) = enter(accepted, door, &cut).await else {
+    let acceptor = (&server.options().acceptor, GREETING_MAX);
+    let Some((stream, peer)) = enter(accepted, acceptor, &cut).await else {
         return;
     };
     server.serve_connection(stream, peer, cut).await;

@@ -119,8 +119,8 @@ pub(super) async fn handle(
 ) -> Result<Answer, Problem> {
     let params = Params::parse(parts.uri.query(), TIMEOUT)?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
-    let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
-    let allowed = match (&parts.method, &words[..]) {
+    let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
+    let allowed = match (&parts.method, &segments[..]) {
         (&Method::GET, ["auth"]) => return state(frontend, deadline).await,
         (&Method::PUT, ["auth"]) => {
             let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
@@ -184,8 +184,12 @@ pub(super) async fn handle(
 async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
     let known = frontend.newest_accounts(deadline).await?;
     let name = frontend.user_name();
-    let rights = name.and_then(|name| known.rights(name));
-    let has = |duty: &ClusterPrivilege| rights.as_ref().is_some_and(|rights| rights.has(*duty));
+    let effective = name.and_then(|name| known.permissions_of(name));
+    let has = |duty: &ClusterPrivilege| {
+        effective
+            .as_ref()
+            .is_some_and(|effective| effective.has(*duty))
+    };
     let duties = [
         ClusterPrivilege::Admin,
         ClusterPrivilege::Rebalance,

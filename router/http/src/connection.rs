@@ -131,7 +131,7 @@ async fn serve_connection(
     let mut connection = pin!(builder.serve_connection(stream, service));
     let closing = async {
         shutdown.cancelled().await;
-        if !calls.have_begun() {
+        if !calls.has_received_request() {
             grace_ended.cancelled().await;
         }
     };
@@ -143,7 +143,7 @@ async fn serve_connection(
     };
     connection.as_mut().graceful_shutdown();
     // A large response may still be in transit to a slow client, so let it finish.
-    if is_idle && calls.have_begun() {
+    if is_idle && calls.has_received_request() {
         tokio::select! {
             biased;
             ended = connection.as_mut() => return ended_with(ended),

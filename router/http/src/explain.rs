@@ -29,12 +29,12 @@ enum Level<'a> {
 pub(super) fn explain(text: &str, error: &serde_json::Error) -> String {
     let whole = error.to_string();
     let (line, column) = (error.line(), error.column());
-    let said = whole.strip_suffix(&format!(" at line {line} column {column}"));
-    let Some(said) = said.filter(|_| error.classify() == Category::Data) else {
+    let message = whole.strip_suffix(&format!(" at line {line} column {column}"));
+    let Some(message) = message.filter(|_| error.classify() == Category::Data) else {
         return whole;
     };
     let (mut levels, ended) = reached(text.get(..offset(text, line, column)).unwrap_or_default());
-    if said.starts_with("unknown variant") {
+    if message.starts_with("unknown variant") {
         // serde reports this error after the closing brace if the field was the object's last.
         levels.extend(ended);
     }
@@ -42,20 +42,20 @@ pub(super) fn explain(text: &str, error: &serde_json::Error) -> String {
         Level::Object(name) => *name,
         Level::List(_) => None,
     });
-    let wrong = said
+    let wrong = message
         .strip_prefix("invalid type: ")
-        .or_else(|| said.strip_prefix("invalid value: "));
+        .or_else(|| message.strip_prefix("invalid value: "));
     let wrong = wrong.and_then(|wrong| wrong.rsplit_once(", expected "));
-    let said = match wrong {
+    let message = match wrong {
         Some((found, expected)) => {
             let wanted = wanted(expected, field.unwrap_or_default());
             format!("{wanted}, not {}", shortened(found))
         }
-        None => shortened(said).into_owned(),
+        None => shortened(message).into_owned(),
     };
     match path(&levels) {
-        path if path.is_empty() => said,
-        path => format!("`{path}`: {said}"),
+        path if path.is_empty() => message,
+        path => format!("`{path}`: {message}"),
     }
 }
 

@@ -42,7 +42,7 @@ impl ConnectionActivity {
     }
 
     /// Whether the connection has received any request.
-    pub(super) fn have_begun(&self) -> bool {
+    pub(super) fn has_received_request(&self) -> bool {
         self.has_any.load(Ordering::Relaxed)
     }
 
@@ -110,7 +110,7 @@ mod tests {
         let limit = Duration::from_millis(20);
         let calls = ConnectionActivity::new();
         calls.idle(limit).await;
-        assert!(!calls.have_begun());
+        assert!(!calls.has_received_request());
 
         let (short, long) = (calls.begin(), calls.begin());
         drop(short);
@@ -125,6 +125,6 @@ mod tests {
             assert!(has_ended.load(Ordering::Relaxed));
         };
         tokio::join!(idle, ending);
-        assert!(calls.have_begun());
+        assert!(calls.has_received_request());
     }
 }

@@ -81,17 +81,17 @@ mod tests {
         content_type: Option<&'a str>,
     }
 
-    fn kept(body: &'static str) -> Result<(String, String), Code> {
+    fn stored_form(body: &'static str) -> Result<(String, String), Code> {
         let requested: ValueBody<'_> = serde_json::from_str(body).expect(body);
         let given = (requested.value, requested.value64);
-        let kept = of(
+        let stored = of(
             given,
             requested.content_type,
             &Bytes::from_static(body.as_bytes()),
         );
-        let kept = kept.map_err(|problem| problem.code)?;
-        let text = String::from_utf8(kept.0.to_vec()).expect("text");
-        Ok((text, kept.1.to_owned()))
+        let stored = stored.map_err(|problem| problem.code)?;
+        let text = String::from_utf8(stored.0.to_vec()).expect("text");
+        Ok((text, stored.1.to_owned()))
     }
 
     #[test]
@@ -122,7 +122,7 @@ mod tests {
             (r#"{"value": "\ud800"}"#, Err(Code::MalformedJson)),
             (r#"{"value": ["\ud800"]}"#, Err(Code::MalformedJson)),
         ] {
-            assert_eq!(kept(body), expected, "{body}");
+            assert_eq!(stored_form(body), expected, "{body}");
         }
     }
 }

@@ -67,8 +67,8 @@ impl Client {
 
     /// Returns a key's record in the API's JSON form, or `None` if the key does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
-        let ask = Ask::new(Method::GET, path_of(key));
-        match self.endpoints.send_for_json(&ask).await {
+        let request = Ask::new(Method::GET, path_of(key));
+        match self.endpoints.send_for_json(&request).await {
             Ok(record) => Ok(Some(record)),
             Err(error) if error.code() == Some("key_not_found") => Ok(None),
             Err(error) => Err(error),
@@ -77,8 +77,8 @@ impl Client {
 
     /// Returns a key's value as the exact bytes that were written, or `None` if the key does not exist.
     pub async fn get_bytes(&self, key: &str) -> Result<Option<Bytes>, Error> {
-        let ask = Ask::new(Method::GET, format!("{}?raw=true", path_of(key)));
-        match self.endpoints.send(&ask).await {
+        let request = Ask::new(Method::GET, format!("{}?raw=true", path_of(key)));
+        match self.endpoints.send(&request).await {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.code() == Some("key_not_found") => Ok(None),
             Err(error) => Err(error),
@@ -87,9 +87,9 @@ impl Client {
 
     /// Writes a JSON value and returns the revision of the write.
     pub async fn put(&self, key: &str, value: &Value) -> Result<u64, Error> {
-        let ask = Ask::new(Method::PUT, path_of(key)).body(value.to_string());
-        let ask = ask.header(CONTENT_TYPE, "application/json");
-        self.write(ask.unwrap_or_else(|_| unreachable_header()))
+        let request = Ask::new(Method::PUT, path_of(key)).body(value.to_string());
+        let request = request.header(CONTENT_TYPE, "application/json");
+        self.write(request.unwrap_or_else(|_| unreachable_header()))
             .await
     }
 
@@ -101,15 +101,15 @@ impl Client {
         content_type: &str,
         value: impl Into<Bytes>,
     ) -> Result<u64, Error> {
-        let ask = Ask::new(Method::PUT, path_of(key)).body(value);
-        let ask = ask.header(CONTENT_TYPE, content_type).map_err(|bad| {
+        let request = Ask::new(Method::PUT, path_of(key)).body(value);
+        let request = request.header(CONTENT_TYPE, content_type).map_err(|bad| {
             Error::Refused(Problem {
                 code: "bad_content_type".to_owned(),
                 detail: bad.to_string(),
                 retryable: false,
             })
         });
-        self.write(ask?).await
+        self.write(request?).await
     }
 
     async fn write(&self, put: Ask) -> Result<u64, Error> {
@@ -133,8 +133,8 @@ impl Client {
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let sent = tokio::time::Instant::now();
         let body = json!({ "ttl": ttl.as_secs().max(1) });
-        let ask = Ask::new(Method::POST, "/v1/leases".to_owned()).body(body.to_string());
-        let granted = self.endpoints.send_for_json(&ask).await?;
+        let request = Ask::new(Method::POST, "/v1/leases".to_owned()).body(body.to_string());
+        let granted = self.endpoints.send_for_json(&request).await?;
         Lease::begin(self.clone(), &granted, sent).await
     }
 
@@ -154,20 +154,20 @@ impl Client {
     }
 
     /// Sends a request with a new idempotency key, so that it is executed once even if it is retried.
-    pub async fn once(&self, ask: Ask) -> Result<Value, Error> {
-        self.endpoints.send_for_json(&self.named(ask)).await
+    pub async fn once(&self, request: Ask) -> Result<Value, Error> {
+        self.endpoints.send_for_json(&self.named(request)).await
     }
 
     /// Like `once`, but returns the response as raw JSON text.
-    pub async fn once_for_text(&self, ask: Ask) -> Result<Box<RawValue>, Error> {
-        self.endpoints.send_for_text(&self.named(ask)).await
+    pub async fn once_for_text(&self, request: Ask) -> Result<Box<RawValue>, Error> {
+        self.endpoints.send_for_text(&self.named(request)).await
     }
 
-    fn named(&self, ask: Ask) -> Ask {
+    fn named(&self, request: Ask) -> Ask {
         let number = self.names.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("{:016x}-{number}", self.names.client);
-        let ask = ask.repeatable().header(IDEMPOTENCY_KEY, &name);
-        ask.unwrap_or_else(|_| unreachable_header())
+        let request = request.repeatable().header(IDEMPOTENCY_KEY, &name);
+        request.unwrap_or_else(|_| unreachable_header())
     }
 }
 
@@ -177,7 +177,7 @@ impl Client {
     pub(crate) async fn turn(
         &self,
         wait: Duration,
-        ask: impl Fn(Duration) -> Ask,
+        make_request: impl Fn(Duration) -> Ask,
     ) -> Result<Value, Error> {
         let until = tokio::time::Instant::now() + wait;
         loop {
@@ -185,7 +185,7 @@ impl Client {
             let may_wait = !left().is_zero();
             // Each request that replaces an abandoned one gets a new idempotency key. A frozen node of an earlier release
             // removes the queue entry of its disconnected client when it resumes, even if that entry now holds the lock.
-            let request = || self.named(ask(left()).wait(left()));
+            let request = || self.named(make_request(left()).wait(left()));
             match self.endpoints.send_each(request).await {
                 Err(error) if error.code() == Some("session_expired") && may_wait => {
                     tokio::time::sleep(PLACE_PAUSE).await;

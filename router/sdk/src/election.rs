@@ -77,17 +77,17 @@ impl Campaign {
 
     /// Waits until this candidate is the leader.
     pub async fn lead(self) -> Result<Leadership, Error> {
-        let ask = |left: Duration| {
+        let make_request = |left: Duration| {
             let body = CampaignBody {
                 ttl: self.ttl.as_secs().max(1),
                 wait: left.as_secs_f64(),
                 value: &self.value,
             };
-            let ask = Ask::new(Method::POST, format!("{}/campaign", self.path));
-            ask.body(written(&body).get().to_owned())
+            let request = Ask::new(Method::POST, format!("{}/campaign", self.path));
+            request.body(written(&body).get().to_owned())
         };
         let sent = Instant::now();
-        let elected = self.client.turn(self.wait, ask).await?;
+        let elected = self.client.turn(self.wait, make_request).await?;
         match Lease::begin(self.client.clone(), &elected, sent).await {
             Ok(lease) => Ok(Leadership {
                 lease,
@@ -105,8 +105,8 @@ impl Campaign {
 
     /// Returns the current leader in the API's JSON form, or `None` if there is none.
     pub async fn leader(&self) -> Result<Option<Value>, Error> {
-        let ask = Ask::new(Method::GET, format!("{}/leader", self.path));
-        match self.client.endpoints().send_for_json(&ask).await {
+        let request = Ask::new(Method::GET, format!("{}/leader", self.path));
+        match self.client.endpoints().send_for_json(&request).await {
             Ok(leader) => Ok(Some(leader)),
             Err(error) if error.code() == Some("no_leader") => Ok(None),
             Err(error) => Err(error),
@@ -157,9 +157,9 @@ impl Leadership {
             token: self.token(),
             value,
         };
-        let ask = Ask::new(Method::POST, format!("{}/proclaim", self.path));
-        let ask = ask.body(written(&body).get().to_owned());
-        self.client.once(ask).await?;
+        let request = Ask::new(Method::POST, format!("{}/proclaim", self.path));
+        let request = request.body(written(&body).get().to_owned());
+        self.client.once(request).await?;
         Ok(())
     }
 
@@ -170,8 +170,8 @@ impl Leadership {
 }
 
 async fn resign(client: &Client, path: &str, elected: &Value) -> Result<(), Error> {
-    let ask = Ask::new(Method::POST, format!("{path}/resign"));
-    client.once(ask.body(elected.to_string())).await?;
+    let request = Ask::new(Method::POST, format!("{path}/resign"));
+    client.once(request.body(elected.to_string())).await?;
     Ok(())
 }
 

@@ -278,8 +278,8 @@ impl Endpoints {
 
     /// Whether an endpoint reports that it is ready.
     pub async fn is_ready(&self, index: usize) -> bool {
-        let ask = Ask::new(Method::GET, "/readyz".to_owned());
-        self.attempt(index, &ask).await.is_ok()
+        let request = Ask::new(Method::GET, "/readyz".to_owned());
+        self.attempt(index, &request).await.is_ok()
     }
 
     /// Returns the index of the endpoint in use.
@@ -315,12 +315,13 @@ impl Endpoints {
     }
 
     /// Sends a request to one endpoint, without retries.
-    pub async fn attempt(&self, index: usize, ask: &Ask) -> Result<Bytes, Error> {
-        self.in_time(index, ask, self.exchange(index, ask)).await
+    pub async fn attempt(&self, index: usize, request: &Ask) -> Result<Bytes, Error> {
+        self.in_time(index, request, self.exchange(index, request))
+            .await
     }
 
-    async fn exchange(&self, index: usize, ask: &Ask) -> Result<Bytes, Error> {
-        let answer = self.begin(index, ask).await?;
+    async fn exchange(&self, index: usize, request: &Ask) -> Result<Bytes, Error> {
+        let answer = self.begin(index, request).await?;
         self.whole(index, answer.into_body()).await
     }
 
@@ -329,34 +330,34 @@ impl Endpoints {
     }
 
     /// Sends a request to the endpoint in use, without retries, and returns the streaming response body.
-    pub async fn stream(&self, ask: &Ask) -> Result<Incoming, Error> {
-        Ok(self.open(ask).await?.into_body())
+    pub async fn stream(&self, request: &Ask) -> Result<Incoming, Error> {
+        Ok(self.open(request).await?.into_body())
     }
 
     /// Like `stream`, but also returns the status and headers.
-    pub async fn open(&self, ask: &Ask) -> Result<Response<Incoming>, Error> {
-        self.open_at(self.in_use(), ask).await
+    pub async fn open(&self, request: &Ask) -> Result<Response<Incoming>, Error> {
+        self.open_at(self.in_use(), request).await
     }
 
     pub(crate) async fn open_at(
         &self,
         index: usize,
-        ask: &Ask,
+        request: &Ask,
     ) -> Result<Response<Incoming>, Error> {
         tokio::select! {
             biased;
-            outcome = self.in_time(index, ask, self.begin(index, ask)) => outcome,
-            () = self.liveness.failure(index), if ask.is_repeatable() => Err(self.unresponsive(index, false)),
+            outcome = self.in_time(index, request, self.begin(index, request)) => outcome,
+            () = self.liveness.failure(index), if request.is_repeatable() => Err(self.unresponsive(index, false)),
         }
     }
 
     async fn in_time<T>(
         &self,
         index: usize,
-        ask: &Ask,
+        request: &Ask,
         exchange: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let limit = self.timeout + ask.wait;
+        let limit = self.timeout + request.wait;
         match timeout(limit, exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
@@ -367,15 +368,15 @@ impl Endpoints {
     }
 
     /// Sends a request and returns the response with its body unread.
-    async fn begin(&self, index: usize, ask: &Ask) -> Result<Response<Incoming>, Error> {
-        let mut request = Request::new(Full::new(ask.body.clone()));
-        *request.method_mut() = ask.method.clone();
-        *request.headers_mut() = ask.headers.clone();
+    async fn begin(&self, index: usize, http_request: &Ask) -> Result<Response<Incoming>, Error> {
+        let mut request = Request::new(Full::new(http_request.body.clone()));
+        *request.method_mut() = http_request.method.clone();
+        *request.headers_mut() = http_request.headers.clone();
         if let Some(authorization) = &self.authorization {
             let headers = request.headers_mut();
             headers.insert(AUTHORIZATION, authorization.clone());
         }
-        let uri = format!("{}{}", self.bases[index], ask.path).parse();
+        let uri = format!("{}{}", self.bases[index], http_request.path).parse();
         *request.uri_mut() = uri.map_err(|error: hyper::http::uri::InvalidUri| {
             self.no_answer(index, error.to_string(), true)
         })?;
@@ -400,13 +401,13 @@ impl Endpoints {
 
     /// Sends a request and parses the JSON response. An empty body is null. [`Value`] stores decimal numbers as floats;
     /// [`send_for_text`](Self::send_for_text) preserves them.
-    pub async fn send_for_json(&self, ask: &Ask) -> Result<Value, Error> {
-        self.read(&self.send(ask).await?)
+    pub async fn send_for_json(&self, request: &Ask) -> Result<Value, Error> {
+        self.read(&self.send(request).await?)
     }
 
     /// Sends a request and returns the response as raw JSON text. An empty body is null.
-    pub async fn send_for_text(&self, ask: &Ask) -> Result<Box<RawValue>, Error> {
-        self.read(&self.send(ask).await?)
+    pub async fn send_for_text(&self, request: &Ask) -> Result<Box<RawValue>, Error> {
+        self.read(&self.send(request).await?)
     }
 
     pub(crate) fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {

@@ -40,8 +40,8 @@ impl Lease {
             sent = Instant::now();
             client.endpoints().keep_alive(&id, ttl).await?;
         }
-        let (told, until) = watch::channel(sent + ttl);
-        let keeper = tokio::spawn(keep_alive(client.clone(), id.clone(), ttl, told));
+        let (expiry_sender, until) = watch::channel(sent + ttl);
+        let keeper = tokio::spawn(keep_alive(client.clone(), id.clone(), ttl, expiry_sender));
         Ok(Lease {
             client,
             id,
@@ -80,8 +80,8 @@ impl Lease {
 
     /// Revokes the lease and deletes all keys attached to it.
     pub async fn revoke(self) -> Result<(), Error> {
-        let ask = Ask::new(Method::DELETE, format!("/v1/leases/{}", self.id)).repeatable();
-        match self.client.endpoints().send(&ask).await {
+        let request = Ask::new(Method::DELETE, format!("/v1/leases/{}", self.id)).repeatable();
+        match self.client.endpoints().send(&request).await {
             Ok(_) => Ok(()),
             Err(error) if error.code() == Some("lease_not_found") => Ok(()),
             Err(error) => Err(error),
@@ -95,9 +95,14 @@ impl Drop for Lease {
     }
 }
 
-async fn keep_alive(client: Client, id: Arc<str>, ttl: Duration, told: watch::Sender<Instant>) {
+async fn keep_alive(
+    client: Client,
+    id: Arc<str>,
+    ttl: Duration,
+    expiry_sender: watch::Sender<Instant>,
+) {
     loop {
-        let until = *told.borrow();
+        let until = *expiry_sender.borrow();
         sleep_until(until - ttl * 2 / 3).await;
         let next = loop {
             let sent = Instant::now();
@@ -106,7 +111,7 @@ async fn keep_alive(client: Client, id: Arc<str>, ttl: Duration, told: watch::Se
                 Ok(Err(error)) if error.is_retryable() => sleep(AGAIN_AFTER).await,
                 // The server rejected the keepalive, so the lease has ended.
                 Ok(Err(_)) => {
-                    told.send_replace(Instant::now());
+                    expiry_sender.send_replace(Instant::now());
                     return;
                 }
                 // The TTL has passed.
@@ -116,6 +121,6 @@ async fn keep_alive(client: Client, id: Arc<str>, ttl: Duration, told: watch::Se
                 return;
             }
         };
-        told.send_replace(next);
+        expiry_sender.send_replace(next);
     }
 }

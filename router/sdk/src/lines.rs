@@ -54,7 +54,7 @@ impl Lines {
         last: Option<u64>,
     ) -> Result<Lines, Error> {
         let endpoint = endpoints.base(index).to_owned();
-        let mut ask = Ask::new(Method::GET, path.to_owned());
+        let mut request = Ask::new(Method::GET, path.to_owned());
         let headers = [
             (ACCEPT, Some("application/x-ndjson".to_owned())),
             (
@@ -64,14 +64,16 @@ impl Lines {
         ];
         for (name, value) in headers {
             if let Some(value) = value {
-                ask = ask.header(name, &value).map_err(|bad| Error::NoAnswer {
-                    endpoint: endpoint.clone(),
-                    reason: bad.to_string(),
-                    unsent: true,
-                })?;
+                request = request
+                    .header(name, &value)
+                    .map_err(|bad| Error::NoAnswer {
+                        endpoint: endpoint.clone(),
+                        reason: bad.to_string(),
+                        unsent: true,
+                    })?;
             }
         }
-        let answer = endpoints.open_at(index, &ask).await?;
+        let answer = endpoints.open_at(index, &request).await?;
         let revision = answer.headers().get("caucus-revision");
         let revision = revision.and_then(|revision| revision.to_str().ok()?.parse().ok());
         let (liveness, mut monitor) = (endpoints.liveness().clone(), JoinSet::new());

@@ -77,12 +77,12 @@ impl LockRequest {
         body["ttl"] = self.ttl.as_secs().max(1).into();
         let path = format!("/v1/locks/{}", encoded(&self.name));
         let sent = Instant::now();
-        let ask = |left: Duration| {
+        let make_request = |left: Duration| {
             let mut body = body.clone();
             body["wait"] = left.as_secs_f64().into();
             Ask::new(Method::POST, format!("{path}/acquire")).body(body.to_string())
         };
-        let held = self.client.turn(self.wait, ask).await?;
+        let held = self.client.turn(self.wait, make_request).await?;
         match Lease::begin(self.client.clone(), &held, sent).await {
             Ok(lease) => Ok(Lock {
                 lease,
@@ -138,7 +138,7 @@ impl Lock {
 }
 
 async fn release(client: &Client, path: &str, held: &Value) -> Result<(), Error> {
-    let ask = Ask::new(Method::POST, format!("{path}/release"));
-    client.once(ask.body(held.to_string())).await?;
+    let request = Ask::new(Method::POST, format!("{path}/release"));
+    client.once(request.body(held.to_string())).await?;
     Ok(())
 }

@@ -111,8 +111,8 @@ impl Watch {
     /// Returns a revision at or above every revision granted before this call.
     async fn now(&self) -> Result<u64, Error> {
         let path = "/v1/kv?limit=1&keys_only=true&consistency=global".to_owned();
-        let ask = Ask::new(Method::GET, path);
-        let listed = self.client.endpoints().send_for_json(&ask).await?;
+        let request = Ask::new(Method::GET, path);
+        let listed = self.client.endpoints().send_for_json(&request).await?;
         Ok(listed["revision"].as_u64().unwrap_or(0))
     }
 }

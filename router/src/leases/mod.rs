@@ -130,7 +130,7 @@ impl Router {
     }
 
     /// Like `draw`, for a lease whose home is the vnode of `key`. The same idempotency key yields the same id.
-    pub async fn draw_beside(
+    pub async fn draw_for_key(
         &self,
         key: &[u8],
         name: Option<IdempotencyKey>,
@@ -218,7 +218,7 @@ impl Router {
         let (target, retry) = (RouteTarget::Group(table, group), Retry::new(false, 0));
         let sent = self.run_target(target, &body, 0, retry, deadline, None);
         match sent.await {
-            Ok(reply) => return kept(reply.body),
+            Ok(reply) => return leases_of(reply.body),
             Err(RequestError::Failed(error)) => return Err(error),
             Err(RequestError::Stale { .. }) => {}
         }
@@ -230,11 +230,11 @@ impl Router {
         let calls = vnodes.into_values().map(|ids| async move {
             let first = ids[0];
             let call = call_of(LeaseIds { ids });
-            kept(Some(self.call_home(first, call, deadline).await?))
+            leases_of(Some(self.call_home(first, call, deadline).await?))
         });
         // All calls run to completion, even if one fails.
-        let told: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
-        told.map(|found| found.concat())
+        let responses: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
+        responses.map(|found| found.concat())
     }
 
     /// Returns the state of a lease.
@@ -259,8 +259,8 @@ impl Router {
         let home = home(&table, lease.id);
         let others = lease.groups.iter().map(|group| GroupId(*group));
         let groups = others.filter(|group| *group != home).chain([home]);
-        let asked = groups.map(|group| self.keys_in(group, lease.id, deadline));
-        let mut keys = try_join_all(asked).await?.concat();
+        let requests = groups.map(|group| self.keys_in(group, lease.id, deadline));
+        let mut keys = try_join_all(requests).await?.concat();
         keys.sort_unstable();
         // A key that is being moved may be listed by two groups.
         keys.dedup();
@@ -280,7 +280,8 @@ impl Router {
                 start,
                 limit: KEYS_PAGE,
             });
-            let ReplyBody::Attached(page) = self.call_group(|_| group, call, deadline).await?
+            let ReplyBody::Attached(page) =
+                self.call_lease_group(|_| group, call, deadline).await?
             else {
                 return Err(unexpected_reply(Outcome::Read));
             };
@@ -296,14 +297,14 @@ impl Router {
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
         let table = self.serving_table(deadline).await?;
         let groups = table.groups().iter().map(|group| group.id());
-        let asked = groups.map(|group| async move {
+        let requests = groups.map(|group| async move {
             let call = Call::List(Unit {});
-            match self.call_group(|_| group, call, deadline).await? {
+            match self.call_lease_group(|_| group, call, deadline).await? {
                 ReplyBody::Leases(found) => Ok(found.leases),
                 _ => Err(unexpected_reply(Outcome::Read)),
             }
         });
-        let all = try_join_all(asked).await?;
+        let all = try_join_all(requests).await?;
         let mut all: Vec<LeaseStatus> = all.into_iter().flatten().map(status).collect();
         all.sort_unstable_by_key(|lease| lease.id);
         // A lease whose home is being moved may be listed by two groups.
@@ -326,12 +327,12 @@ impl Router {
         call: Call,
         deadline: Instant,
     ) -> Result<ReplyBody, crate::Error> {
-        self.call_group(|table| home(table, id), call, deadline)
+        self.call_lease_group(|table| home(table, id), call, deadline)
             .await
     }
 
     /// Sends a call to a group, resolved with the latest map on each attempt. Every call must be safe to repeat.
-    async fn call_group(
+    async fn call_lease_group(
         &self,
         group: impl Fn(&RoutingTable) -> GroupId,
         call: Call,
@@ -358,7 +359,7 @@ fn id_of(name: IdempotencyKey) -> u64 {
 }
 
 /// The leases in a group's response.
-fn kept(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
+fn leases_of(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
     match answer {
         Some(ReplyBody::Leases(found)) => Ok(found.leases),
         Some(_) | None => Err(unexpected_reply(Outcome::Read)),

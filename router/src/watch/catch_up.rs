@@ -108,10 +108,10 @@ impl CatchUp {
             previous: self.spec.previous,
         };
         loop {
-            let (told, promoted) = oneshot::channel();
+            let (reply_sender, promoted) = oneshot::channel();
             if self
                 .follower
-                .send(Command::Promote(self.group_watch, at, told))
+                .send(Command::Promote(self.group_watch, at, reply_sender))
                 .is_err()
             {
                 return Some(lagging(at));
@@ -136,11 +136,11 @@ impl CatchUp {
                 Err(ReplayError::Moved) => return Some(GroupWatchEnd::moved(at + 1)),
                 Err(ReplayError::Failed(error)) => return Some(end(error, at).into()),
             };
-            let told = WatchUpdate::Events {
+            let reply_sender = WatchUpdate::Events {
                 events,
                 through: position,
             };
-            match self.spec.sender.send(told).await {
+            match self.spec.sender.send(reply_sender).await {
                 Offered::Taken => at = position,
                 Offered::Full => return Some(lagging(at)),
                 Offered::Gone => return self.gone(),

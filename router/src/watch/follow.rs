@@ -27,7 +27,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct PendingFollow {
     sent: Sent,
     pending: Pending,
-    asked: Instant,
+    sent_at: Instant,
     /// The response, if it arrived before that of the previous request.
     early: Option<FollowResponse>,
 }
@@ -77,14 +77,14 @@ impl Router {
         };
         follow.wait_ms = WAIT.as_millis() as u32;
         let body = RequestBody::Follow(follow);
-        let asked = Instant::now();
-        let deadline = asked + WAIT + SLACK;
+        let sent_at = Instant::now();
+        let deadline = sent_at + WAIT + SLACK;
         let target = RouteTarget::Group(&table, group);
-        match self.send(target, &body, 0, wanted, asked, deadline) {
+        match self.send(target, &body, 0, wanted, sent_at, deadline) {
             Ok((sent, pending)) => Ok(PendingFollow {
                 sent,
                 pending,
-                asked,
+                sent_at,
                 early: None,
             }),
             Err((sent, error)) => Err(self.watch_error(group, sent.as_ref(), &error)),
@@ -94,16 +94,16 @@ impl Router {
     /// Waits for the response to a follow request.
     pub(super) async fn follow_response(
         &self,
-        asked: &mut PendingFollow,
+        pending: &mut PendingFollow,
     ) -> Result<FollowResponse, WatchError> {
-        if let Some(follow_response) = asked.early.take() {
+        if let Some(follow_response) = pending.early.take() {
             return Ok(follow_response);
         }
-        let deadline = asked.asked + WAIT + SLACK;
-        let answer = timeout_at(deadline, &mut asked.pending).await;
-        let group = asked.sent.group;
-        let failed = |error: &AttemptError| self.watch_error(group, Some(&asked.sent), error);
-        let reply = match self.judge(&asked.sent, answer, asked.asked) {
+        let deadline = pending.sent_at + WAIT + SLACK;
+        let answer = timeout_at(deadline, &mut pending.pending).await;
+        let group = pending.sent.group;
+        let failed = |error: &AttemptError| self.watch_error(group, Some(&pending.sent), error);
+        let reply = match self.judge(&pending.sent, answer, pending.sent_at) {
             Ok(reply) => reply,
             Err(AttemptError::Failure(Failure::Compacted { revision })) => {
                 return Err(WatchError::Compacted(revision));
@@ -120,9 +120,9 @@ impl Router {
     }
 
     /// Waits for a request to fail. A successful response is kept for [`follow_response`](Self::follow_response).
-    pub(super) async fn failure(&self, asked: &mut PendingFollow) -> WatchError {
-        match self.follow_response(asked).await {
-            Ok(follow_response) => asked.early = Some(follow_response),
+    pub(super) async fn failure(&self, pending: &mut PendingFollow) -> WatchError {
+        match self.follow_response(pending).await {
+            Ok(follow_response) => pending.early = Some(follow_response),
             Err(error) => return error,
         }
         std::future::pending().await
@@ -189,8 +189,8 @@ impl Router {
             let target = RouteTarget::Group(&table, group);
             // The previous retry state ended with its deadline.
             let retry = Retry::new(false, salt);
-            let asked = self.run_target(target, body, 0, retry, deadline, None);
-            match asked.await {
+            let call = self.run_target(target, body, 0, retry, deadline, None);
+            match call.await {
                 Ok(reply) => return Ok(reply.body),
                 Err(RequestError::Stale { .. }) => return Err(ReplayError::Moved),
                 Err(RequestError::Failed(error)) => match error.reason {

@@ -77,8 +77,8 @@ impl GroupFollowers {
             turn: 0,
             answered: 0,
             position: None,
-            asked: VecDeque::new(),
-            asked_reach: 0,
+            pending_follows: VecDeque::new(),
+            requested_reach: 0,
             in_session: false,
             sending_all: false,
             wanted: None,
@@ -108,9 +108,9 @@ struct GroupFollower {
     position: Option<u64>,
     /// The in-flight requests with their sequence numbers. There are at most two: the second makes the leader respond
     /// to the first immediately.
-    asked: VecDeque<(u64, PendingFollow)>,
+    pending_follows: VecDeque<(u64, PendingFollow)>,
     /// The progress revision requested by the last request.
-    asked_reach: u64,
+    requested_reach: u64,
     /// Whether the leader has the set of watched spans, or is being sent the full set.
     in_session: bool,
     sending_all: bool,
@@ -127,7 +127,7 @@ struct GroupFollower {
 struct Promoting {
     group_watch: GroupWatchId,
     at: u64,
-    told: oneshot::Sender<Promoted>,
+    reply_sender: oneshot::Sender<Promoted>,
 }
 
 impl GroupFollower {
@@ -136,12 +136,12 @@ impl GroupFollower {
             let Some(router) = self.router.upgrade() else {
                 return;
             };
-            self.ask(&router);
+            self.send_follow(&router);
             // The request registers new group watches with the leader. Those already at the follower's position need
             // not wait for the response, which may take long.
             self.promote();
             // The router is held only while a request is in flight, so that an unused router can be dropped.
-            let router = (!self.asked.is_empty()).then_some(router);
+            let router = (!self.pending_follows.is_empty()).then_some(router);
             let pauses = !self.group_watches.is_empty() && router.is_none();
             let not_before = self.not_before;
             tokio::select! {
@@ -154,8 +154,8 @@ impl GroupFollower {
                     // The follower may already have reached a requested revision.
                     self.notify_progress();
                 }
-                follow_response = next(router.as_ref(), &mut self.asked) => {
-                    let turn = self.asked.pop_front().map_or(0, |(turn, _)| turn);
+                follow_response = next(router.as_ref(), &mut self.pending_follows) => {
+                    let turn = self.pending_follows.pop_front().map_or(0, |(turn, _)| turn);
                     self.on_response(turn, follow_response);
                 }
                 () = sleep_until(not_before), if pauses => {}
@@ -173,11 +173,11 @@ impl GroupFollower {
                     self.group_watches.add(group_watch, spec);
                 }
             }
-            Command::Promote(group_watch, at, told) => {
+            Command::Promote(group_watch, at, reply_sender) => {
                 self.promoting.push(Promoting {
                     group_watch,
                     at,
-                    told,
+                    reply_sender,
                 });
             }
             Command::Reach(group_watch, revision) => {
@@ -203,11 +203,11 @@ impl GroupFollower {
     }
 
     /// Sends the next follow request, if one is needed.
-    fn ask(&mut self, router: &Router) {
+    fn send_follow(&mut self, router: &Router) {
         self.follow_rules(router.rules_version());
         if self.group_watches.is_empty() {
             // The leader will drop this router's session. No events are needed until the next watch is added.
-            self.asked.clear();
+            self.pending_follows.clear();
             self.reaching.clear();
             self.in_session = false;
             self.position = None;
@@ -220,8 +220,8 @@ impl GroupFollower {
             return self.begin(router);
         }
         let reach = self.reach();
-        let has_news = self.group_watches.has_unsent() || reach > self.asked_reach;
-        match self.asked.len() {
+        let has_news = self.group_watches.has_unsent() || reach > self.requested_reach;
+        match self.pending_follows.len() {
             0 => {}
             1 if has_news && self.position.is_some() => {}
             _ => return,
@@ -287,9 +287,9 @@ impl GroupFollower {
     }
 
     fn send(&mut self, router: &Router, follow: Follow) {
-        self.asked_reach = follow.reach;
+        self.requested_reach = follow.reach;
         match router.follow(self.group, self.rules, follow, self.wanted.take()) {
-            Ok(asked) => self.asked.push_back((self.turn, asked)),
+            Ok(pending) => self.pending_follows.push_back((self.turn, pending)),
             Err(error) => self.failed(error),
         }
     }
@@ -333,16 +333,16 @@ impl GroupFollower {
         }
         let later = self.reaching.split_off(&(position + 1, 0));
         let reached = std::mem::replace(&mut self.reaching, later);
-        let mut told = Vec::new();
+        let mut replies = Vec::new();
         for (revision, group_watch) in reached {
             if self.group_watches.is_synced(group_watch) {
-                told.push(group_watch);
+                replies.push(group_watch);
             } else if self.group_watches.spec(group_watch).is_some() {
                 // A group watch that is still catching up has not reached the position.
                 self.reaching.insert((revision, group_watch));
             }
         }
-        let full = self.group_watches.deliver_position(&told, position);
+        let full = self.group_watches.deliver_position(&replies, position);
         // The requests are no longer pending, so these notifications must not be dropped.
         self.catch_up(&full, position, true);
     }
@@ -379,7 +379,7 @@ impl GroupFollower {
         let there: Vec<Promoting> = self.promoting.extract_if(.., is_there).collect();
         for moved in std::mem::replace(&mut self.promoting, there) {
             // A closed group watch has dropped its receiver.
-            let _ = moved.told.send(Promoted::Moved);
+            let _ = moved.reply_sender.send(Promoted::Moved);
         }
         let Some(position) = self.position else {
             return;
@@ -399,11 +399,11 @@ impl GroupFollower {
                     .set_synced(promoting.group_watch, promoting.at);
                 synced = true;
             }
-            let told = match up_to_date {
+            let outcome = match up_to_date {
                 true => Promoted::Synced,
                 false => Promoted::Behind(position),
             };
-            if promoting.told.send(told).is_err() {
+            if promoting.reply_sender.send(outcome).is_err() {
                 self.group_watches.remove(promoting.group_watch);
             }
         }
@@ -413,7 +413,7 @@ impl GroupFollower {
     }
 
     fn failed(&mut self, error: WatchError) {
-        self.asked.clear();
+        self.pending_follows.clear();
         self.in_session = false;
         self.not_before = Instant::now() + PAUSE;
         match error {
@@ -465,10 +465,12 @@ fn end_moved(gone: Vec<(GroupWatchSpec, bool)>, position: u64) {
 /// because a vnode is moving, keeps the first one open until its wait time ends.
 async fn next(
     router: Option<&Router>,
-    asked: &mut VecDeque<(u64, PendingFollow)>,
+    pending_follows: &mut VecDeque<(u64, PendingFollow)>,
 ) -> Result<FollowResponse, WatchError> {
-    let mut asked = asked.iter_mut().map(|(_, asked)| asked);
-    match (router, asked.next(), asked.next()) {
+    let mut pending_follows = pending_follows
+        .iter_mut()
+        .map(|(_, pending_follows)| pending_follows);
+    match (router, pending_follows.next(), pending_follows.next()) {
         (Some(router), Some(first), None) => router.follow_response(first).await,
         (Some(router), Some(first), Some(second)) => tokio::select! {
             biased;

@@ -383,11 +383,11 @@ impl GroupWatches {
             else {
                 continue;
             };
-            let told = WatchUpdate::Events {
+            let update = WatchUpdate::Events {
                 events: Vec::new(),
                 through: through.max(group_watch.spec.after),
             };
-            if let Offered::Full = group_watch.spec.sender.offer(told) {
+            if let Offered::Full = group_watch.spec.sender.offer(update) {
                 group_watch.synced = false;
                 full.push(*id);
             }
@@ -472,8 +472,8 @@ mod tests {
         group_watches.add(1, range(&[3, 5], sender(1)));
         // This watch was opened after vnode 7 moved here.
         group_watches.add(2, range(&[3, 5, 7], sender(2)));
-        let told = group_watches.take_unsent(10, 1).add;
-        let span = told[0].span.clone().unwrap_or_default();
+        let unsent = group_watches.take_unsent(10, 1).add;
+        let span = unsent[0].span.clone().unwrap_or_default();
         assert_eq!(
             vnodes(&span.vnodes).len(),
             3,
@@ -491,8 +491,8 @@ mod tests {
         let moved = group_watches.take_moved(|span| !vnodes(&span.vnodes).contains(Vnode(7)));
         assert_eq!(moved.len(), 1);
         assert!(moved[0].1 && group_watches.spec(1).is_some());
-        let told = group_watches.take_unsent(10, 2).add;
-        let span = told[0].span.clone().unwrap_or_default();
+        let unsent = group_watches.take_unsent(10, 2).add;
+        let span = unsent[0].span.clone().unwrap_or_default();
         assert_eq!(vnodes(&span.vnodes).len(), 2);
     }
 
@@ -520,8 +520,8 @@ mod tests {
             !group_watches.is_registered(group_watch, 4),
             "the span is not registered yet"
         );
-        let told = group_watches.take_unsent(10, 5);
-        assert_eq!(told.add.len(), 1);
+        let unsent = group_watches.take_unsent(10, 5);
+        assert_eq!(unsent.add.len(), 1);
         assert!(group_watches.is_registered(group_watch, 4));
         deliver(&mut group_watches, &[event(4)], 4);
         assert!(queue.try_recv().is_err(), "the watch is not synced");
@@ -530,9 +530,9 @@ mod tests {
         deliver(&mut group_watches, &[event(5), event(6)], 6);
         assert!(queue.try_recv().is_err());
         deliver(&mut group_watches, &[event(7)], 8);
-        let told = queue.try_recv().unwrap().update;
+        let unsent = queue.try_recv().unwrap().update;
         let events = vec![event(7)];
-        assert_eq!(told, WatchUpdate::Events { events, through: 8 });
+        assert_eq!(unsent, WatchUpdate::Events { events, through: 8 });
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub(super) struct MergeInput {
     /// The revision up to which this group has delivered all events.
     pub(super) position: u64,
     /// The highest progress revision requested from this group.
-    pub(super) asked: u64,
+    pub(super) requested_revision: u64,
 }
 
 /// Merges the group watches of one watch in revision order.
@@ -80,7 +80,7 @@ impl Merger {
             if let Err(ending) = stepped {
                 return self.sender.end(ending);
             }
-            self.ask();
+            self.request_progress();
         }
     }
 
@@ -149,13 +149,13 @@ impl Merger {
     }
 
     /// Requests progress notifications from lagging groups.
-    fn ask(&mut self) {
+    fn request_progress(&mut self) {
         let newest = self.pending.events.last_key_value();
         let newest = newest.map_or(0, |(revision, _)| *revision);
         let wanted = newest.max(self.wanted.last().copied().unwrap_or(0));
         for part in &mut self.parts {
-            if part.position < wanted && part.asked < wanted {
-                part.asked = wanted;
+            if part.position < wanted && part.requested_revision < wanted {
+                part.requested_revision = wanted;
                 // A closed channel means that the router is shutting down.
                 let _ = part.follower.send(Command::Reach(part.group_watch, wanted));
             }

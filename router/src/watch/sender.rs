@@ -182,7 +182,7 @@ mod tests {
     use super::*;
     use crate::watch::End;
 
-    fn told() -> WatchUpdate {
+    fn sample_update() -> WatchUpdate {
         WatchUpdate::Events {
             events: Vec::new(),
             through: 1,
@@ -195,17 +195,17 @@ mod tests {
         let group_watch = WatchSender::new((1, 1), 2, messages.clone());
         let other = WatchSender::new((3, 2), 2, messages);
         for _ in 0..CREDITS {
-            assert_eq!(group_watch.offer(told()), Offered::Taken);
+            assert_eq!(group_watch.offer(sample_update()), Offered::Taken);
         }
-        assert_eq!(group_watch.offer(told()), Offered::Full);
-        let mut sending = std::pin::pin!(group_watch.send(told()));
+        assert_eq!(group_watch.offer(sample_update()), Offered::Full);
+        let mut sending = std::pin::pin!(group_watch.send(sample_update()));
         assert!(futures::poll!(&mut sending).is_pending());
-        assert_eq!(other.offer(told()), Offered::Taken);
-        assert_eq!(queue.recv().await.unwrap().update, told());
+        assert_eq!(other.offer(sample_update()), Offered::Taken);
+        assert_eq!(queue.recv().await.unwrap().update, sample_update());
         assert_eq!(sending.await, Offered::Taken);
         group_watch.end(End::Lagging { resume: 2 });
         drop(queue);
-        assert_eq!(group_watch.offer(told()), Offered::Gone);
-        assert_eq!(group_watch.send(told()).await, Offered::Gone);
+        assert_eq!(group_watch.offer(sample_update()), Offered::Gone);
+        assert_eq!(group_watch.send(sample_update()).await, Offered::Gone);
     }
 }

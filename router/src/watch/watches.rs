@@ -296,7 +296,7 @@ impl Watches {
                 follower: group_watch.follower,
                 group_watch: group_watch.id,
                 position: 0,
-                asked: 0,
+                requested_revision: 0,
             });
         }
         let (wants, wanted) = mpsc::unbounded_channel();

@@ -98,11 +98,11 @@ impl Client {
         Box::pin(async move {
             let deadline = self.deadline();
             let ran = match run {
-                ZkBatch::Reads(asked) => self.read_all(asked, seen, deadline).await?,
-                ZkBatch::Writes(asked) => self.write_all(&asked, deadline).await?,
-                ZkBatch::Alone(asked) => match self.alone(&asked, seen, deadline).await {
+                ZkBatch::Reads(requests) => self.read_all(requests, seen, deadline).await?,
+                ZkBatch::Writes(requests) => self.write_all(&requests, deadline).await?,
+                ZkBatch::Alone(requests) => match self.alone(&requests, seen, deadline).await {
                     Err(ZkFailure::Notification(code)) => {
-                        [refusal(&asked, code)].into_iter().collect()
+                        [refusal(&requests, code)].into_iter().collect()
                     }
                     done => done?,
                 },
@@ -122,28 +122,29 @@ impl Client {
     /// is repeated.
     async fn read_all(
         &self,
-        asked: Vec<PipelinedRequest>,
+        requests: Vec<PipelinedRequest>,
         seen: u64,
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        let found = match &asked[..] {
-            [asked] => vec![self.read(&asked.request, seen, deadline).await?],
-            asked => {
-                let reads = asked.iter();
-                try_join_all(reads.map(|asked| self.read(&asked.request, seen, deadline))).await?
+        let found = match &requests[..] {
+            [requests] => vec![self.read(&requests.request, seen, deadline).await?],
+            requests => {
+                let reads = requests.iter();
+                try_join_all(reads.map(|requests| self.read(&requests.request, seen, deadline)))
+                    .await?
             }
         };
         let (mut newest, mut replies) = (seen, Vec::with_capacity(found.len()));
-        for (asked, mut found) in asked.into_iter().zip(found) {
+        for (requests, mut found) in requests.into_iter().zip(found) {
             if found.at < newest {
                 let set = std::mem::take(&mut found.set);
-                found = self.look(&asked.request, newest, deadline).await?;
+                found = self.look(&requests.request, newest, deadline).await?;
                 found.set = set;
             }
             newest = newest.max(found.shown);
             replies.push(PendingZkReply {
-                xid: asked.xid,
-                kind: asked.request.kind(),
+                xid: requests.xid,
+                kind: requests.request.kind(),
                 shown: found.shown,
                 answer: found.answer,
                 set: found.set,
@@ -154,12 +155,12 @@ impl Client {
 
     async fn alone(
         &self,
-        asked: &PipelinedRequest,
+        pipelined: &PipelinedRequest,
         seen: u64,
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
         let mut ran = ZkBatchResult::default();
-        let answer = match &asked.request {
+        let answer = match &pipelined.request {
             Request::SetWatches(set) => {
                 ran.notification = self.restore_watches(set.clone(), deadline).await?;
                 Ok(ZkResponse::Empty)
@@ -209,8 +210,8 @@ impl Client {
             _ => Err(Code::Unimplemented),
         };
         ran.replies.push(PendingZkReply {
-            xid: asked.xid,
-            kind: asked.request.kind(),
+            xid: pipelined.xid,
+            kind: pipelined.request.kind(),
             shown: 0,
             answer,
             set: Vec::new(),

@@ -56,10 +56,10 @@ enum ConnectionEvent {
 }
 
 /// Serves a client until either side closes the connection or `cut` is cancelled.
-pub(super) async fn talk(
+pub(super) async fn serve_client(
     stream: Stream,
     peer: Peer,
-    visitor: Frontend,
+    caller_frontend: Frontend,
     tree: &Arc<ZnodeTree>,
     (greeting_max, cut): (Duration, CancellationToken),
 ) {
@@ -93,9 +93,9 @@ pub(super) async fn talk(
         queue: VecDeque::new(),
         place: tree.keep(&session, (number, from), cut.clone()),
         client: Arc::new(Client {
-            reader: WatchSubscriber::new(number, events, cut.clone(), &visitor, &ids),
+            reader: WatchSubscriber::new(number, events, cut.clone(), &caller_frontend, &ids),
             tree: tree.clone(),
-            frontend: visitor,
+            frontend: caller_frontend,
             peer: Arc::new(peer),
             session,
             ids,
@@ -116,14 +116,14 @@ pub(super) async fn talk(
         tracing::debug!(%from, ?failure, "ZooKeeper connection closed");
     }
     tree.lane.leave(number);
-    tree.meters.gave_up(talk.waiting);
+    tree.meters.drop_outstanding(talk.waiting);
     talk.wire.end().await;
 }
 
 impl ZkConnection {
     async fn serve_requests(&mut self) -> Result<(), ZkFailure> {
         let session_timeout = self.client.session.session_timeout;
-        let mut heard = Instant::now();
+        let mut last_activity = Instant::now();
         let mut silence = pin!(sleep(session_timeout));
         loop {
             if !self.take_requests()? {
@@ -163,15 +163,15 @@ impl ZkConnection {
                     if !arrived.map_err(gone)? {
                         return Ok(());
                     }
-                    heard = Instant::now();
+                    last_activity = Instant::now();
                     self.place.record_message().await;
                 }
-                ConnectionEvent::Silent if heard.elapsed() >= session_timeout => {
+                ConnectionEvent::Silent if last_activity.elapsed() >= session_timeout => {
                     return Err(ZkFailure::Disconnect(
                         "no message from the client within the session timeout".to_owned(),
                     ));
                 }
-                ConnectionEvent::Silent => silence.as_mut().reset(heard + session_timeout),
+                ConnectionEvent::Silent => silence.as_mut().reset(last_activity + session_timeout),
             }
         }
     }
@@ -200,7 +200,7 @@ impl ZkConnection {
                 // Respond to pings immediately, so that a slow request does not cost the client its session.
                 Some(Request::Ping) => self.write(xid::PING, Code::Ok, None),
                 Some(request) => {
-                    self.client.tree.meters.asked();
+                    self.client.tree.meters.count_request();
                     self.waiting += 1;
                     self.queue.push_back(PipelinedRequest { xid, request });
                 }

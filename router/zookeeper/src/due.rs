@@ -55,7 +55,7 @@ async fn look(tree: &ZnodeTree) -> Result<(), ZkFailure> {
         let looked: Vec<_> = paths.map(|path| if_due(tree, path, deadline)).collect();
         let found: Vec<Option<Bytes>> = iter(looked).buffered(LOOKS_MAX).try_collect().await?;
         let units = found.into_iter().flatten().map(|path| {
-            tree.asked(vec![ZnodeStep {
+            tree.as_superuser(vec![ZnodeStep {
                 kind: ZnodeStepKind::Expire as i32,
                 path,
                 ..ZnodeStep::default()
@@ -85,7 +85,7 @@ fn if_due(
             znode::directory(&tree.root, &path),
         );
         let frontend = tree.frontend.as_system();
-        let read = frontend.get_beside(key, below, Revision(0), deadline);
+        let read = frontend.get_with_sibling(key, below, Revision(0), deadline);
         let (read, beside) = read.await?;
         let Some(znode) = read.record.and_then(|record| record.znode) else {
             return Ok(None);

@@ -103,7 +103,7 @@ async fn srvr(tree: &ZnodeTree, lists: bool) -> String {
          Connections: {}\nOutstanding: {}\nZxid: {:#x}\nMode: {mode}\nNode count: {nodes}\n",
         known.mean_ms,
         known.longest_ms,
-        known.asked,
+        known.requests_received,
         known.answered,
         clients.len(),
         known.waiting,
@@ -121,7 +121,7 @@ async fn mntr(tree: &ZnodeTree) -> String {
         ("server_state", state.to_owned()),
         ("avg_latency", format!("{:.4}", known.mean_ms)),
         ("max_latency", known.longest_ms.to_string()),
-        ("packets_received", known.asked.to_string()),
+        ("packets_received", known.requests_received.to_string()),
         ("packets_sent", known.answered.to_string()),
         (
             "num_alive_connections",

@@ -46,12 +46,12 @@ pub(super) async fn greet(
         }
     };
     let mut input = Input::new(greeting);
-    let asked = ConnectRequest::read(&mut input);
-    let asked = asked.map_err(|Malformed| Code::MarshallingError)?;
+    let connect_request = ConnectRequest::read(&mut input);
+    let connect_request = connect_request.map_err(|Malformed| Code::MarshallingError)?;
     // Clients before 3.4 neither send nor expect the read-only flag.
-    let tells_read_only = !input.is_empty();
-    let seen = asked.last_zxid.max(0).cast_unsigned();
-    let session = session(&asked, tree).await?;
+    let has_read_only_flag = !input.is_empty();
+    let seen = connect_request.last_zxid.max(0).cast_unsigned();
+    let session = session(&connect_request, tree).await?;
     if session.is_some() {
         is_known(seen, tree).await?;
     }
@@ -69,7 +69,7 @@ pub(super) async fn greet(
     };
     frame(&mut wire.out, |out| {
         answer.write(out);
-        if tells_read_only {
+        if has_read_only_flag {
             false.write(out);
         }
     });
@@ -81,14 +81,17 @@ pub(super) async fn greet(
 }
 
 /// Opens or resumes the requested session. Returns `None` if it has expired.
-async fn session(asked: &ConnectRequest, tree: &ZnodeTree) -> Result<Option<ZkSession>, ZkFailure> {
-    let session_timeout = tree.session_timeout(asked.timeout_ms);
+async fn session(
+    connect_request: &ConnectRequest,
+    tree: &ZnodeTree,
+) -> Result<Option<ZkSession>, ZkFailure> {
+    let session_timeout = tree.session_timeout(connect_request.timeout_ms);
     let deadline = tree.deadline(session_timeout.min(SESSION_WAIT_MAX));
     tree.found(deadline).await?;
-    match asked.session.cast_unsigned() {
+    match connect_request.session.cast_unsigned() {
         0 => tree.open(session_timeout, deadline).await.map(Some),
         id => {
-            let secret = asked.password.clone().unwrap_or_default();
+            let secret = connect_request.password.clone().unwrap_or_default();
             tree.attach(id, secret, session_timeout, deadline).await
         }
     }

@@ -36,7 +36,7 @@ struct TrackedSession {
     /// The time without a confirmed renewal after which an active connection is closed.
     unconfirmed_max: Duration,
     /// Whether a message has arrived since the last renewal.
-    heard: Arc<AtomicBool>,
+    has_activity: Arc<AtomicBool>,
     /// The start time of the last successful renewal.
     confirmed: Instant,
     cut: CancellationToken,
@@ -47,7 +47,7 @@ pub(super) struct SessionRegistration {
     tree: Arc<ZnodeTree>,
     session: u64,
     connection: u64,
-    heard: Arc<AtomicBool>,
+    has_activity: Arc<AtomicBool>,
     /// A message that arrives before this time needs no renewal of its own.
     covered_until: Instant,
     /// The longest time that a message waits for a renewal; well below the time that a client waits for a ping response.
@@ -65,8 +65,8 @@ impl SessionRegistration {
         }
         if now < self.covered_until {
             // Reading first avoids a write to shared memory for each message.
-            if !self.heard.load(Ordering::Relaxed) {
-                self.heard.store(true, Ordering::Relaxed);
+            if !self.has_activity.load(Ordering::Relaxed) {
+                self.has_activity.store(true, Ordering::Relaxed);
             }
             return;
         }
@@ -81,8 +81,8 @@ impl SessionRegistration {
     /// Stops renewing the session. The end of its lease then no longer closes the connection.
     pub(super) fn release(&self) {
         let mut open = self.tree.sessions.lock();
-        let kept = open.get(&self.session);
-        if kept.is_some_and(|kept| kept.connection == self.connection) {
+        let tracked = open.get(&self.session);
+        if tracked.is_some_and(|tracked| tracked.connection == self.connection) {
             open.remove(&self.session);
         }
     }
@@ -101,12 +101,12 @@ impl Sessions {
 
     /// Returns the start time of a session's last successful renewal.
     fn confirmed(&self, session: u64) -> Option<Instant> {
-        self.lock().get(&session).map(|kept| kept.confirmed)
+        self.lock().get(&session).map(|tracked| tracked.confirmed)
     }
 
     /// Returns the client addresses of the sessions connected to this node.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
-        self.lock().values().map(|kept| kept.from).collect()
+        self.lock().values().map(|tracked| tracked.from).collect()
     }
 }
 
@@ -119,16 +119,16 @@ impl ZnodeTree {
         (connection, from): (u64, SocketAddr),
         cut: CancellationToken,
     ) -> SessionRegistration {
-        let heard = Arc::new(AtomicBool::new(false));
-        let kept = TrackedSession {
+        let has_activity = Arc::new(AtomicBool::new(false));
+        let tracked = TrackedSession {
             from,
             connection,
             unconfirmed_max: session.ttl.saturating_sub(session.session_timeout / 3),
-            heard: heard.clone(),
+            has_activity: has_activity.clone(),
             confirmed: session.renewed,
             cut,
         };
-        let before = self.sessions.lock().insert(session.id, kept);
+        let before = self.sessions.lock().insert(session.id, tracked);
         if let Some(before) = before {
             before.cut.cancel();
         }
@@ -136,7 +136,7 @@ impl ZnodeTree {
             tree: self.clone(),
             session: session.id,
             connection,
-            heard,
+            has_activity,
             covered_until: session.renewed + MARGIN,
             delay_max: ROUND.min(session.session_timeout / 6),
         }
@@ -160,7 +160,7 @@ impl ZnodeTree {
         let open = self.sessions.lock();
         let due = open
             .iter()
-            .filter(|(_, kept)| kept.heard.swap(false, Ordering::Relaxed));
+            .filter(|(_, tracked)| tracked.has_activity.swap(false, Ordering::Relaxed));
         due.map(|(id, _)| *id).collect()
     }
 
@@ -177,13 +177,13 @@ impl ZnodeTree {
         }
     }
 
-    fn confirm(&self, found: &[(u64, Option<Duration>)], asked: Instant) {
+    fn confirm(&self, found: &[(u64, Option<Duration>)], sent_at: Instant) {
         let mut open = self.sessions.lock();
         for (id, session_timeout) in found {
             match (open.get_mut(id), session_timeout) {
-                (Some(kept), Some(_)) => kept.confirmed = kept.confirmed.max(asked),
+                (Some(tracked), Some(_)) => tracked.confirmed = tracked.confirmed.max(sent_at),
                 // The session has expired. The client learns this when it reconnects.
-                (Some(kept), None) => kept.cut.cancel(),
+                (Some(tracked), None) => tracked.cut.cancel(),
                 (None, _) => {}
             }
         }
@@ -191,16 +191,17 @@ impl ZnodeTree {
 
     fn mark_for_renewal(&self, sessions: &[u64]) {
         let open = self.sessions.lock();
-        let kept = sessions.iter().filter_map(|id| open.get(id));
-        kept.for_each(|kept| kept.heard.store(true, Ordering::Relaxed));
+        let tracked = sessions.iter().filter_map(|id| open.get(id));
+        tracked.for_each(|tracked| tracked.has_activity.store(true, Ordering::Relaxed));
     }
 
     fn close_unconfirmed(&self, now: Instant) {
         let open = self.sessions.lock();
         // A silent client keeps its connection for the whole timeout.
-        let in_doubt = open.values().filter(|kept| {
-            kept.heard.load(Ordering::Relaxed) && now - kept.confirmed > kept.unconfirmed_max
+        let in_doubt = open.values().filter(|tracked| {
+            tracked.has_activity.load(Ordering::Relaxed)
+                && now - tracked.confirmed > tracked.unconfirmed_max
         });
-        in_doubt.for_each(|kept| kept.cut.cancel());
+        in_doubt.for_each(|tracked| tracked.cut.cancel());
     }
 }

@@ -29,7 +29,7 @@ const OPERATIONS: usize = 120;
 /// The totals since the node started, for the four-letter commands.
 #[derive(Default)]
 struct Totals {
-    asked: AtomicU64,
+    requests_received: AtomicU64,
     answered: AtomicU64,
     waiting: AtomicU64,
     took_us: AtomicU64,
@@ -38,7 +38,7 @@ struct Totals {
 
 /// The statistics that the four-letter commands report.
 pub(super) struct Summary {
-    pub(super) asked: u64,
+    pub(super) requests_received: u64,
     pub(super) answered: u64,
     pub(super) waiting: u64,
     pub(super) mean_ms: f64,
@@ -75,13 +75,15 @@ impl Default for Meters {
 
 impl Meters {
     /// Counts a request that has arrived.
-    pub(super) fn asked(&self) {
-        self.totals.asked.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn count_request(&self) {
+        self.totals
+            .requests_received
+            .fetch_add(1, Ordering::Relaxed);
         self.totals.waiting.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Removes the outstanding requests of a closed connection from the count.
-    pub(super) fn gave_up(&self, count: usize) {
+    pub(super) fn drop_outstanding(&self, count: usize) {
         let waiting = &self.totals.waiting;
         waiting.fetch_sub(count as u64, Ordering::Relaxed);
     }
@@ -90,7 +92,7 @@ impl Meters {
         let get = |number: &AtomicU64| number.load(Ordering::Relaxed);
         let answered = get(&self.totals.answered);
         Summary {
-            asked: get(&self.totals.asked),
+            requests_received: get(&self.totals.requests_received),
             answered,
             waiting: get(&self.totals.waiting),
             mean_ms: get(&self.totals.took_us) as f64 / 1000.0 / answered.max(1) as f64,

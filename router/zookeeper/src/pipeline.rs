@@ -128,8 +128,8 @@ mod tests {
             Request::WhoAmI,
             get(),
         ];
-        let asked = (1..).zip(requests);
-        let mut queue: VecDeque<PipelinedRequest> = asked
+        let pipelined = (1..).zip(requests);
+        let mut queue: VecDeque<PipelinedRequest> = pipelined
             .map(|(xid, request)| PipelinedRequest { xid, request })
             .collect();
         let mut runs = Vec::new();

@@ -104,10 +104,10 @@ impl Client {
             | Request::GetData(read)
             | Request::GetChildren(read)
             | Request::GetChildren2(read) => &read.path,
-            Request::GetAcl(asked)
-            | Request::Sync(asked)
-            | Request::GetAllChildrenNumber(asked)
-            | Request::GetEphemerals(asked) => &asked.path,
+            Request::GetAcl(body)
+            | Request::Sync(body)
+            | Request::GetAllChildrenNumber(body)
+            | Request::GetEphemerals(body) => &body.path,
             Request::MultiRead(reads) => {
                 return self.multi_read(reads, seen, deadline, (at, shown)).await;
             }
@@ -207,7 +207,7 @@ impl Client {
         let (key, below) = (znode::key(root, path), znode::directory(root, path));
         let read = self
             .frontend
-            .get_beside(key, below, Revision(seen), deadline);
+            .get_with_sibling(key, below, Revision(seen), deadline);
         let (read, beside) = read.await?;
         *at = read.revision.0;
         let Some((znode, record)) = parted(read.record) else {

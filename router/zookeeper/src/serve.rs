@@ -32,7 +32,7 @@ pub struct Options {
     /// none.
     pub super_digest: String,
     /// The acceptor for plaintext or TLS connections.
-    pub door: ClientAcceptor,
+    pub acceptor: ClientAcceptor,
     /// The id of this node.
     pub node: u32,
 }
@@ -85,7 +85,7 @@ impl Server {
         Box::pin(async move {
             let visitor = tree.frontend.admit(&Default::default(), &peer).await;
             let visitor = visitor.unwrap_or_else(|| tree.frontend.clone());
-            connection::talk(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
+            connection::serve_client(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
         })
     }
 }

@@ -35,13 +35,13 @@ pub(super) struct ZkSession {
 
 impl ZnodeTree {
     /// Negotiates the session timeout: clamps it to the configured bounds and rounds it up to whole seconds.
-    pub(super) fn session_timeout(&self, asked_ms: i32) -> Duration {
-        let asked = Duration::from_millis(u64::try_from(asked_ms).unwrap_or(0));
+    pub(super) fn session_timeout(&self, requested_ms: i32) -> Duration {
+        let requested = Duration::from_millis(u64::try_from(requested_ms).unwrap_or(0));
         let (least, most) = (
             self.options.session_timeout_min,
             self.options.session_timeout_max,
         );
-        let session_timeout = asked.clamp(least, most.max(least));
+        let session_timeout = requested.clamp(least, most.max(least));
         Duration::from_secs(session_timeout.as_millis().div_ceil(1000).max(1) as u64)
     }
 
@@ -58,7 +58,7 @@ impl ZnodeTree {
         })?;
         let secret = Bytes::copy_from_slice(&secret);
         loop {
-            let id = frontend.draw_beside(&self.root, None, deadline).await?;
+            let id = frontend.draw_for_key(&self.root, None, deadline).await?;
             let (ttl, renewed) = (session_timeout + MARGIN, Instant::now());
             let grant = LeaseStep {
                 ttl_s: ttl.as_secs(),

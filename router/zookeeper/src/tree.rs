@@ -80,8 +80,8 @@ impl ZnodeTree {
             kind: ZnodeStepKind::Found as i32,
             ..ZnodeStep::default()
         };
-        let asked = self.asked(vec![step]);
-        let (_, done) = write(&self.frontend.as_system(), vec![asked], deadline).await?;
+        let operation = self.as_superuser(vec![step]);
+        let (_, done) = write(&self.frontend.as_system(), vec![operation], deadline).await?;
         match done.first().map(ZnodesDone::refusal) {
             Some(ZnodeRefusal::None) => Ok(()),
             Some(ZnodeRefusal::Occupied) => {
@@ -95,7 +95,7 @@ impl ZnodeTree {
     }
 
     /// Wraps steps in a superuser operation without a session.
-    pub(super) fn asked(&self, steps: Vec<ZnodeStep>) -> Znodes {
+    pub(super) fn as_superuser(&self, steps: Vec<ZnodeStep>) -> Znodes {
         Znodes {
             root: self.root.clone(),
             now_ms: self.now_ms(),

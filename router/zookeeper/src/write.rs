@@ -37,18 +37,21 @@ impl Client {
     /// Executes writes in one log entry. If the batch is rejected as a whole, retries each write separately.
     pub(super) async fn write_all(
         &self,
-        asked: &[PipelinedRequest],
+        requests: &[PipelinedRequest],
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        match self.write_together(asked, deadline).await {
-            Err(ZkFailure::Notification(_)) if asked.len() > 1 => {}
+        match self.write_together(requests, deadline).await {
+            Err(ZkFailure::Notification(_)) if requests.len() > 1 => {}
             Err(ZkFailure::Notification(code)) => {
-                return Ok(asked.iter().map(|asked| refusal(asked, code)).collect());
+                return Ok(requests
+                    .iter()
+                    .map(|requests| refusal(requests, code))
+                    .collect());
             }
             done => return done,
         }
         let mut all = ZkBatchResult::default();
-        for one in asked {
+        for one in requests {
             let one = std::slice::from_ref(one);
             match self.write_together(one, deadline).await {
                 Ok(ran) => all.replies.extend(ran.replies),
@@ -61,12 +64,12 @@ impl Client {
 
     async fn write_together(
         &self,
-        asked: &[PipelinedRequest],
+        requests: &[PipelinedRequest],
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        let units: Vec<Result<Vec<ValidatedZnodeStep>, Code>> = asked
+        let units: Vec<Result<Vec<ValidatedZnodeStep>, Code>> = requests
             .iter()
-            .map(|asked| self.unit(&asked.request))
+            .map(|requests| self.unit(&requests.request))
             .collect();
         let sent = units.iter().flatten().map(|steps| Znodes {
             root: self.tree.root.clone(),
@@ -79,20 +82,20 @@ impl Client {
         });
         let (revision, done) = write(&self.frontend, sent.collect(), deadline).await?;
         let mut done = done.into_iter();
-        let mut replies = Vec::with_capacity(asked.len());
-        for (asked, unit) in asked.iter().zip(&units) {
+        let mut replies = Vec::with_capacity(requests.len());
+        for (requests, unit) in requests.iter().zip(&units) {
             let (mut shown, mut answered) = (0, None);
             if let (Ok(steps), Some(done)) = (unit, done_of(unit, &mut done)) {
                 let checks = |step: &ValidatedZnodeStep| step.step.kind() == ZnodeStepKind::Check;
                 if done.refusal() == ZnodeRefusal::None && !steps.iter().all(checks) {
                     shown = revision;
                 }
-                answered = Some(answer(&asked.request, steps, done)?);
+                answered = Some(answer(&requests.request, steps, done)?);
             }
             let code = unit.as_ref().err().copied();
             replies.push(PendingZkReply {
-                xid: asked.xid,
-                kind: asked.request.kind(),
+                xid: requests.xid,
+                kind: requests.request.kind(),
                 shown,
                 answer: answered.unwrap_or(Err(code.unwrap_or(Code::SystemError))),
                 set: Vec::new(),
@@ -137,34 +140,34 @@ impl Client {
     /// Validates a request and converts it to a step.
     fn sound_step(&self, request: &Request) -> Result<ZnodeStep, Code> {
         match request {
-            Request::Create(asked) | Request::Create2(asked) | Request::CreateContainer(asked) => {
-                self.create(asked, 0)
+            Request::Create(body) | Request::Create2(body) | Request::CreateContainer(body) => {
+                self.create(body, 0)
             }
-            Request::CreateTtl(asked) => self.create(&asked.create, asked.ttl_ms),
-            Request::Delete(asked) => {
-                let path = &asked.path;
+            Request::CreateTtl(body) => self.create(&body.create, body.ttl_ms),
+            Request::Delete(body) => {
+                let path = &body.path;
                 if !path.starts_with('/') || path.contains('\0') || OWN.contains(&path.as_str()) {
                     return Err(Code::BadArguments);
                 }
-                Ok(step(ZnodeStepKind::Delete, path, asked.version))
+                Ok(step(ZnodeStepKind::Delete, path, body.version))
             }
-            Request::Check(asked) => {
-                self.is_path(&asked.path)?;
-                Ok(step(ZnodeStepKind::Check, &asked.path, asked.version))
+            Request::Check(body) => {
+                self.is_path(&body.path)?;
+                Ok(step(ZnodeStepKind::Check, &body.path, body.version))
             }
-            Request::SetData(asked) => {
-                self.is_path(&asked.path)?;
+            Request::SetData(body) => {
+                self.is_path(&body.path)?;
                 Ok(ZnodeStep {
-                    data: asked.data.clone().unwrap_or_default(),
-                    is_null: asked.data.is_none(),
-                    ..step(ZnodeStepKind::Set, &asked.path, asked.version)
+                    data: body.data.clone().unwrap_or_default(),
+                    is_null: body.data.is_none(),
+                    ..step(ZnodeStepKind::Set, &body.path, body.version)
                 })
             }
-            Request::SetAcl(asked) => {
-                self.is_path(&asked.path)?;
+            Request::SetAcl(body) => {
+                self.is_path(&body.path)?;
                 Ok(ZnodeStep {
-                    acl: self.acl(&asked.acl)?,
-                    ..step(ZnodeStepKind::SetAcl, &asked.path, asked.version)
+                    acl: self.acl(&body.acl)?,
+                    ..step(ZnodeStepKind::SetAcl, &body.path, body.version)
                 })
             }
             _ => Err(Code::BadArguments),
@@ -187,28 +190,31 @@ impl Client {
         znode::due(&self.tree.root, path.as_bytes()).len() + 10 <= KEY_BYTES_MAX
     }
 
-    fn create(&self, asked: &Create, ttl_ms: i64) -> Result<ZnodeStep, Code> {
-        let node = match asked.flags {
+    fn create(&self, create_request: &Create, ttl_ms: i64) -> Result<ZnodeStep, Code> {
+        let node = match create_request.flags {
             0..=flags::EPHEMERAL_SEQUENTIAL => ZnodeKind::Plain,
             flags::CONTAINER => ZnodeKind::Container,
             flags::TTL | flags::TTL_SEQUENTIAL => ZnodeKind::Ttl,
             _ => return Err(Code::BadArguments),
         };
         let is_sequential = matches!(
-            asked.flags,
+            create_request.flags,
             flags::SEQUENTIAL | flags::EPHEMERAL_SEQUENTIAL | flags::TTL_SEQUENTIAL
         );
-        let path = &asked.path;
+        let path = &create_request.path;
         let is_sound = path.starts_with('/') && !path.contains('\0') && self.fits(path);
         if !is_sound || (node == ZnodeKind::Ttl) != (ttl_ms > 0) {
             return Err(Code::BadArguments);
         }
         Ok(ZnodeStep {
-            data: asked.data.clone().unwrap_or_default(),
-            is_null: asked.data.is_none(),
-            acl: self.acl(&asked.acl)?,
+            data: create_request.data.clone().unwrap_or_default(),
+            is_null: create_request.data.is_none(),
+            acl: self.acl(&create_request.acl)?,
             node: node as i32,
-            is_ephemeral: matches!(asked.flags, flags::EPHEMERAL | flags::EPHEMERAL_SEQUENTIAL),
+            is_ephemeral: matches!(
+                create_request.flags,
+                flags::EPHEMERAL | flags::EPHEMERAL_SEQUENTIAL
+            ),
             is_sequential,
             ttl_ms: ttl_ms.cast_unsigned(),
             is_misnamed: !path::is_valid(path, is_sequential),
@@ -218,10 +224,10 @@ impl Client {
 }
 
 /// Builds the error response to a request.
-pub(super) fn refusal(asked: &PipelinedRequest, code: Code) -> PendingZkReply {
+pub(super) fn refusal(pipelined: &PipelinedRequest, code: Code) -> PendingZkReply {
     PendingZkReply {
-        xid: asked.xid,
-        kind: asked.request.kind(),
+        xid: pipelined.xid,
+        kind: pipelined.request.kind(),
         shown: 0,
         answer: Err(code),
         set: Vec::new(),
@@ -266,7 +272,7 @@ fn answer(
             cut => return Err(cut),
         },
     };
-    let Request::Multi(asked) = request else {
+    let Request::Multi(body) = request else {
         let done = done.done.into_iter().next();
         return Ok(match code {
             Code::Ok => Ok(answer_of_step(request, done.unwrap_or_default())),
@@ -277,7 +283,7 @@ fn answer(
         return Ok(Err(code));
     }
     // A failed step does not fail the `multi` request itself.
-    let answers = asked.iter().enumerate().map(|(at, step)| {
+    let answers = body.iter().enumerate().map(|(at, step)| {
         if code != Code::Ok {
             return MultiStepResult::Refused(match at.cmp(&(done.refused as usize)) {
                 std::cmp::Ordering::Less => Code::Ok,

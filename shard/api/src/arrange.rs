@@ -125,14 +125,14 @@ mod tests {
         limit: u64,
         filter: Option<Filter>,
     ) -> (String, bool) {
-        let asked = RangeRead {
+        let range_read = RangeRead {
             order: order.into(),
             target: target.into(),
             limit,
             filter,
             ..RangeRead::default()
         };
-        let ranged = arrange(&asked, items("c5 a9 d7 b7"), 4);
+        let ranged = arrange(&range_read, items("c5 a9 d7 b7"), 4);
         assert_eq!(ranged.count, 4);
         let keys = ranged.items.iter().map(|item| item.key[0] as char);
         (keys.collect(), ranged.more)

@@ -48,7 +48,7 @@ struct Inner {
 #[derive(Debug, Default)]
 pub struct AuthSnapshot {
     accounts: Accounts,
-    rights: RwLock<HashMap<Box<str>, Arc<EffectivePermissions>>>,
+    permissions: RwLock<HashMap<Box<str>, Arc<EffectivePermissions>>>,
 }
 
 impl AuthSnapshot {
@@ -58,16 +58,16 @@ impl AuthSnapshot {
     }
 
     /// Returns a user's permissions, or `None` if the user does not exist.
-    pub fn rights(&self, user: &str) -> Option<Arc<EffectivePermissions>> {
-        let known = self.rights.read().expect("the lock is not poisoned");
-        if let Some(rights) = known.get(user) {
-            return Some(rights.clone());
+    pub fn permissions_of(&self, user: &str) -> Option<Arc<EffectivePermissions>> {
+        let known = self.permissions.read().expect("the lock is not poisoned");
+        if let Some(permissions) = known.get(user) {
+            return Some(permissions.clone());
         }
         drop(known);
-        let rights = Arc::new(self.accounts.rights(user)?);
-        let mut known = self.rights.write().expect("the lock is not poisoned");
-        known.insert(user.into(), rights.clone());
-        Some(rights)
+        let permissions = Arc::new(self.accounts.permissions_of(user)?);
+        let mut known = self.permissions.write().expect("the lock is not poisoned");
+        known.insert(user.into(), permissions.clone());
+        Some(permissions)
     }
 }
 
@@ -124,7 +124,7 @@ impl AuthCache {
             return true;
         }
         let now = Instant::now();
-        let is_answered = timeout_at(deadline, self.ask(source, Duration::ZERO)).await;
+        let is_answered = timeout_at(deadline, self.fetch_changes(source, Duration::ZERO)).await;
         let is_answered = is_answered.unwrap_or(false);
         if is_answered {
             *last_refresh = Some(now);
@@ -133,7 +133,7 @@ impl AuthCache {
     }
 
     /// Fetches changes once. Returns `false` if the request failed.
-    async fn ask(&self, source: &AccountsSource, wait: Duration) -> bool {
+    async fn fetch_changes(&self, source: &AccountsSource, wait: Duration) -> bool {
         let known = self.shared.known.load_full();
         let version = known.map_or(0, |known| known.accounts.version());
         match source(version, wait).await {
@@ -166,7 +166,7 @@ impl AuthCache {
         accounts.take(news);
         let known = AuthSnapshot {
             accounts,
-            rights: RwLock::default(),
+            permissions: RwLock::default(),
         };
         self.shared.known.store(Some(Arc::new(known)));
     }
@@ -190,7 +190,7 @@ impl AuthCache {
                 return;
             }
             let begun = Instant::now();
-            let is_answered = self.ask(source, wait).await;
+            let is_answered = self.fetch_changes(source, wait).await;
             let is_news = is_answered && self.now().as_ref().map(version) != before;
             // Also back off if the long poll returned early without changes.
             if !is_news && begun.elapsed() < wait.max(PAUSE) {
@@ -240,8 +240,8 @@ mod tests {
         roster.observe(second);
         until(second).await;
         let known = roster.now().clone().unwrap();
-        assert!(known.rights("a").is_some() && known.rights("b").is_some());
-        assert!(known.rights("c").is_none());
+        assert!(known.permissions_of("a").is_some() && known.permissions_of("b").is_some());
+        assert!(known.permissions_of("c").is_none());
         shutdown.cancel();
         running.await.unwrap();
     }

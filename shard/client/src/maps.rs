@@ -144,7 +144,7 @@ impl MapFollower {
         loop {
             let addrs = self.placement.addrs();
             let news = match addrs.get(turn % addrs.len().max(1)) {
-                Some(addr) => self.ask(addr).await,
+                Some(addr) => self.poll_replica(addr).await,
                 None => false,
             };
             if news {
@@ -157,7 +157,7 @@ impl MapFollower {
     }
 
     /// Polls one replica. Returns whether it reported a newer map or a later placement leader.
-    async fn ask(&self, addr: &str) -> bool {
+    async fn poll_replica(&self, addr: &str) -> bool {
         let poll = if self.maps.is_behind() {
             self.options.poll_when_behind
         } else {

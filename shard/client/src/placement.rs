@@ -61,7 +61,7 @@ struct KnownReplicas {
 /// The state of one request across its attempts.
 struct LeaderSearch {
     /// The replica whose response is pending.
-    asking: Option<String>,
+    pending_addr: Option<String>,
     /// The error of the last attempt.
     last: String,
 }
@@ -110,7 +110,7 @@ impl PlacementClient {
     }
 
     /// Sends a request to the leader, following redirects and retrying until `deadline`.
-    pub async fn ask(
+    pub async fn call(
         &self,
         mut body: PlacementRequestBody,
         deadline: Instant,
@@ -122,7 +122,7 @@ impl PlacementClient {
         }
         let request_body = Bytes::from(Request { body: Some(body) }.encode_to_vec());
         let mut search = LeaderSearch {
-            asking: None,
+            pending_addr: None,
             last: "no address is known".to_owned(),
         };
         let searching = self.search(request_body, &mut search);
@@ -133,8 +133,10 @@ impl PlacementClient {
             let mut known = self.known();
             known.leader = None;
             known.first = known.first.wrapping_add(1);
-            let asking = search.asking.map(|addr| format!("{addr} did not respond"));
-            let last = asking.unwrap_or(search.last);
+            let pending_addr = search
+                .pending_addr
+                .map(|addr| format!("{addr} did not respond"));
+            let last = pending_addr.unwrap_or(search.last);
             Err(PlacementError::Unavailable { last })
         })
     }
@@ -213,10 +215,10 @@ impl PlacementClient {
             let mut round = addrs.iter().cycle().skip(first).take(addrs.len());
             while let Some(addr) = named.take().or_else(|| round.next().cloned()) {
                 let limit = options.attempt_timeout;
-                let addr = &*search.asking.insert(addr);
+                let addr = &*search.pending_addr.insert(addr);
                 match self.send_once(addr, request_body.clone(), limit).await {
                     PlacementAttempt::Answer(answer) => {
-                        self.known().leader = search.asking.take();
+                        self.known().leader = search.pending_addr.take();
                         return Ok(*answer);
                     }
                     PlacementAttempt::Final(error) => return Err(error),
@@ -233,7 +235,7 @@ impl PlacementClient {
                         search.last = reason;
                     }
                 }
-                search.asking = None;
+                search.pending_addr = None;
                 self.known().leader = None;
             }
             // A single address may point into another cluster. If most addresses or all seeds do, this node is the one

@@ -255,13 +255,13 @@ async fn local_requests_bypass_the_network() {
     links.progress().raise(1000, 2);
     node.submit(write()).unwrap().await.unwrap();
     node.submit(write()).unwrap().await.unwrap();
-    let told = here.progress.lock().unwrap().clone();
+    let reported = here.progress.lock().unwrap().clone();
     let expected = SessionProgress {
         session: 5,
         finished_below: 1000,
         stamp: 2,
     };
-    assert_eq!(told, [expected]);
+    assert_eq!(reported, [expected]);
 }
 
 #[tokio::test]

@@ -59,13 +59,13 @@ fn last_granted(revision: u64) -> PlacementResponseBody {
 }
 
 /// Sends a request in the background while the test acts as the servers.
-fn ask(
+fn spawn_call(
     client: &PlacementClient,
 ) -> tokio::task::JoinHandle<Result<PlacementResponseBody, PlacementError>> {
     let client = client.clone();
     tokio::spawn(async move {
         let question = PlacementRequestBody::LastGranted(LastGranted::default());
-        client.ask(question, soon()).await
+        client.call(question, soon()).await
     })
 }
 
@@ -73,17 +73,17 @@ fn ask(
 async fn client_follows_redirects_and_caches_the_leader() {
     let (mut first, mut second) = (Server::start().await, Server::start().await);
     let client = client(&[&first]);
-    let asked = ask(&client);
+    let pending = spawn_call(&client);
     let (link, question) = first.next().await;
     answer(&link, &question, error(Code::NotLeader, &second.addr));
     let (link, question) = second.next().await;
     answer(&link, &question, last_granted(5));
-    assert_eq!(asked.await.unwrap(), Ok(last_granted(5)));
+    assert_eq!(pending.await.unwrap(), Ok(last_granted(5)));
 
-    let asked = ask(&client);
+    let pending = spawn_call(&client);
     let (link, question) = second.next().await;
     answer(&link, &question, last_granted(6));
-    assert_eq!(asked.await.unwrap(), Ok(last_granted(6)));
+    assert_eq!(pending.await.unwrap(), Ok(last_granted(6)));
 }
 
 #[tokio::test]
@@ -95,9 +95,10 @@ async fn any_response_can_report_a_new_leader() {
     let running = tokio::spawn(follower.run(stop.clone()));
     for term in [1, 8] {
         let (link, question) = server.next().await;
-        let asked = Request::decode(question.body.clone()).unwrap().body;
-        let Some(PlacementRequestBody::FollowMap(FollowMap { term: wanted, .. })) = asked else {
-            panic!("{asked:?}");
+        let request_body = Request::decode(question.body.clone()).unwrap().body;
+        let Some(PlacementRequestBody::FollowMap(FollowMap { term: wanted, .. })) = request_body
+        else {
+            panic!("{request_body:?}");
         };
         assert_eq!(wanted, term, "the poll must name the first unknown term");
         // Only the leader has changed.
@@ -119,7 +120,7 @@ async fn client_rotates_through_replicas_when_no_leader_is_known() {
     let gone = Server::start().await;
     let client = client(&[&gone, &first, &second]);
     gone.stop().await;
-    let asked = ask(&client);
+    let pending = spawn_call(&client);
     let (link, question) = first.next().await;
     answer(&link, &question, error(Code::Unavailable, ""));
     let (link, question) = second.next().await;
@@ -129,22 +130,22 @@ async fn client_rotates_through_replicas_when_no_leader_is_known() {
     answer(&link, &question, error(Code::NotLeader, &second.addr));
     let (link, question) = second.next().await;
     answer(&link, &question, last_granted(8));
-    assert_eq!(asked.await.unwrap(), Ok(last_granted(8)));
+    assert_eq!(pending.await.unwrap(), Ok(last_granted(8)));
 }
 
 #[tokio::test]
 async fn rejections_are_final_and_deadlines_are_enforced() {
     let mut server = Server::start().await;
     let client = client(&[&server]);
-    let asked = ask(&client);
+    let pending = spawn_call(&client);
     let (link, question) = server.next().await;
     answer(&link, &question, error(Code::Refused, ""));
     let refused = PlacementError::Refused("because".to_owned());
-    assert_eq!(asked.await.unwrap(), Err(refused));
+    assert_eq!(pending.await.unwrap(), Err(refused));
 
     let deadline = Instant::now() + Duration::from_millis(20);
     let question = PlacementRequestBody::LastGranted(LastGranted::default());
-    let error = client.ask(question, deadline).await.unwrap_err();
+    let error = client.call(question, deadline).await.unwrap_err();
     assert!(matches!(error, PlacementError::Unavailable { .. }));
 }
 
@@ -152,19 +153,22 @@ async fn rejections_are_final_and_deadlines_are_enforced() {
 async fn requests_with_short_deadlines_abandon_an_unresponsive_leader() {
     let (mut first, mut second) = (Server::start().await, Server::start().await);
     let client = client(&[&first, &second]);
-    let asked = ask(&client);
+    let pending = spawn_call(&client);
     let (link, question) = first.next().await;
     answer(&link, &question, last_granted(5));
-    assert_eq!(asked.await.unwrap(), Ok(last_granted(5)));
+    assert_eq!(pending.await.unwrap(), Ok(last_granted(5)));
     // Shorter than the attempt timeout, so each request expires before its attempt fails.
     let little = Duration::from_millis(20);
-    let mut asked = 0;
+    let mut pending = 0;
     while second.frames.is_empty() {
-        assert!(asked < 50, "the client keeps using the unresponsive leader");
+        assert!(
+            pending < 50,
+            "the client keeps using the unresponsive leader"
+        );
         let question = PlacementRequestBody::LastGranted(LastGranted::default());
-        let error = client.ask(question, Instant::now() + little).await;
+        let error = client.call(question, Instant::now() + little).await;
         assert!(matches!(error, Err(PlacementError::Unavailable { .. })));
-        asked += 1;
+        pending += 1;
     }
     let (link, question) = second.next().await;
     answer(&link, &question, last_granted(6));

@@ -156,9 +156,9 @@ fn record_corruption_is_detected() {
     assert!(second_read.follows(first_chain));
     assert!(!second_read.follows(0), "a gap in the log is detected");
     for bit in 0..second.len() * 8 {
-        let mut damaged = second.to_vec();
-        damaged[bit / 8] ^= 1 << (bit % 8);
-        let error = decode_record(&damaged.into()).expect_err("the record is corrupt");
+        let mut corrupted = second.to_vec();
+        corrupted[bit / 8] ^= 1 << (bit % 8);
+        let error = decode_record(&corrupted.into()).expect_err("the record is corrupt");
         let version = matches!(error, RecordError::Version { .. });
         assert!(version == (bit < 8) && (version || error == RecordError::Checksum));
     }

@@ -195,8 +195,8 @@ fn corrupt_value_is_detected_on_read() {
         put(&engine, key).expect("write");
     }
     request(&engine).recv().expect("called").expect("sync");
-    assert!(!engine.spoil(Space::State, b"none"));
-    assert!(engine.spoil(Space::State, b"key"));
+    assert!(!engine.corrupt_detectably(Space::State, b"none"));
+    assert!(engine.corrupt_detectably(Space::State, b"key"));
     let spoilt = |reader: &dyn Reader| {
         let read = reader.get(Space::State, b"key");
         let mut scan = reader

@@ -21,7 +21,7 @@ pub struct Calls {
 impl Calls {
     /// Queues a request immediately, so that requests are sent in call order. The future resolves to the response, or
     /// to [`Gone`] if the link closes first. Dropping the future abandons the request.
-    pub fn ask(
+    pub fn request(
         self: &Arc<Calls>,
         link: &Link,
         service: Service,

@@ -146,12 +146,12 @@ pub struct Lane {
 impl Lane {
     /// Queues a request immediately and returns a future of its response. The requests of one lane arrive in call
     /// order.
-    pub fn ask(
+    pub fn request(
         &self,
         service: Service,
         body: Bytes,
     ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
-        match self.calls.ask(&self.link, service, body) {
+        match self.calls.request(&self.link, service, body) {
             Ok(answer) => {
                 let lane = self.clone();
                 Ok(async move { answer.await.map_err(|_| lane.broken()) })
@@ -200,7 +200,7 @@ impl Peer {
             Ok(lane) => lane?,
             Err(_) => return Err(self.unreachable("the connection attempt timed out".to_owned())),
         };
-        let answer = lane.ask(service, body)?;
+        let answer = lane.request(service, body)?;
         timeout_at(deadline, answer)
             .await
             .unwrap_or_else(|_| Err(self.timed_out()))

@@ -83,12 +83,12 @@ impl Elections {
 impl Turns {
     /// Returns whether a non-leader replica should campaign now.
     pub(crate) fn is_due(&self, group: &Group) -> bool {
-        let heard = group.heard.silence();
-        let silence = heard.unwrap_or_else(|| group.heard.age());
+        let last_contact = group.last_contact.silence();
+        let silence = last_contact.unwrap_or_else(|| group.last_contact.age());
         let metrics = group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let vote = wire::Vote::from(metrics.vote);
-        let mut elections = group.heard.elections();
+        let mut elections = group.last_contact.elections();
         let over = match vote.committed {
             // The group has never had a leader.
             _ if vote.term == 0 => Some(silence),
@@ -112,7 +112,8 @@ impl Turns {
         }
         let voters = metrics.membership_config.voter_ids();
         // A leader from before this replica started may be running again, so it keeps its turn.
-        let is_gone = |voter: &u64| *voter == vote.replica && vote.committed && heard.is_some();
+        let is_gone =
+            |voter: &u64| *voter == vote.replica && vote.committed && last_contact.is_some();
         let voters = voters.filter(|voter| !is_gone(voter)).collect();
         self.has_turn(over, voters, group.replica(), group.id())
     }
@@ -145,9 +146,9 @@ pub(crate) async fn start_election(raft: &Raft) {
     let vote = raft.server_metrics().borrow_watched().vote;
     // openraft does not campaign during its own lease unless leadership is being transferred, so this simulates a
     // transfer to a nonexistent replica.
-    let hand_over = TransferLeaderRequest::new(vote, NO_REPLICA, None);
+    let transfer_request = TransferLeaderRequest::new(vote, NO_REPLICA, None);
     // An error means that the replica has stopped, which is reported elsewhere.
-    if raft.handle_transfer_leader(hand_over).await.is_ok() {
+    if raft.handle_transfer_leader(transfer_request).await.is_ok() {
         let _ = raft.trigger().elect(true).await;
     }
 }

@@ -166,7 +166,8 @@ impl Confirmer {
             };
             // A voter is a member, so its node is known.
             if let Some(member) = membership.membership().get_node(&voter) {
-                self.leader_checks.ask(member.node, check, tally.clone());
+                self.leader_checks
+                    .enqueue(member.node, check, tally.clone());
             }
         }
         // Every check completes or times out. Dropping this reference also ends the wait if a voter's node is unknown

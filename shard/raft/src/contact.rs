@@ -40,7 +40,7 @@ impl Group {
             term: leadership.term,
             leads: leadership.here,
             has_leader: self
-                .heard
+                .last_contact
                 .silence()
                 .is_some_and(|silence| silence < timeout),
             leader_commit: committed.map(|id| id.index),

@@ -59,7 +59,7 @@ pub struct Group {
     raft: Raft,
     view: StateView,
     pub(crate) log: Arc<Log>,
-    pub(crate) heard: Arc<LeaderContact>,
+    pub(crate) last_contact: Arc<LeaderContact>,
     pub(crate) acked: Arc<Acked>,
     pub(crate) transfer_gate: Arc<TransferGate>,
     pub(crate) space_reports: Arc<SpaceReports>,
@@ -102,7 +102,7 @@ impl Group {
             raft,
             view,
             log,
-            heard: Arc::new(LeaderContact::never()),
+            last_contact: Arc::new(LeaderContact::never()),
             acked,
             transfer_gate: Arc::new(TransferGate::open()),
             space_reports,
@@ -137,8 +137,8 @@ impl Group {
 
     /// Signals that a reader is waiting for the entry at `index`. Followers otherwise delay state writes briefly to
     /// form larger batches.
-    pub fn hurry(&self, index: u64) {
-        self.view.hurry(index);
+    pub fn expedite_commit(&self, index: u64) {
+        self.view.expedite_commit(index);
     }
 
     /// Sets the initial members of a new group. Call this on one replica; on other replicas, or a second time, it does
@@ -253,7 +253,7 @@ impl Group {
 
     /// Starts a leadership transfer unconditionally. If the target is lagging, the group waits for an election.
     /// [`Group::transfer_lead`] avoids that.
-    pub async fn hand_over(&self, to: u64) -> Result<(), ProposeError> {
+    pub async fn start_transfer(&self, to: u64) -> Result<(), ProposeError> {
         let begun = self.raft.trigger().transfer_leader(to).await;
         begun.map_err(|fatal| self.stopped(&fatal))
     }

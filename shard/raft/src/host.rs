@@ -221,7 +221,7 @@ impl Host {
         let receiver = ReplicaReceiver::new(
             raft,
             log,
-            running.heard.clone(),
+            running.last_contact.clone(),
             self.quarantined.clone(),
             self.options.lease(),
         );

@@ -74,30 +74,33 @@ impl Group {
             .replication
             .as_ref()
             .and_then(|all| *all.get(&replica)?);
-        let heard = metrics
+        let heartbeat_acks = metrics
             .heartbeat
             .as_ref()
             .and_then(|all| *all.get(&replica)?);
-        let is_heard = heard.is_some_and(|heard| heard.elapsed() <= RESPONSIVE_WITHIN);
+        let is_responsive = heartbeat_acks
+            .is_some_and(|heartbeat_acks| heartbeat_acks.elapsed() <= RESPONSIVE_WITHIN);
         let last = metrics.last_log_index.unwrap_or(0);
-        is_heard && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
+        is_responsive && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
     }
 
     /// Returns the lag in entries of the slowest recently responsive follower, or 0 if this replica is not the leader.
     pub fn behind(&self) -> u64 {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        let (Some(matched), Some(heard)) = (&metrics.replication, &metrics.heartbeat) else {
+        let (Some(matched), Some(heartbeat_acks)) = (&metrics.replication, &metrics.heartbeat)
+        else {
             return 0;
         };
-        let is_heard = |id: &u64| {
-            let heard = heard.get(id).copied().flatten();
-            heard.is_some_and(|heard| heard.elapsed() <= RESPONSIVE_WITHIN)
+        let is_responsive = |id: &u64| {
+            let heartbeat_acks = heartbeat_acks.get(id).copied().flatten();
+            heartbeat_acks
+                .is_some_and(|heartbeat_acks| heartbeat_acks.elapsed() <= RESPONSIVE_WITHIN)
         };
         let last = metrics.last_log_index.unwrap_or(0);
         let others = matched
             .iter()
-            .filter(|(id, _)| **id != self.replica() && is_heard(id));
+            .filter(|(id, _)| **id != self.replica() && is_responsive(id));
         let behind = others.map(|(_, matched)| {
             last.saturating_sub(matched.as_ref().map_or(0, |matched| matched.index))
         });

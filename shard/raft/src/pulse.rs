@@ -92,7 +92,7 @@ pub(crate) async fn beat(
         let beats = due >= heartbeats_at;
         each_group(&mut |group| {
             let leads = group.leadership().here;
-            let silence = group.heard.silence();
+            let silence = group.last_contact.silence();
             let may_campaign =
                 !leads && !group.is_campaigning_disabled() && !group.log.stop.has_stopped();
             let ticks = may_campaign && silence.is_none_or(|silence| silence >= quiet);
@@ -117,6 +117,6 @@ pub(crate) async fn beat(
 
 /// Awaits all triggers for at most `limit`, so that a replica with a full queue does not delay the others. An error
 /// means that a replica has stopped, which is reported elsewhere.
-async fn trigger_all<F: Future>(limit: Duration, asked: impl Iterator<Item = F>) {
-    let _ = tokio::time::timeout(limit, futures::future::join_all(asked)).await;
+async fn trigger_all<F: Future>(limit: Duration, probes: impl Iterator<Item = F>) {
+    let _ = tokio::time::timeout(limit, futures::future::join_all(probes)).await;
 }

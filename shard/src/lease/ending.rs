@@ -210,13 +210,16 @@ impl Lessor {
                 left.push(u64::MAX);
                 continue;
             }
-            let asked = Call::Attached(AttachedTo {
+            let attached_call = Call::Attached(AttachedTo {
                 id,
                 start: Bytes::new(),
                 limit: limit as u32,
             });
-            let ask = RequestBody::Lease(LeaseCall { call: Some(asked) });
-            let ReplyBody::Attached(attached) = txns.ask_group(*group, ask, deadline).await? else {
+            let body = RequestBody::Lease(LeaseCall {
+                call: Some(attached_call),
+            });
+            let ReplyBody::Attached(attached) = txns.call_group(*group, body, deadline).await?
+            else {
                 return Err(over());
             };
             left.push(attached.left);

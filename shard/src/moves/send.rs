@@ -183,7 +183,7 @@ impl<'a> Sender<'a> {
     /// Completes a flipped move: the destination starts serving the vnodes, and the source drops them.
     async fn complete(&mut self) -> Result<(), Failure> {
         // The destination has all data, unless another source leader has restarted the copy in the meantime.
-        while self.ask(Call::Take(self.number)).await? != Stepped::Done {
+        while self.call_leader(Call::Take(self.number)).await? != Stepped::Done {
             let copy = self.copy_while_serving().await?;
             self.finish(copy).await?;
         }
@@ -211,7 +211,7 @@ impl<'a> Sender<'a> {
             vnodes: self.known.vnodes.to_packed().into(),
             sender: self.name,
         };
-        while self.ask(Call::Adopt(adopt.clone())).await? != Stepped::Done {}
+        while self.call_leader(Call::Adopt(adopt.clone())).await? != Stepped::Done {}
         let replica = &self.mover.replica;
         let scope = replica.published.scope().clone();
         let routing = scope.routing.clone().ok_or(Failure::Moved { epoch: 0 })?;
@@ -312,7 +312,7 @@ impl<'a> Sender<'a> {
         let call = Call::Content(content);
         self.sent.spawn(async move {
             let begun = Instant::now();
-            let answer = ask(&txns, to, call).await;
+            let answer = call_leader(&txns, to, call).await;
             (answer, begun.elapsed())
         });
         self.mover.replica.meters.moved_bytes.increment(bytes);
@@ -338,9 +338,9 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends a step to the destination. For any step except Take, `Refused` means that another sender drives the move.
-    async fn ask(&self, call: Call) -> Result<Stepped, Failure> {
+    async fn call_leader(&self, call: Call) -> Result<Stepped, Failure> {
         let is_take = matches!(call, Call::Take(_));
-        match ask(&self.mover.txns, self.known.to.0, call).await? {
+        match call_leader(&self.mover.txns, self.known.to.0, call).await? {
             Stepped::Refused if !is_take => Err(Failure::Conflict),
             stepped => Ok(stepped),
         }
@@ -393,10 +393,10 @@ impl<'a> Sender<'a> {
     }
 }
 
-async fn ask(txns: &TxnCoordinator, to: u32, call: Call) -> Result<Stepped, Failure> {
-    let ask = RequestBody::Move(MoveCall { call: Some(call) });
+async fn call_leader(txns: &TxnCoordinator, to: u32, call: Call) -> Result<Stepped, Failure> {
+    let body = RequestBody::Move(MoveCall { call: Some(call) });
     match txns
-        .ask_group(to, ask, Instant::now() + REQUEST_TIMEOUT)
+        .call_group(to, body, Instant::now() + REQUEST_TIMEOUT)
         .await?
     {
         ReplyBody::MoveStepped(stepped) => Ok(stepped.result()),

@@ -45,8 +45,8 @@ impl ReplicaHandle {
     /// Serves a read that requires no quorum.
     pub(crate) fn unconfirmed(&self, request: Request, deadline: Instant, caller: Caller) {
         let txns = self.txns.clone();
-        if let Some(RequestBody::Resolve(asked)) = request.body {
-            return self.reading.resolve(asked, deadline, txns, caller);
+        if let Some(RequestBody::Resolve(resolve)) = request.body {
+            return self.reading.resolve(resolve, deadline, txns, caller);
         }
         if let Some(job) = read_job(request, deadline, caller) {
             self.reading.unconfirmed(job, txns);

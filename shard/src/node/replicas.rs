@@ -182,7 +182,7 @@ async fn next(
 }
 
 /// Planted bug: treats a replica that the map schedules for removal as already removed.
-pub(crate) fn leaves_too_soon(map: &ClusterMap, group: GroupId, replica: u64) -> bool {
+pub(crate) fn removes_replica_early(map: &ClusterMap, group: GroupId, replica: u64) -> bool {
     let change = map.under_way().replicas.get(&group);
     let leaves = change.and_then(|change| change.leaves);
     planted::is(planted::WIPED_BY_OLD_MAP) && leaves.map(|leaves| leaves.0) == Some(replica)

@@ -117,7 +117,7 @@ impl Shard {
     }
 
     /// Makes a short, best-effort attempt to transfer leadership. The placement group sees the result in later reports.
-    pub async fn hand_over(&self, wanted: HandOver) {
+    pub async fn start_transfer(&self, wanted: HandOver) {
         let replicas = self.replicas();
         let Some(handle) = replicas.get(&wanted.group) else {
             return;

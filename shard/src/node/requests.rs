@@ -200,10 +200,10 @@ pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> O
 }
 
 /// Whether the leader can serve a request without a quorum.
-pub(super) fn needs_no_quorum(asked: &RequestBody) -> bool {
-    match asked {
+pub(super) fn needs_no_quorum(body: &RequestBody) -> bool {
+    match body {
         RequestBody::Resolve(_) => true,
-        RequestBody::Evaluate(asked) => asked.guess,
+        RequestBody::Evaluate(body) => body.guess,
         _ => false,
     }
 }

@@ -31,7 +31,7 @@ use crate::moves::{Mover, PartOrder, receive};
 use crate::node::begin::{RETRY_AFTER, begin, bootstrap, members};
 use crate::node::handle::ReplicaHandle;
 use crate::node::lead;
-use crate::node::replicas::{find_member, follow_changes, leaves_too_soon};
+use crate::node::replicas::{find_member, follow_changes, removes_replica_early};
 use crate::node::space;
 use crate::read::{self, Reads, Scans};
 use crate::replica::LocalReplica;
@@ -198,7 +198,7 @@ impl Shard {
         let mut complete = true;
         for (group, replica) in self.inner.parts.host.stored() {
             let is_data = group != GroupId::PLACEMENT.0;
-            let leaves_too_soon = leaves_too_soon(map, GroupId(group), replica);
+            let leaves_too_soon = removes_replica_early(map, GroupId(group), replica);
             let is_lost = map.has_lost(GroupId(group), ReplicaId(replica)) || leaves_too_soon;
             if !is_data || !is_lost {
                 continue;
@@ -236,12 +236,12 @@ impl Shard {
 
     /// Whether the group confirms that a replica is no longer a member.
     async fn has_left(&self, group: u32, replica: u64) -> bool {
-        let asked = RequestBody::FindMember(FindMember { replica });
+        let body = RequestBody::FindMember(FindMember { replica });
         let others = &self.inner.parts.others;
-        let asked = others
-            .ask(group, asked, Instant::now() + FIND_MEMBER_TIMEOUT)
+        let body = others
+            .call_leader(group, body, Instant::now() + FIND_MEMBER_TIMEOUT)
             .await;
-        let found = asked.ok().and_then(|reply| reply.body);
+        let found = body.ok().and_then(|reply| reply.body);
         let gone = MemberFound { is_member: false };
         found == Some(ReplyBody::MemberFound(gone))
     }
@@ -328,7 +328,7 @@ impl Shard {
             revisions: self.inner.revisions.clone(),
             sessions: self.inner.sessions.clone(),
             options: options.clone(),
-            ask_timeout: AdaptiveTimeout::new(options.ask_timeout),
+            oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout),
         };
         let reading = Reads {
             pages: Arc::default(),
@@ -469,23 +469,23 @@ impl Shard {
                 let lessor = &handle.lessor;
                 lessor.take(call, request.rules_version, deadline, caller);
             }
-            Some(ref asked) if requests::needs_no_quorum(asked) => {
+            Some(ref body) if requests::needs_no_quorum(body) => {
                 handle.unconfirmed(request, deadline, caller);
             }
             Some(RequestBody::Compact(ref compact)) => {
                 self.compact(handle, leadership.term, compact.revision, deadline, caller);
             }
-            Some(RequestBody::TransferLead(asked)) => {
+            Some(RequestBody::TransferLead(body)) => {
                 let group = handle.replica.group.clone();
-                self.spawn(lead::transfer(group, asked.to, deadline, caller));
+                self.spawn(lead::transfer(group, body.to, deadline, caller));
             }
-            Some(RequestBody::FindMember(asked)) => {
+            Some(RequestBody::FindMember(body)) => {
                 let group = handle.replica.group.clone();
-                self.spawn(find_member(group, asked.replica, caller));
+                self.spawn(find_member(group, body.replica, caller));
             }
-            Some(RequestBody::Move(asked)) => {
+            Some(RequestBody::Move(body)) => {
                 let (replica, txns) = (handle.replica.clone(), handle.txns.clone());
-                self.spawn(receive(replica, txns, asked, deadline, caller));
+                self.spawn(receive(replica, txns, body, deadline, caller));
             }
             _ => handle.read(request, deadline, caller),
         }

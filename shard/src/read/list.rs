@@ -61,7 +61,7 @@ fn select(
 ) -> Result<(PageItems, Option<Bytes>), Interrupted> {
     let bytes_max = match list.bytes_max as usize {
         0 => PAGE_BYTES_MAX,
-        asked => asked.min(PAGE_BYTES_MAX),
+        requested => requested.min(PAGE_BYTES_MAX),
     };
     let (mut page, mut bytes) = (PageItems::new(), 0);
     while let Some((key, stored)) = scan.next()? {

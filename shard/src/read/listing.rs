@@ -24,8 +24,8 @@ impl Reads {
         storage: keys::StorageId,
     ) -> Option<Result<(ReplyBody, u64), Failure>> {
         let scope = self.replica.published.scope().clone();
-        let asked = match scope.vnodes(&list.vnodes, job.rules_version) {
-            Ok(asked) => asked,
+        let requested_vnodes = match scope.vnodes(&list.vnodes, job.rules_version) {
+            Ok(requested_vnodes) => requested_vnodes,
             Err(failure) => return Some(Err(failure)),
         };
         let (scans, is_long) = (&self.replica.scans, job.class == Class::Listing);
@@ -41,7 +41,12 @@ impl Reads {
             return None;
         }
         let mut budget = job.budget();
-        let mut listed = match self.read_page((&scope, storage), &asked, (list, job), &mut budget) {
+        let mut listed = match self.read_page(
+            (&scope, storage),
+            &requested_vnodes,
+            (list, job),
+            &mut budget,
+        ) {
             Ok(listed) => listed,
             Err(Interrupted::TooLong) => return None,
             Err(Interrupted::Deadline) => return Some(Err(Failure::Deadline { unknown: false })),
@@ -51,7 +56,7 @@ impl Reads {
             scans.note_paged(paged);
         }
         // Only the listing of one directory counts as load: a scan of the whole store favours no vnode.
-        if let Some(vnode) = asked.only() {
+        if let Some(vnode) = requested_vnodes.only() {
             self.replica.published.load().read(vnode, &list.start);
         }
         listed.compacted = self.replica.published.compacted();
@@ -64,14 +69,14 @@ impl Reads {
     fn read_page(
         &self,
         (scope, storage): (&Arc<Scope>, keys::StorageId),
-        asked: &VnodeSet,
+        requested_vnodes: &VnodeSet,
         (list, job): (&List, &ReadJob),
         budget: &mut Budget,
     ) -> Result<Listed, Interrupted> {
         let snapshot = self.replica.group.view().engine().snapshot();
         let snapshot = snapshot.as_ref();
         // Load after taking the snapshot, so that the set includes every vnode with keys in the snapshot.
-        let occupied = asked.intersection(&self.replica.published.occupied());
+        let occupied = requested_vnodes.intersection(&self.replica.published.occupied());
         let when = match job.what.when() {
             // The snapshot has nothing newer, so the current records suffice. The published revision may lag and cannot
             // be used here.
@@ -91,7 +96,7 @@ impl Reads {
             list::list(range, list, known, budget)
         };
         let mut listed = self.pages.list((scope, storage), list, scan)?;
-        if let Some(vnode) = asked.only().filter(|_| !list.beside.is_empty()) {
+        if let Some(vnode) = requested_vnodes.only().filter(|_| !list.beside.is_empty()) {
             let found = versions::get(snapshot, storage, vnode, &list.beside, when)?;
             listed.beside = found.map(Box::new);
         }

@@ -74,14 +74,14 @@ impl Reads {
     /// requested.
     pub(crate) fn resolve(
         &self,
-        asked: Resolve,
+        resolve: Resolve,
         deadline: Instant,
         txns: TxnCoordinator,
         caller: Caller,
     ) {
         let this = self.clone();
         tokio::spawn(async move {
-            let reached = this.reach(asked.revision, &txns, deadline).await;
+            let reached = this.reach(resolve.revision, &txns, deadline).await;
             // Load the revision first, so that the log position in the reply covers it.
             let revision = this.replica.published.feed().position();
             let position = Some(this.replica.published.position());
@@ -112,14 +112,16 @@ impl Reads {
             let marking = watch::resolve_up_to(&self.replica, revision);
             return timeout_at(deadline, marking).await.unwrap_or(late);
         }
-        let ask = RequestBody::Resolve(Resolve { revision });
-        let shown = txns.ask(self.replica.group.id(), ask, deadline).await?;
+        let body = RequestBody::Resolve(Resolve { revision });
+        let shown = txns
+            .call_leader(self.replica.group.id(), body, deadline)
+            .await?;
         let Some(shown) = shown.position else {
             return Err(Failure::Internal(
                 "the leader's response has no log position".to_owned(),
             ));
         };
-        self.replica.group.hurry(shown.index);
+        self.replica.group.expedite_commit(shown.index);
         let mut position = self.replica.published.feed().watch();
         while self.replica.published.position().index < shown.index {
             if Instant::now() >= deadline {
@@ -151,9 +153,9 @@ impl Reads {
                 Some(read) => read,
                 None => return Some(job.into_long()),
             },
-            ReadRequest::Evaluate(asked, _) if asked.guess => {
+            ReadRequest::Evaluate(evaluate_request, _) if evaluate_request.guess => {
                 // A no-op check has a small limit of its own.
-                match self.evaluate(asked, None, version, storage) {
+                match self.evaluate(evaluate_request, None, version, storage) {
                     Some(read) => read,
                     None => return Some(job.into_long()),
                 }
@@ -191,15 +193,15 @@ impl Reads {
 /// Evaluates a transaction's compares, or whether its operations would change anything.
 pub(super) fn guess(
     tree: &Txn,
-    asked: &Evaluate,
+    evaluate_request: &Evaluate,
     store: txn::LocalStore<'_>,
 ) -> Result<ReplyBody, Failure> {
     let view = View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX);
-    if !asked.answers {
+    if !evaluate_request.answers {
         let part: Part = super::evaluation::survey(tree, &view).map_err(engine_failure)?;
         return Ok(ReplyBody::Prepared(part));
     }
-    match txn::would_write(tree, &asked.path, &view) {
+    match txn::would_write(tree, &evaluate_request.path, &view) {
         Ok(false) => Ok(ReplyBody::Spared(Unit {})),
         // Execution reports the problem.
         Ok(true) | Err(ExecError::Problem(_)) => Ok(ReplyBody::Txn(TxnDone::default())),

@@ -85,7 +85,9 @@ impl IdempotencyTable {
     pub(super) fn look_up(&self, id: &RequestId, fingerprint: u64) -> IdempotencyStatus {
         match self.names.get(&(id.session, id.sequence)) {
             None => IdempotencyStatus::Fresh,
-            Some(kept) if kept.fingerprint == fingerprint => IdempotencyStatus::Done(kept.outcome),
+            Some(stored) if stored.fingerprint == fingerprint => {
+                IdempotencyStatus::Done(stored.outcome)
+            }
             Some(_) => IdempotencyStatus::Mismatch,
         }
     }

@@ -96,14 +96,14 @@ impl GroupState {
         if self.routing.is_none() || vnodes.iter().any(|vnode| self.vnodes.is_here(vnode)) {
             return Ok(MoveStep::Refused);
         }
-        let asked = (adopt.r#move, adopt.sender);
+        let requested = (adopt.r#move, adopt.sender);
         let known = self.arrivals.arrivals.iter();
         let last = known.map(|known| (known.number, known.sender, known.next));
         let last = last.max().unwrap_or_default();
-        if adopt.r#move <= self.arrivals.taken || (last.0, last.1) > asked {
+        if adopt.r#move <= self.arrivals.taken || (last.0, last.1) > requested {
             return Ok(MoveStep::Refused);
         }
-        if (last.0, last.1) == asked && last.2 != NO_ROOM {
+        if (last.0, last.1) == requested && last.2 != NO_ROOM {
             return Ok(MoveStep::Done);
         }
         // Only one incoming move runs at a time, so the leftovers of an earlier one are discarded.

@@ -90,11 +90,11 @@ impl Scope {
 
     /// Returns the vnodes in a request if this group owns all of them.
     pub(crate) fn vnodes(&self, packed: &[u8], rules_version: u64) -> Result<VnodeSet, Failure> {
-        let asked =
+        let requested_vnodes =
             VnodeSet::from_packed(packed).map_err(|error| Failure::Invalid(error.to_string()))?;
         self.routing(rules_version)?;
-        match asked.is_subset(&self.owned) {
-            true => Ok(asked),
+        match requested_vnodes.is_subset(&self.owned) {
+            true => Ok(requested_vnodes),
             false => Err(Failure::Moved { epoch: 0 }),
         }
     }

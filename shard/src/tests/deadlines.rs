@@ -8,7 +8,9 @@ use caucus_api::shard::Request;
 use crate::Options;
 
 use super::oracle::OracleMode;
-use super::support::{TestShardCluster, failure, outcome, patient, until, value, within};
+use super::support::{
+    TestShardCluster, failure, outcome, until, value, within, without_oracle_timeout,
+};
 
 fn soon(request: Request) -> Request {
     Request {
@@ -20,7 +22,7 @@ fn soon(request: Request) -> Request {
 /// Returns options with a short oracle timeout.
 fn short_oracle_timeout() -> Options {
     Options {
-        ask_timeout: Duration::from_millis(5),
+        oracle_timeout: Duration::from_millis(5),
         ..Options::default()
     }
 }
@@ -31,12 +33,12 @@ async fn blocked_read_fails_at_its_deadline() {
     let key = cluster.key(1, 0);
     cluster.oracle.set(OracleMode::Hold);
     let write = cluster.send(1, cluster.put(&key, "x"));
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     let late = cluster.send(1, soon(cluster.get(&key))).reply().await;
     assert_eq!(failure(late), Failure::Deadline { unknown: false });
-    ask.grant();
+    request.grant();
     outcome(write.reply().await);
     cluster.end().await;
 }
@@ -47,18 +49,18 @@ async fn write_that_expires_in_the_queue_is_not_applied() {
     let (key, queued) = (cluster.key(1, 0), cluster.key(1, 1));
     cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&key, "x"));
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     let late = cluster.send(1, soon(cluster.put(&queued, "x")));
     // The sleep is required: the deadline must pass.
     tokio::time::sleep(Duration::from_millis(40)).await;
     cluster.oracle.set(OracleMode::Grant);
-    ask.grant();
+    request.grant();
     outcome(first.reply().await);
     let late = failure(late.reply().await);
     assert_eq!(late, Failure::Deadline { unknown: false });
-    assert_eq!(value(cluster.ask(cluster.get(&queued)).await), None);
+    assert_eq!(value(cluster.call(cluster.get(&queued)).await), None);
     cluster.end().await;
 }
 
@@ -66,23 +68,23 @@ async fn write_that_expires_in_the_queue_is_not_applied() {
 async fn without_revisions_writes_fail_definitely_and_reads_continue() {
     let cluster = TestShardCluster::start(1, short_oracle_timeout()).await;
     let key = cluster.key(1, 0);
-    outcome(cluster.ask(cluster.put(&key, "before")).await);
+    outcome(cluster.call(cluster.put(&key, "before")).await);
     cluster.oracle.set(OracleMode::Refuse);
     // Send this write first, because it may form a batch of its own.
     let refused = cluster.send(1, soon(cluster.put(&key, "x")));
-    let patient = cluster.send(1, cluster.put(&cluster.key(1, 1), "later"));
+    let long_write = cluster.send(1, cluster.put(&cluster.key(1, 1), "later"));
     let refused = failure(refused.reply().await);
     assert!(
         matches!(&refused, Failure::Unavailable { unknown: false, reason } if reason.contains("placement")),
         "{refused:?}"
     );
     until("more oracle requests", || cluster.oracle.refused() > 5).await;
-    let read = cluster.ask(cluster.get(&key)).await;
+    let read = cluster.call(cluster.get(&key)).await;
     assert_eq!(value(read).as_deref(), Some(&b"before"[..]));
     // A write with a long deadline succeeds once the oracle is back.
     cluster.oracle.set(OracleMode::Grant);
-    outcome(patient.reply().await);
-    outcome(cluster.ask(cluster.put(&key, "after")).await);
+    outcome(long_write.reply().await);
+    outcome(cluster.call(cluster.put(&key, "after")).await);
     cluster.end().await;
 }
 
@@ -90,25 +92,25 @@ async fn without_revisions_writes_fail_definitely_and_reads_continue() {
 async fn each_write_in_a_batch_has_its_own_deadline() {
     // The first oracle request must not time out: its retry would be rejected and block the other writes.
     let options = Options {
-        ask_timeout: Duration::from_secs(2),
+        oracle_timeout: Duration::from_secs(2),
         ..Options::default()
     };
     let mut cluster = TestShardCluster::start(1, options).await;
     cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     // These writes queue up while the first one waits for its revision.
     cluster.oracle.set(OracleMode::Refuse);
     let late = cluster.send(1, soon(cluster.put(&cluster.key(1, 1), "x")));
     let live = cluster.send(1, cluster.put(&cluster.key(1, 2), "x"));
-    ask.grant();
+    request.grant();
     assert!(!failure(late.reply().await).is_unknown());
     cluster.oracle.set(OracleMode::Grant);
     outcome(first.reply().await);
     outcome(live.reply().await);
-    let read = cluster.ask(cluster.get(&cluster.key(1, 1))).await;
+    let read = cluster.call(cluster.get(&cluster.key(1, 1))).await;
     assert_eq!(value(read), None);
     cluster.end().await;
 }
@@ -118,7 +120,7 @@ async fn proposed_write_that_times_out_has_an_unknown_outcome() {
     // The second entry does not wait for the first.
     let options = Options {
         pipelined_writes_min: 1,
-        ..patient()
+        ..without_oracle_timeout()
     };
     let cluster = TestShardCluster::start(1, options).await;
     let key = cluster.key(1, 0);
@@ -130,7 +132,7 @@ async fn proposed_write_that_times_out_has_an_unknown_outcome() {
     // The write is applied after all.
     engine.release_syncs();
     outcome(live.reply().await);
-    let read = cluster.ask(cluster.get(&key)).await;
+    let read = cluster.call(cluster.get(&key)).await;
     assert_eq!(value(read).as_deref(), Some(&b"x"[..]));
     cluster.end().await;
 }
@@ -138,7 +140,7 @@ async fn proposed_write_that_times_out_has_an_unknown_outcome() {
 /// While an entry is stalled, the small batch after it is not proposed.
 #[tokio::test]
 async fn write_that_expires_waiting_for_another_entry_is_not_applied() {
-    let cluster = TestShardCluster::start(1, patient()).await;
+    let cluster = TestShardCluster::start(1, without_oracle_timeout()).await;
     let [first, queued] = [0, 1].map(|n| cluster.key(1, n));
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
@@ -154,7 +156,7 @@ async fn write_that_expires_waiting_for_another_entry_is_not_applied() {
     engine.release_syncs();
     outcome(hanging.reply().await);
     outcome(behind.reply().await);
-    assert_eq!(value(cluster.ask(cluster.get(&queued)).await), None);
+    assert_eq!(value(cluster.call(cluster.get(&queued)).await), None);
     cluster.end().await;
 }
 
@@ -165,14 +167,14 @@ async fn late_grant_is_discarded() {
     let key = cluster.key(1, 0);
     cluster.oracle.set(OracleMode::Hold);
     let write = cluster.send(1, cluster.put(&key, "x"));
-    let slow = within("an oracle request", cluster.asks.recv())
+    let slow = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     // The oracle request is still pending; the read waits only until it is abandoned.
     let read = cluster.send(1, cluster.get(&key)).reply().await;
     assert_eq!(value(read), None);
     let void = slow.grant();
-    let next = within("the next oracle request", cluster.asks.recv())
+    let next = within("the next oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     cluster.oracle.set(OracleMode::Grant);
@@ -189,22 +191,25 @@ async fn timeout_grows_for_a_slow_oracle() {
     let key = cluster.key(1, 0);
     cluster.oracle.set(OracleMode::Hold);
     let reply = tokio::spawn(cluster.send(1, cluster.put(&key, "x")).reply());
-    let mut asks = 0;
+    let mut oracle_requests = 0;
     while !reply.is_finished() {
-        let ask = within("an oracle request", cluster.asks.recv())
+        let request = within("an oracle request", cluster.oracle_requests.recv())
             .await
             .unwrap();
-        asks += 1;
+        oracle_requests += 1;
         // The sleep is required: it exceeds the timeout of the first requests.
         tokio::time::sleep(Duration::from_millis(20)).await;
-        ask.grant();
-        assert!(asks < 20, "every oracle request timed out");
+        request.grant();
+        assert!(oracle_requests < 20, "every oracle request timed out");
         until("a reply or the next oracle request", || {
-            reply.is_finished() || !cluster.asks.is_empty()
+            reply.is_finished() || !cluster.oracle_requests.is_empty()
         })
         .await;
     }
-    assert!(asks > 1, "the first oracle request must time out");
+    assert!(
+        oracle_requests > 1,
+        "the first oracle request must time out"
+    );
     outcome(reply.await.unwrap());
     cluster.end().await;
 }

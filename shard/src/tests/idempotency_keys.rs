@@ -7,7 +7,7 @@ use caucus_api::shard::{Put, Request, RequestId, Write};
 use caucus_api::{Failure, RequestBody, WriteAction};
 use prost::Message;
 
-use super::support::{TestShardCluster, failure, outcome, patient, value};
+use super::support::{TestShardCluster, failure, outcome, value, without_oracle_timeout};
 use crate::Options;
 
 const WINDOW: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ async fn cluster() -> TestShardCluster {
     let options = Options {
         idempotency_window: WINDOW,
         idempotency_keys_max: NAMES_MAX,
-        ..patient()
+        ..without_oracle_timeout()
     };
     TestShardCluster::start(1, options).await
 }
@@ -49,24 +49,24 @@ fn named(
 async fn idempotency_key_is_retained_for_its_window_and_across_a_restart() {
     let mut cluster = cluster().await;
     let key = cluster.key(1, 0);
-    let first = outcome(cluster.ask(named(&cluster, &key, "one", (1, 5))).await);
-    outcome(cluster.ask(cluster.put(&key, "other")).await);
-    let again = outcome(cluster.ask(named(&cluster, &key, "one", (1, 5))).await);
+    let first = outcome(cluster.call(named(&cluster, &key, "one", (1, 5))).await);
+    outcome(cluster.call(cluster.put(&key, "other")).await);
+    let again = outcome(cluster.call(named(&cluster, &key, "one", (1, 5))).await);
     assert_eq!(again, first);
-    let clash = failure(cluster.ask(named(&cluster, &key, "two", (1, 6))).await);
+    let clash = failure(cluster.call(named(&cluster, &key, "two", (1, 6))).await);
     assert_eq!(clash, Failure::NameTaken);
 
     let engine = cluster.stop_node(1).await;
     cluster.start_node(1, engine).await;
-    let again = outcome(cluster.ask(named(&cluster, &key, "one", (1, 5))).await);
+    let again = outcome(cluster.call(named(&cluster, &key, "one", (1, 5))).await);
     assert_eq!(again, first);
-    let stands = cluster.ask(cluster.get(&key)).await;
+    let stands = cluster.call(cluster.get(&key)).await;
     assert_eq!(value(stands), Some(Bytes::from_static(b"other")));
 
     cluster.pass(WINDOW + Duration::from_millis(1));
-    let anew = outcome(cluster.ask(named(&cluster, &key, "two", (1, 6))).await);
+    let anew = outcome(cluster.call(named(&cluster, &key, "two", (1, 6))).await);
     assert!(anew.revision > first.revision);
-    let stands = cluster.ask(cluster.get(&key)).await;
+    let stands = cluster.call(cluster.get(&key)).await;
     assert_eq!(value(stands), Some(Bytes::from_static(b"two")));
     cluster.end().await;
 }
@@ -78,16 +78,16 @@ async fn full_table_rejects_new_keys_and_evicts_none() {
     let mut first = Vec::new();
     for name in 0..NAMES_MAX as u64 {
         first.push(outcome(
-            cluster.ask(named(&cluster, &key, "v", (name, 9))).await,
+            cluster.call(named(&cluster, &key, "v", (name, 9))).await,
         ));
     }
-    let refused = failure(cluster.ask(named(&cluster, &key, "v", (99, 9))).await);
+    let refused = failure(cluster.call(named(&cluster, &key, "v", (99, 9))).await);
     assert!(matches!(refused, Failure::Busy(_)), "{refused:?}");
     // Writes without an idempotency key still succeed, and advance the group's time.
-    outcome(cluster.ask(cluster.put(&key, "plain")).await);
+    outcome(cluster.call(cluster.put(&key, "plain")).await);
     cluster.pass(WINDOW + Duration::from_millis(1));
-    outcome(cluster.ask(cluster.put(&key, "plain")).await);
-    let taken = outcome(cluster.ask(named(&cluster, &key, "v", (99, 9))).await);
+    outcome(cluster.call(cluster.put(&key, "plain")).await);
+    let taken = outcome(cluster.call(named(&cluster, &key, "v", (99, 9))).await);
     assert!(taken.revision > first[0].revision);
     cluster.end().await;
 }
@@ -98,12 +98,12 @@ async fn full_table_accepts_a_key_once_its_oldest_has_expired() {
     let cluster = cluster().await;
     let key = cluster.key(1, 0);
     for name in 0..NAMES_MAX as u64 {
-        outcome(cluster.ask(named(&cluster, &key, "v", (name, 9))).await);
+        outcome(cluster.call(named(&cluster, &key, "v", (name, 9))).await);
     }
     cluster.pass(WINDOW);
-    let refused = failure(cluster.ask(named(&cluster, &key, "v", (99, 9))).await);
+    let refused = failure(cluster.call(named(&cluster, &key, "v", (99, 9))).await);
     assert!(matches!(refused, Failure::Busy(_)), "{refused:?}");
     cluster.pass(Duration::from_millis(1));
-    outcome(cluster.ask(named(&cluster, &key, "v", (99, 9))).await);
+    outcome(cluster.call(named(&cluster, &key, "v", (99, 9))).await);
     cluster.end().await;
 }

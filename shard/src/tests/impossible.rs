@@ -25,7 +25,7 @@ async fn failing_operation_changes_no_group() {
         then: vec![place(&mine, "a"), add(&theirs, 1)],
         ..Txn::default()
     };
-    let refused = done(cluster.ask(cluster.over_both(&mine, txn)).await);
+    let refused = done(cluster.call(cluster.over_both(&mine, txn)).await);
     let problem = refused.problem.unwrap();
     assert_eq!(problem.operation, 1);
     assert_eq!(problem.kind(), ProblemKind::NotAnInteger);
@@ -80,7 +80,7 @@ async fn an_invalid_operation_aborts_its_transaction_in_every_group() {
             then,
             ..Txn::default()
         };
-        let response = done(cluster.ask(cluster.over_both(&mine, txn)).await);
+        let response = done(cluster.call(cluster.over_both(&mine, txn)).await);
         let problem = response
             .problem
             .map(|problem| (problem.operation, problem.kind()));
@@ -100,7 +100,7 @@ async fn an_invalid_operation_aborts_its_transaction_in_every_group() {
 async fn compare_that_exceeds_a_group_limit_rejects_the_transaction() {
     let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
-    outcome(cluster.ask(cluster.put(&mine, "a")).await);
+    outcome(cluster.call(cluster.put(&mine, "a")).await);
     let leader = cluster.leader(2).await;
     for number in 0..5 {
         let large = Put {
@@ -136,7 +136,7 @@ async fn compare_that_exceeds_a_group_limit_rejects_the_transaction() {
     };
     // Low disk space reduces the read limit below the size of the data.
     cluster.nodes[&1].engine.set_space(SpaceState::Low);
-    let refused = done(cluster.ask(cluster.over_both(&mine, txn)).await);
+    let refused = done(cluster.call(cluster.over_both(&mine, txn)).await);
     assert_eq!(refused.problem.unwrap().kind(), ProblemKind::TooManyBytes);
     assert_eq!(cluster.read_of(1, &mine).await, text("a"));
     assert!(cluster.read_of(2, &theirs).await.is_some());

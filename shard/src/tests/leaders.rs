@@ -6,10 +6,12 @@ use caucus_api::shard::{Hash, Hashed, Request, TransferLead};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 
 use super::oracle::OracleMode;
-use super::support::{TestShardCluster, failure, outcome, patient, until, value, within};
+use super::support::{
+    TestShardCluster, failure, outcome, until, value, within, without_oracle_timeout,
+};
 
 async fn three() -> TestShardCluster {
-    TestShardCluster::start(3, patient()).await
+    TestShardCluster::start(3, without_oracle_timeout()).await
 }
 
 /// Transfers the leadership of group 1 to a node.
@@ -19,7 +21,7 @@ async fn elect(cluster: &TestShardCluster, node: u32) {
     // A lagging replica cannot win the election.
     let last = from.progress().last;
     until("the last entry", || to.progress().last >= last).await;
-    from.hand_over(to.replica()).await.unwrap();
+    from.start_transfer(to.replica()).await.unwrap();
     until("the leadership transfer", || to.leadership().here).await;
     assert_eq!(confirmed_leader(cluster).await, node);
 }
@@ -90,7 +92,7 @@ async fn writes_across_a_leader_change_are_applied_once() {
     for (n, (_, put)) in all.iter().enumerate() {
         sent.push(cluster.send(before, put.clone()));
         if n == 30 {
-            group.hand_over(to).await.unwrap();
+            group.start_transfer(to).await.unwrap();
         }
     }
     for pending in sent {
@@ -132,7 +134,7 @@ async fn grant_after_loss_of_leadership_is_not_used() {
     let before = cluster.leader(1).await;
     cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(before, puts[0].clone());
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     let queued: Vec<_> = puts[1..]
@@ -142,7 +144,7 @@ async fn grant_after_loss_of_leadership_is_not_used() {
     let next = before % 3 + 1;
     elect(&cluster, next).await;
     let leader = Some(next);
-    ask.grant();
+    request.grant();
     for pending in [first].into_iter().chain(queued) {
         let refused = failure(pending.reply().await);
         assert_eq!(refused, Failure::NotLeader { leader });
@@ -167,8 +169,8 @@ async fn grant_after_loss_of_leadership_is_not_used() {
 }
 
 async fn hashed(cluster: &TestShardCluster, node: u32) -> Hashed {
-    let asked = cluster.request(RequestBody::Hash(Hash {}));
-    match cluster.send(node, asked).reply().await.body {
+    let request = cluster.request(RequestBody::Hash(Hash {}));
+    match cluster.send(node, request).reply().await.body {
         Some(ReplyBody::Hashed(hashed)) => hashed,
         other => panic!("{other:?}"),
     }
@@ -179,7 +181,7 @@ async fn replicas_at_the_same_index_have_the_same_hash() {
     let mut cluster = three().await;
     let keys: Vec<Bytes> = (0..20).map(|n| cluster.key(1, n)).collect();
     for key in &keys {
-        outcome(cluster.ask(cluster.put(key, "x")).await);
+        outcome(cluster.call(cluster.put(key, "x")).await);
     }
     let leader = cluster.leader(1).await;
     let away = leader % 3 + 1;
@@ -220,24 +222,24 @@ async fn group_recovers_its_state_after_a_crash() {
     let mut cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let put = cluster.put(&key, "x");
-    let first = outcome(cluster.ask(put.clone()).await);
+    let first = outcome(cluster.call(put.clone()).await);
     let engine = cluster.stop_node(1).await;
     cluster.start_node(1, engine.crash()).await;
     until("the replica", || !cluster.nodes[&1].shard.led().is_empty()).await;
     cluster.leader(1).await;
-    assert_eq!(outcome(cluster.ask(put).await), first);
-    let read = cluster.ask(cluster.get(&key)).await;
+    assert_eq!(outcome(cluster.call(put).await), first);
+    let read = cluster.call(cluster.get(&key)).await;
     assert_eq!(value(read).as_deref(), Some(&b"x"[..]));
     assert_eq!(
-        super::support::keys(cluster.ask(cluster.list(b"", b"")).await),
+        super::support::keys(cluster.call(cluster.list(b"", b"")).await),
         [key]
     );
     cluster.end().await;
 }
 
 async fn transfer(cluster: &TestShardCluster, from: u32, to: u32) -> (Refusal, u32) {
-    let asked = cluster.request(RequestBody::TransferLead(TransferLead { to }));
-    match cluster.send(from, asked).reply().await.body {
+    let request = cluster.request(RequestBody::TransferLead(TransferLead { to }));
+    match cluster.send(from, request).reply().await.body {
         Some(ReplyBody::LeadTransfer(response)) => (response.refusal(), response.leader),
         other => panic!("{other:?}"),
     }
@@ -247,7 +249,7 @@ async fn transfer(cluster: &TestShardCluster, from: u32, to: u32) -> (Refusal, u
 async fn operator_transfers_leadership_to_another_node() {
     let cluster = three().await;
     let key = cluster.key(1, 0);
-    outcome(cluster.ask(cluster.put(&key, "x")).await);
+    outcome(cluster.call(cluster.put(&key, "x")).await);
     let leader = cluster.leader(1).await;
     let next = leader % 3 + 1;
     assert_eq!(

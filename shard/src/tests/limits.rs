@@ -6,18 +6,18 @@ use caucus_engine::SpaceState;
 use crate::Options;
 
 use super::oracle::OracleMode;
-use super::support::{TestShardCluster, failure, outcome, patient, value, within};
+use super::support::{TestShardCluster, failure, outcome, value, within, without_oracle_timeout};
 
 #[tokio::test]
 async fn a_full_write_queue_returns_busy() {
     let options = Options {
         queue_writes_max: 2,
-        ..patient()
+        ..without_oracle_timeout()
     };
     let mut cluster = TestShardCluster::start(1, options).await;
     cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     // The sequencer is waiting for the grant, so exactly two writes fit into the queue.
@@ -30,12 +30,12 @@ async fn a_full_write_queue_returns_busy() {
     );
     assert!(!busy.is_unknown());
     cluster.oracle.set(OracleMode::Grant);
-    ask.grant();
+    request.grant();
     for write in [first, second, third] {
         outcome(write.reply().await);
     }
     assert_eq!(
-        value(cluster.ask(cluster.get(&cluster.key(1, 3))).await),
+        value(cluster.call(cluster.get(&cluster.key(1, 3))).await),
         None
     );
     cluster.end().await;
@@ -46,7 +46,7 @@ async fn a_full_write_queue_returns_busy() {
 async fn full_read_queue_returns_busy() {
     let options = Options {
         queue_reads_max: 2,
-        ..patient()
+        ..without_oracle_timeout()
     };
     let cluster = TestShardCluster::start(1, options).await;
     let key = cluster.key(1, 0);
@@ -63,26 +63,26 @@ async fn full_read_queue_returns_busy() {
 async fn filling_disk_rejects_puts_and_then_deletes() {
     let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
-    outcome(cluster.ask(cluster.put(&key, "x")).await);
+    outcome(cluster.call(cluster.put(&key, "x")).await);
     let engine = cluster.nodes[&1].engine.clone();
     engine.set_space(SpaceState::Low);
-    let refused = cluster.ask(cluster.put(&key, "y")).await;
+    let refused = cluster.call(cluster.put(&key, "y")).await;
     assert_eq!(
         failure(refused),
         Failure::NoSpace(caucus_api::FullNodes(vec![1]))
     );
-    let read = cluster.ask(cluster.get(&key)).await;
+    let read = cluster.call(cluster.get(&key)).await;
     assert_eq!(value(read).as_deref(), Some(&b"x"[..]));
-    outcome(cluster.ask(cluster.delete(&key)).await);
-    assert_eq!(value(cluster.ask(cluster.get(&key)).await), None);
+    outcome(cluster.call(cluster.delete(&key)).await);
+    assert_eq!(value(cluster.call(cluster.get(&key)).await), None);
     // A delete needs space before it frees any.
     engine.set_space(SpaceState::Full);
-    let refused = cluster.ask(cluster.delete(&key)).await;
+    let refused = cluster.call(cluster.delete(&key)).await;
     assert_eq!(
         failure(refused),
         Failure::NoSpace(caucus_api::FullNodes(vec![1]))
     );
     engine.set_space(SpaceState::Ok);
-    outcome(cluster.ask(cluster.put(&key, "z")).await);
+    outcome(cluster.call(cluster.put(&key, "z")).await);
     cluster.end().await;
 }

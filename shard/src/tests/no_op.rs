@@ -6,7 +6,7 @@ use caucus_api::txn::only;
 use caucus_api::{ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use prost::Message;
 
-use super::support::{TestShardCluster, patient};
+use super::support::{TestShardCluster, without_oracle_timeout};
 use super::transactions::{done, operation, place, text, version_is};
 
 /// Builds a transaction that puts `key` if it is absent, and otherwise deletes `other`.
@@ -46,35 +46,35 @@ async fn no_op_writes_are_not_executed() {
     let delete = || WriteAction::Delete(Default::default());
     let guess = |action| cluster.sparing(&key, action, Sparing::Guess, 0);
 
-    let absent = cluster.ask(guess(delete())).await;
+    let absent = cluster.call(guess(delete())).await;
     assert!(
         matches!(absent.body, Some(ReplyBody::Spared(_))),
         "{absent:?}"
     );
-    let created = cluster.ask(guess(txn())).await;
+    let created = cluster.call(guess(txn())).await;
     let last = created.revision;
     assert!(done(created).path[0], "the transaction must create the key");
-    let lost = cluster.ask(guess(txn())).await;
+    let lost = cluster.call(guess(txn())).await;
     assert!(matches!(lost.body, Some(ReplyBody::Spared(_))), "{lost:?}");
 
     let look = |at| cluster.sparing(&key, txn(), Sparing::Look, at);
-    let looked = done(cluster.ask(look(last)).await);
+    let looked = done(cluster.call(look(last)).await);
     assert_eq!((looked.revision, looked.path[0]), (last, false));
     let removed = looked.answers.into_iter().next();
     let removed = removed.and_then(|answer| answer.answer);
     assert!(matches!(removed, Some(TxnOpAnswer::Removed(removed)) if removed.count == 0));
 
-    let put = cluster.ask(cluster.put(&other, "there")).await;
-    let changes = cluster.ask(look(put.revision)).await;
+    let put = cluster.call(cluster.put(&other, "there")).await;
+    let changes = cluster.call(look(put.revision)).await;
     assert!(
         matches!(changes.body, Some(ReplyBody::Spared(_))),
         "{changes:?}"
     );
     assert_eq!(cluster.read_of(1, &other).await, text("there"));
-    let executed = cluster.ask(guess(txn())).await;
+    let executed = cluster.call(guess(txn())).await;
     assert!(executed.revision > put.revision);
     assert_eq!(cluster.read_of(1, &other).await, None);
-    let deleted = cluster.ask(guess(delete())).await;
+    let deleted = cluster.call(guess(delete())).await;
     assert!(matches!(deleted.body, Some(ReplyBody::Outcome(_))));
     assert_eq!(cluster.read_of(1, &key).await, None);
     cluster.end().await;
@@ -82,7 +82,7 @@ async fn no_op_writes_are_not_executed() {
 
 #[tokio::test]
 async fn cross_group_no_op_writes_are_not_executed() {
-    let cluster = TestShardCluster::start(3, patient()).await;
+    let cluster = TestShardCluster::start(3, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     // Puts both keys if the first is absent, and otherwise deletes the second.
     let create = || Txn {
@@ -98,12 +98,12 @@ async fn cross_group_no_op_writes_are_not_executed() {
         ..cluster.over_both(&mine, create())
     };
     assert!(
-        done(cluster.ask(guess()).await).path[0],
+        done(cluster.call(guess()).await).path[0],
         "the transaction must write both keys"
     );
     // Neither the reply nor a no-op check waits for the second group's commit, so wait with a read.
     assert_eq!(cluster.read_of(2, &theirs).await, text("b"));
-    let removed = done(cluster.ask(guess()).await);
+    let removed = done(cluster.call(guess()).await);
     assert!(
         !removed.path[0],
         "the transaction must delete the second key"
@@ -112,7 +112,7 @@ async fn cross_group_no_op_writes_are_not_executed() {
     // Wait until the decisions are forgotten, because Forget takes revisions too.
     cluster.wait_for_transactions().await;
     let last = cluster.oracle.last();
-    let nothing = cluster.ask(guess()).await;
+    let nothing = cluster.call(guess()).await;
     assert!(
         matches!(nothing.body, Some(ReplyBody::Spared(_))),
         "{nothing:?}"
@@ -122,7 +122,7 @@ async fn cross_group_no_op_writes_are_not_executed() {
         at_least: last,
         ..guess()
     };
-    let looked = done(cluster.ask(look).await);
+    let looked = done(cluster.call(look).await);
     assert_eq!((looked.revision, looked.path[0]), (last, false));
     assert_eq!(
         cluster.oracle.last(),

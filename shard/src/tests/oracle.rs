@@ -40,14 +40,14 @@ pub(super) struct HeldOracleRequest {
 
 impl MockOracle {
     pub(super) fn new() -> (MockOracle, mpsc::UnboundedReceiver<HeldOracleRequest>) {
-        let (held, asks) = mpsc::unbounded_channel();
+        let (held, oracle_requests) = mpsc::unbounded_channel();
         let state = State {
             answering: OracleMode::Grant,
             next: 1,
             refused: 0,
         };
         let state = Arc::new(Mutex::new(state));
-        (MockOracle { state, held }, asks)
+        (MockOracle { state, held }, oracle_requests)
     }
 
     /// Sets how later requests are handled.
@@ -83,7 +83,7 @@ impl HeldOracleRequest {
 }
 
 impl RevisionSource for MockOracle {
-    fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
+    fn request_revisions(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
         let this = self.clone();
         Box::pin(async move {
             let answering = this.state.lock().unwrap().answering;
@@ -94,14 +94,14 @@ impl RevisionSource for MockOracle {
                     None
                 }
                 OracleMode::Hold => {
-                    let (answer, told) = oneshot::channel();
+                    let (answer, receiver) = oneshot::channel();
                     let held = HeldOracleRequest {
                         count,
                         oracle: this.clone(),
                         answer,
                     };
                     this.held.send(held).ok()?;
-                    told.await.ok()?
+                    receiver.await.ok()?
                 }
             }
         })

@@ -12,7 +12,9 @@ use tokio::sync::mpsc;
 use crate::Options;
 
 use super::oracle::OracleMode;
-use super::support::{TestShardCluster, outcome, patient, peers, until, value, within};
+use super::support::{
+    TestShardCluster, outcome, peers, until, value, within, without_oracle_timeout,
+};
 
 const WRITES: usize = 500;
 const VALUES: [&str; 3] = [
@@ -73,7 +75,7 @@ async fn writes_of_one_connection(options: Options) {
         assert!(outcome.revision > last);
         last = outcome.revision;
     }
-    let read = value(cluster.ask(cluster.get(&key)).await).unwrap();
+    let read = value(cluster.call(cluster.get(&key)).await).unwrap();
     assert_eq!(read, VALUES[(WRITES - 1) % VALUES.len()]);
     link.close();
     peers.close().await;
@@ -82,14 +84,14 @@ async fn writes_of_one_connection(options: Options) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn order_is_kept_in_large_entries() {
-    writes_of_one_connection(patient()).await;
+    writes_of_one_connection(without_oracle_timeout()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn order_is_kept_in_entries_with_few_writes() {
     let options = Options {
         batch_writes_max: 3,
-        ..patient()
+        ..without_oracle_timeout()
     };
     writes_of_one_connection(options).await;
 }
@@ -98,7 +100,7 @@ async fn order_is_kept_in_entries_with_few_writes() {
 async fn order_is_kept_in_entries_with_few_bytes() {
     let options = Options {
         batch_bytes_max: 200,
-        ..patient()
+        ..without_oracle_timeout()
     };
     writes_of_one_connection(options).await;
 }
@@ -108,7 +110,7 @@ async fn order_is_kept_with_one_entry_in_flight() {
     let options = Options {
         batch_writes_max: 5,
         entries_in_flight_max: 1,
-        ..patient()
+        ..without_oracle_timeout()
     };
     writes_of_one_connection(options).await;
 }
@@ -117,7 +119,7 @@ async fn order_is_kept_with_one_entry_in_flight() {
 async fn small_batch_waits_to_grow_while_an_entry_is_in_flight() {
     let options = Options {
         pipelined_writes_min: 3,
-        ..patient()
+        ..without_oracle_timeout()
     };
     let mut cluster = TestShardCluster::start(1, options).await;
     let engine = cluster.nodes[&1].engine.clone();
@@ -128,20 +130,23 @@ async fn small_batch_waits_to_grow_while_an_entry_is_in_flight() {
     let put = |n| cluster.send(1, cluster.put(&cluster.key(1, n), "x"));
     let (second, third) = (put(1), put(2));
     // This read is sent after both writes, so its reply shows that they have arrived.
-    let read = cluster.ask(cluster.get(&cluster.key(1, 9))).await;
+    let read = cluster.call(cluster.get(&cluster.key(1, 9))).await;
     assert_eq!(value(read), None);
     let fourth = put(3);
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
-    assert_eq!(ask.count, 3, "the first two writes must wait for the third");
+    assert_eq!(
+        request.count, 3,
+        "the first two writes must wait for the third"
+    );
     cluster.oracle.set(OracleMode::Grant);
-    ask.grant();
+    request.grant();
     engine.release_syncs();
     for write in [first, second, third, fourth] {
         outcome(write.reply().await);
     }
     // A write does not wait when no entry is in flight.
-    outcome(cluster.ask(cluster.put(&cluster.key(1, 4), "x")).await);
+    outcome(cluster.call(cluster.put(&cluster.key(1, 4), "x")).await);
     cluster.end().await;
 }

@@ -70,7 +70,7 @@ impl OtherGroups for MockGroupClient {
         false
     }
 
-    fn ask(
+    fn call_leader(
         &self,
         group: u32,
         body: RequestBody,

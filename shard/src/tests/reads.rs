@@ -10,10 +10,10 @@ use super::support::{TestShardCluster, failure, keys, outcome, value, within};
 async fn a_read_waits_for_the_writes_of_its_keys() {
     let mut cluster = TestShardCluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
-    outcome(cluster.ask(cluster.put(&other, "before")).await);
+    outcome(cluster.call(cluster.put(&other, "before")).await);
     cluster.oracle.set(OracleMode::Hold);
     let write = cluster.send(1, cluster.put(&key, "new"));
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     let after = [&key[..], b"\0"].concat();
@@ -28,7 +28,7 @@ async fn a_read_waits_for_the_writes_of_its_keys() {
     assert!(!keys(beside).contains(&key));
     assert!(get.is_open() && list.is_open() && narrow.is_open());
 
-    let revision = ask.grant();
+    let revision = request.grant();
     assert_eq!(outcome(write.reply().await).revision, revision);
     let read = get.reply().await;
     assert!(read.revision >= revision);
@@ -45,17 +45,17 @@ async fn read_does_not_wait_for_a_queued_write() {
     let (key, queued) = (cluster.key(1, 0), cluster.key(1, 1));
     cluster.oracle.set(OracleMode::Hold);
     let first = cluster.send(1, cluster.put(&key, "a"));
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     let second = cluster.send(1, cluster.put(&queued, "b"));
     let read = cluster.send(1, cluster.get(&queued)).reply().await;
     assert_eq!(value(read), None);
     cluster.oracle.set(OracleMode::Grant);
-    ask.grant();
+    request.grant();
     outcome(first.reply().await);
     outcome(second.reply().await);
-    let read = cluster.ask(cluster.get(&queued)).await;
+    let read = cluster.call(cluster.get(&queued)).await;
     assert_eq!(value(read).as_deref(), Some(&b"b"[..]));
     cluster.end().await;
 }
@@ -106,16 +106,16 @@ async fn read_blocked_by_a_lost_write_is_redirected() {
 async fn reply_revision_is_at_least_the_requested_one() {
     let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
-    let revision = outcome(cluster.ask(cluster.put(&key, "x")).await).revision;
+    let revision = outcome(cluster.call(cluster.put(&key, "x")).await).revision;
     for (at_least, wanted) in [(0, revision), (revision, revision), (900, 900)] {
         for mut request in [cluster.get(&key), cluster.list(b"", b"")] {
             request.at_least = at_least;
-            assert_eq!(cluster.ask(request).await.revision, wanted);
+            assert_eq!(cluster.call(request).await.revision, wanted);
         }
     }
     let mut put = cluster.put(&key, "y");
     put.at_least = 900;
-    let reply = cluster.ask(put).await;
+    let reply = cluster.call(put).await;
     assert_eq!(reply.revision, 900);
     assert_eq!(outcome(reply).revision, revision + 1);
     cluster.end().await;
@@ -126,15 +126,15 @@ async fn listings_reflect_puts_and_deletes() {
     let cluster = TestShardCluster::one().await;
     let mut all: Vec<Bytes> = (0..30).map(|n| cluster.key(1, n)).collect();
     for key in &all {
-        outcome(cluster.ask(cluster.put(key, "x")).await);
+        outcome(cluster.call(cluster.put(key, "x")).await);
     }
     all.sort();
-    assert_eq!(keys(cluster.ask(cluster.list(b"", b"")).await), all);
+    assert_eq!(keys(cluster.call(cluster.list(b"", b"")).await), all);
     for key in all.drain(..15) {
-        outcome(cluster.ask(cluster.delete(&key)).await);
+        outcome(cluster.call(cluster.delete(&key)).await);
     }
-    assert_eq!(keys(cluster.ask(cluster.list(b"", b"")).await), all);
-    let empty = cluster.ask(cluster.list(b"z", b"a")).await;
+    assert_eq!(keys(cluster.call(cluster.list(b"", b"")).await), all);
+    let empty = cluster.call(cluster.list(b"z", b"a")).await;
     assert!(keys(empty).is_empty());
     cluster.end().await;
 }

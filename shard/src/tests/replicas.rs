@@ -5,13 +5,13 @@ use caucus_api::shard::{Reply, Request, Txn};
 use caucus_api::{RequestBody, WriteAction};
 use futures::future::join_all;
 
-use super::support::{TestShardCluster, failure, patient, value};
+use super::support::{TestShardCluster, failure, value, without_oracle_timeout};
 use super::transactions::{done, is, place, text};
 
 impl TestShardCluster {
     /// Reads a key at a revision from the replica on each running node.
     async fn near(&self, group: u32, key: &Bytes, revision: u64) -> Vec<Reply> {
-        let asks = self.nodes.keys().map(|node| {
+        let oracle_requests = self.nodes.keys().map(|node| {
             let request = Request {
                 any_replica: true,
                 deadline_ms: 500,
@@ -19,15 +19,15 @@ impl TestShardCluster {
             };
             self.send(*node, request).reply()
         });
-        join_all(asks).await
+        join_all(oracle_requests).await
     }
 }
 
 #[tokio::test]
 async fn isolated_replica_serves_revisions_it_has_reached() {
-    let mut cluster = TestShardCluster::start(3, patient()).await;
+    let mut cluster = TestShardCluster::start(3, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
-    let revision = cluster.ask(cluster.put(&mine, "a")).await.revision;
+    let revision = cluster.call(cluster.put(&mine, "a")).await.revision;
     // Group 2 has no writes, so its leader must resolve the revision.
     for (group, key, found) in [(1, &mine, text("a")), (2, &theirs, None)] {
         for reply in cluster.near(group, key, revision).await {
@@ -49,7 +49,7 @@ async fn isolated_replica_serves_revisions_it_has_reached() {
 
 #[tokio::test]
 async fn no_replica_shows_half_of_a_transaction() {
-    let cluster = TestShardCluster::start(3, patient()).await;
+    let cluster = TestShardCluster::start(3, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     cluster.reach.gate(|_, body| {
         let commits = is(body, |action| matches!(action, WriteAction::Commit(_)));
@@ -59,7 +59,7 @@ async fn no_replica_shows_half_of_a_transaction() {
         then: vec![place(&mine, "a"), place(&theirs, "b")],
         ..Txn::default()
     };
-    let revision = done(cluster.ask(cluster.over_both(&mine, txn)).await).revision;
+    let revision = done(cluster.call(cluster.over_both(&mine, txn)).await).revision;
     for reply in cluster.near(1, &mine, revision).await {
         assert_eq!(value(reply), text("a"));
     }

@@ -56,7 +56,7 @@ async fn malformed_requests_are_invalid() {
             body,
             ..cluster.get(&key)
         };
-        let refused = failure(cluster.ask(request.clone()).await);
+        let refused = failure(cluster.call(request.clone()).await);
         assert!(
             matches!(refused, Failure::Invalid(_)),
             "got {refused:?} for {request:?}"
@@ -73,15 +73,15 @@ async fn malformed_requests_are_invalid() {
         ..Put::default()
     };
     let put = cluster.request(encoded(cluster.write(&key, WriteAction::Put(largest))));
-    outcome(cluster.ask(put).await);
-    let found = value(cluster.ask(cluster.get(&key)).await).unwrap();
+    outcome(cluster.call(put).await);
+    let found = value(cluster.call(cluster.get(&key)).await).unwrap();
     assert_eq!(found.len(), VALUE_BYTES_MAX);
     let head = cluster.request(RequestBody::Get(Get {
         key,
         head: true,
         ..Get::default()
     }));
-    assert!(value(cluster.ask(head).await).unwrap().is_empty());
+    assert!(value(cluster.call(head).await).unwrap().is_empty());
     cluster.end().await;
 }
 
@@ -91,7 +91,7 @@ async fn requests_for_keys_of_another_group_return_moved() {
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let moved = Failure::Moved { epoch: 0 };
     for request in [cluster.put(&theirs, "x"), cluster.get(&theirs)] {
-        assert_eq!(failure(cluster.ask(request.clone()).await), moved);
+        assert_eq!(failure(cluster.call(request.clone()).await), moved);
         // The owner accepts the same request, because the rejection recorded nothing.
         let reply = cluster
             .send(
@@ -117,14 +117,14 @@ async fn requests_for_keys_of_another_group_return_moved() {
             limit: 10,
             ..List::default()
         };
-        let reply = cluster.ask(cluster.request(RequestBody::List(list))).await;
+        let reply = cluster.call(cluster.request(RequestBody::List(list))).await;
         assert_eq!(failure_of(&reply), wanted);
     }
     let nowhere = Request {
         group: 77,
         ..cluster.get(&mine)
     };
-    assert_eq!(failure(cluster.ask(nowhere).await), Failure::NoReplica);
+    assert_eq!(failure(cluster.call(nowhere).await), Failure::NoReplica);
     cluster.end().await;
 }
 
@@ -156,7 +156,7 @@ async fn mismatched_routing_rules_are_rejected() {
         },
     ];
     for request in requests {
-        assert_eq!(failure(cluster.ask(request).await), Failure::Rules);
+        assert_eq!(failure(cluster.call(request).await), Failure::Rules);
     }
     cluster.end().await;
 }
@@ -166,9 +166,9 @@ async fn request_id_is_deduplicated_until_it_is_finished() {
     let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let first = cluster.put(&key, "x");
-    let outcome_first = outcome(cluster.ask(first.clone()).await);
-    assert_eq!(outcome(cluster.ask(first.clone()).await), outcome_first);
-    let read = cluster.ask(cluster.list(b"", b"")).await;
+    let outcome_first = outcome(cluster.call(first.clone()).await);
+    assert_eq!(outcome(cluster.call(first.clone()).await), outcome_first);
+    let read = cluster.call(cluster.list(b"", b"")).await;
     assert_eq!(keys(read), std::slice::from_ref(&key));
 
     // Session 1 has finished all its requests. This progress enters the log with its next write.
@@ -181,13 +181,13 @@ async fn request_id_is_deduplicated_until_it_is_finished() {
         finished_below: id.sequence + 1,
         stamp: cluster.oracle.last(),
     });
-    let second = outcome(cluster.ask(cluster.put(&key, "y")).await);
+    let second = outcome(cluster.call(cluster.put(&key, "y")).await);
     assert_eq!(second.version, 2);
-    let reply = cluster.ask(first).await;
+    let reply = cluster.call(first).await;
     // The failure also carries the group's highest revision.
     assert_eq!(reply.revision, second.revision);
     assert_eq!(failure(reply), Failure::Expired);
-    let read = value(cluster.ask(cluster.get(&key)).await);
+    let read = value(cluster.call(cluster.get(&key)).await);
     assert_eq!(read.as_deref(), Some(&b"y"[..]));
     cluster.end().await;
 }

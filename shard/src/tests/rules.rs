@@ -87,13 +87,13 @@ async fn coordinator_with_old_rules_sends_no_prepare() {
     });
     let txn = then([place(&home, "here"), place(&key, "there")]);
     let request = made_by(1, &[new], cluster.over_both(&home, txn));
-    assert_eq!(failure(cluster.ask(request.clone()).await), Failure::Rules);
+    assert_eq!(failure(cluster.call(request.clone()).await), Failure::Rules);
     assert_eq!(*prepared.lock().unwrap(), []);
 
     cluster.give_new_rules(1).await;
-    done(cluster.ask(request).await);
+    done(cluster.call(request).await);
     let get = made_by(1, &[], cluster.get_of(2, &key, 0));
-    assert_eq!(value(cluster.ask(get).await), text("there"));
+    assert_eq!(value(cluster.call(get).await), text("there"));
     cluster.end().await;
 }
 
@@ -106,10 +106,10 @@ async fn participant_rejects_a_read_routed_by_old_rules() {
     cluster.reach.follow_rules(1);
     let put = made_by(1, &[], cluster.put_of(2, &key, "there"));
     let request = Request {
-        at_least: outcome(cluster.ask(put).await).revision,
+        at_least: outcome(cluster.call(put).await).revision,
         ..cluster.over_both(&home, then([read(&home), read(&key)]))
     };
-    let reply = cluster.ask(made_by(0, &[old], request)).await;
+    let reply = cluster.call(made_by(0, &[old], request)).await;
     assert_eq!(failure(reply), Failure::Rules);
     cluster.end().await;
 }
@@ -121,7 +121,7 @@ async fn single_group_read_is_rejected_even_if_its_rules_arrive_later() {
     let (other, (key, _)) = (cluster.key(1, 0), cluster.displaced(1));
     cluster.oracle.set(OracleMode::Hold);
     let put = cluster.send(1, made_by(1, &[], cluster.put(&key, "there")));
-    let ask = within("an oracle request", cluster.asks.recv())
+    let request = within("an oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     let reading = |key: &Bytes| {
@@ -133,9 +133,9 @@ async fn single_group_read_is_rejected_even_if_its_rules_arrive_later() {
     };
     let early = cluster.send(1, made_by(1, &[], reading(&key)));
     // This read is sent later, so its reply shows that the earlier one has been picked up.
-    done(cluster.ask(reading(&other)).await);
+    done(cluster.call(reading(&other)).await);
     cluster.give_new_rules(1).await;
-    ask.grant();
+    request.grant();
     outcome(put.reply().await);
     assert_eq!(failure(early.reply().await), Failure::Rules);
     cluster.end().await;

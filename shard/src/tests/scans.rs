@@ -13,7 +13,9 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::support::{NAME, TestShardCluster, failure, keys, outcome, patient, peers, within};
+use super::support::{
+    NAME, TestShardCluster, failure, keys, outcome, peers, within, without_oracle_timeout,
+};
 use super::transactions::{done, values};
 use crate::{Options, Server};
 
@@ -23,7 +25,7 @@ async fn a_listing_beyond_the_inline_budget_is_complete_on_every_path() {
     let (value, mut revision) = ("x".repeat(300 << 10).leak(), 0);
     for number in 0..4 {
         let put = cluster.put(&cluster.key(1, number), value);
-        revision = outcome(cluster.ask(put).await).revision;
+        revision = outcome(cluster.call(put).await).revision;
     }
     for (revision, any_replica) in [(0, false), (revision, false), (revision, true)] {
         let mut request = cluster.list(b"/", b"0");
@@ -31,7 +33,7 @@ async fn a_listing_beyond_the_inline_budget_is_complete_on_every_path() {
         if let Some(RequestBody::List(list)) = &mut request.body {
             list.revision = revision;
         }
-        assert_eq!(keys(cluster.ask(request).await).len(), 4);
+        assert_eq!(keys(cluster.call(request).await).len(), 4);
     }
     cluster.end().await;
 }
@@ -42,7 +44,7 @@ async fn a_large_range_in_a_transaction_needs_the_scan_budget() {
     for long_reads_max in [0, 1] {
         let options = Options {
             long_reads_max,
-            ..patient()
+            ..without_oracle_timeout()
         };
         let cluster = TestShardCluster::start(1, options).await;
         let home = cluster.key(1, 0);
@@ -57,7 +59,7 @@ async fn a_large_range_in_a_transaction_needs_the_scan_budget() {
             let write = cluster.write(&home, WriteAction::Txn(txn.build()));
             cluster.request(RequestBody::Write(write.encode_to_vec().into()))
         };
-        done(cluster.ask(request(fill)).await);
+        done(cluster.call(request(fill)).await);
         let read = |keys: usize| {
             let span = Span {
                 start: key(0),
@@ -72,15 +74,15 @@ async fn a_large_range_in_a_transaction_needs_the_scan_budget() {
                 ..RangeRead::default()
             }))
         };
-        assert_eq!(values(&done(cluster.ask(read(10)).await))[0].len(), 10);
+        assert_eq!(values(&done(cluster.call(read(10)).await))[0].len(), 10);
         let mut large = read(1000);
         if long_reads_max == 0 {
             large.deadline_ms = 1000;
-            let failure = failure(cluster.ask(large).await);
+            let failure = failure(cluster.call(large).await);
             let is_late = matches!(failure, Failure::Deadline { .. });
             assert!(failure.is_too_many_listings() || is_late, "{failure:?}");
         } else {
-            assert_eq!(values(&done(cluster.ask(large).await))[0].len(), 1000);
+            assert_eq!(values(&done(cluster.call(large).await))[0].len(), 1000);
         }
         cluster.end().await;
     }
@@ -91,7 +93,7 @@ async fn a_cancelled_scan_leaves_the_queue() {
     // Without threads, a scan waits until its deadline, which is later than the limit of this test.
     let options = Options {
         long_reads_max: 0,
-        ..patient()
+        ..without_oracle_timeout()
     };
     let cluster = TestShardCluster::start(1, options).await;
     let history = cluster.request(RequestBody::History(History {
@@ -102,7 +104,7 @@ async fn a_cancelled_scan_leaves_the_queue() {
     let shard = &cluster.nodes[&cluster.leader(1).await].shard;
     let guard = shard.submit_scan(history, Box::new(|done| _ = reply.send(done)));
     // Point reads bypass the queued scan.
-    cluster.ask(cluster.get(&cluster.key(1, 0))).await;
+    cluster.call(cluster.get(&cluster.key(1, 0))).await;
     assert!(answer.try_recv().is_err());
     drop(guard);
     let reply = within("the cancellation", answer).await.unwrap();

@@ -56,9 +56,9 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Returns options under which oracle requests do not time out.
-pub(super) fn patient() -> Options {
+pub(super) fn without_oracle_timeout() -> Options {
     Options {
-        ask_timeout: Duration::from_secs(60),
+        oracle_timeout: Duration::from_secs(60),
         ..Options::default()
     }
 }
@@ -137,8 +137,8 @@ struct ActivationRecorder(mpsc::UnboundedSender<u32>);
 
 impl PlacementReporter for ActivationRecorder {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
-        let told = self.0.send(group).is_ok();
-        Box::pin(async move { told })
+        let is_sent = self.0.send(group).is_ok();
+        Box::pin(async move { is_sent })
     }
 
     fn wants_change(&self, _: u32, _: u64) -> BoxFuture<'static, bool> {
@@ -175,7 +175,7 @@ pub(super) struct TestNode {
 pub(super) struct TestShardCluster {
     pub(super) nodes: BTreeMap<u32, TestNode>,
     pub(super) oracle: MockOracle,
-    pub(super) asks: mpsc::UnboundedReceiver<HeldOracleRequest>,
+    pub(super) oracle_requests: mpsc::UnboundedReceiver<HeldOracleRequest>,
     options: Options,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     addrs: Arc<Addrs>,
@@ -199,12 +199,12 @@ impl TestShardCluster {
 
     /// Like `start`, at a given format level.
     pub(super) async fn start_at(level: u32, nodes: u32, options: Options) -> TestShardCluster {
-        let (oracle, asks) = MockOracle::new();
+        let (oracle, oracle_requests) = MockOracle::new();
         let (begun, mut reports) = mpsc::unbounded_channel();
         let mut cluster = TestShardCluster {
             nodes: BTreeMap::new(),
             oracle,
-            asks,
+            oracle_requests,
             options,
             map: watch::Sender::new(Some(map(nodes, level))),
             addrs: Arc::default(),
@@ -229,7 +229,7 @@ impl TestShardCluster {
 
     /// Starts one node, which leads both groups.
     pub(super) async fn one() -> TestShardCluster {
-        TestShardCluster::start(1, patient()).await
+        TestShardCluster::start(1, without_oracle_timeout()).await
     }
 
     pub(super) async fn start_node(&mut self, node: u32, engine: MemoryEngine) {
@@ -431,7 +431,7 @@ impl TestShardCluster {
     }
 
     /// Sends a request to the leader of group 1 and waits for the reply.
-    pub(super) async fn ask(&self, request: Request) -> Reply {
+    pub(super) async fn call(&self, request: Request) -> Reply {
         let leader = self.leader(1).await;
         self.send(leader, request).reply().await
     }

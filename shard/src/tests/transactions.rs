@@ -13,7 +13,7 @@ use prost::Message;
 use caucus_ring::FormatLevel;
 
 use super::oracle::OracleMode;
-use super::support::{TestShardCluster, failure, patient, until, value, within};
+use super::support::{TestShardCluster, failure, until, value, within, without_oracle_timeout};
 
 /// The last format level at which the coordinator prepares first.
 const PREPARED_FIRST: u32 = FormatLevel::Settle.number() - 1;
@@ -159,26 +159,26 @@ async fn compares_choose_the_branch_in_one_group() {
         then: vec![place(&key, "first"), read(&key)],
         otherwise: vec![read(&key), place(&key, "second")],
     };
-    let ask = || {
+    let send_request = || {
         let write = cluster.write(&key, WriteAction::Txn(txn.clone()));
         cluster.request(RequestBody::Write(write.encode_to_vec().into()))
     };
-    let first = done(cluster.ask(ask()).await);
+    let first = done(cluster.call(send_request()).await);
     assert_eq!(first.path, [true]);
     assert_eq!(
         values(&first),
         [[Bytes::from_static(b"first")]],
         "the transaction must see its own write"
     );
-    let request = ask();
-    let second = done(cluster.ask(request.clone()).await);
+    let request = send_request();
+    let second = done(cluster.call(request.clone()).await);
     assert_eq!(second.path, [false]);
     assert_eq!(values(&second), [[Bytes::from_static(b"first")]]);
     assert!(second.revision > first.revision);
-    assert_eq!(value(cluster.ask(cluster.get(&key)).await), text("second"));
-    let again = done(cluster.ask(request).await);
+    assert_eq!(value(cluster.call(cluster.get(&key)).await), text("second"));
+    let again = done(cluster.call(request).await);
     assert_eq!(again, second, "a retry must get the same response");
-    assert_eq!(value(cluster.ask(cluster.get(&key)).await), text("second"));
+    assert_eq!(value(cluster.call(cluster.get(&key)).await), text("second"));
     cluster.end().await;
 }
 
@@ -194,11 +194,11 @@ async fn limited_range_read_returns_the_first_keys() {
         then: keys.iter().map(|key| place(key, "old")).collect(),
         ..Txn::default()
     };
-    let ask = |txn: Txn| {
+    let send_request = |txn: Txn| {
         let write = cluster.write(&home, WriteAction::Txn(txn));
         cluster.request(RequestBody::Write(write.encode_to_vec().into()))
     };
-    done(cluster.ask(ask(fill)).await);
+    done(cluster.call(send_request(fill)).await);
     let first = |limit: u64, uncounted: bool| {
         let span = Span {
             start: key(0),
@@ -232,7 +232,7 @@ async fn limited_range_read_returns_the_first_keys() {
         ],
         ..Txn::default()
     };
-    let answer = done(cluster.ask(ask(txn)).await);
+    let answer = done(cluster.call(send_request(txn)).await);
     let ranged: Vec<&Ranged> = ranged(&answer).collect();
     let names = |at: usize| ranged[at].items.iter().map(|item| item.key.clone());
     assert!(names(0).eq([0, 2, 4].map(key)));
@@ -255,7 +255,7 @@ async fn cross_group_transaction_commits_at_one_revision() {
 }
 
 async fn happens_at_one_revision(level: u32) {
-    let cluster = TestShardCluster::start_at(level, 1, patient()).await;
+    let cluster = TestShardCluster::start_at(level, 1, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         compares: vec![version_is(&mine, 0), version_is(&theirs, 0)],
@@ -263,7 +263,7 @@ async fn happens_at_one_revision(level: u32) {
         otherwise: vec![read(&mine), read(&theirs)],
     };
     let request = cluster.over_both(&mine, txn.clone());
-    let first = done(cluster.ask(request.clone()).await);
+    let first = done(cluster.call(request.clone()).await);
     assert_eq!(first.path, [true]);
     assert_eq!(values(&first), [[Bytes::from_static(b"b")]]);
     assert_eq!(cluster.read_of(1, &mine).await, text("a"));
@@ -279,9 +279,9 @@ async fn happens_at_one_revision(level: u32) {
         let at = cluster.get_of(group, key, first.revision);
         assert!(value(cluster.send(1, at).reply().await).is_some());
     }
-    let again = done(cluster.ask(request).await);
+    let again = done(cluster.call(request).await);
     assert_eq!(again, first, "a retry must get the same response");
-    let other = done(cluster.ask(cluster.over_both(&mine, txn)).await);
+    let other = done(cluster.call(cluster.over_both(&mine, txn)).await);
     assert_eq!(other.path, [false]);
     assert_eq!(
         values(&other),
@@ -361,7 +361,7 @@ enum FailurePoint {
 
 /// Checks the outcome of a transaction, and of its retry under the same id, when the coordinator's leader fails.
 async fn fail_coordinator(level: u32, moment: FailurePoint) {
-    let mut cluster = TestShardCluster::start_at(level, 3, patient()).await;
+    let mut cluster = TestShardCluster::start_at(level, 3, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         then: vec![add(&mine, 1), add(&theirs, 1)],
@@ -382,12 +382,12 @@ async fn fail_coordinator(level: u32, moment: FailurePoint) {
     if moment == FailurePoint::Deciding {
         // Grant the attempt id and the revision of the participant's entry.
         for _ in 0..2 {
-            within("an oracle request", cluster.asks.recv())
+            within("an oracle request", cluster.oracle_requests.recv())
                 .await
                 .unwrap()
                 .grant();
         }
-        held = within("the last oracle request", cluster.asks.recv()).await;
+        held = within("the last oracle request", cluster.oracle_requests.recv()).await;
     }
     let (group, decided) = match moment {
         FailurePoint::Prepared => (1, false),
@@ -444,10 +444,10 @@ async fn coordinator_failure_after_the_decision_commits() {
 async fn participant_waits_while_the_coordinator_is_deciding() {
     let mut cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
-    let (asked, mut asks) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut oracle_requests) = tokio::sync::mpsc::unbounded_channel();
     cluster.reach.gate(move |_, body| {
         if matches!(body, RequestBody::CheckTxn(_)) {
-            asked.send(()).unwrap();
+            sender.send(()).unwrap();
         }
         true
     });
@@ -458,17 +458,19 @@ async fn participant_waits_while_the_coordinator_is_deciding() {
     };
     let pending = cluster.send(1, cluster.over_both(&mine, txn));
     for _ in 0..2 {
-        within("an oracle request", cluster.asks.recv())
+        within("an oracle request", cluster.oracle_requests.recv())
             .await
             .unwrap()
             .grant();
     }
-    let last = within("the last oracle request", cluster.asks.recv())
+    let last = within("the last oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
     // The second status request follows the response to the first.
     for _ in 0..2 {
-        within("an oracle request", asks.recv()).await.unwrap();
+        within("an oracle request", oracle_requests.recv())
+            .await
+            .unwrap();
     }
     cluster.oracle.set(OracleMode::Grant);
     last.grant();
@@ -491,7 +493,7 @@ async fn leaderless_participant_fails_the_transaction_definitely() {
         deadline_ms: 300,
         ..cluster.over_both(&mine, txn)
     };
-    let refused = failure(cluster.ask(request).await);
+    let refused = failure(cluster.call(request).await);
     assert!(!refused.is_unknown(), "{refused:?}");
     assert_eq!(cluster.read_of(1, &mine).await, None);
     cluster.reach.open();
@@ -507,7 +509,7 @@ async fn conflicting_transactions_commit_once_and_atomically() {
 }
 
 async fn all_happen_once(level: u32) {
-    let cluster = TestShardCluster::start_at(level, 3, patient()).await;
+    let cluster = TestShardCluster::start_at(level, 3, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         then: vec![add(&mine, 1), add(&theirs, 1)],
@@ -567,16 +569,16 @@ async fn waiters_for_one_key_do_not_all_reenter_the_log() {
 async fn compacted_revision_cannot_be_read() {
     let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
-    let first = cluster.ask(cluster.put(&key, "one")).await.revision;
-    let second = cluster.ask(cluster.put(&key, "two")).await.revision;
+    let first = cluster.call(cluster.put(&key, "one")).await.revision;
+    let second = cluster.call(cluster.put(&key, "two")).await.revision;
     let compact = || cluster.request(RequestBody::Compact(Compact { revision: second }));
-    let compacted = cluster.ask(compact()).await;
+    let compacted = cluster.call(compact()).await;
     assert!(matches!(compacted.body, Some(ReplyBody::Outcome(_))));
-    let again = failure(cluster.ask(compact()).await);
+    let again = failure(cluster.call(compact()).await);
     assert_eq!(again, Failure::Compacted { revision: second });
-    let refused = failure(cluster.ask(cluster.get_of(1, &key, first)).await);
+    let refused = failure(cluster.call(cluster.get_of(1, &key, first)).await);
     assert_eq!(refused, Failure::Compacted { revision: second });
-    let kept = cluster.ask(cluster.get_of(1, &key, second)).await;
+    let kept = cluster.call(cluster.get_of(1, &key, second)).await;
     assert_eq!(value(kept), text("two"));
     cluster.end().await;
 }

@@ -8,7 +8,7 @@ use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::{Space, WriteBatch, keys};
 use prost::Message;
 
-use super::support::{TestShardCluster, failure, outcome, patient};
+use super::support::{TestShardCluster, failure, outcome, without_oracle_timeout};
 use super::transactions::place;
 
 /// A router that watches group 1.
@@ -98,24 +98,24 @@ async fn poll_waits_for_a_watched_change() {
         partial: true,
         ..Follow::default()
     });
-    let begun = followed(cluster.ask(cluster.request(begin)).await);
+    let begun = followed(cluster.call(cluster.request(begin)).await);
     assert!(begun.events.is_empty());
     let add = watcher.next(Follow {
         add: vec![key_interest(&key)],
         ..Follow::default()
     });
     let mut pending = cluster.send(1, cluster.request(add));
-    let first = outcome(cluster.ask(cluster.put(&other, "not watched")).await).revision;
+    let first = outcome(cluster.call(cluster.put(&other, "not watched")).await).revision;
     assert!(pending.is_open());
-    let one = outcome(cluster.ask(cluster.put(&key, "one")).await).revision;
+    let one = outcome(cluster.call(cluster.put(&key, "one")).await).revision;
     let response = followed(pending.reply().await);
     assert_eq!(seen(&response), [(one, text("one"), None)]);
     assert!(response.position >= one && one > first);
 
-    let two = outcome(cluster.ask(cluster.put(&key, "two")).await).revision;
-    let gone = outcome(cluster.ask(cluster.delete(&key)).await).revision;
+    let two = outcome(cluster.call(cluster.put(&key, "two")).await).revision;
+    let gone = outcome(cluster.call(cluster.delete(&key)).await).revision;
     let next = watcher.next(Follow::default());
-    let response = followed(cluster.ask(cluster.request(next)).await);
+    let response = followed(cluster.call(cluster.request(next)).await);
     assert_eq!(
         seen(&response),
         [(two, text("two"), text("one")), (gone, None, text("two"))]
@@ -137,7 +137,7 @@ async fn second_poll_completes_the_first_and_a_gap_is_detected() {
     let second = cluster.send(1, cluster.request(more));
     let response = followed(first.reply().await);
     assert!(response.events.is_empty());
-    let put = outcome(cluster.ask(cluster.put(&other, "x")).await).revision;
+    let put = outcome(cluster.call(cluster.put(&other, "x")).await).revision;
     let response = followed(second.reply().await);
     assert_eq!(seen(&response), [(put, text("x"), None)]);
 
@@ -146,8 +146,8 @@ async fn second_poll_completes_the_first_and_a_gap_is_detected() {
         ..Follow::default()
     });
     let third = cluster.send(1, cluster.request(remove));
-    outcome(cluster.ask(cluster.put(&other, "y")).await);
-    let put = outcome(cluster.ask(cluster.put(&key, "z")).await).revision;
+    outcome(cluster.call(cluster.put(&other, "y")).await);
+    let put = outcome(cluster.call(cluster.put(&key, "z")).await).revision;
     assert_eq!(
         seen(&followed(third.reply().await)),
         [(put, text("z"), None)]
@@ -155,7 +155,7 @@ async fn second_poll_completes_the_first_and_a_gap_is_detected() {
 
     watcher.turn += 1;
     let late = watcher.next(Follow::default());
-    assert!(followed(cluster.ask(cluster.request(late)).await).out_of_step);
+    assert!(followed(cluster.call(cluster.request(late)).await).out_of_step);
     cluster.end().await;
 }
 
@@ -181,9 +181,9 @@ async fn idle_group_advances_its_resolved_revision() {
     let response = followed(reached.reply().await);
     assert!(response.events.is_empty());
     assert!(response.position >= elsewhere);
-    let put = outcome(cluster.ask(cluster.put(&mine, "y")).await).revision;
+    let put = outcome(cluster.call(cluster.put(&mine, "y")).await).revision;
     let next = watcher.next(Follow::default());
-    let response = followed(cluster.ask(cluster.request(next)).await);
+    let response = followed(cluster.call(cluster.request(next)).await);
     assert_eq!(seen(&response), [(put, text("y"), None)]);
     cluster.end().await;
 }
@@ -212,7 +212,7 @@ async fn prepared_transaction_holds_back_later_changes() {
         then: vec![place(&mine, "both"), place(&theirs, "both")],
         ..Txn::default()
     };
-    let done = cluster.ask(cluster.over_both(&mine, both)).await;
+    let done = cluster.call(cluster.over_both(&mine, both)).await;
     let Some(ReplyBody::Txn(done)) = done.body else {
         panic!("{done:?}")
     };
@@ -250,12 +250,12 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
     let mut expected = Vec::new();
     let mut before = None;
     for (number, value) in ["one", "two", "three"].into_iter().enumerate() {
-        let put = outcome(cluster.ask(cluster.put(&key, value)).await).revision;
+        let put = outcome(cluster.call(cluster.put(&key, value)).await).revision;
         expected.push((put, text(value), before.clone()));
         before = text(value);
-        outcome(cluster.ask(cluster.put(&other, value)).await);
+        outcome(cluster.call(cluster.put(&other, value)).await);
         if number == 1 {
-            let gone = outcome(cluster.ask(cluster.delete(&key)).await).revision;
+            let gone = outcome(cluster.call(cluster.delete(&key)).await).revision;
             expected.push((gone, None, before.take()));
         }
     }
@@ -269,7 +269,7 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
         add: vec![key_interest(&key)],
         ..Follow::default()
     });
-    let response = followed(cluster.ask(cluster.request(begin)).await);
+    let response = followed(cluster.call(cluster.request(begin)).await);
     assert_eq!(seen(&response), expected);
 
     let replay = |after| {
@@ -279,22 +279,25 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
             through: 0,
         }))
     };
-    let response = followed(cluster.ask(replay(expected[0].0)).await);
+    let response = followed(cluster.call(replay(expected[0].0)).await);
     assert_eq!(seen(&response), expected[1..]);
     let compact = RequestBody::Compact(Compact {
         revision: expected[1].0,
     });
-    cluster.ask(cluster.request(compact)).await;
+    cluster.call(cluster.request(compact)).await;
     // The changes of the compacted revision itself are kept, with their previous records.
-    let response = followed(cluster.ask(replay(expected[0].0)).await);
+    let response = followed(cluster.call(replay(expected[0].0)).await);
     assert_eq!(seen(&response), expected[1..]);
 
     remove_as_before(&cluster, expected[1].0);
     let compacted = Failure::Compacted {
         revision: expected[1].0 + 1,
     };
-    assert_eq!(failure(cluster.ask(replay(expected[0].0)).await), compacted);
-    let response = followed(cluster.ask(replay(expected[1].0)).await);
+    assert_eq!(
+        failure(cluster.call(replay(expected[0].0)).await),
+        compacted
+    );
+    let response = followed(cluster.call(replay(expected[1].0)).await);
     assert_eq!(seen(&response), expected[2..]);
     let begin = watcher.next(Follow {
         anew: true,
@@ -303,7 +306,7 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
         ..Follow::default()
     });
     assert_eq!(
-        failure(cluster.ask(cluster.request(begin)).await),
+        failure(cluster.call(cluster.request(begin)).await),
         compacted
     );
     cluster.end().await;
@@ -322,13 +325,13 @@ fn remove_as_before(cluster: &TestShardCluster, upto: u64) {
 
 #[tokio::test]
 async fn watch_resumes_on_a_new_leader() {
-    let mut cluster = TestShardCluster::start(3, patient()).await;
+    let mut cluster = TestShardCluster::start(3, without_oracle_timeout()).await;
     let key = cluster.key(1, 0);
     let old = cluster.leader(1).await;
     let mut watcher = MockWatchRouter::new();
     let begin = watcher.begin(vec![key_interest(&key)]);
     let pending = cluster.send(old, cluster.request(begin));
-    let one = outcome(cluster.ask(cluster.put(&key, "one")).await).revision;
+    let one = outcome(cluster.call(cluster.put(&key, "one")).await).revision;
     assert_eq!(seen(&followed(pending.reply().await)).len(), 1);
     let next = watcher.next(Follow::default());
     let pending = cluster.send(old, cluster.request(next));
@@ -345,7 +348,7 @@ async fn watch_resumes_on_a_new_leader() {
         ..Follow::default()
     });
     let pending = cluster.send(new, cluster.request(again));
-    let two = outcome(cluster.ask(cluster.put(&key, "two")).await).revision;
+    let two = outcome(cluster.call(cluster.put(&key, "two")).await).revision;
     let response = followed(pending.reply().await);
     assert_eq!(seen(&response), [(two, text("two"), text("one"))]);
     cluster.end().await;
@@ -358,7 +361,7 @@ async fn keys_of_other_groups_cannot_be_watched() {
     let mut watcher = MockWatchRouter::new();
     for add in [key_interest(&theirs), all_of(&cluster, 2)] {
         let begin = watcher.begin(vec![add]);
-        let refused = failure(cluster.ask(cluster.request(begin)).await);
+        let refused = failure(cluster.call(cluster.request(begin)).await);
         assert_eq!(refused, Failure::Moved { epoch: 0 });
     }
     cluster.end().await;

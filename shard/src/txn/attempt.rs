@@ -61,14 +61,14 @@ impl TxnCoordinator {
     }
 
     /// Sends a Prepare to a group and returns its vote.
-    pub(super) async fn ask_to_prepare(
+    pub(super) async fn send_prepare(
         &self,
         group: u32,
         encoded: bytes::Bytes,
         deadline: Instant,
     ) -> Result<Part, PrepareFailure> {
-        let ask = RequestBody::Write(encoded);
-        match self.ask_group(group, ask, deadline).await {
+        let body = RequestBody::Write(encoded);
+        match self.call_group(group, body, deadline).await {
             Ok(ReplyBody::Prepared(part)) => Ok(part),
             // The group could not evaluate a compare, and did not prepare.
             Ok(ReplyBody::Txn(TxnDone {
@@ -179,17 +179,17 @@ impl TxnCoordinator {
             path: path.to_vec(),
         });
         let encoded: bytes::Bytes = step(write, commit).encode_to_vec().into();
-        let asks = self.others_of(prepare).map(|group| {
-            let ask = RequestBody::Write(encoded.clone());
+        let requests = self.others_of(prepare).map(|group| {
+            let body = RequestBody::Write(encoded.clone());
             async move {
-                let reply = self.ask_group(group, ask, deadline).await;
+                let reply = self.call_group(group, body, deadline).await;
                 if reply.is_ok() {
                     planted::at(planted::TXN_ONE_COMMITTED);
                 }
                 reply
             }
         });
-        let replies = join_all(asks).await;
+        let replies = join_all(requests).await;
         // A removed group had already committed.
         let mut answered = replies.iter().zip(self.others_of(prepare));
         let confirmed = answered

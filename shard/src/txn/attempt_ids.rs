@@ -26,7 +26,7 @@ struct AttemptIdBlock {
     next: u64,
     left: u32,
     /// The size of the last block.
-    asked: u32,
+    block_size: u32,
 }
 
 impl AttemptIds {
@@ -45,11 +45,11 @@ impl AttemptIds {
     async fn take(&self) -> u64 {
         let mut stock = self.stock.lock().await;
         if stock.left == 0 {
-            let count = (2 * stock.asked).clamp(1, BLOCK_IDS_MAX);
+            let count = (2 * stock.block_size).clamp(1, BLOCK_IDS_MAX);
             *stock = AttemptIdBlock {
-                next: self.ask(count).await,
+                next: self.request_revisions(count).await,
                 left: count,
-                asked: count,
+                block_size: count,
             };
         }
         let name = stock.next;
@@ -59,9 +59,9 @@ impl AttemptIds {
     }
 
     /// Requests a block, retrying until it succeeds: the placement group may be briefly without a leader.
-    async fn ask(&self, count: u32) -> u64 {
+    async fn request_revisions(&self, count: u32) -> u64 {
         loop {
-            match self.revisions.ask(count).await {
+            match self.revisions.request_revisions(count).await {
                 Some(first) => return first,
                 None => sleep(PAUSE).await,
             }

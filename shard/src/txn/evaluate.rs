@@ -36,7 +36,7 @@ impl TxnCoordinator {
             // Without compares the path is already known.
             false => txn::path(tree, &[]),
             true => {
-                let found = self.ask_all(write, prepare, &evaluate, deadline).await?;
+                let found = self.call_all(write, prepare, &evaluate, deadline).await?;
                 let parts = found.into_iter().map(|body| match body {
                     ReplyBody::Prepared(part) => Some(part),
                     _ => None,
@@ -57,7 +57,7 @@ impl TxnCoordinator {
             ..evaluate
         };
         let (mut parts, mut problems) = (Vec::new(), Vec::<Problem>::new());
-        for body in self.ask_all(write, prepare, &evaluate, deadline).await? {
+        for body in self.call_all(write, prepare, &evaluate, deadline).await? {
             let ReplyBody::Txn(done) = body else {
                 return Ok(None);
             };
@@ -102,7 +102,7 @@ impl TxnCoordinator {
     }
 
     /// Sends an evaluation to all participants and returns their responses.
-    pub(super) async fn ask_all(
+    pub(super) async fn call_all(
         &self,
         write: &Write,
         prepare: &Prepare,
@@ -114,7 +114,7 @@ impl TxnCoordinator {
             .iter()
             .map(|participant| (participant.group, participant.vnodes.clone()))
             .collect();
-        let asks = shares.into_iter().map(|(group, vnodes)| {
+        let requests = shares.into_iter().map(|(group, vnodes)| {
             let request = Evaluate {
                 vnodes,
                 rules_version: Some(write.rules_version),
@@ -123,7 +123,7 @@ impl TxnCoordinator {
             async move {
                 if group != self.this_group() || request.guess {
                     return self
-                        .ask_group(group, RequestBody::Evaluate(request), deadline)
+                        .call_group(group, RequestBody::Evaluate(request), deadline)
                         .await;
                 }
                 let set = request
@@ -135,7 +135,7 @@ impl TxnCoordinator {
                 self.read_state(what, write.rules_version, deadline).await
             }
         });
-        try_join_all(asks).await
+        try_join_all(requests).await
     }
 }
 

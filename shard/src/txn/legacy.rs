@@ -156,9 +156,10 @@ impl TxnCoordinator {
         );
         let encoded: bytes::Bytes = joined.encode_to_vec().into();
         let deadline = deadline - reserve(deadline);
-        let asks = self.others_of(prepare);
-        let asks = asks.map(|group| self.ask_to_prepare(group, encoded.clone(), deadline));
-        join_all(asks).await
+        let participants = self.others_of(prepare);
+        let participants =
+            participants.map(|group| self.send_prepare(group, encoded.clone(), deadline));
+        join_all(participants).await
     }
 
     /// Aborts an attempt that has an invalid operation.

@@ -58,7 +58,7 @@ const DRIVING_MAX: usize = 4096;
 pub trait OtherGroups: Send + Sync + 'static {
     /// Sends a request to a group's leader, retrying until it gets a response or the deadline passes. The request must
     /// be idempotent.
-    fn ask(
+    fn call_leader(
         &self,
         group: u32,
         body: RequestBody,
@@ -225,7 +225,7 @@ impl TxnCoordinator {
             Err(Failure::NotLeader { .. }) if planted::is(planted::LEASE_STEP_OF_OLD_TERM) => {
                 let group = self.this_group();
                 done(
-                    self.ask_group(group, RequestBody::Write(encoded), deadline)
+                    self.call_group(group, RequestBody::Write(encoded), deadline)
                         .await?,
                 )
             }
@@ -241,8 +241,8 @@ impl TxnCoordinator {
         deadline: Instant,
     ) -> Result<TxnDone, Failure> {
         let write = self.local_write(tree)?;
-        let ask = RequestBody::Write(write.encode_to_vec().into());
-        done(self.ask_group(group, ask, deadline).await?)
+        let body = RequestBody::Write(write.encode_to_vec().into());
+        done(self.call_group(group, body, deadline).await?)
     }
 
     fn local_write(&self, tree: Txn) -> Result<Write, Failure> {
@@ -281,23 +281,23 @@ impl TxnCoordinator {
         body(answer.await.ok())
     }
 
-    pub(crate) async fn ask_group(
+    pub(crate) async fn call_group(
         &self,
         group: u32,
-        ask: RequestBody,
+        request_body: RequestBody,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
-        body(Some(self.ask(group, ask, deadline).await?))
+        body(Some(self.call_leader(group, request_body, deadline).await?))
     }
 
     /// Sends a request to a group's leader and returns the whole reply.
-    pub(crate) async fn ask(
+    pub(crate) async fn call_leader(
         &self,
         group: u32,
-        ask: RequestBody,
+        body: RequestBody,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
-        self.parts.others.ask(group, ask, deadline).await
+        self.parts.others.call_leader(group, body, deadline).await
     }
 
     /// Calls [`OtherGroups::is_gone`]. A removed group had no keys and no prepared or decided transactions.

@@ -66,7 +66,7 @@ impl TxnCoordinator {
             false => txn::path(tree, &[]),
             true => {
                 let found = self
-                    .ask_all(write, prepare, &request, deadline)
+                    .call_all(write, prepare, &request, deadline)
                     .await
                     .ok()?;
                 let parts = found.into_iter().map(|body| match body {
@@ -93,10 +93,14 @@ impl TxnCoordinator {
             path,
             ..request
         };
-        let told = self
-            .ask_all(write, prepare, &request, deadline)
+        let responses = self
+            .call_all(write, prepare, &request, deadline)
             .await
             .ok()?;
-        Some(told.iter().all(|body| matches!(body, ReplyBody::Spared(_))))
+        Some(
+            responses
+                .iter()
+                .all(|body| matches!(body, ReplyBody::Spared(_))),
+        )
     }
 }

@@ -90,8 +90,8 @@ impl TxnCoordinator {
         let status = RequestBody::CheckTxn(CheckTxn {
             attempt: attempt.attempt,
         });
-        let asked = self.ask_group(prepare.coordinator, status, deadline).await;
-        let status = match asked {
+        let result = self.call_group(prepare.coordinator, status, deadline).await;
+        let status = match result {
             Ok(ReplyBody::TxnStatus(status)) => status,
             // The coordinator group would still exist if it had decided this attempt.
             Err(_) if self.is_gone(prepare.coordinator) => TxnStatus {

@@ -33,8 +33,8 @@ impl TxnCoordinator {
     /// Executes a write, which may be a cross-group transaction.
     pub(crate) fn execute(&self, job: WriteJob, write: Write) {
         match split_prepare(write) {
-            Some(asked) if job.step == Some(Step::Drive) && self.settles() => {
-                self.settle(job, asked, false);
+            Some(prepare) if job.step == Some(Step::Drive) && self.settles() => {
+                self.settle(job, prepare, false);
             }
             Some(_) | None => self.send(job),
         }
@@ -82,7 +82,7 @@ impl TxnCoordinator {
         guess: bool,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
-        let mut asked = Prepare {
+        let mut requested = Prepare {
             guess,
             waits: prepare.participants.len() == 2,
             ..prepare
@@ -90,10 +90,17 @@ impl TxnCoordinator {
         loop {
             let replica = &self.parts.replica;
             let rules_version = write.rules_version;
-            if guess && fails_here(&replica.group, &replica.published, rules_version, &asked) {
+            if guess
+                && fails_here(
+                    &replica.group,
+                    &replica.published,
+                    rules_version,
+                    &requested,
+                )
+            {
                 return None;
             }
-            match self.settle_once(write, &mut asked, deadline).await {
+            match self.settle_once(write, &mut requested, deadline).await {
                 Some(AttemptOutcome::Failed(Failure::Conflict)) => {
                     replica.meters.conflicts.increment(1);
                     if deadline <= Instant::now() + CONFLICT_PAUSE {
@@ -171,14 +178,14 @@ impl TxnCoordinator {
         deadline: Instant,
     ) -> Vec<Result<Part, PrepareFailure>> {
         let deadline = deadline - reserve(deadline);
-        let asks = self.others_of(prepare).map(|group| async move {
-            let asked = self
+        let requests = self.others_of(prepare).map(|group| async move {
+            let part = self
                 .part_of(write, prepare, group)
                 .map_err(PrepareFailure::Failure)?;
-            let encoded = step(write, WriteAction::Prepare(asked)).encode_to_vec();
-            self.ask_to_prepare(group, encoded.into(), deadline).await
+            let encoded = step(write, WriteAction::Prepare(part)).encode_to_vec();
+            self.send_prepare(group, encoded.into(), deadline).await
         });
-        join_all(asks).await
+        join_all(requests).await
     }
 
     /// Returns the transaction as one participant needs it. Values must be assigned by the routing rules that selected
@@ -274,8 +281,8 @@ impl TxnCoordinator {
         let encoded = bytes::Bytes::from(encoded);
         let deadline = Instant::now() + END_WAIT;
         for group in self.others_of(prepare) {
-            let (this, ask) = (self.clone(), RequestBody::Write(encoded.clone()));
-            tokio::spawn(async move { _ = this.ask_group(group, ask, deadline).await });
+            let (this, request) = (self.clone(), RequestBody::Write(encoded.clone()));
+            tokio::spawn(async move { _ = this.call_group(group, request, deadline).await });
         }
     }
 }

@@ -148,9 +148,9 @@ impl Feed {
     }
 
     fn notify(&self, position: u64) {
-        self.position.send_if_modified(|told| {
-            let rises = *told < position;
-            *told = position.max(*told);
+        self.position.send_if_modified(|published| {
+            let rises = *published < position;
+            *published = position.max(*published);
             rises
         });
     }

@@ -205,11 +205,11 @@ impl WatcherSession {
 /// Parses a router's interests, and checks that this group owns all their vnodes.
 pub(crate) fn interests(
     scope: &Scope,
-    asked: &[Interest],
+    requested: &[Interest],
     rules_version: u64,
 ) -> Result<Interests<WatchInterest>, Failure> {
     let mut interests = Interests::default();
-    for interest in asked {
+    for interest in requested {
         let Some(span) = &interest.span else {
             return Err(Failure::Invalid("a watch interest has no span".to_owned()));
         };

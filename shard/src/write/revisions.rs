@@ -14,13 +14,13 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics;
 
 /// The capacity of a node's request queue: one request per group, plus some abandoned ones.
-const QUEUE_ASKS_MAX: usize = 4096;
+const QUEUED_REQUESTS_MAX: usize = 4096;
 
 /// The source of revisions.
 pub trait RevisionSource: Send + Sync + 'static {
     /// Requests `count` consecutive revisions from the oracle. Returns the first, or `None` if the request failed. A
     /// block is granted only after a quorum round that began after this call.
-    fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>>;
+    fn request_revisions(&self, count: u32) -> BoxFuture<'static, Option<u64>>;
 }
 
 struct BlockRequest {
@@ -37,16 +37,18 @@ pub(crate) struct Revisions {
 impl Revisions {
     /// Starts the request task, which runs until `shutdown`.
     pub(crate) fn start(source: Arc<dyn RevisionSource>, shutdown: CancellationToken) -> Revisions {
-        let (queue, asks) = mpsc::channel(QUEUE_ASKS_MAX);
+        let (queue, block_requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
         tokio::spawn(async move {
-            shutdown.run_until_cancelled(run(source, asks)).await;
+            shutdown
+                .run_until_cancelled(run(source, block_requests))
+                .await;
         });
         Revisions { queue }
     }
 
     /// Returns the first of `count` consecutive revisions, or `None` if the request failed. Dropping the future
     /// abandons the request.
-    pub(crate) async fn ask(&self, count: u32) -> Option<u64> {
+    pub(crate) async fn request_revisions(&self, count: u32) -> Option<u64> {
         let (granted, first) = oneshot::channel();
         let count = count + planted::unless(planted::JOINS_AFTER_ASK, 0, 16);
         self.queue
@@ -58,24 +60,28 @@ impl Revisions {
 }
 
 async fn run(source: Arc<dyn RevisionSource>, mut queue: mpsc::Receiver<BlockRequest>) {
-    let mut asks = Vec::new();
-    while queue.recv_many(&mut asks, QUEUE_ASKS_MAX).await > 0 {
-        asks.retain(|ask: &BlockRequest| !ask.granted.is_closed());
-        let count: u32 = asks.iter().map(|ask| ask.count).sum();
+    let mut block_requests = Vec::new();
+    while queue
+        .recv_many(&mut block_requests, QUEUED_REQUESTS_MAX)
+        .await
+        > 0
+    {
+        block_requests.retain(|request: &BlockRequest| !request.granted.is_closed());
+        let count: u32 = block_requests.iter().map(|request| request.count).sum();
         if count == 0 {
             continue;
         }
-        let Some(mut next) = source.ask(count).await else {
-            metrics::ask_failed();
+        let Some(mut next) = source.request_revisions(count).await else {
+            metrics::count_oracle_failure();
             // The requesters see their channel close and retry.
-            asks.clear();
+            block_requests.clear();
             continue;
         };
-        for ask in asks.drain(..) {
+        for request in block_requests.drain(..) {
             let first = next;
-            next += u64::from(ask.count);
+            next += u64::from(request.count);
             // If the request was abandoned, its part of the block is discarded.
-            let _ = ask.granted.send(first);
+            let _ = request.granted.send(first);
         }
     }
 }
@@ -89,15 +95,15 @@ mod tests {
     /// Grants revisions from a counter, each request when the test releases it.
     struct Counter {
         next: Mutex<u64>,
-        asked: mpsc::UnboundedSender<(u32, oneshot::Sender<()>)>,
+        sender: mpsc::UnboundedSender<(u32, oneshot::Sender<()>)>,
     }
 
     impl RevisionSource for Arc<Counter> {
-        fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
+        fn request_revisions(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
             let this = self.clone();
             Box::pin(async move {
                 let (go, gone) = oneshot::channel();
-                this.asked.send((count, go)).ok()?;
+                this.sender.send((count, go)).ok()?;
                 gone.await.ok()?;
                 let mut next = this.next.lock().unwrap();
                 let first = *next;
@@ -109,26 +115,26 @@ mod tests {
 
     #[tokio::test]
     async fn later_requests_wait_for_the_next_block() {
-        let (asked, mut asks) = mpsc::unbounded_channel();
+        let (sender, mut block_requests) = mpsc::unbounded_channel();
         let source = Arc::new(Counter {
             next: Mutex::new(1),
-            asked,
+            sender,
         });
         let revisions = Revisions::start(Arc::new(source), CancellationToken::new());
         let first = tokio::spawn({
             let revisions = revisions.clone();
-            async move { revisions.ask(2).await }
+            async move { revisions.request_revisions(2).await }
         });
-        let (count, go) = asks.recv().await.unwrap();
+        let (count, go) = block_requests.recv().await.unwrap();
         assert_eq!(count, 2);
         // These requests arrive while the first is in flight.
-        let mut second = tokio_test_task(revisions.ask(3));
-        let mut third = tokio_test_task(revisions.ask(4));
+        let mut second = tokio_test_task(revisions.request_revisions(3));
+        let mut third = tokio_test_task(revisions.request_revisions(4));
         assert!(futures::poll!(&mut second).is_pending());
         assert!(futures::poll!(&mut third).is_pending());
         go.send(()).unwrap();
         assert_eq!(first.await.unwrap(), Some(1));
-        let (count, go) = asks.recv().await.unwrap();
+        let (count, go) = block_requests.recv().await.unwrap();
         assert_eq!(
             count, 7,
             "the block must cover exactly the two waiting requests"
@@ -143,14 +149,14 @@ mod tests {
 
     #[tokio::test]
     async fn oracle_failure_reaches_the_requesters() {
-        let (asked, mut asks) = mpsc::unbounded_channel();
+        let (sender, mut block_requests) = mpsc::unbounded_channel();
         let source = Arc::new(Counter {
             next: Mutex::new(1),
-            asked,
+            sender,
         });
         let revisions = Revisions::start(Arc::new(source), CancellationToken::new());
-        let waiting = tokio::spawn(async move { revisions.ask(1).await });
-        let (_, go) = asks.recv().await.unwrap();
+        let waiting = tokio::spawn(async move { revisions.request_revisions(1).await });
+        let (_, go) = block_requests.recv().await.unwrap();
         drop(go);
         assert_eq!(waiting.await.unwrap(), None);
     }

@@ -16,8 +16,8 @@ use crate::certificate::common_name;
 const HANDSHAKE: u8 = 0x16;
 /// The complete response to a plaintext HTTP request on a TLS port, after which the connection is closed.
 const TLS_REQUIRED_RESPONSE: &[u8] =
-    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 44\r\n\
-    connection: close\r\n\r\nthis port speaks TLS: ask with https:// here";
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 41\r\n\
+    connection: close\r\n\r\nthis port speaks TLS: use an https:// URL";
 
 /// Accepts client connections, either in plaintext or over TLS.
 #[derive(Debug, Clone, Default)]

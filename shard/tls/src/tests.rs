@@ -115,16 +115,16 @@ async fn connect_pair(
         stream.write_all(b"hello").await?;
         stream.flush().await
     };
-    let ask = async {
+    let request = async {
         let mut stream = client.connect(host, there).await?;
-        let mut said = [0; 5];
-        stream.read_exact(&mut said).await.map(|_| ())
+        let mut reply_byte = [0; 5];
+        stream.read_exact(&mut reply_byte).await.map(|_| ())
     };
     let word = |ended: std::io::Result<()>| match ended {
         Ok(()) => "fine".to_owned(),
         Err(error) => explain(&error).unwrap_or_else(|| error.to_string()),
     };
-    match tokio::join!(serve, ask) {
+    match tokio::join!(serve, request) {
         (Ok(()), Ok(())) => Ok(()),
         (server, client) => Err((word(server), word(client))),
     }
@@ -158,7 +158,7 @@ async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
         identity: Some(stranger.sign("ann", 2100)),
         ..authority.client(None)
     };
-    for (client, said) in [
+    for (client, message) in [
         (authority.client(None), "presented no certificate"),
         (shows("eve", 2100), "the allowed names are ann"),
         (shows("ann", 2001), "has expired"),
@@ -168,8 +168,8 @@ async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
         let (server, client) = connect_pair(&server, client, "localhost:1")
             .await
             .unwrap_err();
-        assert!(server.contains(said), "{said}: {server}, {client}");
-        assert_ne!(client, "fine", "{said}");
+        assert!(server.contains(message), "{message}: {server}, {client}");
+        assert_ne!(client, "fine", "{message}");
     }
 }
 
@@ -184,7 +184,7 @@ async fn client_rejects_invalid_server_certificates() {
         revoked: Some(authority.revoke(&["node"])),
         ..authority.client(None)
     };
-    for (server, client, host, said) in [
+    for (server, client, host, message) in [
         (
             &good,
             stranger.client(None),
@@ -196,7 +196,7 @@ async fn client_rejects_invalid_server_certificates() {
         (&good, revoked, "localhost:1", "was revoked"),
     ] {
         let (_, client) = connect_pair(server, client, host).await.unwrap_err();
-        assert!(client.contains(said), "{said}: {client}");
+        assert!(client.contains(message), "{message}: {client}");
     }
 }
 
@@ -273,7 +273,7 @@ fn error_names_the_invalid_file() {
     let begin =
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAA==\n-----END ENCRYPTED PRIVATE KEY-----\n";
     fs::write(&locked, begin).unwrap();
-    for (said, file, why) in [
+    for (message, file, why) in [
         (
             refused(&one.cert, &other.key),
             &other.key,
@@ -297,6 +297,9 @@ fn error_names_the_invalid_file() {
         ),
     ] {
         let file = file.display().to_string();
-        assert!(said.starts_with(&file) && said.contains(why), "{said}");
+        assert!(
+            message.starts_with(&file) && message.contains(why),
+            "{message}"
+        );
     }
 }

@@ -84,7 +84,7 @@ mod tests {
 
     fn begin() -> HistoryBuilder {
         HistoryBuilder::new()
-            .say(
+            .record_event(
                 Type::Info,
                 "harness",
                 "bank",
@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn final_state_has_the_total_balance() {
-        let end = |state: &str| violations(begin().say(Type::Ok, "harness", "final", state));
+        let end =
+            |state: &str| violations(begin().record_event(Type::Ok, "harness", "final", state));
         assert_eq!(end(r#"[["a",3050,6],["b",4150,6],["c",7,1]]"#), 0);
         assert_eq!(end(r#"[["a",3050,6],["b",4149,6]]"#), 1);
     }

@@ -165,7 +165,7 @@ mod tests {
                 ""
             };
             let begin = format!(r#"{{"counter":"c"{add}}}"#);
-            made = made.say(Type::Invoke, &by, "counter", &begin);
+            made = made.record_event(Type::Invoke, &by, "counter", &begin);
             revisions.push(None);
             let (kind, is) = match &call[1..] {
                 "?" => (Type::Info, "0@0"),
@@ -174,7 +174,7 @@ mod tests {
             };
             let (is, revision) = is.split_once('@').expect("a revision");
             let end = format!(r#"{{"counter":"c"{add},"is":{is}}}"#);
-            made = made.say(kind, &by, "counter", &end);
+            made = made.record_event(kind, &by, "counter", &end);
             revisions.push(revision.parse().ok());
         }
         let mut history = made.history();

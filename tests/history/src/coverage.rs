@@ -95,13 +95,13 @@ mod tests {
 
     fn run(header: &str, during: usize, after: usize) -> usize {
         let mut made = HistoryBuilder::new()
-            .say(Type::Info, "harness", "header", header)
+            .record_event(Type::Info, "harness", "header", header)
             .then(ok(1, r#"[["r","a",null]]"#))
-            .say(Type::Info, "nemesis", "kill", r#"{"step":"begin"}"#);
+            .record_event(Type::Info, "nemesis", "kill", r#"{"step":"begin"}"#);
         for _ in 0..during {
             made = made.then(ok(1, r#"[["r","a",null]]"#));
         }
-        made = made.say(Type::Info, "nemesis", "kill", r#"{"step":"end"}"#);
+        made = made.record_event(Type::Info, "nemesis", "kill", r#"{"step":"end"}"#);
         for _ in 0..after {
             made = made.then(ok(1, r#"[["r","a",null]]"#));
         }
@@ -112,7 +112,7 @@ mod tests {
     fn responses_must_report_log_positions() {
         let answers = |pieces| {
             let header = r#"{"least":{"placed":1}}"#;
-            let made = HistoryBuilder::new().say(Type::Info, "harness", "header", header);
+            let made = HistoryBuilder::new().record_event(Type::Info, "harness", "header", header);
             check(&made.concurrent(pieces).history()).len()
         };
         let write = || ok(1, r#"[["w","a",1]]"#);
@@ -135,9 +135,9 @@ mod tests {
     fn fault_must_have_an_effect() {
         let felt = |header: &str, end: &str| {
             let made = HistoryBuilder::new()
-                .say(Type::Info, "harness", "header", header)
-                .say(Type::Info, "nemesis", "cut", r#"{"step":"begin"}"#)
-                .say(Type::Info, "nemesis", "cut", end);
+                .record_event(Type::Info, "harness", "header", header)
+                .record_event(Type::Info, "nemesis", "cut", r#"{"step":"begin"}"#)
+                .record_event(Type::Info, "nemesis", "cut", end);
             check(&made.history()).len()
         };
         let header = r#"{"nemesis":["cut"],"effects":true}"#;

@@ -215,7 +215,7 @@ mod tests {
             .then(ok(7, r#"[["w","a",2]]"#))
             .then(ok(8, r#"[["d","b"]]"#))
             .then(unknown(r#"[["w","d",1]]"#))
-            .say(Type::Ok, "harness", "final", state);
+            .record_event(Type::Ok, "harness", "final", state);
         at_nine(made)
     }
 
@@ -248,7 +248,7 @@ mod tests {
                 .then(unknown(r#"[["append","l",3]]"#))
                 .then(ok(7, r#"[["append","l",4]]"#))
                 .then(ok(10, r#"[["append","l",5]]"#));
-            at_nine(made.say(Type::Ok, "harness", "final", state))
+            at_nine(made.record_event(Type::Ok, "harness", "final", state))
         };
         for good in [
             r#"[["l",[1,2,4],7],["m",[1],5]]"#,
@@ -279,8 +279,8 @@ mod tests {
         let made = HistoryBuilder::new()
             .then(ok(5, r#"[["w","/s/a",1],["w","/t/a",1]]"#))
             .then(ok(6, r#"[["w","/s/b",1]]"#))
-            .say(Type::Invoke, "x", "list", r#"{"prefix":"/s/"}"#)
-            .say(Type::Ok, "x", "list", &value)
+            .record_event(Type::Invoke, "x", "list", r#"{"prefix":"/s/"}"#)
+            .record_event(Type::Ok, "x", "list", &value)
             .then(ok(8, r#"[["w","/s/a",2]]"#))
             // A plain read of one key.
             .then(ok(0, r#"[["r","/t/a",1]]"#));

@@ -94,11 +94,11 @@ mod tests {
         let mut made = HistoryBuilder::new();
         for (at, (_, _, did, answer)) in calls.iter().enumerate() {
             let by = format!("client {at}");
-            let ask = format!(r#"{{"lease":"7","do":"{did}"}}"#);
+            let request = format!(r#"{{"lease":"7","do":"{did}"}}"#);
             let answer = format!(r#"{{"lease":"7","do":"{did}",{answer}}}"#);
             made = made
-                .say(Type::Invoke, &by, "lease", &ask)
-                .say(Type::Ok, &by, "lease", &answer);
+                .record_event(Type::Invoke, &by, "lease", &request)
+                .record_event(Type::Ok, &by, "lease", &answer);
         }
         let mut history = made.history();
         for (at, (begun, ended, ..)) in calls.iter().enumerate() {

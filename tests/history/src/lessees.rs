@@ -254,8 +254,8 @@ mod tests {
             };
             let by = format!("client {at}");
             made = made
-                .say(Type::Invoke, &by, "lessee", &value)
-                .say(kind, &by, "lessee", &value);
+                .record_event(Type::Invoke, &by, "lessee", &value)
+                .record_event(kind, &by, "lessee", &value);
             times.extend([now, now + 10]);
             now += 20;
         }
@@ -308,7 +308,7 @@ mod tests {
         }
         assert_eq!(check(&history).len(), 1, "a fifth of a second too early");
         let mut header = HistoryBuilder::new()
-            .say(
+            .record_event(
                 Type::Info,
                 "harness",
                 "header",

@@ -111,8 +111,8 @@ mod tests {
                 let value = format!(r#"{{"lock":"x","token":{token}}}"#);
                 let by = format!("client {at}");
                 let end = if what == "G" { Type::Fail } else { Type::Ok };
-                made.say(Type::Invoke, &by, f, &value)
-                    .say(end, &by, f, &value)
+                made.record_event(Type::Invoke, &by, f, &value)
+                    .record_event(end, &by, f, &value)
             });
         check(&made.history()).len()
     }
@@ -134,10 +134,10 @@ mod tests {
     fn concurrent_holders_cannot_share_a_token() {
         let value = r#"{"lock":"x","token":3}"#;
         let made = HistoryBuilder::new()
-            .say(Type::Invoke, "a", "lock", value)
-            .say(Type::Invoke, "b", "lock", value)
-            .say(Type::Ok, "a", "lock", value)
-            .say(Type::Ok, "b", "lock", value);
+            .record_event(Type::Invoke, "a", "lock", value)
+            .record_event(Type::Invoke, "b", "lock", value)
+            .record_event(Type::Ok, "a", "lock", value)
+            .record_event(Type::Ok, "b", "lock", value);
         assert_eq!(check(&made.history()).len(), 1);
     }
 }

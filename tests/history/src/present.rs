@@ -18,11 +18,11 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     let plain = |operation: &&Operation| {
         operation.outcome == Outcome::Ok && operation.rev == 0 && operation.at_least > 0
     };
-    let told = AcknowledgedRevisions::new(operations);
+    let acknowledged = AcknowledgedRevisions::new(operations);
     let changes = changes(order);
     let mut found = Vec::new();
     for operation in operations.iter().filter(plain) {
-        let known = told.before(operation.begun).max(operation.at_least);
+        let known = acknowledged.before(operation.begun).max(operation.at_least);
         for (step, seen_at) in operation.steps.iter().zip(&operation.mods) {
             let HistoryStep::Read(key, value) = step else {
                 continue;
@@ -61,16 +61,16 @@ struct AcknowledgedRevisions(Vec<(u64, u64)>);
 impl AcknowledgedRevisions {
     fn new(operations: &[Operation]) -> AcknowledgedRevisions {
         let answered = operations.iter().filter(|o| o.outcome == Outcome::Ok);
-        let mut told: Vec<(u64, u64)> = answered
+        let mut acknowledged: Vec<(u64, u64)> = answered
             .map(|operation| (operation.ended, operation.rev.max(operation.at_least)))
             .collect();
-        told.sort_unstable();
+        acknowledged.sort_unstable();
         let mut highest = 0;
-        for (_, revision) in &mut told {
+        for (_, revision) in &mut acknowledged {
             highest = highest.max(*revision);
             *revision = highest;
         }
-        AcknowledgedRevisions(told)
+        AcknowledgedRevisions(acknowledged)
     }
 
     fn before(&self, moment: u64) -> u64 {
@@ -127,8 +127,8 @@ mod tests {
 
     #[test]
     fn no_revision_is_known_before_the_first_response() {
-        let told = AcknowledgedRevisions::new(begin().history().operations());
-        assert_eq!((told.before(0), told.before(1_000)), (0, 5));
+        let acknowledged = AcknowledgedRevisions::new(begin().history().operations());
+        assert_eq!((acknowledged.before(0), acknowledged.before(1_000)), (0, 5));
     }
 
     #[test]

@@ -96,12 +96,12 @@ impl Recorder {
     }
 
     /// Records a line that is not a client transaction.
-    pub fn say(&self, kind: Type, by: &str, f: &str, value: Value) {
-        self.say_at(kind, by, f, value, None);
+    pub fn record_event(&self, kind: Type, by: &str, f: &str, value: Value) {
+        self.record_event_at(kind, by, f, value, None);
     }
 
-    /// Like [`say`](Self::say), for a response that has a revision.
-    pub fn say_at(&self, kind: Type, by: &str, f: &str, value: Value, rev: Option<u64>) {
+    /// Like [`record_event`](Self::record_event), for a response that has a revision.
+    pub fn record_event_at(&self, kind: Type, by: &str, f: &str, value: Value, rev: Option<u64>) {
         let line = line(kind, Process::Other(by.to_owned()), f, value);
         self.write(Line { rev, ..line });
     }
@@ -299,10 +299,13 @@ mod tests {
             recorder.write(line(Type::Invoke, process, "txn", Value::Array(Vec::new())));
         }
         let history = recorder.history();
-        let told = |line: &Line| (line.index, line.time, line.process.clone());
+        let fields_of = |line: &Line| (line.index, line.time, line.process.clone());
         let expected = [(0, 10, 0), (1, 20, 2), (2, 30, 1), (3, 30, 3)];
         let expected = expected.map(|(index, time, client)| (index, time, Process::Client(client)));
-        assert_eq!(history.lines.iter().map(told).collect::<Vec<_>>(), expected);
+        assert_eq!(
+            history.lines.iter().map(fields_of).collect::<Vec<_>>(),
+            expected
+        );
         let again = History::parse(&history.to_text()).expect("a history");
         assert_eq!(again.lines, history.lines);
     }

@@ -119,7 +119,7 @@ impl Replay<'_> {
     /// candidate is chosen, because real time constrains it least.
     fn place_removals(&mut self, history: &History) {
         let mut taken: HashSet<u64> = self.at.values().copied().collect();
-        for (_, revision, key) in unseen::told(history) {
+        for (_, revision, key) in unseen::watched_deletions(history) {
             if taken.contains(&revision) {
                 continue;
             }

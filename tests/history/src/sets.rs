@@ -146,8 +146,8 @@ mod tests {
             .map(|key| format!(r#"["/s/{key}",1,5]"#))
             .collect();
         let value = format!(r#"{{"prefix":"/s/","items":[{}]}}"#, keys.join(","));
-        made.say(Type::Invoke, by, "list", r#"{"prefix":"/s/"}"#)
-            .say(Type::Ok, by, "list", &value)
+        made.record_event(Type::Invoke, by, "list", r#"{"prefix":"/s/"}"#)
+            .record_event(Type::Ok, by, "list", &value)
     }
 
     fn begin() -> HistoryBuilder {
@@ -185,9 +185,9 @@ mod tests {
         let concurrent = |items: &str| {
             let value = format!(r#"{{"prefix":"/s/","items":[{items}]}}"#);
             HistoryBuilder::new()
-                .say(Type::Invoke, "x", "list", r#"{"prefix":"/s/"}"#)
+                .record_event(Type::Invoke, "x", "list", r#"{"prefix":"/s/"}"#)
                 .then(ok(5, r#"[["w","/s/a",1]]"#))
-                .say(Type::Ok, "x", "list", &value)
+                .record_event(Type::Ok, "x", "list", &value)
         };
         assert_eq!(violations(concurrent("")), 0);
         assert_eq!(violations(concurrent(r#"["/s/a",1,5]"#)), 0);

@@ -142,7 +142,13 @@ impl HistoryBuilder {
     }
 
     /// Adds a line that is not a transaction.
-    pub(crate) fn say(mut self, kind: Type, by: &str, f: &str, value: &str) -> HistoryBuilder {
+    pub(crate) fn record_event(
+        mut self,
+        kind: Type,
+        by: &str,
+        f: &str,
+        value: &str,
+    ) -> HistoryBuilder {
         let value = serde_json::from_str(value).expect("JSON");
         self.push(line(kind, Process::Other(by.to_owned()), f, value), 0);
         self

@@ -18,11 +18,11 @@ pub(crate) struct Unseen<'h> {
     /// The start time of the first write to each key.
     writes: HashMap<&'h str, u64>,
     /// The deletions that a watch delivered.
-    told: HashSet<(u64, &'h str)>,
+    deletions: HashSet<(u64, &'h str)>,
 }
 
 /// Returns the line, revision and key of each deletion that a watch delivered.
-pub(crate) fn told(history: &History) -> impl Iterator<Item = (u64, u64, &str)> {
+pub(crate) fn watched_deletions(history: &History) -> impl Iterator<Item = (u64, u64, &str)> {
     history.of("watch").flat_map(|line| {
         let events = line.value["events"].as_array().into_iter().flatten();
         events.filter_map(|event| match (&event[0], &event[1], &event[2]) {
@@ -49,7 +49,7 @@ impl<'h> Unseen<'h> {
         at: &HashMap<usize, u64>,
     ) -> Unseen<'h> {
         let mut unseen = Unseen {
-            told: told(history)
+            deletions: watched_deletions(history)
                 .map(|(_, revision, key)| (revision, key))
                 .collect(),
             ..Unseen::default()
@@ -112,7 +112,7 @@ impl<'h> Unseen<'h> {
         was_there: bool,
     ) -> bool {
         match self.may_differ(key, operation.ended) {
-            true => self.told.contains(&(revision, key)),
+            true => self.deletions.contains(&(revision, key)),
             false => was_there,
         }
     }
@@ -174,13 +174,16 @@ mod tests {
 
     #[test]
     fn deletion_observed_only_by_a_watch_is_placed() {
-        let told = |events: &str| {
+        let check_events = |events: &str| {
             let message = format!(r#"{{"watch":"w","prefix":"","from":6,"events":{events}}}"#);
-            begin()
-                .then(unknown(r#"[["d","a"]]"#))
-                .say(Type::Ok, "watcher", "watch", &message)
+            begin().then(unknown(r#"[["d","a"]]"#)).record_event(
+                Type::Ok,
+                "watcher",
+                "watch",
+                &message,
+            )
         };
-        let made = told(r#"[[6,"b",1],[7,"a",null]]"#);
+        let made = check_events(r#"[[6,"b",1],[7,"a",null]]"#);
         assert_eq!(violations(&made), [""; 0]);
         let early = made.then(ok(7, r#"[["r","a",1]]"#).mods(&[5]));
         assert_ne!(
@@ -188,7 +191,10 @@ mod tests {
             [""; 0],
             "the key was deleted at revision 7"
         );
-        assert_ne!(violations(&told(r#"[[6,"b",1],[7,"b",null]]"#)), [""; 0]);
+        assert_ne!(
+            violations(&check_events(r#"[[6,"b",1],[7,"b",null]]"#)),
+            [""; 0]
+        );
     }
 
     #[test]
@@ -209,7 +215,7 @@ mod tests {
     #[test]
     fn final_state_may_reflect_an_indeterminate_deletion() {
         let end = |made: HistoryBuilder, state: &str| {
-            let made = made.say(Type::Ok, "harness", "final", state);
+            let made = made.record_event(Type::Ok, "harness", "final", state);
             let mut history = made.history();
             history.lines.last_mut().expect("a line").rev = Some(9);
             let order = replay::check(&history).order;

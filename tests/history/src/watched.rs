@@ -31,17 +31,17 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     for line in history.of("watch") {
         let text = |name: &str| line.value[name].as_str().unwrap_or_default().to_owned();
         let from = line.value["from"].as_u64().unwrap_or(1);
-        let told = watches.entry(text("watch")).or_insert_with(|| WatchLog {
+        let watch_log = watches.entry(text("watch")).or_insert_with(|| WatchLog {
             prefix: text("prefix"),
             from,
             through: from.saturating_sub(1),
             last: 0,
             events: BTreeMap::new(),
         });
-        told.take(line, &mut found);
+        watch_log.take(line, &mut found);
     }
-    for told in watches.values() {
-        told.compare(order, &mut found);
+    for watch_log in watches.values() {
+        watch_log.compare(order, &mut found);
     }
     found
 }
@@ -94,26 +94,26 @@ impl WatchLog {
         }
         for (revision, writes) in order.writes.range(self.from..=self.through) {
             let nothing = BTreeMap::new();
-            let told = self.events.get(revision).unwrap_or(&nothing);
+            let delivered = self.events.get(revision).unwrap_or(&nothing);
             for (key, value) in writes
                 .iter()
                 .filter(|(key, _)| key.starts_with(&self.prefix))
             {
                 let value = value.clone().unwrap_or(Value::Null);
-                match told.get(key) {
+                match delivered.get(key) {
                     None => violation(format!("{key} at {revision} is missing")),
-                    Some(told) if *told != value => {
+                    Some(delivered) if *delivered != value => {
                         violation(format!(
-                            "{key} at revision {revision} is {value}, but the event has {told}"
+                            "{key} at revision {revision} is {value}, but the event has {delivered}"
                         ));
                     }
                     Some(_) => {}
                 }
             }
         }
-        for (revision, told) in &self.events {
+        for (revision, delivered) in &self.events {
             let writes = order.writes.get(revision);
-            for key in told.keys() {
+            for key in delivered.keys() {
                 if writes.is_none_or(|writes| !writes.contains_key(key)) {
                     violation(format!(
                         "event for {key} at revision {revision} matches no write"
@@ -139,10 +139,10 @@ mod tests {
             .then(ok(8, r#"[["d","/a/1"]]"#))
     }
 
-    fn told(made: HistoryBuilder, messages: &[&str]) -> Vec<String> {
+    fn violations_of(made: HistoryBuilder, messages: &[&str]) -> Vec<String> {
         let made = messages.iter().fold(made, |made, message| {
             let message = format!(r#"{{"watch":"w","prefix":"/a/","from":5,{message}}}"#);
-            made.say(Type::Ok, "watcher", "watch", &message)
+            made.record_event(Type::Ok, "watcher", "watch", &message)
         });
         let history = made.history();
         let replayed = replay::check(&history);
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn complete_ordered_streams_pass() {
-        let good = told(
+        let good = violations_of(
             begin(),
             &[
                 r#""events":[[5,"/a/1",1]]"#,
@@ -161,14 +161,14 @@ mod tests {
             ],
         );
         assert_eq!(good, Vec::<String>::new());
-        let short = told(begin(), &[r#""events":[[5,"/a/1",1]],"through":5"#]);
+        let short = violations_of(begin(), &[r#""events":[[5,"/a/1",1]],"through":5"#]);
         assert_eq!(
             short,
             Vec::<String>::new(),
             "the remaining events are not due yet"
         );
         let unknown = begin().then(unknown(r#"[["w","/a/3",1]]"#));
-        let placed = told(
+        let placed = violations_of(
             unknown,
             &[r#""events":[[5,"/a/1",1],[6,"/a/1",2],[6,"/a/2",1],[8,"/a/1",null],[9,"/a/3",1]]"#],
         );
@@ -230,7 +230,11 @@ mod tests {
             ),
         ];
         for (what, messages) in bad {
-            assert_ne!(told(begin(), messages), Vec::<String>::new(), "{what}");
+            assert_ne!(
+                violations_of(begin(), messages),
+                Vec::<String>::new(),
+                "{what}"
+            );
         }
     }
 }

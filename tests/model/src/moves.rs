@@ -235,13 +235,13 @@ impl Moves {
             let group = s.groups[to];
             let is_here = matches!(group.hold, Hold::Owned | Hold::Frozen);
             let is_late = number <= group.taken && self.remembers;
-            let (asked, last) = ((number, sender as u8), (group.number, group.sender));
+            let (requested, last) = ((number, sender as u8), (group.number, group.sender));
             let last = if group.hold == Hold::Arriving {
                 last
             } else {
                 (0, 0)
             };
-            if !is_here && !is_late && last < asked {
+            if !is_here && !is_late && last < requested {
                 let mut n = *s;
                 n.groups[to] = MovesGroup {
                     hold: Hold::Arriving,
@@ -253,7 +253,7 @@ impl Moves {
                 };
                 out.push((Action::Adopt { number, sender }, n));
             }
-            let is_its = last == asked || !self.fenced && last.0 == number;
+            let is_its = last == requested || !self.fenced && last.0 == number;
             let part = group.parts;
             let content = match part {
                 0 => sent.first,

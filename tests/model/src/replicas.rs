@@ -193,7 +193,7 @@ impl Replicas {
             return;
         }
         let leaders = s.leads.iter().take_while(|leader| **leader != 0);
-        let says_no = leaders.enumerate().any(|(term, leader)| {
+        let refuses = leaders.enumerate().any(|(term, leader)| {
             let one = &s.replicas[usize::from(*leader) - 1];
             let confirms = |other: &ModelRaftReplica| other.term == one.term && !other.is_wiped;
             usize::from(one.term) == term + 1
@@ -201,7 +201,7 @@ impl Replicas {
                 && members(&s.committed) == FINAL
                 && is_quorum(&one.log, bits(s, confirms))
         });
-        if says_no || !self.wipes_confirmed {
+        if refuses || !self.wipes_confirmed {
             n.replicas[C] = ModelRaftReplica {
                 is_wiped: true,
                 ..ModelRaftReplica::default()

@@ -50,7 +50,7 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
         );
         let compared = json!({ "revision": revision, "keys": there.len() });
         let recorder = &scene.recorder;
-        recorder.say(Type::Info, "harness", "restored", compared);
+        recorder.record_event(Type::Info, "harness", "restored", compared);
     }
     *scene.saved.lock().expect("the mutex is not poisoned") = Some(saved);
 }

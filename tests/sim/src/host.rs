@@ -206,7 +206,7 @@ impl Host {
         };
         let has_rotted = match space == Space::Log && is_entry(&key) {
             true => self.engine.rot(space, &key, number),
-            false => self.engine.spoil(space, &key),
+            false => self.engine.corrupt_detectably(space, &key),
         };
         assert!(has_rotted, "the key that was just picked must exist");
         self.damage = Some(SimDiskDamage::Corrupt);

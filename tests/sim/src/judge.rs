@@ -71,31 +71,31 @@ pub(crate) fn end(world: &mut SimWorld) {
 
 /// Returns a description of every replica's status.
 fn standing(world: &mut SimWorld) -> String {
-    let said = Arc::new(Mutex::new(Vec::new()));
+    let messages = Arc::new(Mutex::new(Vec::new()));
     for host in world.nodes() {
         let Some(alive) = world.hosts[host].alive() else {
-            let mut said = said.lock().expect("the mutex is not poisoned");
-            said.push(format!("host {host}: not serving"));
+            let mut messages = messages.lock().expect("the mutex is not poisoned");
+            messages.push(format!("host {host}: not serving"));
             continue;
         };
         for (group, replica) in alive.replicas.stored() {
             let Some(running) = alive.replicas.group(group, replica) else {
                 continue;
             };
-            let said = said.clone();
+            let messages = messages.clone();
             world.hosts[host].spawn(async move {
                 let (leads, progress) = (running.leadership(), running.progress());
                 let confirmed = running.confirm().await;
-                let mut said = said.lock().expect("the mutex is not poisoned");
-                said.push(format!(
+                let mut messages = messages.lock().expect("the mutex is not poisoned");
+                messages.push(format!(
                     "host {host}: group {group}: {leads:?} {progress:?} {confirmed:?}"
                 ));
             });
         }
     }
     world.wait(10 * CHECK_INTERVAL, |_| false);
-    let said = said.lock().expect("the mutex is not poisoned");
-    said.join("; ")
+    let messages = messages.lock().expect("the mutex is not poisoned");
+    messages.join("; ")
 }
 
 /// Performs a last write, which the watchers wait for, and records the final state.
@@ -135,9 +135,9 @@ fn differences(world: &SimWorld) -> Option<String> {
     let mut states: BTreeMap<u32, (usize, u64, Content)> = BTreeMap::new();
     for host in world.nodes() {
         // A host with a corrupt disk may have lost its node or some replicas, but the remaining replicas must match the others.
-        let is_damaged = world.hosts[host].damage().is_some();
+        let is_corrupt = world.hosts[host].damage().is_some();
         let Some(alive) = world.hosts[host].alive() else {
-            match is_damaged {
+            match is_corrupt {
                 true => continue,
                 false => return Some(format!("host {host} has not recovered")),
             }
@@ -157,7 +157,7 @@ fn differences(world: &SimWorld) -> Option<String> {
                         return Some(format!("{pair} differ at key {key:x?}"));
                     }
                 }
-                Ok(None) | Err(_) if is_damaged => {}
+                Ok(None) | Err(_) if is_corrupt => {}
                 Ok(None) => {
                     return Some(format!(
                         "host {host}: failed to read the state of group {group}"

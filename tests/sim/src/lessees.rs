@@ -100,7 +100,7 @@ impl Lessee {
         what["lease"] = format!("{:016x}", self.lease).into();
         self.scene
             .recorder
-            .say(Type::Invoke, &by, "lessee", what.clone());
+            .record_event(Type::Invoke, &by, "lessee", what.clone());
         (by, what)
     }
 
@@ -113,7 +113,7 @@ impl Lessee {
             Err(LeaseError::Store(error)) if error.reason == Reason::LeaseNotFound => Type::Fail,
             Err(LeaseError::Store(_) | LeaseError::Exists) => Type::Info,
         };
-        self.scene.recorder.say(kind, &by, "lessee", what);
+        self.scene.recorder.record_event(kind, &by, "lessee", what);
         match kind {
             Type::Ok => Some(true),
             Type::Fail => Some(false),
@@ -146,8 +146,8 @@ impl Lessee {
     /// Sends a keepalive, and returns whether the lease may still exist.
     async fn keep_alive(&self) -> bool {
         let begun = self.begin(json!({"do": "keepalive"}));
-        let kept = self.router.keep_alive(self.lease, deadline()).await;
-        self.end(begun, kept.map(|_| ())) != Some(false)
+        let renewal = self.router.keep_alive(self.lease, deadline()).await;
+        self.end(begun, renewal.map(|_| ())) != Some(false)
     }
 
     async fn revoke(&self) {
@@ -162,7 +162,9 @@ impl Lessee {
         let read = |txn: TxnBuilder, key: &String| txn.read(&key.clone().into());
         let txn = self.keys.iter().fold(TxnBuilder::new(), read).build();
         let Ok(answer) = self.router.txn(txn, None, deadline()).await else {
-            self.scene.recorder.say(Type::Info, &by, "lessee", what);
+            self.scene
+                .recorder
+                .record_event(Type::Info, &by, "lessee", what);
             return None;
         };
         let seen: Vec<Value> = answer
@@ -173,7 +175,9 @@ impl Lessee {
             .collect();
         let is_there = seen.iter().any(|value| !value.is_null());
         what["seen"] = seen.into();
-        self.scene.recorder.say(Type::Ok, &by, "lessee", what);
+        self.scene
+            .recorder
+            .record_event(Type::Ok, &by, "lessee", what);
         Some(is_there)
     }
 }

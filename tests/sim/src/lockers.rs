@@ -41,8 +41,8 @@ async fn turn(
     let lock = |token: &Value| json!({"lock": LOCK, "token": token});
     scene
         .recorder
-        .say(Type::Invoke, &by, "lock", lock(&Value::Null));
-    let ask = AcquireOptions {
+        .record_event(Type::Invoke, &by, "lock", lock(&Value::Null));
+    let options = AcquireOptions {
         kind: LockKind::Mutex,
         ttl_s: TTL,
         delay_s: 0,
@@ -50,25 +50,29 @@ async fn turn(
         owner: by.clone(),
         lease: None,
     };
-    let Ok(held) = locks::acquire(frontend, LOCK, &ask, None, deadline()).await else {
+    let Ok(held) = locks::acquire(frontend, LOCK, &options, None, deadline()).await else {
         scene
             .recorder
-            .say(Type::Info, &by, "lock", lock(&Value::Null));
+            .record_event(Type::Info, &by, "lock", lock(&Value::Null));
         return;
     };
     let token = Value::from(held.token);
-    scene.recorder.say(Type::Ok, &by, "lock", lock(&token));
+    scene
+        .recorder
+        .record_event(Type::Ok, &by, "lock", lock(&token));
     if random.u8(0..4) == 0 {
         // The client may pause for longer than the lock's TTL.
         sleep(Duration::from_millis(random.u64(0..3 * TTL * 1000))).await;
     }
     scene
         .recorder
-        .say(Type::Invoke, &by, "guarded", lock(&token));
+        .record_event(Type::Invoke, &by, "guarded", lock(&token));
     let write = TxnBuilder::new().if_created(&held.key, held.token);
     let write = write.put(&"/guarded/a".into(), put(held.token));
     let (kind, _) = apply(router, write).await;
-    scene.recorder.say(kind, &by, "guarded", lock(&token));
+    scene
+        .recorder
+        .record_event(kind, &by, "guarded", lock(&token));
     // A failed release is harmless, because the lease expires.
     let released = locks::release(frontend, LOCK, &held.key, held.token, None, deadline());
     drop(released.await);

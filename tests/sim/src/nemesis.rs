@@ -117,7 +117,7 @@ impl Nemesis {
             return;
         };
         *world.faults.entry(kind.name()).or_default() += 1;
-        say(world, kind, "begin", &begun.hosts);
+        record_event(world, kind, "begin", &begun.hosts);
         if !begun.apart.is_empty() {
             self.active.push(Active {
                 kind: SimFaultKind::CutPair,
@@ -150,7 +150,7 @@ impl Nemesis {
                 Some((_, FaultStage::Cut)) => world.wire.cut_all(&fault.cuts),
                 Some((_, FaultStage::TransferLeadership(host, group))) => {
                     let to = self.random.usize(0..3);
-                    hand_over(world, host, (to, false), Some(group));
+                    start_transfer(world, host, (to, false), Some(group));
                 }
                 None => {}
             }
@@ -185,13 +185,13 @@ impl Nemesis {
             .any(|fault| fault.kind == SimFaultKind::Rot);
         match kind {
             SimFaultKind::LostVotes => self.split_votes(world),
-            SimFaultKind::YoungLeader => self.unseat(world),
+            SimFaultKind::YoungLeader => self.kill_leader_with_slow_disks(world),
             SimFaultKind::Deposed => self.depose(world),
             SimFaultKind::NoMajority => self.sever(world),
             SimFaultKind::LateNews => self.delay_leader_and_transfer(world),
             SimFaultKind::Split => self.split(world),
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
-            SimFaultKind::Rot => self.leave_behind(world),
+            SimFaultKind::Rot => self.force_lag(world),
             _ => self.strike(kind, world),
         }
     }
@@ -244,7 +244,9 @@ impl Nemesis {
             }
             FailedSync => fail_sync(world, host),
             WallJump => world.hosts[host].wall_ahead = random.i64(-WALL_JUMP_MAX..WALL_JUMP_MAX),
-            TransferLeadership => hand_over(world, host, (random.usize(0..3), random.bool()), None),
+            TransferLeadership => {
+                start_transfer(world, host, (random.usize(0..3), random.bool()), None)
+            }
             Compact => compact(world, host, random.u64(0..300)),
             MoveReplica => operate(world, host, random.fork()),
             MoveVnodes => move_vnodes(world, host, random.fork()),
@@ -273,15 +275,15 @@ impl Active {
     }
 }
 
-fn say(world: &SimWorld, kind: SimFaultKind, step: &str, hosts: &[HostId]) {
+fn record_event(world: &SimWorld, kind: SimFaultKind, step: &str, hosts: &[HostId]) {
     let what = json!({"step": step, "hosts": hosts});
     world
         .trace
-        .say(world.now, format!("{} {what}", kind.name()));
+        .record_event(world.now, format!("{} {what}", kind.name()));
     world
         .scene
         .recorder
-        .say(Type::Info, "nemesis", kind.name(), what);
+        .record_event(Type::Info, "nemesis", kind.name(), what);
 }
 
 fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
@@ -351,7 +353,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
     if fault.kind == SimFaultKind::Storm {
         world.wire.set_link_conditions(world.plan.link_conditions);
     }
-    say(world, fault.kind, "end", &fault.hosts);
+    record_event(world, fault.kind, "end", &fault.hosts);
 }
 
 fn power_cycle(world: &mut SimWorld, host: HostId) {
@@ -389,8 +391,8 @@ fn lose_power(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
 /// Whether a disk may be corrupted. A run corrupts at most one disk, and only in its second half, because the node may be
 /// lost permanently and the cluster still needs to be exercised.
 fn may_damage(world: &SimWorld) -> bool {
-    let is_damaged = world.hosts.iter().any(|host| host.damage().is_some());
-    !is_damaged && 2 * world.now > world.plan.length
+    let is_corrupt = world.hosts.iter().any(|host| host.damage().is_some());
+    !is_corrupt && 2 * world.now > world.plan.length
 }
 
 /// Cuts a machine's power and corrupts some data on its disk.
@@ -409,7 +411,12 @@ fn rot(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
 
 /// Transfers the leadership of all groups that a node leads, or of `only` that group. The transfer is either graceful,
 /// as for an operator, or forced.
-fn hand_over(world: &SimWorld, host: HostId, (to, is_careful): (usize, bool), only: Option<u32>) {
+fn start_transfer(
+    world: &SimWorld,
+    host: HostId,
+    (to, is_careful): (usize, bool),
+    only: Option<u32>,
+) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
@@ -434,7 +441,7 @@ fn hand_over(world: &SimWorld, host: HostId, (to, is_careful): (usize, bool), on
             // A failed transfer is acceptable.
             match other.filter(|_| here.leadership().here) {
                 Some(other) if is_careful => transfer(&here, other.id.0, &nodes).await,
-                Some(other) => drop(here.hand_over(other.id.0).await),
+                Some(other) => drop(here.start_transfer(other.id.0).await),
                 None => {}
             }
         }

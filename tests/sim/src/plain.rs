@@ -121,9 +121,11 @@ async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
     let by = format!("lister-{}", scene.recorder.process());
     let near = seen.is_some();
     let begin = json!({"prefix": PREFIX, "near": near});
-    scene.recorder.say(Type::Invoke, &by, "list", begin.clone());
+    scene
+        .recorder
+        .record_event(Type::Invoke, &by, "list", begin.clone());
     let Ok((items, revision)) = listed(router, near).await else {
-        scene.recorder.say(Type::Info, &by, "list", begin);
+        scene.recorder.record_event(Type::Info, &by, "list", begin);
         return;
     };
     if let Some(seen) = seen {

@@ -74,7 +74,7 @@ fn simulate(order: &RunOptions) -> SeedReport {
     let with = order.with.iter().copied();
     let plan = with.fold(plan, SimPlan::with);
     let trace = Trace::new(order.traces);
-    trace.say(0, format!("{plan:?}"));
+    trace.record_event(0, format!("{plan:?}"));
     let mut world = SimWorld::new(plan, trace);
     let names: Vec<&str> = world.plan.kinds.iter().map(|kind| kind.name()).collect();
     let rates = world.plan.rates.iter().any(|rate| *rate != 1000);
@@ -86,7 +86,7 @@ fn simulate(order: &RunOptions) -> SeedReport {
     world
         .scene
         .recorder
-        .say(Type::Info, "harness", "header", header);
+        .record_event(Type::Info, "harness", "header", header);
     for host in &mut world.hosts {
         host.boot();
     }
@@ -109,7 +109,7 @@ fn simulate(order: &RunOptions) -> SeedReport {
             world
                 .scene
                 .recorder
-                .say(Type::Info, "nemesis", "clock-rate", what);
+                .record_event(Type::Info, "nemesis", "clock-rate", what);
         }
     }
     if world.wrong.is_empty() {
@@ -144,7 +144,7 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
     }
     for line in &history.lines {
         let line = serde_json::to_string(line).expect("failed to serialize a history line");
-        world.trace.say(line.len() as u64, line);
+        world.trace.record_event(line.len() as u64, line);
     }
     let is_ok = world.wrong.is_empty();
     let mut kept = None;

@@ -96,6 +96,6 @@ impl AsyncWrite for SimSocket {
 impl Drop for SimSocket {
     fn drop(&mut self) {
         let is_shut = self.is_shut;
-        self.wire.lock().hang_up(self.reads, self.writes, is_shut);
+        self.wire.lock().close_end(self.reads, self.writes, is_shut);
     }
 }

@@ -32,12 +32,12 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
 
 async fn turn(scene: &Scene, router: &Router, random: &mut fastrand::Rng) {
     let by = format!("taker-{}", scene.recorder.process());
-    let say = |kind, f: &str, token: &Value| {
+    let record_step = |kind, f: &str, token: &Value| {
         scene
             .recorder
-            .say(kind, &by, f, json!({"lock": KEY, "token": token}));
+            .record_event(kind, &by, f, json!({"lock": KEY, "token": token}));
     };
-    say(Type::Invoke, "lock", &Value::Null);
+    record_step(Type::Invoke, "lock", &Value::Null);
     let key = Bytes::from_static(KEY.as_bytes());
     let take = TxnBuilder::new().if_equal(&key, Target::Version(0));
     let (kind, revision) = apply(router, take.put(&key, put(&by))).await;
@@ -45,7 +45,7 @@ async fn turn(scene: &Scene, router: &Router, random: &mut fastrand::Rng) {
         Type::Ok => Value::from(revision),
         _ => Value::Null,
     };
-    say(kind, "lock", &token);
+    record_step(kind, "lock", &token);
     if kind != Type::Ok {
         if random.u8(0..3) == 0 {
             // Break the lock, as if its holder were too slow. The result does not matter.
@@ -58,9 +58,9 @@ async fn turn(scene: &Scene, router: &Router, random: &mut fastrand::Rng) {
         sleep(Duration::from_millis(random.u64(0..SLOW_MAX))).await;
     }
     let has_it = TxnBuilder::new().if_created(&key, revision);
-    say(Type::Invoke, "guarded", &token);
+    record_step(Type::Invoke, "guarded", &token);
     let write = has_it.clone().put(&GUARDED.into(), put(&by));
     let (kind, _) = apply(router, write).await;
-    say(kind, "guarded", &token);
+    record_step(kind, "guarded", &token);
     apply(router, has_it.remove(&key)).await;
 }

@@ -78,7 +78,10 @@ impl Nemesis {
 
     /// Slows the disks and kills the leader of a group. Its successor later loses power. If the placement group is
     /// targeted, all of its voters may lose power together.
-    pub(crate) fn unseat(&mut self, world: &mut SimWorld) -> Option<StartedFault> {
+    pub(crate) fn kill_leader_with_slow_disks(
+        &mut self,
+        world: &mut SimWorld,
+    ) -> Option<StartedFault> {
         let nodes = world.nodes();
         let is_down = |host: HostId| !world.hosts[host].is_up();
         if !self.active.is_empty() || nodes.clone().any(is_down) {
@@ -124,7 +127,7 @@ impl Nemesis {
 
     /// Kills a node so that it lags when it restarts. Another node, from which it may have to catch up, later loses
     /// power and suffers bit rot.
-    pub(crate) fn leave_behind(&mut self, world: &mut SimWorld) -> Option<StartedFault> {
+    pub(crate) fn force_lag(&mut self, world: &mut SimWorld) -> Option<StartedFault> {
         let behind = self.host(world, world.nodes())?;
         world.hosts[behind].crash(false, u64::MAX);
         let Some(rotten) = self.host(world, world.nodes()) else {
@@ -187,10 +190,10 @@ impl Nemesis {
         let voters = world.plan.voters;
         let mut nodes: Vec<HostId> = world.nodes().collect();
         self.random.shuffle(&mut nodes);
-        let mut spared = voters.div_ceil(2);
+        let mut survivors = voters.div_ceil(2);
         nodes.retain(|host| {
-            let is_spared = *host < voters && spared > 0;
-            spared -= usize::from(is_spared);
+            let is_spared = *host < voters && survivors > 0;
+            survivors -= usize::from(is_spared);
             !is_spared
         });
         let severed = nodes.get(..2)?.to_vec();

@@ -55,7 +55,7 @@ impl Trace {
     }
 
     /// Records an event other than a packet.
-    pub(crate) fn say(&self, now: u64, what: impl Display) {
+    pub(crate) fn record_event(&self, now: u64, what: impl Display) {
         let line = format!("{now:>8} {what}\n");
         let mut inner = self.inner.lock().expect("the mutex is not poisoned");
         inner.hash.update(line.as_bytes());

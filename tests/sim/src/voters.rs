@@ -33,8 +33,8 @@ impl Voters {
         let mut leaders: BTreeMap<u32, LeaderView> = BTreeMap::new();
         let mut maps = Vec::new();
         for host in world.nodes() {
-            let is_damaged = world.hosts[host].damage().is_some();
-            let alive = world.hosts[host].alive().filter(|_| !is_damaged)?;
+            let is_corrupt = world.hosts[host].damage().is_some();
+            let alive = world.hosts[host].alive().filter(|_| !is_corrupt)?;
             maps.extend(alive.router.map());
             for name in alive.replicas.stored() {
                 let Some(running) = alive.replicas.group(name.0, name.1) else {

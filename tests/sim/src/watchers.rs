@@ -143,7 +143,7 @@ fn take(scene: &Scene, watch: &mut SimWatchState, received: WatchUpdate) -> bool
             });
             scene
                 .recorder
-                .say(Type::Ok, &watch.name(), "watch", received);
+                .record_event(Type::Ok, &watch.name(), "watch", received);
             watch.through = through;
             true
         }

@@ -470,7 +470,7 @@ impl Inner {
     }
 
     /// Closes one end of a stream.
-    pub(crate) fn hang_up(&mut self, reads: u64, writes: u64, is_shut: bool) {
+    pub(crate) fn close_end(&mut self, reads: u64, writes: u64, is_shut: bool) {
         if let Some(pipe) = self.pipes.get_mut(&reads) {
             pipe.is_reader_closed = true;
             if pipe.is_ended || pipe.is_reset {

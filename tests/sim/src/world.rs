@@ -134,7 +134,8 @@ impl SimWorld {
 
     pub(crate) fn fail(&mut self, why: impl Into<String>) {
         let why = why.into();
-        self.trace.say(self.now, format!("violation: {why}"));
+        self.trace
+            .record_event(self.now, format!("violation: {why}"));
         self.wrong.push(why);
     }
 }

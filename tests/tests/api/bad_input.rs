@@ -102,7 +102,7 @@ fn bad_requests_are_refused_and_change_nothing() {
 }
 
 fn judge(case: &BadRequestCase, answer: &HttpResponse, after: &HttpResponse) -> Option<String> {
-    let said = |what: &str| {
+    let message = |what: &str| {
         Some(format!(
             "{}: {what}: {} {}",
             case.what,
@@ -111,27 +111,27 @@ fn judge(case: &BadRequestCase, answer: &HttpResponse, after: &HttpResponse) -> 
         ))
     };
     if after.status != 200 {
-        return said(&format!("the next request got {}", after.status));
+        return message(&format!("the next request got {}", after.status));
     }
     if answer.status != case.status {
-        return said(&format!("expected {}", case.status));
+        return message(&format!("expected {}", case.status));
     }
     if case.method == "HEAD" {
         return None;
     }
     if answer.header("content-type") != Some("application/problem+json") {
-        return said("not a problem response");
+        return message("not a problem response");
     }
     let problem = answer.json();
     if case.status == 405 && answer.header("allow").is_none() {
-        return said("missing Allow header");
+        return message("missing Allow header");
     }
     let text = |field: &str| problem[field].as_str().unwrap_or_default().to_owned();
     if text("code") != case.code {
-        return said(&format!("expected code {}", case.code));
+        return message(&format!("expected code {}", case.code));
     }
     if text("detail").is_empty() || !text("detail").contains(case.allowed) {
-        return said(&format!("expected a detail with {}", case.allowed));
+        return message(&format!("expected a detail with {}", case.allowed));
     }
     let of_write = ["PUT", "DELETE", "POST"].contains(&case.method) && case.status != 405;
     let outcome = if of_write {
@@ -140,14 +140,14 @@ fn judge(case: &BadRequestCase, answer: &HttpResponse, after: &HttpResponse) -> 
         Value::Null
     };
     if problem["retryable"] != json!(false) || problem["outcome"] != outcome {
-        return said(&format!(
+        return message(&format!(
             "expected a non-retryable problem with outcome {outcome}"
         ));
     }
     let same = problem["status"] == json!(case.status) && !text("title").is_empty();
     match same && text("type").ends_with(case.code) {
         true => None,
-        false => said("missing or wrong type, title or status"),
+        false => message("missing or wrong type, title or status"),
     }
 }
 

@@ -85,7 +85,8 @@ fn compaction_by_age_keeps_newer_history() {
     cluster.revive(1);
     cluster.await_ready(1);
     let two_endpoints = format!("{endpoints},{endpoints}");
-    run_at(&two_endpoints, "compact --keep 1h").says(1, &["age_unknown", "trying another node"]);
+    run_at(&two_endpoints, "compact --keep 1h")
+        .assert_stderr(1, &["age_unknown", "trying another node"]);
     assert_eq!(status_at(&cluster, second), 200);
     assert_eq!(compact("0s").json()["advanced"], true);
     assert_eq!(status_at(&cluster, second), 410);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use caucus_tests::{SecureCluster, process, say_skipped, sources};
+use caucus_tests::{SecureCluster, process, report_skip, sources};
 
 /// The exit code of `tests/console/run` when npm or the browser is missing.
 const MISSING: i32 = 77;
@@ -17,11 +17,11 @@ fn web_console_works_in_a_browser() {
 #[test]
 fn nodejs_etcd_client_works_with_tls_and_auth() {
     let guarded = SecureCluster::start(3);
-    for words in [
+    for args in [
         "role set own --readwrite /own/",
         "user set ann --roles own --new-password pw",
     ] {
-        guarded.run(words).succeeds();
+        guarded.run(args).succeeds();
     }
     let endpoints = guarded.endpoints.clone();
     run(Command::new(script())
@@ -36,10 +36,10 @@ fn script() -> PathBuf {
 
 fn run(command: &mut Command) {
     let done = command.output().expect("failed to start the script");
-    let said = [done.stdout, done.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
+    let output = [done.stdout, done.stderr].concat();
+    let output = String::from_utf8_lossy(&output);
     match done.status.code() {
-        Some(MISSING) => say_skipped(said.trim()),
-        code => assert_eq!(code, Some(0), "{said}"),
+        Some(MISSING) => report_skip(output.trim()),
+        code => assert_eq!(code, Some(0), "{output}"),
     }
 }

@@ -23,8 +23,8 @@ fn first_candidate_becomes_leader() {
     let first = client
         .post(CAMPAIGN, &json!({"ttl": 30, "value": "one"}))
         .done();
-    let told = seen.expect_next();
-    assert_fields(&told, &json!({"value": "one", "token": first["token"]}));
+    let message = seen.expect_next();
+    assert_fields(&message, &json!({"value": "one", "token": first["token"]}));
     let late = client.post(CAMPAIGN, &json!({"ttl": 30, "wait": 0}));
     assert_eq!(late.problem_code(), "not_acquired");
     let second = cluster
@@ -117,12 +117,12 @@ fn leaders_never_overlap_across_crashes() {
         });
         cluster.revive(node);
     }
-    let mut told = Vec::new();
-    while told.len() < tokens.len() {
+    let mut delivered = Vec::new();
+    while delivered.len() < tokens.len() {
         let message = seen.expect_next();
         if message["event"] == "leader" {
-            told.push(message["token"].as_u64().expect("a token"));
+            delivered.push(message["token"].as_u64().expect("a token"));
         }
     }
-    assert_eq!(told, tokens);
+    assert_eq!(delivered, tokens);
 }

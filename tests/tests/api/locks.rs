@@ -125,13 +125,13 @@ fn readers_and_writers(cluster: &DevCluster, client: &mut Client) {
 }
 
 fn a_semaphore(client: &mut Client) {
-    let ask = json!({"ttl": 30, "kind": "semaphore", "permits": 3});
-    let three: Vec<Value> = (0..3).map(|_| acquire(client, "s", &ask).done()).collect();
-    assert_eq!(acquire(client, "s", &ask).problem_code(), "not_acquired");
+    let body = json!({"ttl": 30, "kind": "semaphore", "permits": 3});
+    let three: Vec<Value> = (0..3).map(|_| acquire(client, "s", &body).done()).collect();
+    assert_eq!(acquire(client, "s", &body).problem_code(), "not_acquired");
     let other = json!({"ttl": 30, "kind": "semaphore", "permits": 4});
     assert_eq!(acquire(client, "s", &other).problem_code(), "other_kind");
     release(client, "s", &three[1]).done();
-    let fourth = acquire(client, "s", &ask).done();
+    let fourth = acquire(client, "s", &body).done();
     assert_eq!(count(&show(client, "s")["holders"]), 3);
     for holder in [&three[0], &three[2], &fourth] {
         release(client, "s", holder).done();
@@ -198,14 +198,14 @@ fn an_operator_forces_a_release(client: &mut Client) {
 fn readers_stay_readers(client: &mut Client) {
     let mut reader = || {
         let granted = client.post("/v1/leases", &json!({"ttl": 60})).json();
-        let mut ask = json!({"lease": granted["lease"], "kind": "read"});
-        let reading = acquire(client, "up", &ask).done();
-        ask["kind"] = json!("write");
-        (ask, reading)
+        let mut body = json!({"lease": granted["lease"], "kind": "read"});
+        let reading = acquire(client, "up", &body).done();
+        body["kind"] = json!("write");
+        (body, reading)
     };
     let readers = [reader(), reader()];
-    for (ask, _) in &readers {
-        assert_eq!(acquire(client, "up", ask).problem_code(), "other_kind");
+    for (body, _) in &readers {
+        assert_eq!(acquire(client, "up", body).problem_code(), "other_kind");
     }
     for (_, reading) in &readers {
         release(client, "up", reading).done();
@@ -216,18 +216,18 @@ fn readers_stay_readers(client: &mut Client) {
 fn the_callers_lease(client: &mut Client) {
     let granted = client.post("/v1/leases", &json!({"ttl": 60})).json();
     let lease = granted["lease"].as_str().expect("a lease");
-    let ask = json!({"lease": lease});
-    let both = ["l1", "l2"].map(|lock| acquire(client, lock, &ask).done());
+    let body = json!({"lease": lease});
+    let both = ["l1", "l2"].map(|lock| acquire(client, lock, &body).done());
     assert_eq!(both[0]["lease"], json!(lease));
     // A repeated acquire is the same attempt.
     assert_eq!(
-        acquire(client, "l1", &ask).done()["token"],
+        acquire(client, "l1", &body).done()["token"],
         both[0]["token"]
     );
     // An acquire of a different kind is rejected, and the lock stays held.
     for kind in ["read", "write"] {
-        let ask = json!({"lease": lease, "kind": kind});
-        assert_eq!(acquire(client, "l1", &ask).problem_code(), "other_kind");
+        let body = json!({"lease": lease, "kind": kind});
+        assert_eq!(acquire(client, "l1", &body).problem_code(), "other_kind");
     }
     let late = acquire(client, "l1", &json!({"ttl": 30}));
     assert_eq!(late.problem_code(), "not_acquired");
@@ -238,21 +238,21 @@ fn the_callers_lease(client: &mut Client) {
     let revoked = client.delete(&target);
     assert_eq!(revoked.status, 204);
     assert_eq!(release(client, "l2", &both[1]).problem_code(), "not_held");
-    let refused = acquire(client, "l1", &ask);
+    let refused = acquire(client, "l1", &body);
     assert_eq!(refused.problem_code(), "lease_not_found");
 }
 
 fn the_same_request_again(client: &mut Client) {
-    let ask = |client: &mut Client, ttl: u32| {
+    let send_request = |client: &mut Client, ttl: u32| {
         let target = "/v1/locks/i/acquire";
         client.send_as("once", ("POST", target), &json!({ "ttl": ttl }))
     };
-    let first = ask(client, 30).done();
-    assert_eq!(first, ask(client, 30).done());
-    let other = ask(client, 31);
+    let first = send_request(client, 30).done();
+    assert_eq!(first, send_request(client, 30).done());
+    let other = send_request(client, 31);
     assert_eq!(other.problem_code(), "idempotency_key_reused");
     release(client, "i", &first).done();
-    assert_eq!(ask(client, 30).problem_code(), "session_expired");
+    assert_eq!(send_request(client, 30).problem_code(), "session_expired");
 }
 
 /// A client retries on another node with the same idempotency key. The first node notices the disconnect only afterwards.

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use caucus_tests::{DevCluster, Options, say_skipped, sources};
+use caucus_tests::{DevCluster, Options, report_skip, sources};
 
 /// The exit code of `tests/openapi/check` when schemathesis is unavailable.
 const MISSING: i32 = 77;
@@ -17,9 +17,9 @@ fn responses_conform_to_the_openapi_specification() {
         .arg(url)
         .output()
         .expect("failed to start the script");
-    let said = String::from_utf8_lossy(&done.stdout);
+    let output = String::from_utf8_lossy(&done.stdout);
     match done.status.code() {
-        Some(MISSING) => say_skipped("schemathesis cannot be installed"),
-        code => assert_eq!(code, Some(0), "{said}"),
+        Some(MISSING) => report_skip("schemathesis cannot be installed"),
+        code => assert_eq!(code, Some(0), "{output}"),
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use caucus_tests::process::{ChildProcess, command, run};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{DevCluster, Options, kv, packages, say_skipped};
+use caucus_tests::{DevCluster, Options, kv, packages, report_skip};
 use serde_json::{Value, json};
 
 const IMPORT_LIMIT: Duration = Duration::from_secs(120);
@@ -16,7 +16,7 @@ const IMPORT_LIMIT: Duration = Duration::from_secs(120);
 #[test]
 fn the_package_database_survives_a_killed_node_and_a_restart() {
     let Some(records) = packages::read() else {
-        say_skipped(&format!("this machine has no {}", packages::STATUS));
+        report_skip(&format!("this machine has no {}", packages::STATUS));
         return;
     };
     assert!(
@@ -73,8 +73,8 @@ fn import_while_a_node_dies(cluster: &mut DevCluster, records: &BTreeMap<String,
     drop(writer);
     let code = import.wait(IMPORT_LIMIT);
     assert_eq!(code, Some(0), "{}", import.stderr());
-    let said = format!("imported {} keys", records.len());
-    assert!(import.stderr().contains(&said), "{}", import.stderr());
+    let expected = format!("imported {} keys", records.len());
+    assert!(import.stderr().contains(&expected), "{}", import.stderr());
 }
 
 /// Checks every record through one node, both individually and in a listing.

@@ -189,9 +189,9 @@ fn members_join_in_order() {
         let answer = cluster.client(n % 3 + 1).post("/v1/members/db", &body);
         assert_eq!(answer.status, 201, "{}", answer.text());
         joined.push(answer.json());
-        let told = seen.expect_next();
+        let message = seen.expect_next();
         assert_eq!(
-            (&told["event"], &told["metadata"]["n"]),
+            (&message["event"], &message["metadata"]["n"]),
             (&json!("joined"), &json!(n))
         );
     }
@@ -204,8 +204,8 @@ fn members_join_in_order() {
     client
         .put("/v1/members/db/m1", &json!({"metadata": "new"}))
         .done();
-    let told = seen.expect_next();
-    assert_fields(&told, &json!({"event": "changed", "metadata": "new"}));
+    let message = seen.expect_next();
+    assert_fields(&message, &json!({"event": "changed", "metadata": "new"}));
     // The join revision belongs to a different member.
     let stale = format!("/v1/members/db/m1?joined={}", joined[0]["joined"]);
     let stale = client.delete(&stale);
@@ -221,8 +221,8 @@ fn member_expires(client: &mut Client, seen: &mut NdjsonMessages) {
     let brief = brief.json();
     assert_eq!(brief["id"], brief["lease"]);
     assert_eq!(seen.expect_next()["event"], "joined");
-    let told = seen.expect_next();
-    assert_fields(&told, &json!({"event": "left", "id": brief["id"]}));
+    let message = seen.expect_next();
+    assert_fields(&message, &json!({"event": "left", "id": brief["id"]}));
     assert_eq!(client.get("/v1/members").done()["groups"], json!(["db"]));
     for bad in [
         json!({"ttl": 0}),
@@ -271,23 +271,27 @@ fn single(cluster: &DevCluster, client: &mut Client) {
 
 fn double(cluster: &DevCluster, client: &mut Client) {
     for _round in 0..2 {
-        let ask = json!({"parties": 3, "ttl": 30, "wait": 60});
+        let body = json!({"parties": 3, "ttl": 30, "wait": 60});
         let target = "/v1/barriers/d/enter";
         let first: Vec<_> = (1..=2)
-            .map(|node| cluster.client(node).post_in_background(target, ask.clone()))
+            .map(|node| {
+                cluster
+                    .client(node)
+                    .post_in_background(target, body.clone())
+            })
             .collect();
         wait_until("two parties to enter", LIMIT, || {
             client.get("/v1/barriers/d").done()["parties"] == json!(2)
         });
         assert!(first.iter().all(|answers| answers.try_recv().is_err()));
-        let third = cluster.client(3).post_in_background(target, ask.clone());
+        let third = cluster.client(3).post_in_background(target, body.clone());
         let mut parties = Vec::new();
         for answers in first.iter().chain([&third]) {
             let entered = answers.recv_timeout(LIMIT).expect("the party enters");
             entered.done();
             parties.push(entered.json());
         }
-        let begun = client.post(target, &ask);
+        let begun = client.post(target, &body);
         assert_eq!(begun.problem_code(), "begun");
         let leave = "/v1/barriers/d/leave";
         let leaving: Vec<_> = parties[..2]

@@ -71,8 +71,8 @@ fn pages(cluster: &DevCluster, client: &mut Client) {
 }
 
 fn retention(client: &mut Client) {
-    let kept = json!({"retention": {"messages_max": 30}});
-    client.put("/v1/topics/r", &kept).done();
+    let retention = json!({"retention": {"messages_max": 30}});
+    client.put("/v1/topics/r", &retention).done();
     for _ in 0..20 {
         publish(client, "r", (0..10).map(|n| json!(n)));
     }
@@ -138,9 +138,9 @@ fn shared(cluster: &DevCluster, client: &mut Client) {
             std::thread::spawn(move || {
                 let mut seen = Vec::new();
                 loop {
-                    let ask =
+                    let request =
                         json!({"member": format!("m{n}"), "count": 4, "visible": 30, "wait": 2});
-                    let got = client.post("/v1/topics/s/consumers/workers/fetch", &ask);
+                    let got = client.post("/v1/topics/s/consumers/workers/fetch", &request);
                     if got.is_retryable() {
                         continue;
                     }
@@ -233,7 +233,7 @@ fn messages_survive_node_failures() {
             let mut clients: Vec<Client> =
                 cluster.nodes().map(|node| cluster.client(node)).collect();
             std::thread::spawn(move || {
-                let mut said = BTreeMap::new();
+                let mut published = BTreeMap::new();
                 for turn in 0..25 {
                     let values: Vec<Value> =
                         (0..3).map(|m| json!(format!("{n}-{turn}-{m}"))).collect();
@@ -247,9 +247,9 @@ fn messages_survive_node_failures() {
                         let sent = sent.ok().filter(|sent| sent.status == 201)?;
                         sent.json()["first"].as_u64()
                     });
-                    said.extend((first..).zip(values));
+                    published.extend((first..).zip(values));
                 }
-                said
+                published
             })
         })
         .collect();
@@ -269,13 +269,13 @@ fn messages_survive_node_failures() {
         }
         cluster.revive(node);
     }
-    let mut said: BTreeMap<u64, Value> = BTreeMap::new();
+    let mut published: BTreeMap<u64, Value> = BTreeMap::new();
     for publisher in publishers {
-        said.extend(publisher.join().expect("a publisher"));
+        published.extend(publisher.join().expect("a publisher"));
     }
-    assert_eq!(said.len(), 300, "each message has a unique offset");
+    assert_eq!(published.len(), 300, "each message has a unique offset");
     assert_eq!(
-        said.keys().copied().collect::<Vec<u64>>(),
+        published.keys().copied().collect::<Vec<u64>>(),
         (0..300).collect::<Vec<u64>>()
     );
     let mut stream = NdjsonMessages::open_after(
@@ -288,6 +288,6 @@ fn messages_survive_node_failures() {
     }
     for (at, message) in read.iter().enumerate() {
         assert_eq!(message["offset"], json!(at), "{message}");
-        assert_eq!(message["value"], said[&(at as u64)], "{message}");
+        assert_eq!(message["value"], published[&(at as u64)], "{message}");
     }
 }

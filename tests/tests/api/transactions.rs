@@ -47,7 +47,7 @@ impl Teller {
     }
 
     /// Makes one attempt. Returns the response body if the status is 200.
-    fn ask(&mut self, body: &Value) -> Option<Value> {
+    fn try_txn(&mut self, body: &Value) -> Option<Value> {
         let count = self.clients.len();
         let client = &mut self.clients[self.turn % count];
         match kv::txn(client, body) {
@@ -94,7 +94,7 @@ fn total_balance_is_constant_across_crashes() {
         let mut at = Teller::new(&cluster, teller as usize);
         all.push(spawn(&stop, move |number| {
             let (from, step) = (number * 5 + teller, 1 + number % (ACCOUNTS - 1));
-            at.ask(&transfer(from, from + step, 1 + (number % 7) as i64))
+            at.try_txn(&transfer(from, from + step, 1 + (number % 7) as i64))
                 .is_some()
         }));
     }
@@ -102,7 +102,7 @@ fn total_balance_is_constant_across_crashes() {
     for reader in 0..2 {
         let (mut at, whole) = (Teller::new(&cluster, reader), whole.clone());
         all.push(spawn(&stop, move |_| {
-            let Some(answer) = at.ask(&whole) else {
+            let Some(answer) = at.try_txn(&whole) else {
                 return false;
             };
             let found = balances(&answer);

@@ -292,7 +292,7 @@ const DATA: &[Request] = &[
 ];
 
 fn fields_are_named(client: &mut Client) {
-    for (what, body, words) in [
+    for (what, body, expected) in [
         (
             ("POST", "/v1/leases"),
             r#"{"ttl": "10s"}"#,
@@ -320,7 +320,7 @@ fn fields_are_named(client: &mut Client) {
             .unwrap_or_default()
             .to_owned();
         assert!(
-            refused.status == 400 && detail.starts_with(words),
+            refused.status == 400 && detail.starts_with(expected),
             "{detail}"
         );
     }

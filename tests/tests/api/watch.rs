@@ -143,8 +143,8 @@ fn historical_revisions(cluster: &DevCluster, client: &mut Client) {
     let mut watching = NdjsonMessages::open(&cluster.address(1), &from(revisions[1]));
     for (n, revision) in revisions.iter().enumerate().skip(1) {
         let key = format!("/p/{n}/k");
-        let told = expect_changes(&mut watching, &[(&key, json!(n))]);
-        assert_eq!(told, *revision);
+        let message = expect_changes(&mut watching, &[(&key, json!(n))]);
+        assert_eq!(message, *revision);
     }
     let target = "/v1/watch?prefix=/p/&initial";
     let mut resumed = NdjsonMessages::open_after(&cluster.address(2), target, Some(revisions[3]));
@@ -427,27 +427,27 @@ fn events_are_delivered_exactly_once_across_crashes() {
             changes.sort();
         }
         assert!(seen.len() > 30);
-        let told = told(&seen);
-        for revision in owed.keys().chain(told.keys()) {
-            let (told, owed) = (told.get(revision), owed.get(revision));
-            assert_eq!(told, owed, "at revision {revision}");
+        let delivered = format_changes(&seen);
+        for revision in owed.keys().chain(delivered.keys()) {
+            let (delivered, owed) = (delivered.get(revision), owed.get(revision));
+            assert_eq!(delivered, owed, "at revision {revision}");
         }
     }
 }
 
 /// Converts the changes that a watcher received to the format of the expected changes.
-fn told(seen: &BTreeMap<u64, Value>) -> BTreeMap<u64, Vec<String>> {
-    let told = seen.iter().map(|(revision, changes)| {
+fn format_changes(seen: &BTreeMap<u64, Value>) -> BTreeMap<u64, Vec<String>> {
+    let delivered = seen.iter().map(|(revision, changes)| {
         let changes = changes.as_array().expect("changes").iter();
-        let told = changes.map(|change| {
+        let delivered = changes.map(|change| {
             let key = change["key"].as_str().expect("a key");
             format!("{key}={}", change["value"])
         });
-        let mut told: Vec<String> = told.collect();
-        told.sort();
-        (*revision, told)
+        let mut delivered: Vec<String> = delivered.collect();
+        delivered.sort();
+        (*revision, delivered)
     });
-    told.collect()
+    delivered.collect()
 }
 
 #[test]
@@ -464,8 +464,8 @@ fn slow_reader_loses_no_event_and_is_not_buffered() {
             &format!("/slow/{}/k", n % 5),
             &json!([n, value]),
         );
-        let told = quick.expect_next();
-        assert_eq!(told["revision"], put["revision"]);
+        let event = quick.expect_next();
+        assert_eq!(event["revision"], put["revision"]);
     }
     let scrape = caucus_tests::metrics::Scrape::of(&mut client);
     let demoted = scrape.sum("caucus_router_watches_demoted_total", &[]);

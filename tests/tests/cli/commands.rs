@@ -7,8 +7,8 @@ use caucus_tests::{DevCluster, Options, kv, ports};
 use serde_json::{Value, json};
 
 /// Runs a command against a cluster.
-fn at(cluster: &DevCluster, words: &(impl Words + ?Sized)) -> Finished {
-    run_at(&cluster.endpoints(), words)
+fn at(cluster: &DevCluster, args: &(impl Words + ?Sized)) -> Finished {
+    run_at(&cluster.endpoints(), args)
 }
 
 #[test]
@@ -82,17 +82,17 @@ fn cli_imports_and_exports_ndjson() {
     // If two lines have the same key, the later one wins.
     let early = "{\"key\": \"/l/text\", \"value\": \"early\"}\n\n";
     let imported = import(&cluster, &[], &format!("{early}{}", lines.concat()));
-    imported.says(0, &["imported 5 keys"]);
+    imported.assert_stderr(0, &["imported 5 keys"]);
     let exported = at(&cluster, "kv export --prefix /l/");
-    exported.says(0, &["exported 4 keys"]);
+    exported.assert_stderr(0, &["exported 4 keys"]);
     assert_eq!(values(&exported.succeeds()), values(&lines.concat()));
 
     // Invalid lines are reported by line number, and the other lines are imported.
     let broken = "{\"key\": \"/m/1\", \"value\": 1}\nnonsense\n{\"key\": \"\", \"value\": 1}\n\
                   {\"key\": \"/m/4\", \"value\": 4}\n";
     let imported = import(&cluster, &[], broken);
-    let said = ["line 2: ", "line 3: key_empty", "imported 2 keys"];
-    imported.says(1, &[&said[..], &["error: 2 lines failed"]].concat());
+    let expected = ["line 2: ", "line 3: key_empty", "imported 2 keys"];
+    imported.assert_stderr(1, &[&expected[..], &["error: 2 lines failed"]].concat());
     assert_eq!(imported.stdout, "");
     assert_eq!(kv::list(&mut cluster.client(1), "/m/").len(), 2);
 
@@ -111,8 +111,8 @@ fn cli_imports_and_exports_ndjson() {
 
 fn import(cluster: &DevCluster, options: &[&str], lines: &str) -> Finished {
     let endpoints = cluster.endpoints();
-    let words = ["kv", "import", "-", "--endpoints", &endpoints];
-    feed(&mut command(&[&words, options].concat()), lines.as_bytes())
+    let args = ["kv", "import", "-", "--endpoints", &endpoints];
+    feed(&mut command(&[&args, options].concat()), lines.as_bytes())
 }
 
 fn values(lines: &str) -> Vec<Value> {
@@ -154,7 +154,7 @@ fn cli_shows_the_cluster() {
 
 /// The list and show commands agree on nodes, groups, vnodes and the ring.
 fn parts_of_the_cluster(cluster: &DevCluster) {
-    let show = |words: &str| -> Value { at(cluster, &format!("{words} -o json")).json() };
+    let show = |args: &str| -> Value { at(cluster, &format!("{args} -o json")).json() };
     wait_until("a healthy cluster", LIMIT, || {
         at(cluster, "cluster status").code == Some(0)
     });
@@ -209,7 +209,7 @@ fn parts_of_the_cluster(cluster: &DevCluster) {
     let next = leader.as_u64().expect("a node") % 3 + 1;
     let moved = show(&format!("group transfer-leader 1 --to {next}"));
     assert_eq!(moved, json!({"group": 1, "leader": next}));
-    for (words, code) in [
+    for (args, code) in [
         ("group transfer-leader 1 --to 77", "bad_target"),
         ("group transfer-leader 77", "group_not_found"),
         ("node show 77", "node_not_found"),
@@ -217,14 +217,14 @@ fn parts_of_the_cluster(cluster: &DevCluster) {
         ("vnode show 7777777", "vnode_not_found"),
         ("vnode list --group=77", "group_not_found"),
     ] {
-        at(cluster, words).fails(1, &[code, "77"]);
+        at(cluster, args).fails(1, &[code, "77"]);
     }
 }
 
 #[test]
 fn cli_reports_an_unreachable_cluster() {
     let endpoint = format!("http://127.0.0.1:{}", ports::free_base(1));
-    for words in [
+    for args in [
         "cluster",
         "kv get a",
         "kv put a b",
@@ -232,7 +232,7 @@ fn cli_reports_an_unreachable_cluster() {
         "kv del a",
         "kv export",
     ] {
-        let finished = run(&format!("{words} --endpoints {endpoint}"));
+        let finished = run(&format!("{args} --endpoints {endpoint}"));
         finished.fails(1, &[&endpoint, "refused"]);
     }
     run("cluster --endpoints ftp://127.0.0.1:1").fails(2, &["https://HOST:PORT"]);
@@ -242,16 +242,16 @@ fn cli_reports_an_unreachable_cluster() {
 fn every_command_has_help() {
     let commands = ", server, join, dev, kv, kv put, kv get, kv del, kv list, kv import, kv export, \
                     cluster, node list, group show, vnode list, ring show, config, config reference, config check, bench, completions";
-    for words in commands.split(", ") {
-        let finished = run(format!("{words} --help").trim_start());
-        finished.says(0, &[]);
-        assert_eq!(finished.stderr, "", "{words:?}");
-        let usage = format!("Usage: caucus {words}");
+    for args in commands.split(", ") {
+        let finished = run(format!("{args} --help").trim_start());
+        finished.assert_stderr(0, &[]);
+        assert_eq!(finished.stderr, "", "{args:?}");
+        let usage = format!("Usage: caucus {args}");
         let is_shown = finished.stdout.contains(usage.trim_end());
-        assert!(is_shown, "{words:?}: {}", finished.stdout);
+        assert!(is_shown, "{args:?}: {}", finished.stdout);
         assert!(
             !finished.stdout.contains("--parent"),
-            "{words:?} shows an internal flag"
+            "{args:?} shows an internal flag"
         );
     }
     let version = run("--version").succeeds();
@@ -263,16 +263,16 @@ fn every_command_has_help() {
             "{shell}"
         );
     }
-    for words in ["nonsense", "server --nonsense", "dev --nodes 0", ""] {
-        let finished = run(words);
+    for args in ["nonsense", "server --nonsense", "dev --nodes 0", ""] {
+        let finished = run(args);
         let ended = (finished.code, finished.stdout.as_str());
-        assert_eq!(ended, (Some(2), ""), "{words:?}");
-        assert!(!finished.stderr.is_empty(), "{words:?}");
+        assert_eq!(ended, (Some(2), ""), "{args:?}");
+        assert!(!finished.stderr.is_empty(), "{args:?}");
     }
 }
 
-fn shown(cluster: &DevCluster, words: &(impl Words + ?Sized)) -> Value {
-    at(cluster, &[&words.words()[..], &["-o", "json"]].concat()).json()
+fn shown(cluster: &DevCluster, args: &(impl Words + ?Sized)) -> Value {
+    at(cluster, &[&args.to_args()[..], &["-o", "json"]].concat()).json()
 }
 
 #[test]
@@ -343,9 +343,9 @@ fn cli_watch_survives_node_failure() {
     };
     at(&cluster, "watch --glob [").fails(1, &["glob"]);
     put("/w/1/a", "one");
-    let words = ["watch", "--prefix", "/w/", "--initial", "--count", "3"];
+    let args = ["watch", "--prefix", "/w/", "--initial", "--count", "3"];
     let endpoints = cluster.endpoints();
-    let mut watch = command(&words);
+    let mut watch = command(&args);
     watch.args(["--endpoints", &endpoints]);
     let mut watching = ChildProcess::start(watch, cluster.dir(), "watch");
     wait_until("the initial state", LIMIT, || {

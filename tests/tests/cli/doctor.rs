@@ -5,7 +5,7 @@ use std::path::Path;
 use caucus_tests::process::{Finished, run, run_at};
 use caucus_tests::servers::{NodeClock, Servers, libfaketime};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{DevCluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, report_skip};
 use serde_json::Value;
 
 /// Parses the JSON report and checks that the exit code matches its status.
@@ -20,15 +20,15 @@ fn findings(answer: &Value) -> &Vec<Value> {
     answer["findings"].as_array().expect("findings")
 }
 
-/// Runs the doctor until it reports a finding that contains all of `words`.
-fn finds(endpoints: &str, what: &str, severity: &str, words: &[&str]) {
-    wait_until(&format!("{what} {words:?}"), LIMIT, || {
+/// Runs the doctor until it reports a finding that contains all of `expected`.
+fn finds(endpoints: &str, what: &str, severity: &str, expected: &[&str]) {
+    wait_until(&format!("{what} {expected:?}"), LIMIT, || {
         let answer = answer(&run_at(endpoints, "doctor --watch 1 -o json"));
         findings(&answer).iter().any(|finding| {
-            let said = format!("{} {}", finding["why"], finding["remedy"]);
+            let text = format!("{} {}", finding["why"], finding["remedy"]);
             finding["what"] == what
                 && finding["severity"] == severity
-                && words.iter().all(|word| said.contains(word))
+                && expected.iter().all(|word| text.contains(word))
         })
     });
 }
@@ -101,21 +101,21 @@ fn with_a_node_config(dir: &Path) {
 #[test]
 fn doctor_detects_clock_skew() {
     if libfaketime().is_none() {
-        say_skipped("libfaketime is not installed");
+        report_skip("libfaketime is not installed");
         return;
     }
     let mut servers = Servers::start(3, "");
     servers.kill(3);
     servers.revive(3, NodeClock::Off("+60s"));
-    let words = ["the clock of node 3 is", "ahead", "set-ntp"];
-    finds(&servers.endpoints(), "clocks", "warning", &words);
+    let expected = ["the clock of node 3 is", "ahead", "set-ntp"];
+    finds(&servers.endpoints(), "clocks", "warning", &expected);
 }
 
 #[test]
 fn doctor_reports_invalid_arguments_and_unreachable_endpoints() {
     run("doctor --data-dir /nowhere/at/all").fails(2, &["/nowhere/at/all"]);
     run("doctor --endpoints ftp://x").fails(2, &["--endpoints"]);
-    run("doctor --watch 0").says(2, &["--watch"]);
+    run("doctor --watch 0").assert_stderr(2, &["--watch"]);
     let nobody = format!("http://127.0.0.1:{}", ports::free_base(1));
     finds(&nobody, "cluster", "critical", &[&nobody]);
 }

@@ -12,16 +12,16 @@ use serde_json::{Value, json};
 const EXACT: &str = r#"{"v":1.10,"b":12e5,"a":12345678901234567890123}"#;
 
 /// Runs a command against a cluster, with `input` on standard input.
-fn feed(cluster: &DevCluster, words: &(impl Words + ?Sized), input: &[u8]) -> Finished {
+fn feed(cluster: &DevCluster, args: &(impl Words + ?Sized), input: &[u8]) -> Finished {
     process::feed(
-        command(words).env("CAUCUS_ENDPOINTS", cluster.endpoints()),
+        command(args).env("CAUCUS_ENDPOINTS", cluster.endpoints()),
         input,
     )
 }
 
 #[track_caller]
-fn run(cluster: &DevCluster, words: &(impl Words + ?Sized)) -> String {
-    feed(cluster, words, b"").succeeds()
+fn run(cluster: &DevCluster, args: &(impl Words + ?Sized)) -> String {
+    feed(cluster, args, b"").succeeds()
 }
 
 fn file(cluster: &DevCluster, name: &str, bytes: &[u8]) -> String {
@@ -58,7 +58,7 @@ fn files_and_arguments_are_preserved_verbatim() {
 
 fn values(cluster: &DevCluster) {
     run(cluster, &["kv", "put", "/v/a", EXACT, "--json"]);
-    for words in [
+    for args in [
         &["kv", "get", "/v/a", "-o", "table"][..],
         &["kv", "list", "/v/", "-o", "table"],
         &["kv", "history", "/v/a"],
@@ -66,8 +66,8 @@ fn values(cluster: &DevCluster) {
         &["watch", "/v/a", "--from", "1", "--count", "1"],
         &["kv", "export", "--prefix", "/v/"],
     ] {
-        let shown = run(cluster, words);
-        assert!(shown.contains(EXACT), "{words:?}: {shown}");
+        let shown = run(cluster, args);
+        assert!(shown.contains(EXACT), "{args:?}: {shown}");
     }
     for form in ["json", "yaml"] {
         let shown = run(cluster, &format!("kv list /v/ -o {form}"));
@@ -158,18 +158,18 @@ fn files(cluster: &DevCluster) {
 fn invalid_utf8_is_rejected(cluster: &DevCluster) {
     let lines = b"{\"key\":\"/n/a\",\"value\":1}\n{\"key\":\"/n/b\",\"value\":\"Z\xfcrich\"}\n";
     let done = feed(cluster, "kv import - -o json", lines);
-    done.says(1, &["line 2: not UTF-8", "1 lines failed"]);
-    let said: Value = serde_json::from_str(&done.stdout).expect("the output is JSON");
-    assert_fields(&said, &json!({"imported": 1, "failed": 1}));
+    done.assert_stderr(1, &["line 2: not UTF-8", "1 lines failed"]);
+    let output: Value = serde_json::from_str(&done.stdout).expect("the output is JSON");
+    assert_fields(&output, &json!({"imported": 1, "failed": 1}));
     assert!(!run(cluster, "kv list /n/").contains("/n/b"));
     let file = file(cluster, "latin", b"{}\n\nZ\xfcrich");
-    for words in [
+    for args in [
         &["txn", &file][..],
         &["config", "publish", &file],
         &["config", "set", "n/c", "--file", &file],
         &["topic", "publish", "n", "--lines", &file],
     ] {
-        feed(cluster, words, b"").says(2, &[&file, "line 3: not UTF-8"]);
+        feed(cluster, args, b"").assert_stderr(2, &[&file, "line 3: not UTF-8"]);
     }
 }
 
@@ -195,8 +195,8 @@ fn export_round_trips(cluster: &DevCluster) {
         ("/r/ \"\\\n\u{1}ü?#%/", "text/plain", b"a key"),
     ];
     for (key, content_type, value) in values {
-        let words = ["kv", "put", key, "-", "--content-type", content_type];
-        let done = feed(cluster, &words, value);
+        let args = ["kv", "put", key, "-", "--content-type", content_type];
+        let done = feed(cluster, &args, value);
         assert_eq!(done.code, Some(0), "{key}: {done:?}");
     }
     let exported = run(cluster, "kv export --prefix /r/");
@@ -213,8 +213,8 @@ fn export_round_trips(cluster: &DevCluster) {
     let script = "\"$0\" kv export";
     let binary = caucus_tests::process::caucus();
     let binary = binary.to_str().expect("a path");
-    let words = ["lock", "exported", "--", "sh", "-c", script, binary];
-    let exported = run(cluster, &words);
+    let args = ["lock", "exported", "--", "sh", "-c", script, binary];
+    let exported = run(cluster, &args);
     assert!(exported.contains("/r/lines"), "{exported}");
     let done = feed(cluster, "kv import -", exported.as_bytes());
     assert_eq!(done.code, Some(0), "{done:?}");
@@ -225,7 +225,7 @@ fn options_before_and_after_the_command(cluster: &DevCluster) {
     let dead = "http://127.0.0.1:1";
     let endpoints = format!(" {} , ,", cluster.endpoints().replace(',', " , "));
     run(cluster, "kv put /o/a 1.10 --json");
-    for words in [
+    for args in [
         &["--endpoints", &endpoints, "-o", "yaml", "kv", "get", "/o/a"][..],
         &["kv", "--endpoints", &endpoints, "-oyaml", "get", "/o/a"],
         &[
@@ -237,8 +237,8 @@ fn options_before_and_after_the_command(cluster: &DevCluster) {
             "--output=yaml",
         ],
     ] {
-        let shown = finish(command(words).env("CAUCUS_ENDPOINTS", dead)).succeeds();
-        assert!(shown.contains("value: 1.10\n"), "{words:?}: {shown}");
+        let shown = finish(command(args).env("CAUCUS_ENDPOINTS", dead)).succeeds();
+        assert!(shown.contains("value: 1.10\n"), "{args:?}: {shown}");
     }
     let mut list = command("kv list /o/");
     finish(list.env("CAUCUS_ENDPOINTS", endpoints)).succeeds();

@@ -26,7 +26,9 @@ pub(super) fn open(scene: &RunContext) {
     let names: Vec<String> = accounts().collect();
     let total = ACCOUNTS * INITIAL_BALANCE;
     let bank = json!({"accounts": names, "total": total});
-    scene.recorder.say(Type::Info, "harness", "bank", bank);
+    scene
+        .recorder
+        .record_event(Type::Info, "harness", "bank", bank);
     let mut client = Client::new(scene, 0);
     let unique = scene.recorder.value();
     wait_until("the accounts to be initialized", LIMIT, || {

@@ -70,7 +70,7 @@ impl<'s> Client<'s> {
         let begin = self
             .log
             .begin(recorder, compares, steps.clone(), name.clone());
-        let ended = self.ask(&body, name.as_deref());
+        let ended = self.send_txn(&body, name.as_deref());
         let ended = ended.map(|(answer, at)| answered(steps, &answer, at));
         let Some(end) = self.log.end(recorder, begin, ended) else {
             pause();
@@ -84,7 +84,7 @@ impl<'s> Client<'s> {
     }
 
     /// Sends a transaction, failing over to the next node on errors.
-    pub(super) fn ask(
+    pub(super) fn send_txn(
         &mut self,
         body: &Value,
         name: Option<&str>,

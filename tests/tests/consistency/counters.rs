@@ -30,11 +30,11 @@ pub(super) fn play(scene: &RunContext, number: u64) {
         };
         scene
             .recorder
-            .say(Type::Invoke, &by, "counter", begin.clone());
+            .record_event(Type::Invoke, &by, "counter", begin.clone());
         // Some increments have no idempotency key, so their outcome stays unknown if the response is lost.
         let adds = begin["add"] == 1;
         let name = (adds && !turn.is_multiple_of(4)).then_some(&by[..]);
-        match client.ask(&json!({"then": [step]}), name) {
+        match client.send_txn(&json!({"then": [step]}), name) {
             TxnCompletion::Answer((answer, _)) => {
                 let result = &answer["results"][0];
                 let is = match adds {
@@ -46,10 +46,18 @@ pub(super) fn play(scene: &RunContext, number: u64) {
                 let revision = answer["revision"].as_u64();
                 scene
                     .recorder
-                    .say_at(Type::Ok, &by, "counter", end, revision);
+                    .record_event_at(Type::Ok, &by, "counter", end, revision);
             }
-            TxnCompletion::NotApplied(_) => scene.recorder.say(Type::Fail, &by, "counter", begin),
-            TxnCompletion::Unknown(_) => scene.recorder.say(Type::Info, &by, "counter", begin),
+            TxnCompletion::NotApplied(_) => {
+                scene
+                    .recorder
+                    .record_event(Type::Fail, &by, "counter", begin)
+            }
+            TxnCompletion::Unknown(_) => {
+                scene
+                    .recorder
+                    .record_event(Type::Info, &by, "counter", begin)
+            }
         }
         pause();
     }

@@ -48,7 +48,7 @@ pub(super) fn last(servers: &Servers, scene: &RunContext) -> u64 {
     let revision = read["revision"].as_u64();
     scene
         .recorder
-        .say_at(Type::Ok, "harness", "final", state.into(), revision);
+        .record_event_at(Type::Ok, "harness", "final", state.into(), revision);
     closed
 }
 
@@ -107,7 +107,7 @@ pub(super) fn replicas_agree(servers: &Servers) -> usize {
 
 /// Asserts that etcd's hash of all keys at one revision is the same on every node.
 pub(super) fn nodes_agree(servers: &Servers) {
-    let ask = |node: u32, revision: u64| {
+    let send_request = |node: u32, revision: u64| {
         let body = json!({"revision": revision.to_string()});
         let mut client = servers.client(node);
         wait_for("a hash of all keys", CONVERGE, || {
@@ -116,14 +116,14 @@ pub(super) fn nodes_agree(servers: &Servers) {
             answer.map(|answer| answer.json())
         })
     };
-    let first = ask(*servers.nodes().start(), 0);
+    let first = send_request(*servers.nodes().start(), 0);
     let revision = first["header"]["revision"]
         .as_str()
         .and_then(|r| r.parse().ok());
     let revision = revision.expect("a revision");
     let hashes: Vec<Value> = servers
         .nodes()
-        .map(|node| ask(node, revision)["hash"].clone())
+        .map(|node| send_request(node, revision)["hash"].clone())
         .collect();
     assert!(
         hashes

@@ -211,9 +211,9 @@ impl Nemesis<'_> {
         let ended = wait_for("the wiped node to be rejected", LIMIT, || {
             self.servers.ended(node)
         });
-        let said = self.servers.said(node);
-        assert_eq!(ended.code(), Some(2), "{said}");
-        let last = said.lines().last().unwrap_or_default();
+        let output = self.servers.log_output(node);
+        assert_eq!(ended.code(), Some(2), "{output}");
+        let last = output.lines().last().unwrap_or_default();
         assert!(last.contains("the cluster refuses this node"), "{last}");
         self.servers.await_end(node);
         self.await_responses("progress with a node down", RESPONSES_DEGRADED);

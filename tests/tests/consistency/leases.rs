@@ -87,13 +87,17 @@ impl Lessee<'_> {
 
     /// Sends a request and records it with its outcome. Returns true on success, false if the lease does not exist, and
     /// `None` if the outcome is unknown.
-    fn say(&mut self, what: Value, request: (&str, &str, Value)) -> Option<(bool, Value)> {
+    fn send_and_record(
+        &mut self,
+        what: Value,
+        request: (&str, &str, Value),
+    ) -> Option<(bool, Value)> {
         let by = format!("lessee-{}", self.scene.recorder.process());
         let mut value = what;
         value["lease"] = self.lease.clone().into();
         self.scene
             .recorder
-            .say(Type::Invoke, &by, "lessee", value.clone());
+            .record_event(Type::Invoke, &by, "lessee", value.clone());
         self.at += 1;
         let at = self.scene.member(self.at);
         let (method, target, body) = request;
@@ -115,7 +119,9 @@ impl Lessee<'_> {
             (false, true) => Type::Fail,
             (false, false) => Type::Info,
         };
-        self.scene.recorder.say(kind, &by, "lessee", value.clone());
+        self.scene
+            .recorder
+            .record_event(kind, &by, "lessee", value.clone());
         match kind {
             Type::Ok => Some((true, value)),
             Type::Fail => Some((false, value)),
@@ -126,28 +132,29 @@ impl Lessee<'_> {
     fn grant(&mut self, ttl: u64) -> bool {
         let body = json!({"ttl": ttl, "lease": self.lease});
         let what = json!({"do": "grant", "ttl": ttl});
-        let said = self.say(what, ("POST", "/v1/leases?timeout=3", body));
-        said.is_some_and(|(done, _)| done)
+        let succeeded = self.send_and_record(what, ("POST", "/v1/leases?timeout=3", body));
+        succeeded.is_some_and(|(done, _)| done)
     }
 
     fn attach(&mut self, value: u64) -> bool {
         let put = |key: &String| json!({"put": {"key": key, "value": value, "lease": self.lease}});
         let body = json!({"then": self.keys.iter().map(put).collect::<Vec<_>>()});
         let what = json!({"do": "attach", "keys": self.keys, "value": value});
-        let said = self.say(what, ("POST", "/v1/txn?timeout=3", body));
-        said.is_some_and(|(done, _)| done)
+        let succeeded = self.send_and_record(what, ("POST", "/v1/txn?timeout=3", body));
+        succeeded.is_some_and(|(done, _)| done)
     }
 
     /// Sends a keepalive. Returns false if the lease does not exist.
     fn keep_alive(&mut self) -> bool {
         let target = format!("/v1/leases/{}/keepalive?timeout=2", self.lease);
-        let said = self.say(json!({"do": "keepalive"}), ("POST", &target, json!({})));
-        said.is_none_or(|(done, _)| done)
+        let succeeded =
+            self.send_and_record(json!({"do": "keepalive"}), ("POST", &target, json!({})));
+        succeeded.is_none_or(|(done, _)| done)
     }
 
     fn revoke(&mut self) {
         let target = format!("/v1/leases/{}?timeout=3", self.lease);
-        self.say(json!({"do": "revoke"}), ("DELETE", &target, json!({})));
+        self.send_and_record(json!({"do": "revoke"}), ("DELETE", &target, json!({})));
     }
 
     /// Reads the lease's keys and returns whether any exists.
@@ -155,7 +162,7 @@ impl Lessee<'_> {
         let get = |key: &String| json!({"get": {"key": key}});
         let body = json!({"then": self.keys.iter().map(get).collect::<Vec<_>>()});
         let what = json!({"do": "look", "keys": self.keys});
-        let (_, value) = self.say(what, ("POST", "/v1/txn?timeout=3", body))?;
+        let (_, value) = self.send_and_record(what, ("POST", "/v1/txn?timeout=3", body))?;
         let seen = value["seen"].as_array()?;
         Some(seen.iter().any(|value| !value.is_null()))
     }

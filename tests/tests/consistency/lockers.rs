@@ -28,10 +28,10 @@ fn turn(scene: &RunContext, number: u64, node: &mut Client) -> Option<()> {
     let lock = |token: &Value| json!({"lock": LOCK, "token": token});
     scene
         .recorder
-        .say(Type::Invoke, &by, "lock", lock(&Value::Null));
-    let ask = json!({"ttl": 3, "wait": 2, "owner": by});
+        .record_event(Type::Invoke, &by, "lock", lock(&Value::Null));
+    let body = json!({"ttl": 3, "wait": 2, "owner": by});
     let target = format!("/v1/locks/{LOCK}/acquire?timeout=5");
-    let sent = node.try_send("POST", &target, &ask);
+    let sent = node.try_send("POST", &target, &body);
     let Some(held) = sent
         .ok()
         .filter(|answer| answer.status == 200)
@@ -39,14 +39,16 @@ fn turn(scene: &RunContext, number: u64, node: &mut Client) -> Option<()> {
     else {
         scene
             .recorder
-            .say(Type::Info, &by, "lock", lock(&Value::Null));
+            .record_event(Type::Info, &by, "lock", lock(&Value::Null));
         return None;
     };
     let token = &held["token"];
-    scene.recorder.say(Type::Ok, &by, "lock", lock(token));
     scene
         .recorder
-        .say(Type::Invoke, &by, "guarded", lock(token));
+        .record_event(Type::Ok, &by, "lock", lock(token));
+    scene
+        .recorder
+        .record_event(Type::Invoke, &by, "guarded", lock(token));
     let step = json!({
         "if": [{"key": held["key"], "create_revision": token}],
         "then": [{"put": {"key": "/guarded/a", "value": token}}],
@@ -56,7 +58,9 @@ fn turn(scene: &RunContext, number: u64, node: &mut Client) -> Option<()> {
         Some((200, _)) => Type::Fail,
         _ => Type::Info,
     };
-    scene.recorder.say(kind, &by, "guarded", lock(token));
+    scene
+        .recorder
+        .record_event(kind, &by, "guarded", lock(token));
     let target = format!("/v1/locks/{LOCK}/release?timeout=5");
     let released = node.try_send("POST", &target, &held);
     released

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use caucus_history::history::{History, Type};
 use caucus_tests::random::Random;
-use caucus_tests::say_skipped;
+use caucus_tests::report_skip;
 use caucus_tests::servers::Servers;
 use serde_json::json;
 
@@ -84,8 +84,10 @@ fn play(
         "seed": seed, "nodes": NODES, "nemesis": names, "effects": true,
         "least": {"all": 300, "during": 1, "after": 50, "placed": 50},
     });
-    scene.recorder.say(Type::Info, "harness", "header", header);
-    let kept = HistorySaver(Arc::clone(&scene));
+    scene
+        .recorder
+        .record_event(Type::Info, "harness", "header", header);
+    let saver = HistorySaver(Arc::clone(&scene));
     bank::open(&scene);
     let actors = actors(&scene);
     let until = Arc::new(AtomicU64::new(0));
@@ -111,7 +113,7 @@ fn play(
         "too few ZooKeeper requests succeeded"
     );
     ConsistencyReport {
-        answers: judge(&kept),
+        answers: judge(&saver),
         faults: done,
         history,
     }
@@ -154,7 +156,7 @@ fn possible(servers: &Servers, faults: &[NemesisFault]) -> Vec<NemesisFault> {
     for fault in faults {
         match fault.is_possible(servers) {
             Ok(()) => possible.push(*fault),
-            Err(why) => say_skipped(&format!("{}: {why}", fault.name())),
+            Err(why) => report_skip(&format!("{}: {why}", fault.name())),
         }
     }
     possible
@@ -208,8 +210,8 @@ fn join(actor: JoinHandle<()>) {
 }
 
 /// Checks the history and returns the number of responses checked. Panics on any violation.
-fn judge(kept: &HistorySaver) -> usize {
-    let (history, seed) = (kept.0.recorder.history(), kept.0.seed);
+fn judge(saver: &HistorySaver) -> usize {
+    let (history, seed) = (saver.0.recorder.history(), saver.0.seed);
     let checked = caucus_history::check(&history);
     let found = checked.violations;
     eprintln!(

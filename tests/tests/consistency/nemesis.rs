@@ -172,7 +172,7 @@ impl Nemesis<'_> {
             NemesisFault::PauseLong => self.servers.busiest(),
             _ => self.victim(),
         };
-        self.say(fault, json!({"step": "begin", "node": node}));
+        self.record_event(fault, json!({"step": "begin", "node": node}));
         let effect = match fault {
             NemesisFault::Kill => self.kill(node),
             NemesisFault::KillAll => self.kill_all(),
@@ -199,15 +199,15 @@ impl Nemesis<'_> {
             }
             NemesisFault::Wipe => self.wipe(node),
         };
-        self.say(
+        self.record_event(
             fault,
             json!({"step": "end", "node": node, "effect": effect}),
         );
     }
 
-    fn say(&self, fault: NemesisFault, value: serde_json::Value) {
+    fn record_event(&self, fault: NemesisFault, value: serde_json::Value) {
         self.scene
             .recorder
-            .say(Type::Info, "nemesis", fault.name(), value);
+            .record_event(Type::Info, "nemesis", fault.name(), value);
     }
 }

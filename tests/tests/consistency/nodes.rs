@@ -173,7 +173,7 @@ async fn read(recorder: &Recorder, client: &mut Client, node: u64, synced: bool)
     let step = |value: Value| vec![json!(["r", format!("{PREFIX}{node}"), value])];
     let begin = begin(recorder, step(Value::Null));
     if synced {
-        client.ask(Request::Sync(Path { path: path(node) }));
+        client.enqueue(Request::Sync(Path { path: path(node) }));
     }
     let get = Request::GetData(Read {
         path: path(node),

@@ -28,8 +28,8 @@ const TTL_S: u64 = 60;
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs an operator command.
-fn operate(servers: &Servers, words: &str) -> Finished {
-    run_at(&servers.endpoints(), &format!("{words} -o json"))
+fn operate(servers: &Servers, args: &str) -> Finished {
+    run_at(&servers.endpoints(), &format!("{args} -o json"))
 }
 
 #[test]
@@ -162,12 +162,12 @@ impl HeldLeases {
         let leases = self.leases.iter().map(|lease| &**lease);
         let all: Vec<&str> = leases.chain([lock]).collect();
         let mut at = 0;
-        let kept = wait_for("the leases to be renewed", LIMIT, || {
+        let renewal = wait_for("the leases to be renewed", LIMIT, || {
             at += 1;
             keep_alive(&mut nodes[scene.member(at)], &all)
         });
-        let gone = kept.iter().filter(|one| one["ttl"] == json!(0)).count();
-        assert_eq!((kept.len(), gone), (all.len(), 0), "leases have expired");
+        let gone = renewal.iter().filter(|one| one["ttl"] == json!(0)).count();
+        assert_eq!((renewal.len(), gone), (all.len(), 0), "leases have expired");
     }
 
     /// Renews the lock and all leases until the returned sender is dropped.
@@ -202,9 +202,9 @@ fn key(number: usize) -> String {
 }
 
 fn keep_alive(node: &mut Client, leases: &[&str]) -> Option<Vec<Value>> {
-    let asked = json!({ "leases": leases });
+    let request = json!({ "leases": leases });
     let answer = node
-        .try_send("POST", "/v1/leases/keepalive?timeout=4", &asked)
+        .try_send("POST", "/v1/leases/keepalive?timeout=4", &request)
         .ok();
     let answer = answer.filter(|answer| answer.status == 200)?;
     answer.json()["leases"].as_array().cloned()

@@ -41,7 +41,9 @@ pub(super) fn look(scene: &RunContext, number: u64) {
         let by = format!("looker-{number}-{turn}");
         turn += 1;
         let begin = json!({"prefix": prefix});
-        scene.recorder.say(Type::Invoke, &by, "list", begin.clone());
+        scene
+            .recorder
+            .record_event(Type::Invoke, &by, "list", begin.clone());
         let node = &mut nodes[scene.member(random.below(60) as usize)];
         let target = format!(
             "/v1/kv?limit=10000&consistency=global&timeout=3&prefix={}",
@@ -54,9 +56,11 @@ pub(super) fn look(scene: &RunContext, number: u64) {
                 assert!(page["cursor"].is_null(), "a set fits in one page");
                 let (items, revision) = (items(&page["items"]), page["revision"].as_u64());
                 let all = json!({"prefix": prefix, "items": items});
-                scene.recorder.say_at(Type::Ok, &by, "list", all, revision);
+                scene
+                    .recorder
+                    .record_event_at(Type::Ok, &by, "list", all, revision);
             }
-            None => scene.recorder.say(Type::Info, &by, "list", begin),
+            None => scene.recorder.record_event(Type::Info, &by, "list", begin),
         }
         (0..10).for_each(|_| pause());
     }

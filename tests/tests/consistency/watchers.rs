@@ -38,7 +38,9 @@ pub(super) fn watch(scene: &RunContext, number: usize, prefix: &str, until: &Ato
             let received = json!({
                 "watch": name, "prefix": written(prefix), "from": 1, "events": events, "through": revision,
             });
-            scene.recorder.say(Type::Ok, &name, "watch", received);
+            scene
+                .recorder
+                .record_event(Type::Ok, &name, "watch", received);
             last = Some(revision);
         }
     }

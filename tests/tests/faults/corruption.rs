@@ -188,9 +188,9 @@ fn refuses(
         }
     );
     if is_served && kind == ".log" {
-        let said = || fs::read_to_string(cluster.dir().join(format!("node-{VICTIM}.err")));
+        let output = || fs::read_to_string(cluster.dir().join(format!("node-{VICTIM}.err")));
         wait_until("a replica to be quarantined", LIMIT, || {
-            said().is_ok_and(|said| said.contains("is quarantined"))
+            output().is_ok_and(|output| output.contains("is quarantined"))
         });
     }
     let last = cluster.nodes().filter(|node| is_served || *node != VICTIM);
@@ -248,13 +248,13 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     // Verification finds the block although no request reads it, and the finding survives a restart.
     assert!(serves(&mut cluster, VICTIM));
     wait_until("verification to find the corruption", LIMIT, || {
-        cluster.said(VICTIM).contains(&cause)
+        cluster.log_output(VICTIM).contains(&cause)
     });
     let record = cluster.node_dir(VICTIM).join("store/CORRUPTION");
     wait_until("the corruption record", LIMIT, || record.exists());
     cluster.kill(VICTIM);
     assert!(serves(&mut cluster, VICTIM));
-    assert!(cluster.said(VICTIM).contains(&cause));
+    assert!(cluster.log_output(VICTIM).contains(&cause));
 
     // The replica that reads the block stops with that cause, and another replica serves the read.
     wait_until("the replica to stop", LIMIT, || {
@@ -275,7 +275,7 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     )
     .succeeds();
     // A stopped replica receives several heartbeats per second, and none of them is logged as an error.
-    let log = cluster.said(VICTIM);
+    let log = cluster.log_output(VICTIM);
     assert!(log.matches("openraft").count() <= 4, "{log}");
     cluster.kill(VICTIM);
     wait_until("the new node to become leader", LIMIT, || {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::wait::{wait_for, wait_until};
-use caucus_tests::{DevCluster, Options, kv, say_skipped};
+use caucus_tests::{DevCluster, Options, kv, report_skip};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ const DIRECTORIES: u64 = 8;
 fn full_disk_rejects_writes_and_serves_other_requests() {
     let mut cluster = DevCluster::prepare(Options::nodes(3));
     if let Err(error) = cluster.mount_disks(&[1, 2, 3], DISK) {
-        return say_skipped(&format!(
+        return report_skip(&format!(
             "cannot mount small disks on this machine: {error}"
         ));
     }
@@ -122,9 +122,9 @@ fn put(client: &mut Client, number: u64) -> std::io::Result<HttpResponse> {
 }
 
 /// Retries until the response is final or reports a full disk. A write with an unknown outcome is simply resent.
-fn settled(mut ask: impl FnMut() -> std::io::Result<HttpResponse>) -> HttpResponse {
+fn settled(mut poll: impl FnMut() -> std::io::Result<HttpResponse>) -> HttpResponse {
     wait_for("a final response", LIMIT, || {
-        let answer = ask().expect("the node responds");
+        let answer = poll().expect("the node responds");
         (answer.status == 507 || !answer.is_retryable()).then_some(answer)
     })
 }
@@ -199,7 +199,7 @@ fn writes_succeed_with_one_full_disk_of_three() {
     let mut cluster = DevCluster::prepare(Options::nodes(3).set("cluster.groups=2"));
     // The reserve is 32 MiB, and a disk counts as full below a quarter of the reserve.
     if let Err(error) = cluster.mount_disks(&[1, 2, 3], "128m") {
-        return say_skipped(&format!(
+        return report_skip(&format!(
             "cannot mount small disks on this machine: {error}"
         ));
     }
@@ -224,7 +224,7 @@ fn writes_succeed_with_one_full_disk_of_three() {
     wait_until("replication to pause", LIMIT, || {
         // A flush may free space in between.
         leave_free(&cluster, full, 5 * MIB);
-        let log = cluster.said(second) + &cluster.said(healthy);
+        let log = cluster.log_output(second) + &cluster.log_output(healthy);
         let paused = || {
             log.lines()
                 .filter(|line| line.contains("pausing replication"))
@@ -260,7 +260,7 @@ fn writes_succeed_with_one_full_disk_of_three() {
 fn replicas_restart_automatically_after_a_failed_flush() {
     let mut cluster = DevCluster::prepare(Options::nodes(1).set("cluster.groups=1"));
     if let Err(error) = cluster.mount_disks(&[1], "128m") {
-        return say_skipped(&format!(
+        return report_skip(&format!(
             "cannot mount small disks on this machine: {error}"
         ));
     }
@@ -284,7 +284,7 @@ fn replicas_restart_automatically_after_a_failed_flush() {
     client.post("/v1/compact?timeout=2", &json!({ "revision": revision }));
     client.post("/v1/rebalance/pause?timeout=2", &json!({}));
     await_metric(&cluster, 1, "caucus_raft_stopped_replicas", 2.0);
-    let log = cluster.said(1);
+    let log = cluster.log_output(1);
     assert!(log.contains("restarts when disk space is freed"), "{log}");
 
     let process = cluster.pid(1);

@@ -26,14 +26,14 @@ fn wiped_member_does_not_form_a_quorum_with_a_lagging_member() {
     servers.spawn(BEHIND, NodeClock::Right);
     servers.spawn(LOSES_ITS_DISK, NodeClock::Right);
     wait_until("the wiped member to wait for the others", LIMIT, || {
-        let said = servers.said(LOSES_ITS_DISK);
-        assert_eq!(servers.ended(LOSES_ITS_DISK), None, "{said}");
-        said.contains("nothing is stored on this node")
+        let output = servers.log_output(LOSES_ITS_DISK);
+        assert_eq!(servers.ended(LOSES_ITS_DISK), None, "{output}");
+        output.contains("nothing is stored on this node")
     });
     servers.signal(UP_TO_DATE, Signal::CONT);
     assert_eq!(servers.await_end(LOSES_ITS_DISK), Some(2));
-    let said = servers.said(LOSES_ITS_DISK);
-    assert!(said.contains("the cluster refuses this node"), "{said}");
+    let output = servers.log_output(LOSES_ITS_DISK);
+    assert!(output.contains("the cluster refuses this node"), "{output}");
     servers.await_ready(UP_TO_DATE);
     servers.await_ready(BEHIND);
     for node in [UP_TO_DATE, BEHIND] {

@@ -33,8 +33,10 @@ fn each_planted_bug_appears_in_the_product_source() {
     let mut missing: Vec<&str> = names().collect();
     missing.retain(|name| {
         let constant = name.replace('-', "_").to_ascii_uppercase();
-        let asked = format!("planted::{constant}");
-        !product.iter().any(|source| source.text.contains(&asked))
+        let reference = format!("planted::{constant}");
+        !product
+            .iter()
+            .any(|source| source.text.contains(&reference))
     });
     assert!(
         missing.is_empty(),

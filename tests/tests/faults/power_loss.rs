@@ -197,19 +197,29 @@ fn b3_power_loss_during_compaction_does_not_roll_back_revisions() {
     let compactions = Compactions::start(&cluster);
     cycle_power(&mut cluster, ROUNDS, 4, |cluster| {
         let mut client = cluster.client(1);
-        let told = compactions.told();
+        let shared_progress = compactions.snapshot();
         let put = kv::put(&mut client, "/compact/b", &json!("after"));
-        assert!(revision(&put) > told.revision, "{put} after {told:?}");
+        assert!(
+            revision(&put) > shared_progress.revision,
+            "{put} after {shared_progress:?}"
+        );
         // Read the revision just below the compacted revision.
-        if let Some(gone) = told.compacted.checked_sub(1).filter(|gone| *gone > 0) {
+        if let Some(gone) = shared_progress
+            .compacted
+            .checked_sub(1)
+            .filter(|gone| *gone > 0)
+        {
             let target = format!("{}?revision={gone}", kv::path("/compact/a"));
             let old = client.request("GET", &target, &[], b"");
             let old = old.expect("the node responds");
-            assert_eq!(old.status, 410, "{told:?}: {}", old.text());
+            assert_eq!(old.status, 410, "{shared_progress:?}: {}", old.text());
         }
     });
-    let told = compactions.finish();
-    assert!(told.compacted > 0 && told.defragmented > 0, "{told:?}");
+    let shared_progress = compactions.finish();
+    assert!(
+        shared_progress.compacted > 0 && shared_progress.defragmented > 0,
+        "{shared_progress:?}"
+    );
 }
 
 fn revision(answer: &Value) -> u64 {
@@ -266,64 +276,74 @@ impl Drop for Filling {
 
 /// A background client that writes, compacts and defragments continuously.
 struct Compactions {
-    told: Arc<Mutex<CompactionProgress>>,
+    shared_progress: Arc<Mutex<CompactionProgress>>,
     stop: Arc<AtomicBool>,
     worker: JoinHandle<()>,
 }
 
 impl Compactions {
     fn start(cluster: &DevCluster) -> Compactions {
-        let told = Arc::new(Mutex::new(CompactionProgress::default()));
+        let shared_progress = Arc::new(Mutex::new(CompactionProgress::default()));
         let stop = Arc::new(AtomicBool::new(false));
         let mut client = cluster.client(1);
         let worker = std::thread::spawn({
-            let (told, stop) = (Arc::clone(&told), Arc::clone(&stop));
+            let (shared_progress, stop) = (Arc::clone(&shared_progress), Arc::clone(&stop));
             move || {
                 while !stop.load(Ordering::Relaxed) {
-                    if compact(&mut client, &told).is_none() {
+                    if compact(&mut client, &shared_progress).is_none() {
                         pause();
                     }
                 }
             }
         });
-        Compactions { told, stop, worker }
+        Compactions {
+            shared_progress,
+            stop,
+            worker,
+        }
     }
 
-    fn told(&self) -> CompactionProgress {
-        *self.told.lock().expect("the mutex is not poisoned")
+    fn snapshot(&self) -> CompactionProgress {
+        *self
+            .shared_progress
+            .lock()
+            .expect("the mutex is not poisoned")
     }
 
     fn finish(self) -> CompactionProgress {
         self.stop.store(true, Ordering::Relaxed);
         self.worker.join().expect("the worker panicked");
-        *self.told.lock().expect("the mutex is not poisoned")
+        *self
+            .shared_progress
+            .lock()
+            .expect("the mutex is not poisoned")
     }
 }
 
 /// Runs one round of write, compaction and defragmentation. Returns `None` if the node did not respond or rejected the
 /// write.
-fn compact(client: &mut Client, told: &Mutex<CompactionProgress>) -> Option<()> {
+fn compact(client: &mut Client, shared_progress: &Mutex<CompactionProgress>) -> Option<()> {
     let note = |change: &dyn Fn(&mut CompactionProgress)| {
-        change(&mut told.lock().expect("the mutex is not poisoned"))
+        change(&mut shared_progress.lock().expect("the mutex is not poisoned"))
     };
     let put = kv::put_once(client, "/compact/a", &json!("again"), &[]).ok()?;
     let written = [200, 201]
         .contains(&put.status)
         .then(|| revision(&put.json()))?;
-    note(&|told| told.revision = told.revision.max(written));
+    note(&|shared_progress| shared_progress.revision = shared_progress.revision.max(written));
     let least = written.saturating_sub(KEPT).max(1);
     let body = json!({"revision": least}).to_string();
     let answer = client
         .request("POST", "/v1/compact", &[], body.as_bytes())
         .ok()?;
     if answer.status == 200 {
-        note(&|told| told.compacted = told.compacted.max(least));
+        note(&|shared_progress| shared_progress.compacted = shared_progress.compacted.max(least));
     }
     let answer = client
         .request("POST", "/v3/maintenance/defragment", &[], b"{}")
         .ok()?;
     if answer.status == 200 {
-        note(&|told| told.defragmented += 1);
+        note(&|shared_progress| shared_progress.defragmented += 1);
     }
     Some(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::strace::{Strace, Sync};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{DevCluster, Options, kv, say_skipped};
+use caucus_tests::{DevCluster, Options, kv, report_skip};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -24,7 +24,7 @@ fn refused(cluster: &DevCluster, nodes: &[u32]) -> f64 {
 #[test]
 fn cluster_with_two_slow_disks_of_three_stays_available() {
     if !Strace::is_available() {
-        return say_skipped("strace is not installed or not permitted to trace processes");
+        return report_skip("strace is not installed or not permitted to trace processes");
     }
     let mut cluster = DevCluster::start(Options::nodes(3));
     for delay in [400, 800].map(Duration::from_millis) {

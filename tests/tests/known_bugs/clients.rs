@@ -102,7 +102,7 @@ impl<'s> Client<'s> {
             "success": steps.iter().map(operation).collect::<Vec<Value>>(),
         });
         let begin = self.log.begin(self.recorder, compares, steps.clone(), None);
-        let ended = self.ask(&body, &steps);
+        let ended = self.send_txn(&body, &steps);
         let ended = ended.map(|answer| answered(steps, &answer));
         self.log.end(self.recorder, begin, ended)?.rev
     }
@@ -119,7 +119,7 @@ impl<'s> Client<'s> {
     fn read_and_append(&mut self, keys: &[&str], mut steps: Vec<Value>) -> TxnCompletion {
         let gets: Vec<Value> = keys.iter().map(|key| json!(["r", key])).collect();
         let body = json!({"success": gets.iter().map(operation).collect::<Vec<Value>>()});
-        let read = match self.ask(&body, &gets) {
+        let read = match self.send_txn(&body, &gets) {
             TxnCompletion::Answer(read) => read,
             TxnCompletion::NotApplied(why) | TxnCompletion::Unknown(why) => {
                 return TxnCompletion::NotApplied(why);
@@ -147,7 +147,7 @@ impl<'s> Client<'s> {
             return TxnCompletion::Answer(whole(&read, steps));
         }
         let body = json!({"compare": compares, "success": puts});
-        match self.ask(&body, &steps) {
+        match self.send_txn(&body, &steps) {
             TxnCompletion::Answer(answer) if answer["succeeded"] != json!(true) => {
                 TxnCompletion::NotApplied("a concurrent write changed the list".to_owned())
             }
@@ -156,7 +156,7 @@ impl<'s> Client<'s> {
     }
 
     /// Sends a transaction with these steps to a member, and switches to the next member if it fails.
-    fn ask(&mut self, body: &Value, steps: &[Value]) -> TxnCompletion<Value> {
+    fn send_txn(&mut self, body: &Value, steps: &[Value]) -> TxnCompletion<Value> {
         let at = self.at % self.members.len();
         let ended = match self.members[at].call("kv/txn", body) {
             Ok(answer) => return TxnCompletion::Answer(answer),
@@ -250,5 +250,5 @@ pub(super) fn read_last(recorder: &Recorder, gateway: &mut EtcdGatewayClient) {
     };
     let state: Vec<Value> = found.map(entry).collect();
     let last = Some(revision(&read));
-    recorder.say_at(Type::Ok, "harness", "final", state.into(), last);
+    recorder.record_event_at(Type::Ok, "harness", "final", state.into(), last);
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use caucus_tests::wait::wait_for;
-use caucus_tests::{ports, process::ChildProcess, say_skipped};
+use caucus_tests::{ports, process::ChildProcess, report_skip};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -32,7 +32,7 @@ impl Ensemble {
     /// installed.
     pub(super) fn start() -> Option<Ensemble> {
         if ![JAVA, JAR].iter().all(|path| Path::new(path).exists()) {
-            say_skipped("ZooKeeper is not installed");
+            report_skip("ZooKeeper is not installed");
             return None;
         }
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");

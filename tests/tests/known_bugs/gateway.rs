@@ -116,7 +116,7 @@ impl GatewayWatchStream {
     }
 
     /// Returns a request for the revision that all watches of the stream have reached.
-    pub(super) fn ask_progress() -> Value {
+    pub(super) fn progress_request() -> Value {
         json!({"progress_request": {}})
     }
 

@@ -45,7 +45,7 @@ impl EtcdRun {
             "seed": self.seed, "nemesis": ["kill", "pause"],
             "least": {"all": 500, "during": 1, "after": 50},
         });
-        recorder.say(Type::Info, "harness", "header", header);
+        recorder.record_event(Type::Info, "harness", "header", header);
         let addresses = members.addresses();
         let until = Arc::new(AtomicU64::new(0));
         let spawn = |work: ClientWorkload| {
@@ -110,12 +110,12 @@ impl EtcdRun {
             MemberFault::Kill => "kill",
             MemberFault::Pause => "pause",
         };
-        let say = |step: &str| {
+        let record_step = |step: &str| {
             let value = json!({"step": step, "member": member});
-            recorder.say(Type::Info, "nemesis", name, value);
+            recorder.record_event(Type::Info, "nemesis", name, value);
         };
         proceed("progress before a fault", 200);
-        say("begin");
+        record_step("begin");
         match fault {
             MemberFault::Kill => members.kill(member),
             MemberFault::Pause => members.pause(member),
@@ -125,7 +125,7 @@ impl EtcdRun {
             MemberFault::Kill => members.revive(member),
             MemberFault::Pause => members.proceed(member),
         }
-        say("end");
+        record_step("end");
         proceed("progress after a fault", 200);
     }
 }
@@ -160,9 +160,9 @@ fn compact(recorder: &Recorder, addresses: &[String]) {
 
 /// Returns the minimum duration of fault injection. `SUBJECTS_SECONDS` overrides it.
 fn least() -> Duration {
-    let told = std::env::var("SUBJECTS_SECONDS").ok();
-    let told = told.and_then(|seconds| seconds.parse().ok());
-    Duration::from_secs(told.unwrap_or(5))
+    let configured = std::env::var("SUBJECTS_SECONDS").ok();
+    let configured = configured.and_then(|seconds| seconds.parse().ok());
+    Duration::from_secs(configured.unwrap_or(5))
 }
 
 #[test]

@@ -30,8 +30,8 @@ fn call(
     what: &str,
 ) -> Option<bool> {
     let by = format!("holder-{}", recorder.value());
-    let said = json!({"lease": lease, "do": what});
-    recorder.say(Type::Invoke, &by, "lease", said.clone());
+    let record = json!({"lease": lease, "do": what});
+    recorder.record_event(Type::Invoke, &by, "lease", record.clone());
     let (path, body) = match what {
         "renew" => ("lease/keepalive", json!({"ID": lease})),
         _ => ("lease/grant", json!({"ID": lease, "TTL": TTL_S})),
@@ -39,11 +39,11 @@ fn call(
     let mut answer = match gateway.call(path, &body) {
         Ok(answer) => answer,
         Err(Failed::Never(_)) => {
-            recorder.say(Type::Fail, &by, "lease", said);
+            recorder.record_event(Type::Fail, &by, "lease", record);
             return None;
         }
         Err(Failed::Unknown(_)) => {
-            recorder.say(Type::Info, &by, "lease", said);
+            recorder.record_event(Type::Info, &by, "lease", record);
             return None;
         }
     };
@@ -51,12 +51,12 @@ fn call(
         answer = answer["result"].take();
     }
     let ttl = number(&answer["TTL"]);
-    let mut told = said;
+    let mut response_record = record;
     match ttl {
-        0 => told["gone"] = Value::from(true),
-        ttl => told["ttl"] = Value::from(ttl),
+        0 => response_record["gone"] = Value::from(true),
+        ttl => response_record["ttl"] = Value::from(ttl),
     }
-    recorder.say(Type::Ok, &by, "lease", told);
+    recorder.record_event(Type::Ok, &by, "lease", response_record);
     Some(ttl > 0)
 }
 

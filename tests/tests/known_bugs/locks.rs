@@ -24,14 +24,14 @@ struct Holder {
 /// Acquires the lock, waiting as long as necessary.
 fn lock(recorder: &Recorder, gateway: &mut EtcdGatewayClient, ttl_s: u64) -> Holder {
     let name = format!("locker-{}", recorder.value());
-    let said = |token: &Value| json!({"lock": NAME, "token": token});
-    recorder.say(Type::Invoke, &name, "lock", said(&Value::Null));
+    let record = |token: &Value| json!({"lock": NAME, "token": token});
+    recorder.record_event(Type::Invoke, &name, "lock", record(&Value::Null));
     let lease = gateway.must("lease/grant", &json!({"TTL": ttl_s}));
-    let ask = json!({"name": encode(NAME), "lease": lease["ID"]});
-    let key = gateway.must("lock/lock", &ask)["key"].take();
+    let body = json!({"name": encode(NAME), "lease": lease["ID"]});
+    let key = gateway.must("lock/lock", &body)["key"].take();
     let found = gateway.must("kv/range", &json!({"key": key}));
     let token = number(&found["kvs"][0]["create_revision"]);
-    recorder.say(Type::Ok, &name, "lock", said(&token.into()));
+    recorder.record_event(Type::Ok, &name, "lock", record(&token.into()));
     Holder { name, key, token }
 }
 
@@ -39,8 +39,8 @@ impl Holder {
     /// Performs a write that only the holder may perform. If `guarded` is set, the write requires that the lock's key
     /// is still the one that this holder created.
     fn act(&self, recorder: &Recorder, gateway: &mut EtcdGatewayClient, guarded: bool) {
-        let said = json!({"lock": NAME, "token": self.token});
-        recorder.say(Type::Invoke, &self.name, "guarded", said.clone());
+        let record = json!({"lock": NAME, "token": self.token});
+        recorder.record_event(Type::Invoke, &self.name, "guarded", record.clone());
         let token = self.token.to_string();
         let compare = json!({"key": self.key, "target": "CREATE", "create_revision": token});
         let put = json!({"request_put": {"key": encode("/guarded"), "value": encode(&token)}});
@@ -51,7 +51,7 @@ impl Holder {
             true => Type::Ok,
             false => Type::Fail,
         };
-        recorder.say(kind, &self.name, "guarded", said);
+        recorder.record_event(kind, &self.name, "guarded", record);
     }
 }
 

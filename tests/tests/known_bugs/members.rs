@@ -3,7 +3,7 @@
 use caucus_tests::http::Client;
 use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::wires::Wires;
-use caucus_tests::{ports, process::ChildProcess, say_skipped};
+use caucus_tests::{ports, process::ChildProcess, report_skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -46,7 +46,7 @@ impl Members {
     /// Starts the members and waits until all are ready. Reports a skip and returns `None` if etcd is not installed.
     pub(super) fn start(options: &[&str]) -> Option<Members> {
         if !Path::new(ETCD).exists() {
-            say_skipped("etcd is not installed");
+            report_skip("etcd is not installed");
             return None;
         }
         let base = ports::free_base(COUNT as u32);
@@ -81,7 +81,7 @@ impl Members {
     }
 
     fn spawn(&mut self, member: usize) {
-        let peer = |member| format!("http://{}", self.wires.door(number(member)));
+        let peer = |member| format!("http://{}", self.wires.proxy_address(number(member)));
         let inside = format!("http://127.0.0.1:{}", port(self.base, member) + 1);
         let all: Vec<String> = (0..COUNT)
             .map(|member| format!("n{member}={}", peer(member)))
@@ -156,8 +156,8 @@ impl Members {
     }
 
     /// Returns the leader as reported by a member.
-    pub(super) fn leader(&self, asked: usize) -> Option<usize> {
-        let mut gateway = EtcdGatewayClient::new(&self.address(asked));
+    pub(super) fn leader(&self, member: usize) -> Option<usize> {
+        let mut gateway = EtcdGatewayClient::new(&self.address(member));
         let status = gateway.call("maintenance/status", &json!({})).ok()?;
         self.ids.iter().position(|id| status["leader"] == *id)
     }

@@ -31,7 +31,14 @@ impl Client {
         }
     }
 
-    fn say(&self, recorder: &Recorder, kind: Type, step: Value, rev: Option<u64>, mods: Vec<u64>) {
+    fn record_event(
+        &self,
+        recorder: &Recorder,
+        kind: Type,
+        step: Value,
+        rev: Option<u64>,
+        mods: Vec<u64>,
+    ) {
         let by = Process::Client(self.process);
         let mut line = line(kind, by, "txn", json!([step]));
         (line.rev, line.mods) = (rev, mods);
@@ -41,15 +48,15 @@ impl Client {
     fn write(&mut self, recorder: &Recorder, key: &str, request: fn(&str, &str) -> Request) {
         let value = recorder.value();
         let step = json!(["w", key, value]);
-        self.say(recorder, Type::Invoke, step.clone(), None, vec![]);
+        self.record_event(recorder, Type::Invoke, step.clone(), None, vec![]);
         let request = request(key, &value.to_string());
         let reply = self.session.call(&request).expect("the write failed");
-        self.say(recorder, Type::Ok, step, Some(reply.zxid), vec![0]);
+        self.record_event(recorder, Type::Ok, step, Some(reply.zxid), vec![0]);
     }
 
     /// Reads a key from a paused server, which is resumed only after the request has been sent.
     fn read(&mut self, recorder: &Recorder, key: &str, synced: bool, proceed: impl FnOnce()) {
-        self.say(
+        self.record_event(
             recorder,
             Type::Invoke,
             json!(["r", key, null]),
@@ -73,7 +80,7 @@ impl Client {
         let (value, changed) = reply.value();
         let value: u64 = value.parse().expect("the value is a number");
         let step = json!(["r", key, value]);
-        self.say(recorder, Type::Ok, step, Some(reply.zxid), vec![changed]);
+        self.record_event(recorder, Type::Ok, step, Some(reply.zxid), vec![changed]);
     }
 }
 

@@ -40,7 +40,7 @@ impl RecordedWatch {
     ) -> std::io::Result<GatewayWatchStream> {
         let mut requests = vec![GatewayWatchStream::create(&self.prefix, self.last + 1)];
         if progress {
-            requests.push(GatewayWatchStream::ask_progress());
+            requests.push(GatewayWatchStream::progress_request());
         }
         GatewayWatchStream::open(address, &requests)
     }
@@ -68,7 +68,7 @@ impl RecordedWatch {
             "watch": self.name, "prefix": self.prefix, "from": self.from,
             "events": events, "through": through,
         });
-        recorder.say(Type::Ok, &self.name, "watch", received);
+        recorder.record_event(Type::Ok, &self.name, "watch", received);
         None
     }
 }

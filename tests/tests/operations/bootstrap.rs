@@ -60,9 +60,9 @@ impl Machines {
         .to_vec()
     }
 
-    fn start(&mut self, machine: usize, words: &[&str]) {
+    fn start(&mut self, machine: usize, args: &[&str]) {
         let place = self.place(machine);
-        let mut command = command(words);
+        let mut command = command(args);
         command.args(place);
         let name = format!("machine-{machine}");
         let process = ChildProcess::start_nodes(command, self.dir.path(), &name);
@@ -83,9 +83,9 @@ impl Machines {
         );
         let replication = format!("cluster.replication={}", nodes.min(3));
         let nodes = format!("cluster.initial_nodes={nodes}");
-        let words = ["server", "--set", "node.id=1", "--set", &placement];
+        let args = ["server", "--set", "node.id=1", "--set", &placement];
         let more = ["--set", &nodes, "--set", &replication];
-        self.start(machine, &[&words[..], &more[..]].concat());
+        self.start(machine, &[&args[..], &more[..]].concat());
     }
 
     fn await_ready(&mut self, machine: usize) {
@@ -109,10 +109,10 @@ impl Machines {
     }
 
     /// Runs a node that is expected to exit on its own.
-    fn refused(&self, machine: usize, words: &[&str]) -> Finished {
+    fn refused(&self, machine: usize, args: &[&str]) -> Finished {
         let place = self.place(machine);
         let place: Vec<&str> = place.iter().map(String::as_str).collect();
-        run(&[words, &place].concat())
+        run(&[args, &place].concat())
     }
 
     fn cluster(&self, machine: usize) -> Value {
@@ -199,11 +199,11 @@ fn node_without_router_role_rejects_requests_and_serves_probes() {
     let mut machines = Machines::new(2);
     machines.found(0, 1);
     let seeds = format!("cluster.seeds={}", machines.peer_address(0));
-    let words = ["server", "--set", &seeds, "--set", "node.roles=shard"];
-    machines.start(1, &words);
+    let args = ["server", "--set", &seeds, "--set", "node.roles=shard"];
+    machines.start(1, &args);
     (0..2).for_each(|machine| machines.await_ready(machine));
     let mut client = machines.client(1);
-    let mut ask = |method, target, headers: &[(&str, &str)]| {
+    let mut send_request = |method, target, headers: &[(&str, &str)]| {
         let answer = client.request(method, target, headers, b"x");
         answer.expect("the node responds to every request")
     };
@@ -214,7 +214,7 @@ fn node_without_router_role_rejects_requests_and_serves_probes() {
         ("/health", "\"true\""),
         ("/metrics", "caucus_engine_disk_bytes"),
     ] {
-        let answer = ask("GET", target, &[]);
+        let answer = send_request("GET", target, &[]);
         assert_eq!(answer.status, 200, "{target}");
         assert!(answer.text().contains(word), "{target}: {}", answer.text());
     }
@@ -223,7 +223,7 @@ fn node_without_router_role_rejects_requests_and_serves_probes() {
         ("GET", "/v1/cluster"),
         ("POST", "/healthz"),
     ] {
-        let answer = ask(method, target, &[("content-type", "text/plain")]);
+        let answer = send_request(method, target, &[("content-type", "text/plain")]);
         assert_eq!(answer.status, 503, "{method} {target}");
         let problem = answer.json();
         assert_eq!(problem["code"], "unavailable");
@@ -231,7 +231,7 @@ fn node_without_router_role_rejects_requests_and_serves_probes() {
         assert!(detail.contains("`router`"), "{detail}");
     }
     let call = [("content-type", "application/grpc")];
-    let answer = ask("POST", "/etcdserverpb.KV/Range", &call);
+    let answer = send_request("POST", "/etcdserverpb.KV/Range", &call);
     assert_eq!(answer.header("grpc-status"), Some("14"));
     (0..2).for_each(|machine| machines.stop(machine));
 }
@@ -360,8 +360,8 @@ fn foreign_data_directory_stops_only_its_own_node() {
     let stranger = machines.running[1].as_mut().expect("the node was started");
     let code = wait_for("the foreign node to exit", LIMIT, || stranger.ended()).code();
     assert_eq!(code, Some(2), "{}", stranger.stderr());
-    let said = stranger.stderr();
-    let last = said.lines().last().expect("stderr is not empty");
+    let output = stranger.stderr();
+    let last = output.lines().last().expect("stderr is not empty");
     assert!(
         last.starts_with("error: ") && last.contains("cluster"),
         "{last}"

@@ -14,19 +14,19 @@ use serde_json::{Value, json};
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// Runs a command against the first three nodes.
-fn at(cluster: &DevCluster, words: &str) -> Finished {
-    by(cluster, 1..=3, words)
+fn at(cluster: &DevCluster, args: &str) -> Finished {
+    by(cluster, 1..=3, args)
 }
 
 /// Runs a command against the given nodes, which must remain in the cluster.
-fn by(cluster: &DevCluster, nodes: RangeInclusive<u32>, words: &str) -> Finished {
+fn by(cluster: &DevCluster, nodes: RangeInclusive<u32>, args: &str) -> Finished {
     let urls = nodes.map(|node| format!("http://{}", cluster.address(node)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
-    run_at(&endpoints, &format!("{words} -o json"))
+    run_at(&endpoints, &format!("{args} -o json"))
 }
 
-fn shown(cluster: &DevCluster, words: &str) -> Value {
-    at(cluster, words).json()
+fn shown(cluster: &DevCluster, args: &str) -> Value {
+    at(cluster, args).json()
 }
 
 /// Returns the nodes that have a replica of the group.

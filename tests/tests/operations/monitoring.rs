@@ -10,7 +10,7 @@ use caucus_tests::kv::encoded;
 use caucus_tests::load::WriteLoad;
 use caucus_tests::process::{ChildProcess, Finished, feed, finish, run};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{DevCluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, report_skip};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ fn deployed(name: &str) -> PathBuf {
 fn is_available(program: &str) -> bool {
     let is_available = finish_if_there(program).is_some();
     if !is_available {
-        say_skipped(&format!("{program} is not installed"));
+        report_skip(&format!("{program} is not installed"));
     }
     is_available
 }
@@ -91,7 +91,7 @@ impl Prometheus {
         }
     }
 
-    fn ask(&mut self, target: &str) -> Value {
+    fn get_json(&mut self, target: &str) -> Value {
         let answer = self.client.request("GET", target, &[], b"");
         let answer = answer.ok().filter(|answer| answer.status == 200);
         answer.map_or(Value::Null, |answer| answer.json()["data"].clone())
@@ -99,7 +99,7 @@ impl Prometheus {
 
     /// Whether a query returns any result.
     fn finds(&mut self, query: &str) -> bool {
-        let found = self.ask(&format!("/api/v1/query?query={}", encoded(query)));
+        let found = self.get_json(&format!("/api/v1/query?query={}", encoded(query)));
         found["result"]
             .as_array()
             .is_some_and(|found| !found.is_empty())
@@ -107,7 +107,7 @@ impl Prometheus {
 
     /// Returns the queries of the recording rules and of the alerting rules.
     fn rules(&mut self) -> (Vec<String>, Vec<String>) {
-        let rules = self.ask("/api/v1/rules");
+        let rules = self.get_json("/api/v1/rules");
         let groups = rules["groups"].as_array().expect("groups").iter();
         let rules = groups.flat_map(|group| group["rules"].as_array().expect("rules"));
         let (alerts, records): (Vec<&Value>, Vec<&Value>) =
@@ -160,7 +160,7 @@ fn lint(node: &mut Client) {
     let served = served.expect("the node responds").text();
     let mut promtool = Command::new("promtool");
     let found = feed(promtool.args(["check", "metrics"]), served.as_bytes());
-    found.says(0, &[]);
+    found.assert_stderr(0, &[]);
     assert_eq!(found.stderr, "");
 }
 

@@ -23,7 +23,7 @@ struct RestartClients<'a> {
 
 impl RestartClients<'_> {
     /// Writes and reads until stopped. Any failed request is an error.
-    fn ask(&self, number: usize) -> Result<(), String> {
+    fn run_client(&self, number: usize) -> Result<(), String> {
         let mut at = number;
         let mut open: Option<Connection> = None;
         while !self.is_over.load(Ordering::Relaxed) {
@@ -109,18 +109,18 @@ fn a_rolling_restart_fails_no_request_and_loses_no_event() {
         answered: (0..CLIENTS).map(|_| AtomicU64::new(0)).collect(),
     };
     let failed: Vec<String> = thread::scope(|scope| {
-        let ask = |number| {
+        let run_one_client = |number| {
             let customers = &customers;
             scope.spawn(move || {
-                let asked = customers.ask(number);
+                let result = customers.run_client(number);
                 // Stop the test instead of waiting for a failed client to make progress.
                 customers
                     .is_over
-                    .fetch_or(asked.is_err(), Ordering::Relaxed);
-                asked
+                    .fetch_or(result.is_err(), Ordering::Relaxed);
+                result
             })
         };
-        let asking: Vec<_> = (0..CLIENTS).map(ask).collect();
+        let client_threads: Vec<_> = (0..CLIENTS).map(run_one_client).collect();
         for node in servers.nodes() {
             customers.await_progress();
             servers.stop(node);
@@ -129,10 +129,10 @@ fn a_rolling_restart_fails_no_request_and_loses_no_event() {
         }
         customers.await_progress();
         customers.is_over.store(true, Ordering::Relaxed);
-        let asked = asking
+        let result = client_threads
             .into_iter()
             .map(|one| one.join().expect("a client panicked"));
-        asked.filter_map(Result::err).collect()
+        result.filter_map(Result::err).collect()
     });
     assert!(failed.is_empty(), "{failed:#?}");
     for (number, count) in customers.answered.iter().enumerate() {

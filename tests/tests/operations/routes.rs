@@ -90,9 +90,9 @@ fn refused(client: &mut Client, route: &str) {
 
 fn commands(cluster: &DevCluster) {
     let endpoints = format!("http://{}", cluster.address(2));
-    let caucus = |words: &[&str]| {
+    let caucus = |args: &[&str]| {
         let place = ["--endpoints", &endpoints, "-o", "json"];
-        let done = run(&[&place[..], words].concat());
+        let done = run(&[&place[..], args].concat());
         let answer: Value = serde_json::from_str(&done.stdout).unwrap_or_default();
         (done.code, answer)
     };

@@ -47,7 +47,7 @@ fn unknown_config_field_is_reported() {
 fn configuration_errors_are_reported_in_one_line() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::free_base(1);
-    for (text, words) in [
+    for (text, expected) in [
         ("[http]\nnothing = 1\n", ["unknown field", "`http.nothing`"]),
         ("[htpt]\n", ["unknown field `htpt`", "`http`"]),
         (
@@ -65,7 +65,7 @@ fn configuration_errors_are_reported_in_one_line() {
         ),
     ] {
         let config = write_config(dir.path(), port, text);
-        run(&["server", "--config", &config]).fails(2, &words);
+        run(&["server", "--config", &config]).fails(2, &expected);
     }
     run("server --config /nowhere.toml").fails(2, &["/nowhere.toml"]);
     run("server").fails(2, &["node.id"]);
@@ -113,7 +113,7 @@ fn check(flags: &[&str]) -> Command {
 
 #[test]
 fn misleading_config_values_are_rejected() {
-    for (assignment, words) in [
+    for (assignment, expected) in [
         ("log.filter=warning", "`warning` is not a level"),
         ("log.filter=info,verbose", "`verbose` is not a level"),
         ("log.filter=info openraft", "is not a level"),
@@ -123,7 +123,7 @@ fn misleading_config_values_are_rejected() {
         ("cluster.seeds=a:7401 b:7401", "is not host:port"),
         ("bakup.to=x", "did you mean `backup`"),
     ] {
-        finish(&mut check(&["--set", assignment])).fails(2, &[words]);
+        finish(&mut check(&["--set", assignment])).fails(2, &[expected]);
     }
     let mut latin1 = check(&[]);
     latin1.env("CAUCUS_NODE_DATA_DIR", OsStr::from_bytes(b"/z\xfcrich"));
@@ -151,7 +151,7 @@ fn seed_with_a_scheme_is_rejected() {
 
 #[test]
 fn settings_without_the_intended_effect_cause_a_warning() {
-    for (name, value, words) in [
+    for (name, value, expected) in [
         (
             "CAUCUS_DATA_DIR",
             "/data",
@@ -174,7 +174,7 @@ fn settings_without_the_intended_effect_cause_a_warning() {
         ("CAUCUS_TLS_PEER_CERT", "node.crt", "not encrypted"),
         ("CAUCUS_HTTP_BODY_TIMEOUT_MS", "0", "does not disable"),
     ] {
-        finish(check(&[]).env(name, value)).says(0, &["warning: ", words]);
+        finish(check(&[]).env(name, value)).assert_stderr(0, &["warning: ", expected]);
     }
 }
 
@@ -315,7 +315,7 @@ fn an_import_of_indented_json_stops_at_the_first_line() {
             &endpoint,
         ]);
         let refused = feed(&mut import, input.as_bytes());
-        refused.says(1, &["jq -c", "imported 0 keys", "multi-line JSON"]);
+        refused.assert_stderr(1, &["jq -c", "imported 0 keys", "multi-line JSON"]);
         let named = refused
             .stderr
             .lines()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use caucus_tests::http::Client;
 use caucus_tests::process::{Finished, finish, run};
 use caucus_tests::wait::LIMIT;
-use caucus_tests::{DevCluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, report_skip};
 use caucus_tls::{ClientFiles, Connector, Identity};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -34,10 +34,10 @@ impl Files<'_> {
     }
 }
 
-fn caucus(endpoints: &str, files: &[String], words: &[&str]) -> Finished {
+fn caucus(endpoints: &str, files: &[String], args: &[&str]) -> Finished {
     let mut all = vec!["--endpoints".to_owned(), endpoints.to_owned()];
     all.extend(files.iter().cloned());
-    all.extend(words.iter().map(|word| (*word).to_owned()));
+    all.extend(args.iter().map(|word| (*word).to_owned()));
     run(&all.iter().map(String::as_str).collect::<Vec<_>>()[..])
 }
 
@@ -78,9 +78,9 @@ fn cluster_works_with_mutual_tls() {
     ];
     let source = source.map(|(option, name)| format!("{option}={}", files.path(name)));
     let from = format!("--from={endpoints}");
-    let mut words = vec!["import", "etcd", &from, "-o", "json"];
-    words.extend(source.iter().map(String::as_str));
-    let copied = caucus(&endpoints, &shown, &words).succeeds();
+    let mut args = vec!["import", "etcd", &from, "-o", "json"];
+    args.extend(source.iter().map(String::as_str));
+    let copied = caucus(&endpoints, &shown, &args).succeeds();
     assert!(copied.contains("\"copied\": 1"), "{copied}");
     through_etcdctl(&endpoints, &files);
     outsiders(&cluster, &endpoints, &files, dir.path());
@@ -93,7 +93,7 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
     let shown = files.options();
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
-            let words = [
+            let args = [
                 "bench",
                 "mixed",
                 "--clients",
@@ -103,7 +103,7 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
                 "-o",
                 "json",
             ];
-            caucus(endpoints, &shown, &words).json()
+            caucus(endpoints, &shown, &args).json()
         });
         let mut renewed = 0;
         while !load.is_finished() {
@@ -123,14 +123,14 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
 fn through_etcdctl(endpoints: &str, files: &Files<'_>) {
     const ETCDCTL: &str = "/usr/bin/etcdctl";
     if !Path::new(ETCDCTL).exists() {
-        return say_skipped("etcdctl is not installed");
+        return report_skip("etcdctl is not installed");
     }
-    let etcdctl = |words: &[&str]| {
+    let etcdctl = |args: &[&str]| {
         let mut command = Command::new(ETCDCTL);
         command
             .env("ETCDCTL_API", "3")
             .args(["--endpoints", endpoints]);
-        finish(command.args(files.options()).args(words)).succeeds()
+        finish(command.args(files.options()).args(args)).succeeds()
     };
     assert_eq!(etcdctl(&["get", "a", "--print-value-only"]), "1\n");
     assert!(etcdctl(&["member", "list"]).contains("https://127.0.0.1:"));
@@ -202,8 +202,8 @@ fn new_certificates(cluster: &DevCluster, files: &Files<'_>) {
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let ask = b"GET /v1/kv/a HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-        open.write_all(ask)
+        let request = b"GET /v1/kv/a HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+        open.write_all(request)
             .await
             .expect("the connection is still open");
         let mut answer = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use caucus_tests::say_skipped;
+use caucus_tests::report_skip;
 use caucus_tests::sources::{self, Function, SourceFile, functions};
 
 use crate::assert_none;
@@ -48,7 +48,7 @@ fn reports_skip(text: &str, reporters: &[String]) -> bool {
         let mut found = text.match_indices(&call);
         found.any(|(at, _)| !text[..at].ends_with(is_name))
     };
-    text.contains("say_skipped(") || text.contains("\"SKIPPED") || reporters.iter().any(calls)
+    text.contains("report_skip(") || text.contains("\"SKIPPED") || reporters.iter().any(calls)
 }
 
 /// Returns the names of the functions that report a skip, directly or through one other function.
@@ -125,12 +125,12 @@ fn tests_that_return_early_report_a_skip() {
     let all = sources::rust();
     let silent = all.iter().flat_map(|source| silent_returns(source, &all));
     let silent: Vec<String> = silent.collect();
-    assert_none("early returns without `say_skipped`", &silent);
+    assert_none("early returns without `report_skip`", &silent);
 }
 
 #[test]
 fn silent_returns_and_ignored_tests_are_found() {
-    let text = "fn probe() -> bool {\n    say_skipped(\"no tool\");\n    false\n}\n\
+    let text = "fn probe() -> bool {\n    report_skip(\"no tool\");\n    false\n}\n\
         #[test]\nfn reported() {\n    if !probe() {\n        return;\n    }\n}\n\
         #[test]\nfn guard() {\n    if !other_probe() {\n        return;\n    }\n}\n\
         #[tokio::test]\n#[ignore]\nasync fn binding() {\n    let Some(_) = tool() else { return };\n}\n";
@@ -149,7 +149,7 @@ fn a_skip_fails_its_test_only_in_strict_mode() {
     const CHILD: &str = "CAUCUS_TEST_CHILD";
     const NAME: &str = "skips::a_skip_fails_its_test_only_in_strict_mode";
     if std::env::var_os(CHILD).is_some() {
-        return say_skipped("no tool");
+        return report_skip("no tool");
     }
     let run = |strict: &str| {
         let mut child = Command::new(std::env::current_exe().expect("the test binary"));

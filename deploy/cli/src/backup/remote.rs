@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_backup::{Ask as SourceRequest, BackupSource, Contents, RestoreTarget, SourceError};
+use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyDataStream;
@@ -52,12 +52,12 @@ impl Remote {
         if !wanted.from.is_empty() {
             path += &format!("from64={}", encoded(&BASE64_STANDARD.encode(&wanted.from)));
         }
-        let ask = Ask::new(Method::GET, path);
+        let request = Ask::new(Method::GET, path);
         let mut left = self.endpoints.len();
         let response = loop {
             left -= 1;
             let index = self.endpoints.in_use();
-            match self.endpoints.open(&ask).await {
+            match self.endpoints.open(&request).await {
                 Err(Error::NoAnswer { .. }) if left > 0 => self.endpoints.leave(index),
                 response => break response?,
             }
@@ -83,10 +83,10 @@ impl Remote {
     }
 
     /// Sends a request, and retries after retryable errors up to the attempt limit.
-    async fn send_with_retry(&self, ask: &Ask) -> Result<Value, Error> {
+    async fn send_with_retry(&self, request: &Ask) -> Result<Value, Error> {
         let mut attempt = 1;
         loop {
-            match self.endpoints.send_for_json(ask).await {
+            match self.endpoints.send_for_json(request).await {
                 Err(error) if error.is_retryable() && attempt < ATTEMPTS => {
                     attempt += 1;
                     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -97,10 +97,10 @@ impl Remote {
     }
 
     async fn lease(&self, id: u64, ttl_s: u64) -> Result<u64, Error> {
-        let ask = Ask::new(Method::POST, "/v1/leases".to_owned());
+        let request = Ask::new(Method::POST, "/v1/leases".to_owned());
         let name = format!("{}-{id:x}", self.name);
-        let ask = ask.header(HeaderName::from_static("idempotency-key"), &name);
-        let own = ask.map_err(|error| Error::NoAnswer {
+        let request = request.header(HeaderName::from_static("idempotency-key"), &name);
+        let own = request.map_err(|error| Error::NoAnswer {
             endpoint: String::new(),
             reason: error.to_string(),
             unsent: true,
@@ -127,8 +127,8 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 impl BackupSource for Remote {
-    fn read(&self, ask: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
-        let opened = self.open(ask);
+    fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
+        let opened = self.open(request);
         let refused = |error: Error| match error.code() {
             Some("compacted") => SourceError::Compacted,
             _ => SourceError::Other(error.to_string()),
@@ -140,10 +140,10 @@ impl BackupSource for Remote {
 impl RestoreTarget for Remote {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let ask = Ask::new(Method::POST, "/v1/restore".to_owned());
-            let ask = ask.header(CONTENT_TYPE, caucus_api::backup::MEDIA_TYPE);
-            let ask = ask.map_err(|error| error.to_string())?.body(entries);
-            let done = self.send_with_retry(&ask.repeatable()).await;
+            let request = Ask::new(Method::POST, "/v1/restore".to_owned());
+            let request = request.header(CONTENT_TYPE, caucus_api::backup::MEDIA_TYPE);
+            let request = request.map_err(|error| error.to_string())?.body(entries);
+            let done = self.send_with_retry(&request.repeatable()).await;
             done.map(drop).map_err(|error| error.to_string())
         }
         .boxed()
@@ -158,9 +158,9 @@ impl RestoreTarget for Remote {
         async move {
             for some in leases.chunks(LEASES) {
                 let some: Vec<String> = some.iter().map(|lease| format!("{lease:x}")).collect();
-                let ask = Ask::new(Method::POST, "/v1/leases/keepalive".to_owned());
-                let ask = ask.body(json!({ "leases": some }).to_string());
-                let done = self.send_with_retry(&ask.repeatable()).await;
+                let request = Ask::new(Method::POST, "/v1/leases/keepalive".to_owned());
+                let request = request.body(json!({ "leases": some }).to_string());
+                let done = self.send_with_retry(&request.repeatable()).await;
                 done.map_err(|error| error.to_string())?;
             }
             Ok(())

@@ -219,8 +219,8 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
             message: "--wait applies only to `caucus cluster status`".to_owned(),
         }),
         Some(Show::Upgrade) => {
-            let ask = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
-            print_response(&args.target, &ask.repeatable()).await
+            let request = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
+            print_response(&args.target, &request.repeatable()).await
         }
         None => print(args.target, "/v1/cluster".to_owned()).await,
     }
@@ -242,9 +242,9 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
             }
         }
         NodeCommand::Replace { change, with, wait } => {
-            let ask = change.ask(Method::POST, "/replace");
-            let ask = ask.body(json!({ "with": with }).to_string());
-            print_response(&change.target, &ask.repeatable()).await?;
+            let request = change.request(Method::POST, "/replace");
+            let request = request.body(json!({ "with": with }).to_string());
+            print_response(&change.target, &request.repeatable()).await?;
             if !wait {
                 return Ok(());
             }
@@ -268,12 +268,12 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
 }
 
 impl NodeChangeArgs {
-    fn ask(&self, method: Method, how: &str) -> Ask {
+    fn request(&self, method: Method, how: &str) -> Ask {
         Ask::new(method, format!("/v1/nodes/{}{how}", self.node))
     }
 
     async fn make(&self, method: Method, how: &str) -> Result<(), Fatal> {
-        print_response(&self.target, &self.ask(method, how).repeatable()).await
+        print_response(&self.target, &self.request(method, how).repeatable()).await
     }
 
     /// Waits until the node has no replicas or no longer exists.
@@ -320,8 +320,8 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
         GroupCommand::TransferLeader { group, to, target } => {
             let path = format!("/v1/groups/{group}/transfer-leader");
             let body = to.map_or_else(|| json!({}), |to| json!({ "to": to }));
-            let ask = Ask::new(Method::POST, path).body(body.to_string());
-            print_response(&target, &ask.repeatable()).await
+            let http_request = Ask::new(Method::POST, path).body(body.to_string());
+            print_response(&target, &http_request.repeatable()).await
         }
         GroupCommand::MoveReplica {
             group,
@@ -334,9 +334,13 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
             change_replicas(&target, group, &wanted, wait).await
         }
         GroupCommand::Add { count, target } => {
-            let ask = Ask::new(Method::POST, "/v1/groups".to_owned());
+            let http_request = Ask::new(Method::POST, "/v1/groups".to_owned());
             // The request is not idempotent: a retry would add the groups twice.
-            print_response(&target, &ask.body(json!({ "count": count }).to_string())).await
+            print_response(
+                &target,
+                &http_request.body(json!({ "count": count }).to_string()),
+            )
+            .await
         }
         GroupCommand::Remove {
             group,
@@ -345,8 +349,8 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
             target,
         } => {
             let how = if undo { "?undo" } else { "" };
-            let ask = Ask::new(Method::DELETE, format!("/v1/groups/{group}{how}"));
-            print_response(&target, &ask.repeatable()).await?;
+            let http_request = Ask::new(Method::DELETE, format!("/v1/groups/{group}{how}"));
+            print_response(&target, &http_request.repeatable()).await?;
             match wait {
                 true => ring::emptied(&target, group).await,
                 false => Ok(()),
@@ -372,8 +376,8 @@ async fn change_replicas(
     wait: bool,
 ) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{group}/move-replica");
-    let ask = Ask::new(Method::POST, path).body(wanted.to_string());
-    print_response(target, &ask.repeatable()).await?;
+    let request = Ask::new(Method::POST, path).body(wanted.to_string());
+    print_response(target, &request.repeatable()).await?;
     if !wait {
         return Ok(());
     }
@@ -396,10 +400,10 @@ async fn print(target: ClientArgs, path: String) -> Result<(), Fatal> {
 }
 
 async fn print_response(target: &ClientArgs, request: &Ask) -> Result<(), Fatal> {
-    show(ask(target, request).await?, target.output)
+    show(fetch_json(target, request).await?, target.output)
 }
 
-async fn ask(target: &ClientArgs, request: &Ask) -> Result<Value, Fatal> {
+async fn fetch_json(target: &ClientArgs, request: &Ask) -> Result<Value, Fatal> {
     let endpoints = target.cluster.connect()?;
     Ok(endpoints.send_for_json(request).await?)
 }

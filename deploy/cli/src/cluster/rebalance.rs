@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{ask, get, print, print_response, show, wait_for};
+use super::{fetch_json, get, print, print_response, show, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
@@ -99,8 +99,8 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
         RebalanceAction::Resume => "resume",
         RebalanceAction::Abort => "abort",
     };
-    let ask = Ask::new(Method::POST, format!("/v1/rebalance/{verb}"));
-    print_response(&args.target, &ask.repeatable()).await
+    let request = Ask::new(Method::POST, format!("/v1/rebalance/{verb}"));
+    print_response(&args.target, &request.repeatable()).await
 }
 
 /// Runs `caucus top`.
@@ -124,13 +124,13 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     if let Some(file) = &args.plan {
         let mut plan = read(file)?;
         if args.undo {
-            let now = ask(target, &get("/v1/rebalance".to_owned())).await?;
-            let vnodes = ask(target, &get("/v1/vnodes".to_owned())).await?;
+            let now = fetch_json(target, &get("/v1/rebalance".to_owned())).await?;
+            let vnodes = fetch_json(target, &get("/v1/vnodes".to_owned())).await?;
             reverse(&mut plan, &now["epoch"], &vnodes);
         }
         wanted = wanted.body(plan.to_string());
     }
-    let response = ask(target, &wanted).await?;
+    let response = fetch_json(target, &wanted).await?;
     let epoch = response["epoch"].as_u64();
     show(response, target.output)?;
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {

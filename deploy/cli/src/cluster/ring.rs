@@ -78,9 +78,9 @@ pub(crate) async fn vnode(command: Vnode) -> Result<(), Fatal> {
             wait,
             target,
         } => {
-            let ask = Ask::new(Method::POST, "/v1/vnodes/move".to_owned());
-            let ask = ask.body(json!({ "vnodes": vnodes, "to": to }).to_string());
-            print_response(&target, &ask.repeatable()).await?;
+            let request = Ask::new(Method::POST, "/v1/vnodes/move".to_owned());
+            let request = request.body(json!({ "vnodes": vnodes, "to": to }).to_string());
+            print_response(&target, &request.repeatable()).await?;
             match wait {
                 true => moved(&target, &vnodes, to).await,
                 false => Ok(()),

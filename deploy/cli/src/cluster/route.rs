@@ -94,14 +94,14 @@ impl RouteChangeArgs {
     async fn make(&self, method: Method, prefix: &str, body: Option<String>) -> Result<(), Fatal> {
         let version = self.if_version;
         let version = version.map_or_else(String::new, |version| format!("&if_version={version}"));
-        let ask = Ask::new(
+        let request = Ask::new(
             method,
             format!("/v1/routes?prefix={}{version}", encoded(prefix)),
         );
-        let ask = match body {
-            Some(body) => ask.body(body),
-            None => ask,
+        let request = match body {
+            Some(body) => request.body(body),
+            None => request,
         };
-        print_response(&self.target, &ask.repeatable()).await
+        print_response(&self.target, &request.repeatable()).await
     }
 }

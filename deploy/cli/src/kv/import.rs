@@ -78,8 +78,8 @@ pub struct Args {
 
 /// Imports all lines. Fails if any line failed.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
-    let patience = Duration::from_secs(args.patience);
-    let sender = Arc::new(Sender::new(args.cluster.connect()?, patience));
+    let stall_timeout = Duration::from_secs(args.patience);
+    let sender = Arc::new(Sender::new(args.cluster.connect()?, stall_timeout));
     let shape = KeyRules {
         key_field: args.key_field.clone(),
         prefix: args.prefix.clone(),
@@ -140,7 +140,7 @@ struct Import {
     written: u64,
     failed: u64,
     retries: u64,
-    gave_up: Option<String>,
+    fatal_error: Option<String>,
 }
 
 impl Import {
@@ -159,7 +159,7 @@ impl Import {
             written: 0,
             failed: 0,
             retries: 0,
-            gave_up: None,
+            fatal_error: None,
         }
     }
 
@@ -168,7 +168,7 @@ impl Import {
         for number in 1.. {
             let line = lines.next().await;
             let line = line.map_err(|error| Fatal::failed(format!("line {number}: {error}")))?;
-            let Some(line) = line.filter(|_| self.gave_up.is_none()) else {
+            let Some(line) = line.filter(|_| self.fatal_error.is_none()) else {
                 break;
             };
             self.bar.inc(line.length as u64);
@@ -190,7 +190,8 @@ impl Import {
             return;
         }
         if !std::mem::replace(&mut self.has_begun, true) && lines::opens_document(text) {
-            self.gave_up = Some("the input is multi-line JSON, not one object per line".to_owned());
+            self.fatal_error =
+                Some("the input is multi-line JSON, not one object per line".to_owned());
         }
         let line = match lines::parse(number, text, &self.shape) {
             Ok(line) => line,
@@ -214,7 +215,7 @@ impl Import {
         let chunk = std::mem::take(&mut self.chunk);
         self.in_flight.extend(self.chunk_keys.drain());
         self.chunk_bytes = 0;
-        if !chunk.is_empty() && self.gave_up.is_none() {
+        if !chunk.is_empty() && self.fatal_error.is_none() {
             let sender = Arc::clone(&self.sender);
             self.tasks.spawn(async move { sender.send(chunk).await });
         }
@@ -234,8 +235,8 @@ impl Import {
         for (number, reason) in &outcome.failed {
             self.fail(*number, reason);
         }
-        if self.gave_up.is_none() {
-            self.gave_up = outcome.gave_up;
+        if self.fatal_error.is_none() {
+            self.fatal_error = outcome.fatal_error;
         }
         self.bar.set_message(format!("{} keys", self.written));
         true
@@ -251,12 +252,12 @@ impl Import {
             written,
             failed,
             retries,
-            gave_up,
+            fatal_error,
             ..
         } = self;
         let seconds = elapsed.as_secs_f64();
         eprintln!("imported {written} keys in {seconds:.1} s, {retries} requests retried");
-        match gave_up {
+        match fatal_error {
             Some(reason) => Err(Fatal::failed(format!(
                 "gave up; the lines after the last reported one were not attempted: {reason}"
             ))),

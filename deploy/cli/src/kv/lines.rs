@@ -195,8 +195,8 @@ fn keep_one(item: &mut LineFields<'_>) -> Result<(), String> {
         };
     };
     let bytes = STANDARD.decode(value64.as_bytes()).unwrap_or_default();
-    let laid_out = std::str::from_utf8(&bytes).map(str::trim);
-    match laid_out.is_ok_and(|text| one_line(text) == value.get()) {
+    let formatted = std::str::from_utf8(&bytes).map(str::trim);
+    match formatted.is_ok_and(|text| one_line(text) == value.get()) {
         true => item.value = None,
         false => item.value64 = None,
     }

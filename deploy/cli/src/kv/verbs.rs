@@ -56,14 +56,14 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Fatal> {
     } else {
         &args.content_type
     };
-    let mut ask = Ask::new(Method::PUT, key_path(&args.key)).header(CONTENT_TYPE, kind)?;
+    let mut request = Ask::new(Method::PUT, key_path(&args.key)).header(CONTENT_TYPE, kind)?;
     if args.if_absent {
-        ask = ask.header(IF_NONE_MATCH, "*")?;
+        request = request.header(IF_NONE_MATCH, "*")?;
     }
     if let Some(revision) = args.if_match {
-        ask = ask.header(IF_MATCH, &format!("\"{revision}\""))?;
+        request = request.header(IF_MATCH, &format!("\"{revision}\""))?;
     }
-    args.target.print(&ask.body(value)).await
+    args.target.print(&request.body(value)).await
 }
 
 /// Returns the bytes of the argument, or the raw bytes of standard input for `-`.
@@ -102,14 +102,14 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
     let then = args.revision.map(|revision| format!("revision={revision}"));
     let then = then.unwrap_or_default();
     if let Some(form) = args.output {
-        let ask = Ask::new(Method::GET, format!("{}?{then}", key_path(&args.key)));
-        return form.print(&endpoints.send_for_text(&ask).await?);
+        let request = Ask::new(Method::GET, format!("{}?{then}", key_path(&args.key)));
+        return form.print(&endpoints.send_for_text(&request).await?);
     }
-    let ask = Ask::new(
+    let request = Ask::new(
         Method::GET,
         format!("{}?raw=true&{then}", key_path(&args.key)),
     );
-    print_bytes(&endpoints.send(&ask).await?)?;
+    print_bytes(&endpoints.send(&request).await?)?;
     match std::io::stdout().is_terminal() {
         true => print_bytes(b"\n"),
         false => Ok(()),
@@ -133,11 +133,11 @@ pub struct DelArgs {
 
 /// Deletes a key.
 pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
-    let mut ask = Ask::new(Method::DELETE, key_path(&args.key));
+    let mut request = Ask::new(Method::DELETE, key_path(&args.key));
     if let Some(revision) = args.if_match {
-        ask = ask.header(IF_MATCH, &format!("\"{revision}\""))?;
+        request = request.header(IF_MATCH, &format!("\"{revision}\""))?;
     }
-    args.target.print(&ask).await
+    args.target.print(&request).await
 }
 
 /// Options of `caucus kv history`.
@@ -165,8 +165,8 @@ pub(super) async fn history(args: HistoryArgs) -> Result<(), Fatal> {
     if let Some(below) = args.below {
         path.push_str(&format!("&below={below}"));
     }
-    let ask = Ask::new(Method::GET, path);
-    args.target.print(&ask).await
+    let request = Ask::new(Method::GET, path);
+    args.target.print(&request).await
 }
 
 /// Options of `caucus kv increment`.
@@ -188,8 +188,8 @@ pub struct IncrementArgs {
 pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
     let path = format!("{}/increment", key_path(&args.key));
     let body = serde_json::json!({ "by": args.by }).to_string();
-    let ask = Ask::new(Method::POST, path).body(body);
-    args.target.print(&ask).await
+    let request = Ask::new(Method::POST, path).body(body);
+    args.target.print(&request).await
 }
 
 /// Options of `caucus kv append`.
@@ -210,8 +210,8 @@ pub struct AppendArgs {
 pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
     let tail = bytes_of(&args.tail)?;
     let path = format!("{}/append", key_path(&args.key));
-    let ask = Ask::new(Method::POST, path).body(tail);
-    args.target.print(&ask).await
+    let request = Ask::new(Method::POST, path).body(tail);
+    args.target.print(&request).await
 }
 
 /// Options of `caucus kv list`.

@@ -37,7 +37,7 @@ impl OutputFormat {
     pub fn text(self, response: &RawValue) -> String {
         match self {
             OutputFormat::Table => table::text(response),
-            OutputFormat::Json => json::laid_out(response) + "\n",
+            OutputFormat::Json => json::pretty(response) + "\n",
             OutputFormat::Yaml => yaml::text(response),
         }
     }

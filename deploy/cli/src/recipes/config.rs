@@ -199,9 +199,9 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
                 (Some(typed), None) => as_typed(typed),
                 (None, None) => return Err(Fatal::setup("a value or --file is required")),
             };
-            let ask = Ask::new(Method::PUT, by.add(at(&path)).0);
-            let ask = ask.header(CONTENT_TYPE, content_type)?.body(value);
-            target.change_by(ask).await
+            let http_request = Ask::new(Method::PUT, by.add(at(&path)).0);
+            let http_request = http_request.header(CONTENT_TYPE, content_type)?.body(value);
+            target.change_by(http_request).await
         }
         Command::Delete { path, by, target } => {
             let path = by.add(at(&path));
@@ -292,5 +292,5 @@ async fn run_read_only(command: Command) -> Result<(), Fatal> {
         | Command::Rollback { .. }
         | Command::Publish { .. } => return Ok(()),
     };
-    target.ask(Request::get(path.0)).await
+    target.send_and_print(Request::get(path.0)).await
 }

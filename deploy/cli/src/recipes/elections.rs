@@ -52,7 +52,7 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     let path = format!("/v1/elections/{}", encoded(&args.name));
     if args.leader {
         let request = Request::get(format!("{path}/leader"));
-        args.target.ask(request).await?;
+        args.target.send_and_print(request).await?;
         return Ok(0);
     }
     if args.observe {

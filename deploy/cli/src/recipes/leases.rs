@@ -84,7 +84,7 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
         } => keep_alive(&lease, once, &target).await,
         Command::Show { lease, target } => {
             let path = format!("{}?keys", at(&lease));
-            target.ask(Request::get(path)).await
+            target.send_and_print(Request::get(path)).await
         }
         Command::List {
             limit,
@@ -93,10 +93,12 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
         } => {
             let path = Query::of("/v1/leases".to_owned());
             let path = path.with("limit", limit).with("after", after);
-            target.ask(Request::get(path.0)).await
+            target.send_and_print(Request::get(path.0)).await
         }
         Command::Revoke { lease, target } => {
-            target.ask(Request::new(Method::DELETE, at(&lease))).await
+            target
+                .send_and_print(Request::new(Method::DELETE, at(&lease)))
+                .await
         }
     }
 }
@@ -119,26 +121,26 @@ async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), 
     let mut expiry = Instant::now();
     loop {
         let sent = Instant::now();
-        let kept = match endpoints.keep_alive(lease, ttl).await {
-            Ok(kept) => kept,
+        let renewal = match endpoints.keep_alive(lease, ttl).await {
+            Ok(renewal) => renewal,
             Err(error) if error.is_retryable() && Instant::now() < expiry => {
                 sleep(RETRY_PAUSE).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
-        let kept: Box<RawValue> = serde_json::from_slice(&kept).map_err(Fatal::failed)?;
+        let renewal: Box<RawValue> = serde_json::from_slice(&renewal).map_err(Fatal::failed)?;
         match (once, target.output) {
             (false, OutputFormat::Yaml) => {
-                print_bytes(OutputFormat::Yaml.message(&kept).as_bytes())?
+                print_bytes(OutputFormat::Yaml.message(&renewal).as_bytes())?
             }
-            (_, form) => form.print(&kept)?,
+            (_, form) => form.print(&renewal)?,
         }
         if once {
             return Ok(());
         }
-        let kept: KeepAliveTtl = serde_json::from_str(kept.get()).map_err(Fatal::failed)?;
-        ttl = Duration::from_secs(kept.ttl.max(1));
+        let renewal: KeepAliveTtl = serde_json::from_str(renewal.get()).map_err(Fatal::failed)?;
+        ttl = Duration::from_secs(renewal.ttl.max(1));
         expiry = sent + ttl;
         sleep(ttl / 3).await;
     }

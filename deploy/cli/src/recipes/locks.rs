@@ -68,13 +68,13 @@ pub struct Args {
 pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     let path = format!("/v1/locks/{}", encoded(&args.name));
     if args.show {
-        args.target.ask(Request::get(path)).await?;
+        args.target.send_and_print(Request::get(path)).await?;
         return Ok(0);
     }
     if let Some(lease) = &args.force {
         let path = format!("{path}/holders/{}", encoded(lease));
         let request = Request::new(Method::DELETE, path);
-        args.target.ask(request).await?;
+        args.target.send_and_print(request).await?;
         return Ok(0);
     }
     let wait = Duration::try_from_secs_f64(args.wait);

@@ -48,30 +48,30 @@ impl Request {
         self
     }
 
-    pub(super) fn ask(self) -> Ask {
-        let ask = Ask::new(self.method, self.path);
+    pub(super) fn into_request(self) -> Ask {
+        let request = Ask::new(self.method, self.path);
         match self.body {
-            Some(body) => ask.body(body.get().to_owned()),
-            None => ask,
+            Some(body) => request.body(body.get().to_owned()),
+            None => request,
         }
     }
 }
 
 impl RecipeArgs {
     /// Sends one request and prints the response.
-    pub(super) async fn ask(&self, request: Request) -> Result<(), Fatal> {
+    pub(super) async fn send_and_print(&self, request: Request) -> Result<(), Fatal> {
         let endpoints = self.cluster.connect()?;
-        let response = endpoints.send_for_text(&request.ask()).await?;
+        let response = endpoints.send_for_text(&request.into_request()).await?;
         self.output.print(&response)
     }
 
     /// Sends a write with a unique idempotency key, so that it can be retried safely.
     pub(super) async fn change(&self, request: Request) -> Result<(), Fatal> {
-        self.change_by(request.ask()).await
+        self.change_by(request.into_request()).await
     }
 
-    pub(super) async fn change_by(&self, ask: Ask) -> Result<(), Fatal> {
-        let response = self.cluster.client()?.once_for_text(ask).await?;
+    pub(super) async fn change_by(&self, request: Ask) -> Result<(), Fatal> {
+        let response = self.cluster.client()?.once_for_text(request).await?;
         self.output.print(&response)
     }
 

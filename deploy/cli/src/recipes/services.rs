@@ -153,11 +153,11 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
                     .with("tag", tag),
                 None => Query::of("/v1/services".to_owned()),
             };
-            target.ask(Request::get(path.0)).await
+            target.send_and_print(Request::get(path.0)).await
         }
         Command::Register(args) => {
             let request = Request::new(Method::PUT, of(&args.service, &args.id));
-            args.target.ask(request.with(args.body())).await
+            args.target.send_and_print(request.with(args.body())).await
         }
         Command::Heartbeat {
             service,
@@ -170,7 +170,7 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             let body = Object::default().with("status", &status);
             let request = Request::new(Method::POST, path);
             target
-                .ask(request.with(body.with("note", &note).end()))
+                .send_and_print(request.with(body.with("note", &note).end()))
                 .await
         }
         Command::Deregister {
@@ -179,7 +179,7 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             target,
         } => {
             let request = Request::new(Method::DELETE, of(&service, &id));
-            target.ask(request).await
+            target.send_and_print(request).await
         }
         Command::Watch { service, target } => {
             target

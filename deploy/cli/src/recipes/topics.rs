@@ -164,7 +164,7 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::List { topic, target } => {
             let path = topic.map_or_else(|| "/v1/topics".to_owned(), |topic| at(&topic));
-            target.ask(Request::get(path)).await
+            target.send_and_print(Request::get(path)).await
         }
         Command::Publish {
             topic,
@@ -195,17 +195,19 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             age,
             target,
         } => {
-            let kept = Object::default()
+            let retention = Object::default()
                 .with("messages_max", &messages)
                 .with("bytes_max", &bytes)
                 .with("age_seconds_max", &age);
-            let body = Object::default().with("retention", &kept.end()).end();
+            let body = Object::default().with("retention", &retention.end()).end();
             target
-                .ask(Request::new(Method::PUT, at(&topic)).with(body))
+                .send_and_print(Request::new(Method::PUT, at(&topic)).with(body))
                 .await
         }
         Command::Delete { topic, target } => {
-            target.ask(Request::new(Method::DELETE, at(&topic))).await
+            target
+                .send_and_print(Request::new(Method::DELETE, at(&topic)))
+                .await
         }
         other => consume(other).await,
     }
@@ -248,7 +250,7 @@ async fn consume(command: Command) -> Result<(), Fatal> {
             ..
         } => {
             let path = format!("{}/consumers", at(&topic));
-            target.ask(Request::get(path)).await
+            target.send_and_print(Request::get(path)).await
         }
         Command::Consumer {
             topic,
@@ -260,7 +262,7 @@ async fn consume(command: Command) -> Result<(), Fatal> {
             let body = Object::default().with("from", &value_of(&from));
             let body = body.with("shared", &shared).end();
             let request = Request::new(Method::PUT, of(&topic, &name));
-            target.ask(request.with(body)).await
+            target.send_and_print(request.with(body)).await
         }
         Command::Fetch {
             topic,
@@ -273,7 +275,7 @@ async fn consume(command: Command) -> Result<(), Fatal> {
             let body = Object::default().with("member", &member);
             let body = body.with("count", &count).with("visible", &visible).end();
             let request = Request::new(Method::POST, format!("{}/fetch", of(&topic, &name)));
-            target.ask(request.with(body)).await
+            target.send_and_print(request.with(body)).await
         }
         Command::Ack {
             topic,
@@ -287,7 +289,7 @@ async fn consume(command: Command) -> Result<(), Fatal> {
                 None => Object::default().with("offset", &offset),
             };
             let request = Request::new(Method::POST, format!("{}/ack", of(&topic, &name)));
-            target.ask(request.with(body.end())).await
+            target.send_and_print(request.with(body.end())).await
         }
         Command::List { .. }
         | Command::Publish { .. }

@@ -116,8 +116,8 @@ async fn wait(child: &mut Child, mut stop: watch::Receiver<StopOrder>) -> Option
         tokio::select! {
             status = child.wait() => return status.ok(),
             Ok(()) = stop.changed() => {
-                let asked = *stop.borrow_and_update();
-                let signal = match asked {
+                let stop_requested = *stop.borrow_and_update();
+                let signal = match stop_requested {
                     StopOrder::No => continue,
                     StopOrder::Interrupt => Signal::INT,
                     StopOrder::Kill => Signal::KILL,

@@ -89,10 +89,10 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     for place in &places {
         place.write()?;
     }
-    let (stop, stop_asked) = watch::channel(StopOrder::No);
+    let (stop, stop_requested) = watch::channel(StopOrder::No);
     let (ended, mut ends) = mpsc::channel(places.len());
     for place in &places {
-        let pid = child::start(place, stop_asked.clone(), ended.clone())?;
+        let pid = child::start(place, stop_requested.clone(), ended.clone())?;
         eprintln!("node {} pid {pid} {}", place.id, place.url());
     }
     drop(ended);

@@ -45,8 +45,8 @@ pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Fi
 }
 
 async fn get(endpoints: &Endpoints, path: &str) -> Result<Value, Error> {
-    let ask = Ask::new(Method::GET, path.to_owned());
-    endpoints.send_for_json(&ask).await
+    let request = Ask::new(Method::GET, path.to_owned());
+    endpoints.send_for_json(&request).await
 }
 
 fn any_node(seen: &Value, is_so: impl Fn(&Value) -> bool) -> bool {
@@ -103,7 +103,7 @@ fn users(seen: &Value, auth: &Value) -> Finding {
         let ip = host.parse::<std::net::IpAddr>();
         host != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback())
     });
-    let said = match (auth["enabled"] == true, is_reached) {
+    let finding_text = match (auth["enabled"] == true, is_reached) {
         (true, _) => "authentication is enabled",
         (false, false) => "authentication is disabled: any user on this machine has full access",
         (false, true) => {
@@ -111,7 +111,7 @@ fn users(seen: &Value, auth: &Value) -> Finding {
              auth enable)"
         }
     };
-    Finding::ok("users", said)
+    Finding::ok("users", finding_text)
 }
 
 /// Checks whether replicas and leaders are balanced across the live nodes.
@@ -201,14 +201,14 @@ mod tests {
 
     #[test]
     fn reports_when_reachable_without_auth() {
-        let said = |address: &str, is_on: bool| {
+        let finding_for = |address: &str, is_on: bool| {
             let seen = json!({ "nodes": [{ "client_address": address }] });
             users(&seen, &json!({ "enabled": is_on })).why
         };
-        assert!(said("127.0.0.1:7400", false).contains("on this machine"));
-        assert!(said("[::1]:7400", false).contains("on this machine"));
-        assert!(said("db1.example.org:7400", false).contains("caucus auth enable"));
-        assert!(!said("10.0.0.1:7400", true).contains("caucus auth enable"));
+        assert!(finding_for("127.0.0.1:7400", false).contains("on this machine"));
+        assert!(finding_for("[::1]:7400", false).contains("on this machine"));
+        assert!(finding_for("db1.example.org:7400", false).contains("caucus auth enable"));
+        assert!(!finding_for("10.0.0.1:7400", true).contains("caucus auth enable"));
     }
 
     #[test]

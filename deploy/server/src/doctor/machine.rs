@@ -76,7 +76,7 @@ impl LocalMachine {
     /// private.
     fn port(&self) -> Finding {
         let listens = self.config.listen.client;
-        let said = match (self.config.tls.is_for_clients(), listens.ip().is_loopback()) {
+        let finding_text = match (self.config.tls.is_for_clients(), listens.ip().is_loopback()) {
             (true, _) => "TLS is enabled".to_owned(),
             (false, true) => "reachable only from this machine".to_owned(),
             (false, false) => {
@@ -85,7 +85,7 @@ impl LocalMachine {
                 )
             }
         };
-        Finding::ok(PORT, said)
+        Finding::ok(PORT, finding_text)
     }
 
     fn space(&self) -> Finding {
@@ -136,8 +136,8 @@ impl LocalMachine {
             // Metrics require no authentication.
             sign_in: SignIn::default(),
         };
-        let ask = Ask::new(Method::GET, "/metrics".to_owned());
-        let response = node.connect().ok()?.send(&ask).await.ok()?;
+        let request = Ask::new(Method::GET, "/metrics".to_owned());
+        let response = node.connect().ok()?.send(&request).await.ok()?;
         let samples = Samples::read(&String::from_utf8_lossy(&response));
         samples.value("process_max_fds").map(|limit| limit as u64)
     }
@@ -229,14 +229,14 @@ mod tests {
 
     #[test]
     fn endpoint_follows_the_listen_address() {
-        for (listens, asked) in [
+        for (listens, probed) in [
             ("0.0.0.0:1", "http://127.0.0.1:1"),
             ("[::]:1", "http://[::1]:1"),
             ("10.0.0.1:1", "http://10.0.0.1:1"),
         ] {
             let mut config = Config::default();
             config.listen.client = listens.parse().expect("the address is valid");
-            assert_eq!(LocalMachine { config }.endpoint(), asked);
+            assert_eq!(LocalMachine { config }.endpoint(), probed);
         }
     }
 }

@@ -87,9 +87,9 @@ async fn scrape(address: &str, options: &Cluster, begun: Instant) -> Result<Scra
         sign_in: options.sign_in.clone(),
     };
     let endpoints = node.connect().map_err(|fatal| fatal.message)?;
-    let ask = Ask::new(Method::GET, "/metrics".to_owned());
+    let request = Ask::new(Method::GET, "/metrics".to_owned());
     let sent = begun.elapsed().as_secs_f64();
-    let response = endpoints.send(&ask).await;
+    let response = endpoints.send(&request).await;
     let uncertain = (begun.elapsed().as_secs_f64() - sent) / 2.0;
     let response = response.map_err(|error| error.to_string())?;
     let samples = Samples::read(&String::from_utf8_lossy(&response));

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_backup::{
-    Ask, BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind,
-    SourceError,
+    BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind, SourceError,
+    SourceRequest,
 };
 use caucus_cli::backup::{read_key, shown};
 use caucus_cli::clock::unix_ms;
@@ -346,12 +346,12 @@ impl LocalCluster {
 }
 
 impl BackupSource for LocalCluster {
-    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, SourceError>> {
+    fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
         async move {
             let wanted = BackupSelection {
-                revision: ask.revision.map(Revision),
-                after: ask.after.map(Revision),
-                from: ask.from,
+                revision: request.revision.map(Revision),
+                after: request.after.map(Revision),
+                from: request.from,
             };
             let deadline = Instant::now() + self.0.options().timeout;
             let refused = |problem: ContentsError| match problem.is_compacted() {

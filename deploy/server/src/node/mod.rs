@@ -123,15 +123,15 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
     let mut data_dir = DataDir::open(&config)?;
     let client_port = listen("listen.client", config.listen.client).await?;
     let peer_port = listen("listen.peer", config.listen.peer).await?;
-    let (door, peers_door, audit, schedule, zookeeper) = doors(&config).await?;
-    let doors = [door.acceptor().cloned(), peers_door.clone()];
-    let telemetry = telemetry::install(unix_ms(), doors).map_err(NodeError::System)?;
+    let (acceptor, peer_acceptor, audit, schedule, zookeeper) = open_acceptors(&config).await?;
+    let acceptors = [acceptor.acceptor().cloned(), peer_acceptor.clone()];
+    let telemetry = telemetry::install(unix_ms(), acceptors).map_err(NodeError::System)?;
     let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
     let has_started = shutdown.child_token();
     let client_port = tokio::spawn(hold_port(
         client_port,
         telemetry.text(None),
-        door.clone(),
+        acceptor.clone(),
         has_started.clone(),
     ));
     let engine = storage::open(&config, &data_dir)?;
@@ -143,7 +143,7 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
         cluster_id: data_dir.cluster_id().map(Into::into),
         storage_id: data_dir.storage_id().into(),
         net: peer_tls::net(&config.tls, TcpNet { bind })?,
-        listener: peer_tls::listener(&config.tls, peers_door, peer_port),
+        listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
         hooks: hooks(schedule.as_ref()),
         shutdown: shutdown.clone(),
     })
@@ -169,7 +169,8 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
         probes.started(&roles.router, &here.metrics_text);
         has_started.cancel();
         let system = |error: JoinError| NodeError::System(error.to_string());
-        let ports = (client_port.await.map_err(system)?, door, audit, zookeeper);
+        let client_port = client_port.await.map_err(system)?;
+        let ports = (client_port, acceptor, audit, zookeeper);
         unserved.abort();
         let closing = shutdown.child_token();
         tokio::join!(
@@ -215,16 +216,16 @@ async fn back_up(
 }
 
 /// Opens the acceptors for clients and for TLS peers, the audit log, the backup schedule and the ZooKeeper port.
-async fn doors(config: &ValidatedConfig) -> Result<NodeResources, NodeError> {
+async fn open_acceptors(config: &ValidatedConfig) -> Result<NodeResources, NodeError> {
     let audit = audit::AuditWriter::open(&config.audit.file).map_err(|error| NodeError::Audit {
         file: config.audit.file.clone(),
         error,
     })?;
     let schedule = BackupSchedule::open(&config.backup).map_err(NodeError::Backup)?;
     let peers = peer_tls::acceptor(&config.tls)?;
-    let door = door(config)?;
-    let zookeeper = zookeeper::Port::open(config, &door).await?;
-    Ok((door, peers, audit, schedule, zookeeper))
+    let acceptor = client_acceptor(config)?;
+    let zookeeper = zookeeper::Port::open(config, &acceptor).await?;
+    Ok((acceptor, peers, audit, schedule, zookeeper))
 }
 
 /// The client listener with its acceptor, the audit log and the ZooKeeper port.
@@ -243,7 +244,7 @@ type NodeResources = (
     Option<zookeeper::Port>,
 );
 
-fn door(config: &ValidatedConfig) -> Result<ClientAcceptor, caucus_tls::Error> {
+fn client_acceptor(config: &ValidatedConfig) -> Result<ClientAcceptor, caucus_tls::Error> {
     let address = config.listen.client;
     Ok(match config.tls.for_clients() {
         Some(files) => ClientAcceptor::tls(Acceptor::open(files)?),
@@ -318,7 +319,7 @@ fn watch_for_failure(
 async fn hold_port(
     client_port: TcpListener,
     metrics_text: MetricsText,
-    door: ClientAcceptor,
+    acceptor: ClientAcceptor,
     has_started: CancellationToken,
 ) -> TcpListener {
     let grace = tokio::time::timeout(STARTUP_GRACE, has_started.cancelled());
@@ -328,7 +329,7 @@ async fn hold_port(
     let porter = ProbeServer {
         closed: ClosedReason::Starting,
         metrics_text,
-        door,
+        acceptor,
     };
     porter.serve_until(client_port, has_started).await
 }
@@ -355,7 +356,7 @@ async fn warn_if_unauthenticated(address: SocketAddr, roster: AuthCache) {
 async fn serve_clients(
     config: &ValidatedConfig,
     roles: &Serving,
-    (client_port, door, audit, zookeeper): Ports,
+    (client_port, acceptor, audit, zookeeper): Ports,
     here: ServingNode,
     shutdown: &CancellationToken,
 ) {
@@ -364,7 +365,7 @@ async fn serve_clients(
         let porter = ProbeServer {
             closed: ClosedReason::NoRouter(router),
             metrics_text: here.metrics_text,
-            door,
+            acceptor,
         };
         porter.serve_until(client_port, shutdown.clone()).await;
         return;
@@ -388,7 +389,7 @@ async fn serve_clients(
         body_timeout: Duration::from_millis(config.http.body_timeout_ms),
         shutdown_grace: config.shutdown_timeout(),
         origins: config.http.origins.clone(),
-        door,
+        acceptor,
         etcd: EtcdOptions {
             txn_operations_max: config.etcd.txn_operations_max,
             watch_progress_interval: Duration::from_millis(config.etcd.watch_progress_interval_ms),

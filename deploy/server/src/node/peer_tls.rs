@@ -188,13 +188,13 @@ mod tests {
         let mut listener = listener(to, acceptor(to).expect("files"), port);
         let serving = tokio::spawn(async move {
             let (mut socket, _) = listener.accept().await.expect("a connection");
-            let mut said = [0; 4];
+            let mut reply_byte = [0; 4];
             socket
-                .read_exact(&mut said)
+                .read_exact(&mut reply_byte)
                 .await
                 .expect("failed to read the request");
             socket
-                .write_u8(said[0] + 1)
+                .write_u8(reply_byte[0] + 1)
                 .await
                 .expect("failed to write the response");
             socket.flush().await.expect("failed to flush the response");

@@ -49,7 +49,7 @@ pub(super) struct ProbeServer {
     pub(super) closed: ClosedReason,
     pub(super) metrics_text: MetricsText,
     /// The acceptor for client connections.
-    pub(super) door: ClientAcceptor,
+    pub(super) acceptor: ClientAcceptor,
 }
 
 impl ProbeServer {
@@ -85,7 +85,7 @@ impl ProbeServer {
         _permit: OwnedSemaphorePermit,
         end: CancellationToken,
     ) {
-        let Ok(Ok(stream)) = timeout(CONNECTION_AGE_MAX, self.door.enter(stream)).await else {
+        let Ok(Ok(stream)) = timeout(CONNECTION_AGE_MAX, self.acceptor.enter(stream)).await else {
             return;
         };
         let mut builder = Builder::new(TokioExecutor::new());

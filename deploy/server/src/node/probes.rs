@@ -32,7 +32,7 @@ impl ProbePort {
             let porter = ProbeServer {
                 closed: ClosedReason::ProbesOnly(port.router.clone()),
                 metrics_text: Arc::new(move || started.get().unwrap_or(&starting)()),
-                door: ClientAcceptor::default(),
+                acceptor: ClientAcceptor::default(),
             };
             tokio::spawn(porter.serve_until(listener, shutdown.clone()));
         }

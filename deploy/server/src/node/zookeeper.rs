@@ -22,7 +22,7 @@ impl Port {
     /// Binds the port. Returns `None` if it is not configured or the node is not a router.
     pub(super) async fn open(
         config: &ValidatedConfig,
-        door: &ClientAcceptor,
+        acceptor: &ClientAcceptor,
     ) -> Result<Option<Port>, listen::Error> {
         let Some(address) = config.zookeeper().filter(|_| config.has(NodeRole::Router)) else {
             return Ok(None);
@@ -33,7 +33,7 @@ impl Port {
                  writes is kept forever"
             );
         }
-        if !address.ip().is_loopback() && door.acceptor().is_none() {
+        if !address.ip().is_loopback() && acceptor.acceptor().is_none() {
             tracing::warn!(%address, "ZooKeeper clients are served without TLS: any client that reaches this port can read and \
              write znodes");
         }
@@ -47,7 +47,7 @@ impl Port {
                 connections_max: settings.connections_max,
                 frame_bytes_max: settings.frame_bytes_max,
                 super_digest: settings.super_digest.clone(),
-                door: door.clone(),
+                acceptor: acceptor.clone(),
                 node: 0,
             },
         }))

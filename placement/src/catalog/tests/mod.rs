@@ -124,11 +124,11 @@ pub(super) fn apply(catalog: &mut Catalog, command: Command) -> CatalogOutcome {
         assert_eq!(&before, catalog, "a rejected command changes nothing");
         assert_eq!(outcome.effects, []);
     }
-    let told = outcome
+    let notified = outcome
         .effects
         .iter()
         .any(|effect| matches!(effect, Effect::MapChanged { .. }));
-    assert_eq!(told, map_changed);
+    assert_eq!(notified, map_changed);
     assert_eq!(
         Catalog::decode(&catalog.encode(), catalog.ceiling()).as_ref(),
         Ok(&*catalog)

@@ -69,8 +69,8 @@ fn spec(create: &WatchCreateRequest, current: Revision) -> WatchSpec {
         [0] => Some(Bytes::new()),
         _ => Some(create.range_end.clone()),
     };
-    let asked = u64::try_from(create.start_revision).unwrap_or(0);
-    let from = match asked {
+    let requested_revision = u64::try_from(create.start_revision).unwrap_or(0);
+    let from = match requested_revision {
         0 => current.0 + 1,
         from => from,
     };

@@ -14,7 +14,7 @@ use crate::reply;
 const FRAGMENT_BYTES: usize = check::MAX_REQUEST_BYTES;
 
 /// Converts an event to etcd's format.
-pub(super) fn told(event: &Event, with_previous: bool) -> EtcdEvent {
+pub(super) fn to_etcd_event(event: &Event, with_previous: bool) -> EtcdEvent {
     let previous = event.previous.as_ref().filter(|_| with_previous);
     let (kind, kv) = match &event.record {
         Some(record) => (EventType::Put, key_value(&event.key, record)),

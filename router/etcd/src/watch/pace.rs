@@ -4,7 +4,7 @@
 #[derive(Debug, Default)]
 pub(super) struct WatchProgressState {
     /// Whether an event was sent since the last check.
-    told: bool,
+    sent_event: bool,
     /// Whether a progress notification is pending until the watch reaches its revision.
     due: bool,
 }
@@ -12,19 +12,19 @@ pub(super) struct WatchProgressState {
 impl WatchProgressState {
     /// Ends an interval, and returns whether the watch was idle and needs a progress notification.
     pub(super) fn look(&mut self) -> bool {
-        !std::mem::take(&mut self.told) && !self.due
+        !std::mem::take(&mut self.sent_event) && !self.due
     }
 
     /// Marks a progress notification as pending. Returns `false` if an event was sent in the meantime.
-    pub(super) fn ask(&mut self) -> bool {
-        self.due = !self.told;
+    pub(super) fn request_progress(&mut self) -> bool {
+        self.due = !self.sent_event;
         self.due
     }
 
     /// Records that the watch advanced, with or without events. Returns whether to send a separate progress
     /// notification.
     pub(super) fn advance(&mut self, tells: bool) -> bool {
-        self.told |= tells;
+        self.sent_event |= tells;
         std::mem::take(&mut self.due) && !tells
     }
 
@@ -42,7 +42,7 @@ mod tests {
     fn idle_watch_reports_progress_every_interval() {
         let mut pace = WatchProgressState::default();
         for _ in 0..3 {
-            assert!(pace.look() && pace.ask());
+            assert!(pace.look() && pace.request_progress());
             assert!(!pace.look(), "a notification is already pending");
             assert!(pace.advance(false));
             assert!(!pace.advance(false), "the notification is sent once");
@@ -56,13 +56,13 @@ mod tests {
         assert!(!pace.look(), "an event was sent in this interval");
         assert!(pace.look(), "the next interval was idle");
         assert!(!pace.advance(true));
-        assert!(!pace.ask(), "an event arrived first");
+        assert!(!pace.request_progress(), "an event arrived first");
         assert!(!pace.look());
-        assert!(pace.look() && pace.ask());
+        assert!(pace.look() && pace.request_progress());
         assert!(!pace.advance(true), "the event replaces the notification");
         pace.restart();
         assert!(!pace.look());
-        assert!(pace.look() && pace.ask());
+        assert!(pace.look() && pace.request_progress());
         pace.restart();
         assert!(pace.look(), "a restart clears the pending notification");
     }

@@ -69,8 +69,8 @@ async fn undescribed_paths_return_404() {
     let paths = described["paths"]
         .as_object()
         .expect("the document has paths");
-    let words = paths.keys().flat_map(|path| path.split('/'));
-    let words: BTreeSet<&str> = words
+    let segments = paths.keys().flat_map(|path| path.split('/'));
+    let segments: BTreeSet<&str> = segments
         .filter(|word| !word.is_empty() && !word.starts_with('{'))
         .collect();
     // Every segment after `{key}` or `{path}` is part of that parameter.
@@ -78,7 +78,7 @@ async fn undescribed_paths_return_404() {
         path.starts_with("/v1/") && !path.contains("{key}") && !path.contains("{path}")
     };
     for path in paths.keys().filter(whole) {
-        for word in &words {
+        for word in &segments {
             let longer = format!("{}/{word}", filled(path));
             if !paths.keys().any(|known| is_one(known, &longer)) {
                 let answer = client.send("GET", &longer, &[], "").await;

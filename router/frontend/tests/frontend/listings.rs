@@ -46,7 +46,7 @@ fn keys_of(page: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn groups_are_merged_in_order() {
-    let (_door, mut client, keys) = filled().await;
+    let (_server, mut client, keys) = filled().await;
     let page = client.get("/v1/kv").await;
     assert_eq!(page.header("caucus-revision"), Some("51"));
     let page = page.json();
@@ -71,7 +71,7 @@ async fn groups_are_merged_in_order() {
 
 #[tokio::test]
 async fn cursors_page_through_all_keys() {
-    let (_door, mut client, keys) = filled().await;
+    let (_server, mut client, keys) = filled().await;
     for limit in [1, 7, 50, 51] {
         let mut seen = Vec::new();
         let mut cursor = String::new();
@@ -105,7 +105,7 @@ async fn cursors_page_through_all_keys() {
 
 #[tokio::test]
 async fn a_delimiter_groups_keys_across_all_groups() {
-    let (_door, mut client, _) = filled().await;
+    let (_server, mut client, _) = filled().await;
     let page = client.get("/v1/kv?delimiter=/").await.json();
     assert_eq!(strings(&page, "prefixes", ""), ["/"]);
     assert_eq!(keys_of(&page), ["plain"]);

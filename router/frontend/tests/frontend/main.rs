@@ -3,12 +3,12 @@
 
 mod batches;
 mod browsers;
-mod damaged;
 mod deletions;
 mod described;
 mod failures;
 mod keys;
 mod listings;
+mod malformed;
 mod operators;
 mod redirects;
 mod support;

@@ -3,10 +3,10 @@
 //! The document stays in sync with the server. Each operation is declared next to its handler, with the handler's body
 //! types, parameter list and error codes, and a path that is not described never reaches a recipe ([`is_described`]).
 
+mod descriptions;
 mod operation;
 mod page;
 mod schema;
-mod words;
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
+use super::descriptions;
 use super::schema::{either, fields, refer, text};
-use super::words;
 use crate::media;
 use crate::problem::Code;
 use crate::stream::NDJSON;
@@ -87,7 +87,7 @@ impl Operation {
         };
         for name in path.split('{').skip(1) {
             let name = name.split('}').next().unwrap_or_default();
-            let (schema, description, example) = words::segment(name);
+            let (schema, description, example) = descriptions::segment(name);
             operation.params.push(json!({
                 "name": name,
                 "in": "path",
@@ -117,7 +117,7 @@ impl Operation {
             if self.params.iter().any(|param| param["name"] == *name) {
                 continue;
             }
-            let (schema, description) = words::param(name).unwrap_or((json!({}), ""));
+            let (schema, description) = descriptions::param(name).unwrap_or((json!({}), ""));
             let mut param = json!({ "name": name, "in": "query", "schema": schema, "description": description });
             // A flag may appear without a value.
             if param["schema"]["type"] == "boolean" {

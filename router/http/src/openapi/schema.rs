@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::words;
+use super::descriptions;
 
 /// Marks a named schema, which appears once in the document's components.
 pub(super) const NAMED: &str = "x-named";
@@ -36,7 +36,9 @@ impl ObjectSchema {
     }
 
     fn add(&mut self, name: &str, schema: &mut Value) {
-        if let (Some(description), Some(schema)) = (words::field(name), schema.as_object_mut()) {
+        if let (Some(description), Some(schema)) =
+            (descriptions::field(name), schema.as_object_mut())
+        {
             schema
                 .entry("description")
                 .or_insert_with(|| description.into());

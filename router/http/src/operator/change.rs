@@ -242,8 +242,8 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
 }
 
 /// Returns the route's mutating method, and all methods that it allows.
-fn methods(words: &[&str]) -> Option<(Method, &'static str)> {
-    Some(match words {
+fn methods(segments: &[&str]) -> Option<(Method, &'static str)> {
+    Some(match segments {
         ["groups"] => (Method::POST, "GET, POST"),
         ["nodes" | "groups", _] => (Method::DELETE, "GET, DELETE"),
         ["cluster", "upgrade"]
@@ -257,9 +257,9 @@ fn methods(words: &[&str]) -> Option<(Method, &'static str)> {
 
 /// Whether this module handles the request: it is not a read, or it is a read of a `POST`-only route.
 pub(crate) fn is_requested(parts: &Parts) -> bool {
-    let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
+    let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
-    !is_read || matches!(methods(&words), Some((_, "POST")))
+    !is_read || matches!(methods(&segments), Some((_, "POST")))
 }
 
 /// Responds when the operation has completed (200) or started (202).
@@ -271,15 +271,15 @@ pub(crate) async fn handle(
     let until = Instant::now() + frontend.options().timeout;
     let auth_action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
     frontend.allow(auth_action, until).await?;
-    let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
-    if words == ["routes"] {
+    let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
+    if segments == ["routes"] {
         return routes::change(frontend, parts, payload).await;
     }
-    let (method, allowed) = methods(&words).ok_or_else(|| Problem::method_not_allowed("GET"))?;
+    let (method, allowed) = methods(&segments).ok_or_else(|| Problem::method_not_allowed("GET"))?;
     if parts.method != method {
         return Err(Problem::method_not_allowed(allowed));
     }
-    let known: &[&str] = match words[..] {
+    let known: &[&str] = match segments[..] {
         ["nodes", _] => NODE_PARAMS,
         ["groups", _] => GROUP_PARAMS,
         _ => TIMEOUT,
@@ -287,11 +287,11 @@ pub(crate) async fn handle(
     let params = Params::parse(parts.uri.query(), known)?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let map = frontend.map().ok_or_else(seen::no_map)?;
-    if let ["groups", group, "transfer-leader"] = words[..] {
+    if let ["groups", group, "transfer-leader"] = segments[..] {
         let group = any_group(&map, group)?;
         return lead::transfer(frontend, group, payload, deadline).await;
     }
-    let operation = operation(&words, &map, &params, payload).await?;
+    let operation = operation(&segments, &map, &params, payload).await?;
     let is_plan = matches!(operation, Operation::Plan(_));
     let operated = frontend.operate(operation, deadline).await;
     match is_plan {
@@ -301,7 +301,7 @@ pub(crate) async fn handle(
 }
 
 async fn operation(
-    words: &[&str],
+    segments: &[&str],
     map: &ClusterMap,
     params: &Params<'_>,
     payload: &mut Payload,
@@ -322,7 +322,7 @@ async fn operation(
             heir,
         }))
     };
-    Ok(match words {
+    Ok(match segments {
         ["groups", group, "move-replica"] => {
             let group = any_group(map, group)?;
             let body = payload.read().await?;

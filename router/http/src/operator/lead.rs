@@ -46,7 +46,7 @@ pub(super) async fn transfer(
         return Ok(leads(group, operated.leader));
     }
     let request = RequestBody::TransferLead(TransferLead { to });
-    let answered = frontend.ask_group(group, &request, deadline).await;
+    let answered = frontend.call_group(group, &request, deadline).await;
     match answered.map(|reply| reply.body) {
         Ok(Some(ReplyBody::LeadTransfer(reported))) => described(group, to, reported),
         // The leader does not recognize the request type.

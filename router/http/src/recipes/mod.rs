@@ -1,31 +1,15 @@
 //! The routes of the recipes, `/v1/{recipe}/…`. The rules are in [`caucus_recipes`].
 
-mod barriers {
-    pub(super) mod http;
-}
-mod config {
-    pub(super) mod http;
-}
-mod counters {
-    pub(super) mod http;
-}
-mod elections {
-    pub(super) mod http;
-}
+mod barriers;
+mod config;
+mod counters;
+mod elections;
 mod leases;
 mod listing;
-mod locks {
-    pub(super) mod http;
-}
-mod members {
-    pub(super) mod http;
-}
-mod services {
-    pub(super) mod http;
-}
-mod topics {
-    pub(super) mod http;
-}
+mod locks;
+mod members;
 mod recipe;
+mod services;
+mod topics;
 
 pub(crate) use recipe::Recipe;

@@ -31,12 +31,12 @@ macro_rules! recipes {
 
             /// Returns the recipe's OpenAPI operations.
             pub(crate) fn operations(self) -> Vec<Operation> {
-                match self { $(Recipe::$recipe => $folder::http::operations(),)* }
+                match self { $(Recipe::$recipe => $folder::operations(),)* }
             }
 
             /// Handles a request.
             pub(crate) async fn handle(self, call: RecipeCall<'_>) -> Result<Response<Body>, Problem> {
-                match self { $(Recipe::$recipe => $folder::http::handle(call).await,)* }
+                match self { $(Recipe::$recipe => $folder::handle(call).await,)* }
             }
         }
     };

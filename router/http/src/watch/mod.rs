@@ -234,6 +234,7 @@ impl HttpWatch {
     fn request_progress(&mut self) {
         let every = self.progress.unwrap_or(KEEPALIVE_INTERVAL);
         self.next_progress = Instant::now() + every;
-        self.pending_progress.ask(&self.frontend, every);
+        self.pending_progress
+            .request_progress(&self.frontend, every);
     }
 }

@@ -159,7 +159,7 @@ pub async fn enter(
     deadline: Instant,
 ) -> Result<Entered, Error> {
     let place = directory(KIND, barrier);
-    let lease = frontend.draw_beside(&place, name, deadline).await?;
+    let lease = frontend.draw_for_key(&place, name, deadline).await?;
     let key = inside(barrier, &format!("in/{lease:016x}"));
     let ready = inside(barrier, "ready");
     let put = |lease| Put {

@@ -96,7 +96,7 @@ pub async fn campaign(
     let queue = queue(election);
     let lease = match candidacy.lease {
         Some(lease) => lease,
-        None => frontend.draw_beside(&queue.prefix, name, deadline).await?,
+        None => frontend.draw_for_key(&queue.prefix, name, deadline).await?,
     };
     let entry = QueueEntry {
         key: queue.key(lease, candidacy.lease.is_none()),

@@ -21,7 +21,7 @@ pub async fn acquire(
     let queue = entry::queue(lock);
     let lease = match acquire_options.lease {
         Some(lease) => lease,
-        None => frontend.draw_beside(&queue.prefix, name, deadline).await?,
+        None => frontend.draw_for_key(&queue.prefix, name, deadline).await?,
     };
     let entry = queue::QueueEntry {
         key: queue.key(lease, acquire_options.lease.is_none()),

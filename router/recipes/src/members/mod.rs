@@ -119,7 +119,7 @@ pub async fn join(
         Some(lease) => lease,
         None => {
             let place = directory(KIND, group);
-            frontend.draw_beside(&place, name, deadline).await?
+            frontend.draw_for_key(&place, name, deadline).await?
         }
     };
     let id = joining.id.clone();

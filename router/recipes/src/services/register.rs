@@ -88,7 +88,9 @@ pub async fn register(
         let lease = match instance.lease_s() {
             None => 0,
             Some(ttl_s) => {
-                let lease = frontend.draw_beside(&keys.instance, None, deadline).await?;
+                let lease = frontend
+                    .draw_for_key(&keys.instance, None, deadline)
+                    .await?;
                 steps = steps.grant(lease, ttl_s);
                 lease
             }
@@ -97,7 +99,7 @@ pub async fn register(
         steps = match health.status {
             Status::Critical => steps.remove(&keys.health).put(&keys.why, health.put(lease)),
             Status::Passing | Status::Warning => {
-                let alive = frontend.draw_beside(&keys.health, None, deadline).await?;
+                let alive = frontend.draw_for_key(&keys.health, None, deadline).await?;
                 let steps = steps.remove(&keys.why).grant(alive, instance.ttl);
                 steps.put(&keys.health, health.put(alive))
             }
@@ -176,7 +178,7 @@ pub async fn heartbeat(
                 steps = steps.put(&keys.health, health.put(alive.lease));
             }
             (Status::Passing | Status::Warning, None) => {
-                let alive = frontend.draw_beside(&keys.health, None, deadline).await?;
+                let alive = frontend.draw_for_key(&keys.health, None, deadline).await?;
                 steps = steps.remove(&keys.why).grant(alive, instance.ttl);
                 steps = steps.put(&keys.health, health.put(alive));
             }

@@ -24,18 +24,18 @@ enum FailoverAttempt {
 impl Endpoints {
     /// Sends a request to the endpoint in use, and fails over to the others in turn if that one is down, frozen or
     /// unreachable. A request that was already sent is repeated only if it is a read or [repeatable](Ask::repeatable).
-    pub async fn send(&self, ask: &Ask) -> Result<Bytes, Error> {
-        self.send_each(|| ask.clone()).await
+    pub async fn send(&self, request: &Ask) -> Result<Bytes, Error> {
+        self.send_each(|| request.clone()).await
     }
 
     /// Like [`send`](Self::send). `request` is called again after each attempt that an endpoint may still be executing.
     pub(crate) async fn send_each(&self, request: impl Fn() -> Ask) -> Result<Bytes, Error> {
-        let mut ask = request();
-        let (started, limit) = (Instant::now(), self.timeout + ask.wait);
+        let mut http_request = request();
+        let (started, limit) = (Instant::now(), self.timeout + http_request.wait);
         let mut attempts = self.bases.len();
         loop {
             let index = self.in_use();
-            let (error, is_abandoned) = match self.monitored_attempt(index, &ask).await {
+            let (error, is_abandoned) = match self.monitored_attempt(index, &http_request).await {
                 FailoverAttempt::Ended(Err(error @ Error::NoAnswer { .. })) => (error, false),
                 FailoverAttempt::Ended(outcome) => return outcome,
                 FailoverAttempt::Abandoned(error) => (error, true),
@@ -46,24 +46,24 @@ impl Endpoints {
                 attempts -= 1;
             }
             let is_unsent = matches!(error, Error::NoAnswer { unsent: true, .. });
-            if attempts == 0 || !(is_unsent || ask.is_repeatable()) {
+            if attempts == 0 || !(is_unsent || http_request.is_repeatable()) {
                 return Err(error);
             }
             if is_abandoned {
-                ask = request();
+                http_request = request();
             }
         }
     }
 
     /// Sends a request to one endpoint, and gives up early if that endpoint is unresponsive.
-    async fn monitored_attempt(&self, index: usize, ask: &Ask) -> FailoverAttempt {
-        let limit = self.timeout + ask.wait;
+    async fn monitored_attempt(&self, index: usize, request: &Ask) -> FailoverAttempt {
+        let limit = self.timeout + request.wait;
         let timed_out = |limit: Duration, unsent| {
             self.no_answer(index, format!("no response within {limit:?}"), unsent)
         };
         let started = Instant::now();
         // A frozen node executes a buffered write when it resumes, so a write is only sent to a node that responds.
-        if ask.method != Method::GET {
+        if request.method != Method::GET {
             match timeout(self.timeout, self.liveness.is_unresponsive(index)).await {
                 Ok(false) => {}
                 Ok(true) => return FailoverAttempt::Abandoned(self.unresponsive(index, true)),
@@ -72,10 +72,10 @@ impl Endpoints {
         }
         tokio::select! {
             biased;
-            outcome = self.exchange(index, ask) => FailoverAttempt::Ended(outcome),
+            outcome = self.exchange(index, request) => FailoverAttempt::Ended(outcome),
             () = sleep(limit.saturating_sub(started.elapsed())) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
-            () = self.liveness.failure(index), if ask.is_repeatable() => {
+            () = self.liveness.failure(index), if request.is_repeatable() => {
                 FailoverAttempt::Abandoned(self.unresponsive(index, false))
             }
         }
@@ -85,8 +85,8 @@ impl Endpoints {
     /// keepalive also goes to the next endpoint; the first response counts, and its endpoint is used from then on.
     pub async fn keep_alive(&self, lease: &str, ttl: Duration) -> Result<Bytes, Error> {
         let path = format!("/v1/leases/{}/keepalive", crate::encoded(lease));
-        let ask = &Ask::new(Method::POST, path);
-        let attempt = |index| async move { (index, self.attempt(index, ask).await) };
+        let request = &Ask::new(Method::POST, path);
+        let attempt = |index| async move { (index, self.attempt(index, request).await) };
         let (first, count) = (self.in_use(), self.bases.len());
         let mut untried = (1..count).map(|offset| (first + offset) % count);
         let mut failed = VecDeque::new();

@@ -200,7 +200,7 @@ impl TreeWatch {
         path: &str,
         kind: ZkWatchKind,
     ) {
-        self.lock().take_kept(reader, path, kind);
+        self.lock().take_buffered(reader, path, kind);
     }
 
     /// Activates a pending watch after its response, which reflects revision `seen`, was written. If a newer event is
@@ -213,8 +213,8 @@ impl TreeWatch {
         seen: u64,
     ) -> Option<Notification> {
         let mut table = self.lock();
-        let kept = table.take_kept(reader, path, kind).into_iter();
-        let mut since = kept.filter(|notification| notification.revision > seen);
+        let buffered = table.take_buffered(reader, path, kind).into_iter();
+        let mut since = buffered.filter(|notification| notification.revision > seen);
         if let Some(notification) = since.next() {
             return Some(notification);
         }

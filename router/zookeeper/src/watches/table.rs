@@ -122,7 +122,7 @@ impl WatchSubscriber {
         &self,
         watch: &mut ZkWatch,
         happened: &ZnodeChange<'_>,
-        heard: &mut HashSet<u64>,
+        notified: &mut HashSet<u64>,
     ) -> bool {
         let notification = Notification {
             revision: happened.revision,
@@ -131,14 +131,14 @@ impl WatchSubscriber {
         };
         // A one-time watch is consumed even if the client lacks permission to see the event.
         let may_see = self.may_see(happened.key, happened.acl);
-        if let Some(kept) = &mut watch.kept {
-            match kept.len() < KEPT_MAX {
-                true => kept.extend(may_see.then_some(notification)),
+        if let Some(buffered) = &mut watch.buffered {
+            match buffered.len() < KEPT_MAX {
+                true => buffered.extend(may_see.then_some(notification)),
                 false => self.cut.cancel(),
             }
             return true;
         }
-        if may_see && heard.insert(self.number) {
+        if may_see && notified.insert(self.number) {
             self.deliver(notification);
         }
         !watch.kind.is_once()
@@ -149,7 +149,7 @@ impl WatchSubscriber {
 struct ZkWatch {
     kind: ZkWatchKind,
     /// The events buffered since the watch's read began, or `None` once the response is written.
-    kept: Option<Vec<Notification>>,
+    buffered: Option<Vec<Notification>>,
     /// Events at or below this revision are ignored.
     seen: u64,
 }
@@ -202,14 +202,14 @@ impl ZkWatchTable {
         (self.known.len(), self.paths.len())
     }
 
-    /// Adds a watch. `kept` marks it as pending, with its read still in flight.
+    /// Adds a watch. `buffered` marks it as pending, with its read still in flight.
     pub(super) fn add(
         &mut self,
         reader: &WatchSubscriber,
         path: &str,
         kind: ZkWatchKind,
         seen: u64,
-        kept: bool,
+        buffered: bool,
     ) {
         let path = match self.paths.get_key_value(path) {
             Some((path, _)) => path.clone(),
@@ -223,15 +223,15 @@ impl ZkWatchTable {
                 watches: HashMap::new(),
             });
         let watches = known.watches.entry(path.clone()).or_default();
-        let is_same = |watch: &ZkWatch| watch.kind == kind && watch.kept.is_none();
-        if !kept && watches.iter().any(is_same) {
+        let is_same = |watch: &ZkWatch| watch.kind == kind && watch.buffered.is_none();
+        if !buffered && watches.iter().any(is_same) {
             return;
         }
         // Most paths have a single watch per connection, and there are many paths.
         watches.reserve_exact(1);
         watches.push(ZkWatch {
             kind,
-            kept: kept.then(Vec::new),
+            buffered: buffered.then(Vec::new),
             seen,
         });
         self.paths.entry(path).or_default().insert(reader.number);
@@ -242,15 +242,15 @@ impl ZkWatchTable {
     }
 
     /// Removes the oldest pending watch and returns its buffered events.
-    pub(super) fn take_kept(
+    pub(super) fn take_buffered(
         &mut self,
         reader: &WatchSubscriber,
         path: &str,
         kind: ZkWatchKind,
     ) -> Vec<Notification> {
-        let is_it = |watch: &ZkWatch| watch.kind == kind && watch.kept.is_some();
+        let is_it = |watch: &ZkWatch| watch.kind == kind && watch.buffered.is_some();
         let watch = self.remove(reader, path, is_it);
-        watch.and_then(|watch| watch.kept).unwrap_or_default()
+        watch.and_then(|watch| watch.buffered).unwrap_or_default()
     }
 
     /// Removes the oldest matching watch on a path.
@@ -296,7 +296,7 @@ impl ZkWatchTable {
         kinds: &[ZkWatchKind],
         removes: bool,
     ) -> bool {
-        let is_one = |watch: &ZkWatch| watch.kept.is_none() && kinds.contains(&watch.kind);
+        let is_one = |watch: &ZkWatch| watch.buffered.is_none() && kinds.contains(&watch.kind);
         if !removes {
             let known = self.known.get(&reader.number);
             let watches = known.and_then(|known| known.watches.get(path));
@@ -341,8 +341,8 @@ impl ZkWatchTable {
 
     /// Delivers an event to all matching watches, once per connection.
     pub(super) fn deliver(&mut self, happened: &ZnodeChange<'_>) {
-        let mut heard = HashSet::new();
-        self.deliver_at(&happened.path, happened, false, &mut heard);
+        let mut notified = HashSet::new();
+        self.deliver_at(&happened.path, happened, false, &mut notified);
         if self.recursive == 0 || happened.what == EventType::NodeChildrenChanged {
             return;
         }
@@ -352,7 +352,7 @@ impl ZkWatchTable {
                 None | Some(0) => "/",
                 Some(slash) => &above[..slash],
             };
-            self.deliver_at(above, happened, true, &mut heard);
+            self.deliver_at(above, happened, true, &mut notified);
         }
     }
 
@@ -361,7 +361,7 @@ impl ZkWatchTable {
         path: &str,
         happened: &ZnodeChange<'_>,
         is_above: bool,
-        heard: &mut HashSet<u64>,
+        notified: &mut HashSet<u64>,
     ) {
         let Some(readers) = self.paths.get_mut(path) else {
             return;
@@ -379,7 +379,7 @@ impl ZkWatchTable {
                 let is_triggered_by = watch.kind.is_triggered_by(happened.what)
                     && (!is_above || watch.kind == ZkWatchKind::Recursive)
                     && happened.revision > watch.seen;
-                !is_triggered_by || known.reader.stays(watch, happened, heard)
+                !is_triggered_by || known.reader.stays(watch, happened, notified)
             });
             let (stays, less) = (!watches.is_empty(), before - watches.len());
             if !stays {

@@ -19,7 +19,7 @@ pub struct Client {
     arrived: BytesMut,
     out: Vec<u8>,
     next: i32,
-    asked: VecDeque<(i32, Request)>,
+    pending_requests: VecDeque<(i32, Request)>,
     /// The events that arrived while reading responses.
     events: VecDeque<(i64, WatcherEvent)>,
     session: ConnectResponse,
@@ -70,7 +70,7 @@ impl Client {
             arrived: BytesMut::new(),
             out: Vec::new(),
             next: 0,
-            asked: VecDeque::new(),
+            pending_requests: VecDeque::new(),
             events: VecDeque::new(),
             session: ConnectResponse::default(),
             zxid: session.map_or(0, |(_, zxid)| zxid),
@@ -106,7 +106,7 @@ impl Client {
     }
 
     /// Buffers a request, which the next [`flush`](Self::flush) sends.
-    pub fn ask(&mut self, request: Request) {
+    pub fn enqueue(&mut self, request: Request) {
         let number = match &request {
             Request::Ping => xid::PING,
             Request::Auth(_) => xid::AUTH,
@@ -121,7 +121,7 @@ impl Client {
             request.kind().write(out);
             request.write(out);
         });
-        self.asked.push_back((number, request));
+        self.pending_requests.push_back((number, request));
     }
 
     /// Sends the buffered requests.
@@ -149,7 +149,11 @@ impl Client {
                 self.events.push_back((header.zxid, event));
                 continue;
             }
-            let (number, request) = self.asked.pop_front().ok_or(Malformed).map_err(malformed)?;
+            let (number, request) = self
+                .pending_requests
+                .pop_front()
+                .ok_or(Malformed)
+                .map_err(malformed)?;
             if number != header.xid {
                 return Err(malformed(Malformed));
             }
@@ -171,7 +175,7 @@ impl Client {
     ///
     /// The same as for [`answer`](Self::answer).
     pub async fn call(&mut self, request: Request) -> io::Result<ZkReply> {
-        self.ask(request);
+        self.enqueue(request);
         self.flush().await?;
         self.answer().await
     }
@@ -197,7 +201,7 @@ impl Client {
     }
 
     /// Removes and returns the events that arrived while reading responses.
-    pub fn told(&mut self) -> Vec<WatcherEvent> {
+    pub fn take_events(&mut self) -> Vec<WatcherEvent> {
         self.events.drain(..).map(|(_, event)| event).collect()
     }
 

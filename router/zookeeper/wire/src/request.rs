@@ -84,7 +84,7 @@ macro_rules! requests {
             /// Encodes the request body, which follows the operation code.
             pub fn write(&self, out: &mut Vec<u8>) {
                 match self {
-                    $(Request::$name(asked) => asked.write(out),)*
+                    $(Request::$name(body) => body.write(out),)*
                     Request::Multi(steps) | Request::MultiRead(steps) => {
                         for step in steps {
                             header(step.kind(), -1).write(out);
@@ -271,8 +271,8 @@ impl ZkResponse {
     /// # Errors
     ///
     /// The body is malformed.
-    pub fn read(asked: &Request, input: &mut Input) -> Result<ZkResponse, Malformed> {
-        Ok(match asked {
+    pub fn read(request: &Request, input: &mut Input) -> Result<ZkResponse, Malformed> {
+        Ok(match request {
             Request::Create(_) | Request::Sync(_) => ZkResponse::Path(Jute::read(input)?),
             Request::Create2(_) | Request::CreateContainer(_) | Request::CreateTtl(_) => {
                 ZkResponse::Created(Jute::read(input)?, Jute::read(input)?)
@@ -374,7 +374,7 @@ mod tests {
             ..Stat::default()
         };
         let path = || "/a".to_owned();
-        let asked = Request::Multi(vec![
+        let request = Request::Multi(vec![
             Request::Create2(Create {
                 path: path(),
                 ..Create::default()
@@ -395,7 +395,7 @@ mod tests {
             let mut out = Vec::new();
             answer.write(&mut out);
             assert_eq!(
-                ZkResponse::read(&asked, &mut Input::new(out.into())),
+                ZkResponse::read(&request, &mut Input::new(out.into())),
                 Ok(answer)
             );
         }

@@ -77,8 +77,8 @@ impl<'a> View<'a> {
             let runs = self
                 .replica(group, voter)
                 .is_some_and(|r| r.stopped.is_empty());
-            let hears_nothing = self.contact(group, voter).is_some_and(|c| !c.has_leader);
-            silent.contains(&voter.id.0) && runs && hears_nothing
+            let lacks_leader = self.contact(group, voter).is_some_and(|c| !c.has_leader);
+            silent.contains(&voter.id.0) && runs && lacks_leader
         };
         voters(group).filter(is_cut_off).map(|voter| voter.node)
     }

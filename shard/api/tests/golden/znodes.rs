@@ -64,7 +64,7 @@ fn znodes_and_directory_records() {
 
 #[test]
 fn znode_steps_and_sessions() {
-    let asked = Znodes {
+    let znodes = Znodes {
         root: text("/@zk/main/"),
         session: 7,
         attach: 8,
@@ -86,7 +86,7 @@ fn znode_steps_and_sessions() {
             ..ZnodeStep::default()
         }],
     };
-    check(Operation::from(TxnOp::Znodes(asked)), NODES);
+    check(Operation::from(TxnOp::Znodes(znodes)), NODES);
     let session = Lease {
         grant: 9,
         ttl_s: 30,

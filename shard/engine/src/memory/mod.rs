@@ -197,8 +197,8 @@ impl MemoryEngine {
 
     /// Corrupts a stored value detectably, like a block checksum failure: reads return [`Error::Corruption`] until the
     /// key is overwritten. Returns false if the key has no value.
-    pub fn spoil(&self, space: Space, key: &[u8]) -> bool {
-        self.shared.write().map.spoil(space, key)
+    pub fn corrupt_detectably(&self, space: Space, key: &[u8]) -> bool {
+        self.shared.write().map.corrupt_detectably(space, key)
     }
 
     /// Returns the existing key at index `number`, modulo the number of keys.

@@ -183,7 +183,7 @@ impl VersionedMap {
     }
 
     /// Makes reads of a key fail. Returns false if the key has no value.
-    pub(super) fn spoil(&mut self, space: Space, key: &[u8]) -> bool {
+    pub(super) fn corrupt_detectably(&mut self, space: Space, key: &[u8]) -> bool {
         let is_stored = self
             .map(space)
             .get(key)

@@ -124,14 +124,11 @@ pub(crate) fn delete_range_is_half_open(bench: Bench) {
 pub(crate) fn multi_get_keeps_the_order(bench: Bench) {
     let engine = bench.engine();
     letters(engine);
-    let asked = ["d", "x", "a", "a", ""].map(Bytes::from_static_str);
+    let keys = ["d", "x", "a", "a", ""].map(Bytes::from_static_str);
     let wanted = [Some("d"), None, Some("a"), Some("a"), None].map(|v| v.map(Bytes::from));
     let snapshot = engine.snapshot();
-    assert_eq!(engine.multi_get(State, &asked).expect("multi_get"), wanted);
-    assert_eq!(
-        snapshot.multi_get(State, &asked).expect("multi_get"),
-        wanted
-    );
+    assert_eq!(engine.multi_get(State, &keys).expect("multi_get"), wanted);
+    assert_eq!(snapshot.multi_get(State, &keys).expect("multi_get"), wanted);
     assert_eq!(engine.multi_get(State, &[]).expect("multi_get"), []);
 }
 

@@ -292,7 +292,7 @@ fn no_corruption_goes_undetected() {
     let verdicts = |kind: &str, verdict: CorruptionResult| {
         let counts = seen
             .iter()
-            .filter(|((of, _, said), _)| of == kind && *said == verdict);
+            .filter(|((of, _, observed), _)| of == kind && *observed == verdict);
         counts.map(|(_, count)| count).sum::<u64>()
     };
     // Check that each expected result occurred at least once.

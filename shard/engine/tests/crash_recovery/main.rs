@@ -46,10 +46,10 @@ fn count_detected(
     mut one: impl FnMut(u64, &mut Coverage) -> Result<(), String>,
 ) -> (u64, String) {
     let mut seen = Coverage::default();
-    let said: Vec<String> = (1..=lives)
+    let failures: Vec<String> = (1..=lives)
         .filter_map(|seed| one(seed, &mut seen).err())
         .collect();
-    (said.len() as u64, said.join("\n"))
+    (failures.len() as u64, failures.join("\n"))
 }
 
 #[test]
@@ -62,19 +62,22 @@ fn memory_engine_meets_its_durability_guarantees() {
 
 #[test]
 fn skipped_sync_in_the_memory_engine_is_detected() {
-    let (found, said) = count_detected(10, |seed, seen| {
+    let (found, messages) = count_detected(10, |seed, seen| {
         run_crash_cycles(&mut Memory::forgetful(), seed, MEMORY_CRASHES, seen)
     });
-    assert_eq!(found, 10, "{said}");
+    assert_eq!(found, 10, "{messages}");
 }
 
 #[test]
 fn log_that_relies_on_unflushed_state_is_detected() {
-    let (found, said) = count_detected(10, |seed, seen| {
+    let (found, messages) = count_detected(10, |seed, seen| {
         run_crash_cycles(&mut Memory::relying_on_all(), seed, MEMORY_CRASHES, seen)
     });
-    assert_eq!(found, 10, "{said}");
-    assert!(said.contains("unlogged batches were flushed"), "{said}");
+    assert_eq!(found, 10, "{messages}");
+    assert!(
+        messages.contains("unlogged batches were flushed"),
+        "{messages}"
+    );
 }
 
 #[test]
@@ -93,29 +96,29 @@ fn rocksdb_meets_its_durability_guarantees() {
 /// Planted bug: the WAL is never synced.
 #[test]
 fn skipped_wal_sync_is_detected() {
-    let (found, said) = count_detected(3, |seed, seen| {
+    let (found, messages) = count_detected(3, |seed, seen| {
         run_crash_cycles(&mut Rocks::new(Some(".log")), seed, ROCKS_CRASHES, seen)
     });
-    assert_eq!(found, 3, "{said}");
-    assert!(said.contains("synced"), "{said}");
+    assert_eq!(found, 3, "{messages}");
+    assert!(messages.contains("synced"), "{messages}");
 }
 
 /// Planted bug: tables are never synced, so data that was flushed from the WAL into them is lost.
 #[test]
 fn skipped_table_sync_is_detected() {
-    let (found, said) = count_detected(3, |seed, seen| {
+    let (found, messages) = count_detected(3, |seed, seen| {
         run_crash_cycles(&mut Rocks::new(Some(".sst")), seed, ROCKS_CRASHES, seen)
     });
-    assert_eq!(found, 3, "{said}");
+    assert_eq!(found, 3, "{messages}");
 }
 
 /// Planted bug: blob files are never synced. Only the first and third seeds write any.
 #[test]
 fn skipped_blob_file_sync_is_detected() {
-    let (found, said) = count_detected(3, |seed, seen| {
+    let (found, messages) = count_detected(3, |seed, seen| {
         run_crash_cycles(&mut Rocks::new(Some(".blob")), seed, ROCKS_CRASHES, seen)
     });
-    assert_eq!(found, 2, "{said}");
+    assert_eq!(found, 2, "{messages}");
 }
 
 /// A manifest with zeros in its last record is indistinguishable from a corrupt one, so the open fails. A WAL is

@@ -107,8 +107,8 @@ impl Subject for Rocks {
             .stdout(Stdio::null())
             .output()
             .expect("failed to start the child process");
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert_eq!(ended.status.signal(), Some(9), "{}: {said}", ended.status);
+        let output = String::from_utf8_lossy(&ended.stderr);
+        assert_eq!(ended.status.signal(), Some(9), "{}: {output}", ended.status);
         let mut random = Random::nth(model.seed ^ 0x6375_7473, self.life);
         let loss = self.loss.unwrap_or_else(|| Loss::one(&mut random));
         let lost = self.power.cut(&self.path("data"), loss, &mut random);

@@ -147,12 +147,12 @@ fn read(path: &Path) -> io::Result<Vec<Mark>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the synced mark is corrupt");
-    let (crc, body) = bytes.split_first_chunk::<4>().ok_or_else(damaged)?;
+    let corrupt_error = || io::Error::new(io::ErrorKind::InvalidData, "the synced mark is corrupt");
+    let (crc, body) = bytes.split_first_chunk::<4>().ok_or_else(corrupt_error)?;
     if u32::from_le_bytes(*crc) != crc32c::crc32c(body) {
-        return Err(damaged());
+        return Err(corrupt_error());
     }
-    let file = MarkFile::decode(body).map_err(|_| damaged())?;
+    let file = MarkFile::decode(body).map_err(|_| corrupt_error())?;
     Ok(file.marks)
 }
 
@@ -229,16 +229,16 @@ mod tests {
             Some(mark)
         );
         let whole = fs::read(&path).unwrap();
-        let is_damaged = |bytes: &[u8]| {
+        let is_corrupt = |bytes: &[u8]| {
             fs::write(&path, bytes).unwrap();
             Marks::open(Some(path.clone())).is_err()
         };
         for at in 0..whole.len() {
             let mut flipped = whole.clone();
             flipped[at] ^= 1;
-            assert!(is_damaged(&flipped), "flipped at {at}");
-            assert!(is_damaged(&whole[..at]), "truncated at {at}");
+            assert!(is_corrupt(&flipped), "flipped at {at}");
+            assert!(is_corrupt(&whole[..at]), "truncated at {at}");
         }
-        assert!(is_damaged(&vec![0; whole.len()]), "zeroed");
+        assert!(is_corrupt(&vec![0; whole.len()]), "zeroed");
     }
 }

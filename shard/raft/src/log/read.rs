@@ -30,11 +30,11 @@ pub(crate) enum OpenError {
 /// Scans the whole log once, and verifies that every record is intact and follows its predecessor.
 pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenError> {
     let vote = match engine.get(Space::Log, &keys::log_meta(place.storage, META_VOTE))? {
-        Some(bytes) => Some(wire::Vote::decode(bytes).map_err(damaged("its vote"))?),
+        Some(bytes) => Some(wire::Vote::decode(bytes).map_err(corrupt_error("its vote"))?),
         None => None,
     };
     let purged = match engine.get(Space::Log, &keys::log_meta(place.storage, META_PURGED))? {
-        Some(bytes) => Some(Purged::decode(bytes).map_err(damaged("its purge position"))?),
+        Some(bytes) => Some(Purged::decode(bytes).map_err(corrupt_error("its purge position"))?),
         None => None,
     };
     let chain = purged.map_or(CHAIN_START, |purged| purged.chain);
@@ -78,16 +78,16 @@ pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenE
     Ok(inner)
 }
 
-fn damaged<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> OpenError {
+fn corrupt_error<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> OpenError {
     move |error| OpenError::Quarantined(format!("{what} cannot be read: {error}"))
 }
 
 fn decode(place: &LogPlace, key: &[u8], frame: &Bytes) -> Result<(Record, Entry), OpenError> {
     let index = keys::parse_entry(place.storage, key)
         .ok_or_else(|| OpenError::Quarantined("the log contains an invalid key".to_owned()))?;
-    let record = decode_record(frame).map_err(damaged("a log record"))?;
+    let record = decode_record(frame).map_err(corrupt_error("a log record"))?;
     let entry = wire::WireEntry::decode(record.payload.clone())
-        .map_err(damaged("a log record's content"))?;
+        .map_err(corrupt_error("a log record's content"))?;
     if entry.log_id.index != index {
         return Err(OpenError::Quarantined(format!(
             "the log record at {index} contains entry {}",

@@ -49,10 +49,10 @@ impl ReplicaReceiver {
     /// Returns whether the group has a live leader, which may be this replica.
     fn has_leader(&self) -> bool {
         let lives = |silence: Option<Duration>| silence.is_some_and(|silence| silence < self.lease);
-        let heard = self.heard.silence();
+        let last_contact = self.last_contact.silence();
         let acked = self.raft.as_leader().ok();
         let acked = acked.and_then(|leader| leader.last_quorum_acked());
-        lives(heard) || lives(acked.map(|acked| acked.elapsed()))
+        lives(last_contact) || lives(acked.map(|acked| acked.elapsed()))
     }
 }
 

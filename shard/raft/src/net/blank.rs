@@ -35,7 +35,7 @@ pub(crate) async fn nothing_committed(
     others: &[(u64, String)],
     limit: Duration,
 ) -> bool {
-    let asked = others.iter().map(async |(replica, addr)| {
+    let requests = others.iter().map(async |(replica, addr)| {
         let to = To {
             group,
             replica: *replica,
@@ -44,7 +44,7 @@ pub(crate) async fn nothing_committed(
         let answer = peers.peer(addr).call(Service::RaftBlank, body, limit).await;
         matches!(answer.map(BlankAnswer::decode), Ok(Ok(answer)) if answer.is_blank)
     });
-    let answers = join_all(asked).await;
+    let answers = join_all(requests).await;
     let blank = answers.into_iter().filter(|is_blank| *is_blank).count();
     blank >= needed(others.len() + 1)
 }

@@ -58,7 +58,7 @@ impl NodeChecks {
 /// The queued checks. Each group has one check at a time, so the number of replicas bounds the queue.
 #[derive(Default)]
 struct CheckQueue {
-    asking: bool,
+    in_flight: bool,
     waiting: Vec<QueuedCheck>,
 }
 
@@ -82,7 +82,7 @@ impl LeaderChecks {
     }
 
     /// Queues a check for the voter `check.to` on `node`.
-    pub(crate) fn ask(self: &Arc<Self>, node: u32, check: LeaderCheck, tally: Arc<Tally>) {
+    pub(crate) fn enqueue(self: &Arc<Self>, node: u32, check: LeaderCheck, tally: Arc<Tally>) {
         let checks = {
             let mut nodes = self.nodes.lock().expect("the mutex is not poisoned");
             let checks = nodes.entry(node).or_insert_with(|| NodeChecks::to(node));
@@ -90,8 +90,8 @@ impl LeaderChecks {
         };
         let mut state = checks.state.lock().expect("the mutex is not poisoned");
         state.waiting.push(QueuedCheck { check, tally });
-        if !state.asking {
-            state.asking = true;
+        if !state.in_flight {
+            state.in_flight = true;
             tokio::spawn(self.clone().serve(node, checks.clone()));
         }
     }
@@ -103,14 +103,14 @@ impl LeaderChecks {
             let questions = {
                 let mut state = checks.state.lock().expect("the mutex is not poisoned");
                 if state.waiting.is_empty() {
-                    state.asking = false;
+                    state.in_flight = false;
                     return;
                 }
                 std::mem::take(&mut state.waiting)
             };
-            let asked = questions.iter().map(|question| question.check);
+            let request = questions.iter().map(|question| question.check);
             let begun = Instant::now();
-            let supported = self.exchange(node, asked.collect()).await;
+            let supported = self.exchange(node, request.collect()).await;
             if !supported.is_empty() {
                 checks.round_trip.record(begun.elapsed().as_secs_f64());
             }

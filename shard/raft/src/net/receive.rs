@@ -30,7 +30,7 @@ use crate::wire;
 pub(crate) struct ReplicaReceiver {
     pub(super) raft: Raft,
     log: Arc<Log>,
-    pub(super) heard: Arc<LeaderContact>,
+    pub(super) last_contact: Arc<LeaderContact>,
     quarantined: Arc<Quarantine>,
     /// The leader lease, described in [`crate::campaign`].
     pub(super) lease: Duration,
@@ -48,14 +48,14 @@ impl ReplicaReceiver {
     pub(crate) fn new(
         raft: Raft,
         log: Arc<Log>,
-        heard: Arc<LeaderContact>,
+        last_contact: Arc<LeaderContact>,
         quarantined: Arc<Quarantine>,
         lease: Duration,
     ) -> ReplicaReceiver {
         ReplicaReceiver {
             raft,
             log,
-            heard,
+            last_contact,
             quarantined,
             lease,
             appends: Mutex::new(HashMap::new()),
@@ -66,7 +66,7 @@ impl ReplicaReceiver {
     /// Records contact with the leader if an append or heartbeat comes from the leader that this replica supports.
     fn record_leader_contact(&self, vote: &wire::Vote) {
         if vote.committed && self.log.supports_leader(vote.term, vote.replica) {
-            self.heard.now();
+            self.last_contact.now();
         }
     }
 
@@ -193,9 +193,9 @@ impl Inbox {
     /// Responds inline, because it only reads each log's vote.
     fn read_index(&self, link: &Arc<Link>, frame: Frame) -> Result<(), prost::DecodeError> {
         let question = wire::ReadIndexRequest::decode(frame.body.clone())?;
-        let supports = |asked: &wire::LeaderCheck| {
-            let replica = self.find(asked.to);
-            replica.is_some_and(|replica| replica.log.supports_leader(asked.term, asked.leader))
+        let supports = |check: &wire::LeaderCheck| {
+            let replica = self.find(check.to);
+            replica.is_some_and(|replica| replica.log.supports_leader(check.term, check.leader))
         };
         let supported = question.leaders.iter().map(supports).collect();
         reply(link, &frame, &wire::ReadIndexResponse { supported });
@@ -318,13 +318,13 @@ async fn serve_appends(
     id: u64,
     queue: mpsc::Receiver<(Frame, AppendEntriesRequest<TypeConfig>)>,
 ) {
-    let asked: Arc<Mutex<VecDeque<Frame>>> = Arc::default();
-    let asking = asked.clone();
+    let frames: Arc<Mutex<VecDeque<Frame>>> = Arc::default();
+    let shared_frames = frames.clone();
     let requests = futures::stream::unfold(queue, |mut queue| async move {
         Some((queue.recv().await?, queue))
     })
     .map(move |(frame, request)| {
-        asking
+        shared_frames
             .lock()
             .expect("the mutex is not poisoned")
             .push_back(frame);
@@ -333,7 +333,10 @@ async fn serve_appends(
     let answer = async {
         let mut results = std::pin::pin!(replica.raft.stream_append(requests));
         while let Some(result) = results.next().await {
-            let frame = asked.lock().expect("the mutex is not poisoned").pop_front();
+            let frame = frames
+                .lock()
+                .expect("the mutex is not poisoned")
+                .pop_front();
             let Some(frame) = frame else { return };
             let failed = !matches!(result, Ok(Ok(_)));
             let response = match result {

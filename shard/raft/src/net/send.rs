@@ -287,16 +287,16 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                 let last = rpc.entries.last().map(|entry| entry.log_id);
                 let term = rpc.vote.leader_id.term;
                 let allowed = check_space(&space, to, service).map_err(RPCError::Unreachable);
-                let asked = allowed.and_then(|()| {
+                let pending = allowed.and_then(|()| {
                     let body = Bytes::from(encode_append(to, stream, rpc).encode_to_vec());
-                    lane.ask(service, body).map_err(rpc_error)
+                    lane.request(service, body).map_err(rpc_error)
                 });
                 let (peer, acked, space) = (peer.clone(), acked.clone(), space.clone());
                 async move {
                     if planted::is(planted::ACKED_BEFORE_QUORUM) && last.is_some() {
                         return Ok(Ok(last));
                     }
-                    let answer = tokio::time::timeout(limit, asked?).await;
+                    let answer = tokio::time::timeout(limit, pending?).await;
                     let body = answer
                         .unwrap_or_else(|_| Err(peer.timed_out()))
                         .map_err(rpc_error)?;

@@ -103,12 +103,12 @@ async fn send_chunks(
     });
     let answers = chunks
         .map(|chunk| {
-            let asked = chunk.map(|chunk| {
+            let pending = chunk.map(|chunk| {
                 sending.set_sent_bytes(progress.add(&chunk));
-                lane.ask(Service::RaftSnapshot, Bytes::from(chunk.encode_to_vec()))
+                lane.request(Service::RaftSnapshot, Bytes::from(chunk.encode_to_vec()))
             });
             async move {
-                let answer = asked?.map_err(failure)?;
+                let answer = pending?.map_err(failure)?;
                 let answer = tokio::time::timeout(CHUNK_TIMEOUT, answer).await;
                 let body = answer.map_err(|error| other(&error))?.map_err(failure)?;
                 wire::SnapshotResponse::decode(body).map_err(|error| other(&error))

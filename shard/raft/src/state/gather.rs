@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Only leaders serve current reads, so on a follower only historical reads wait for the state, and they signal that
-//! ([`crate::Group::hurry`]). The first entry of a term that the replica leads ends the buffering, and
+//! ([`crate::Group::expedite_commit`]). The first entry of a term that the replica leads ends the buffering, and
 //! [`crate::Group::confirm`] waits for that entry to be in the engine.
 
 use std::time::Duration;
@@ -99,7 +99,7 @@ mod tests {
         due(&view).await;
         assert!(begun.elapsed() >= GATHERED_FOR);
         let begun = Instant::now();
-        view.hurry(7);
+        view.expedite_commit(7);
         due(&view).await;
         assert_eq!(begun.elapsed(), Duration::ZERO);
     }

@@ -68,7 +68,7 @@ impl StateView {
     }
 
     /// Signals that a reader is waiting for the entry at `index`, so that its changes are written without buffering.
-    pub(crate) fn hurry(&self, index: u64) {
+    pub(crate) fn expedite_commit(&self, index: u64) {
         self.shared.awaited.fetch_max(index, Ordering::AcqRel);
         self.shared.awaiting.notify_one();
     }

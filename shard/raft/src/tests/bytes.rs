@@ -15,7 +15,7 @@ fn damage() -> impl Strategy<Value = Vec<(u8, prop::sample::Index, u8)>> {
     prop::collection::vec((0..6_u8, any::<prop::sample::Index>(), any::<u8>()), 0..5)
 }
 
-fn damaged(mut bytes: Vec<u8>, damage: &[(u8, prop::sample::Index, u8)]) -> Vec<u8> {
+fn corrupted(mut bytes: Vec<u8>, damage: &[(u8, prop::sample::Index, u8)]) -> Vec<u8> {
     for (kind, at, value) in damage {
         let at = at.index(bytes.len().max(1)).min(bytes.len());
         match kind {
@@ -66,7 +66,7 @@ proptest! {
 
     #[test]
     fn decoding_corrupt_entries_and_messages_does_not_panic(which in 0..4_usize, damage in damage(), random in prop::collection::vec(any::<u8>(), 0..60)) {
-        for bytes in [damaged(entries()[which].clone(), &damage), random] {
+        for bytes in [corrupted(entries()[which].clone(), &damage), random] {
             let bytes = &bytes[..];
             if let Ok(entry) = wire::WireEntry::decode(bytes) {
                 // The entry must round-trip, because it is forwarded to other replicas.
@@ -105,10 +105,10 @@ proptest! {
         let _inside = runtime.enter();
         let rig = LogFixture::memory(&MemoryEngine::new());
         let storage = rig.storage(1);
-        let payload = damaged(entries()[which].clone(), &payload);
+        let payload = corrupted(entries()[which].clone(), &payload);
         let (record, _) = encode_record(CHAIN_START, &[&payload]);
-        let purged = damaged(vec![10, 2, 8, 1, 17, 0, 0, 0, 0, 0, 0, 0, 0], &beside);
-        let at_the_end = damaged([[10, 11, 16].as_slice(), &[0xff; 9], &[1]].concat(), &beside);
+        let purged = corrupted(vec![10, 2, 8, 1, 17, 0, 0, 0, 0, 0, 0, 0, 0], &beside);
+        let at_the_end = corrupted([[10, 11, 16].as_slice(), &[0xff; 9], &[1]].concat(), &beside);
         for (record_of, position) in [(1_u8, &purged), (2, &purged), (2, &at_the_end)] {
             let mut batch = WriteBatch::new();
             batch.put(Space::Log, keys::entry(storage, index), record.clone());

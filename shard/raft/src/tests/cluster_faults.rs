@@ -148,7 +148,7 @@ async fn leader_that_detects_state_corruption_is_replaced() {
     batch.put(Space::State, key.clone(), Bytes::from_static(b"past"));
     let engine = &engines[leader as usize - 1];
     engine.write(batch).unwrap();
-    assert!(engine.spoil(Space::State, &key));
+    assert!(engine.corrupt_detectably(Space::State, &key));
     cluster.propose(leader, commands("b", 1, 10)).await;
 
     let snapshot = view.engine().snapshot();

@@ -44,9 +44,9 @@ async fn every_flipped_byte_is_detected() {
     for index in [0, 2, 4] {
         let whole = record(&rig, 1, index);
         for at in 0..whole.len() {
-            let mut damaged = whole.clone();
-            damaged[at] ^= 0x10;
-            put(&rig, 1, index, damaged);
+            let mut corrupted = whole.clone();
+            corrupted[at] ^= 0x10;
+            put(&rig, 1, index, corrupted);
             rig.quarantine_reason(1);
         }
         put(&rig, 1, index, whole[..whole.len() - 1].to_vec());

@@ -53,7 +53,7 @@ impl BufferingFollower {
 async fn awaited_entries_are_not_buffered() {
     let mut follower = BufferingFollower::new();
     assert_eq!(follower.apply(1..=3).await.unwrap(), 0);
-    follower.view.hurry(5);
+    follower.view.expedite_commit(5);
     assert_eq!(follower.apply(4..=4).await.unwrap(), 4);
     assert_eq!(follower.apply(5..=5).await.unwrap(), 5);
     assert_eq!(follower.apply(6..=6).await.unwrap(), 5);

@@ -35,8 +35,8 @@ async fn a_vote_counts_before_it_is_durable() {
     settle().await;
     assert!(futures::poll!(&mut saved).is_pending());
     let supported = |log: &LogHandle| {
-        let asked = [(4, 1), (5, 1), (5, 2), (6, 1)];
-        asked.map(|(term, leader)| log.0.supports_leader(term, leader))
+        let queries = [(4, 1), (5, 1), (5, 2), (6, 1)];
+        queries.map(|(term, leader)| log.0.supports_leader(term, leader))
     };
     assert_eq!(supported(&log), [false, false, true, true]);
     engine.release_syncs();

@@ -137,8 +137,8 @@ impl RaftTestCluster {
 
     /// Starts a leadership transfer to another node.
     pub(super) async fn transfer(&self, leader: u32, to: u32) {
-        let asked = self.nodes[&leader].group.hand_over(replica(to)).await;
-        asked.unwrap();
+        let transfer = self.nodes[&leader].group.start_transfer(replica(to)).await;
+        transfer.unwrap();
     }
 
     /// Stops a node and returns its engine.

@@ -139,7 +139,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
     }
     let mut changes: Vec<&ModelChange> = model.changes.iter().collect();
     changes.sort_by_key(|change| change.revision);
-    let told = |through: u64| {
+    let events_through = |through: u64| {
         let events = changes
             .iter()
             .filter(move |change| change.revision <= through);
@@ -161,7 +161,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
         });
         same!(
             found.collect::<Vec<_>>(),
-            told(position).collect::<Vec<_>>()
+            events_through(position).collect::<Vec<_>>()
         );
     }
     if history.overlaps {
@@ -181,7 +181,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
     same!(through, model.highest);
     same!(
         events,
-        told(u64::MAX).collect::<Vec<_>>(),
+        events_through(u64::MAX).collect::<Vec<_>>(),
         "the change index"
     );
     Ok(())

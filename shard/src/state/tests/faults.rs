@@ -96,10 +96,10 @@ fn incomplete_snapshot_is_detected() {
             let mut lacking = straight.restore_without(kind);
             let answers = straight.one_by_one(&history.entries[half..]);
             // Compare only results and the published hash. Kinds that only readers use are checked through reads.
-            let told = lacking.one_by_one(&history.entries[half..]);
+            let replayed = lacking.one_by_one(&history.entries[half..]);
             let silent = [state_kind::HISTORY, state_kind::CHANGES].contains(&kind);
             let indexed = [state_kind::ATTACHED, state_kind::VALUE].contains(&kind);
-            let differs = told != answers
+            let differs = replayed != answers
                 || (indexed && super::check::check(&lacking, &history).is_err())
                 || lacking.published.hash() != straight.published.hash()
                 || (silent && super::check::check_history(&lacking, &history).is_err());

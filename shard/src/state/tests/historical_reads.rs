@@ -288,12 +288,12 @@ impl HistoryFixture {
                 true => None,
                 false => Some(Record::decode(bytes).unwrap()),
             };
-            let told = events.into_iter().map(|event| {
+            let delivered = events.into_iter().map(|event| {
                 let records = [record(event.record), record(event.previous)];
                 ((event.revision, event.key), records)
             });
-            let told: BTreeMap<_, _> = told.collect();
-            assert_eq!(told, self.changed_after(after), "after {after}");
+            let delivered: BTreeMap<_, _> = delivered.collect();
+            assert_eq!(delivered, self.changed_after(after), "after {after}");
         }
     }
 

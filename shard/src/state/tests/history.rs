@@ -234,7 +234,7 @@ pub(super) struct GeneratedHistory {
     attempts: Vec<u64>,
     decided: BTreeMap<u64, u64>,
     /// The Prepares that other coordinators sent to this group.
-    asked: BTreeMap<u64, Bytes>,
+    sent_prepares: BTreeMap<u64, Bytes>,
     /// The revisions that were granted as attempt ids.
     names: Vec<u64>,
     separates_values: bool,
@@ -267,7 +267,7 @@ impl GeneratedHistory {
             granted: 0,
             attempts: Vec::new(),
             decided: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            sent_prepares: BTreeMap::new(),
             names: Vec::new(),
             separates_values: false,
         };
@@ -405,7 +405,7 @@ impl GeneratedHistory {
         if let Some(back) = spec.again {
             let sent: Vec<&Bytes> = match theirs {
                 // Include finished attempts, to simulate a long-delayed duplicate.
-                true => self.asked.values().collect(),
+                true => self.sent_prepares.values().collect(),
                 false => self.sessions[at].sent.iter().collect(),
             };
             if !sent.is_empty() {
@@ -458,7 +458,7 @@ impl GeneratedHistory {
         let bytes = Bytes::from(bytes);
         match &write.action {
             Some(WriteAction::Prepare(prepare)) if theirs => {
-                self.asked.insert(prepare.attempt, bytes.clone());
+                self.sent_prepares.insert(prepare.attempt, bytes.clone());
             }
             _ => session.sent.push(bytes.clone()),
         }

@@ -349,11 +349,12 @@ fn changes_compacted_by_the_destination_count_as_removed() {
     };
     let value = |record: Bytes| Record::decode(record).unwrap().value;
     let (events, _) = past.read().unwrap();
-    let told = events.into_iter();
-    let told = told.map(|event| (event.revision, value(event.previous), value(event.record)));
+    let delivered = events.into_iter();
+    let delivered =
+        delivered.map(|event| (event.revision, value(event.previous), value(event.record)));
     let expected = [(20, "first", "second"), (30, "second", "third")];
     let expected = expected.map(|(at, old, new)| (at, Bytes::from(old), Bytes::from(new)));
-    assert_eq!(told.collect::<Vec<_>>(), expected);
+    assert_eq!(delivered.collect::<Vec<_>>(), expected);
 }
 
 /// Parts from an earlier source leader are rejected, and a rolled-back move leaves no data behind.

@@ -487,7 +487,7 @@ fn commit_events_are_published_before_locks_are_released() {
     /// Runs in the middle of publishing, at the point where another thread could resume.
     struct Waiter {
         published: Arc<ReplicaView>,
-        told: Mutex<Vec<Vec<u64>>>,
+        notified: Mutex<Vec<Vec<u64>>>,
     }
     impl Wake for Waiter {
         fn wake(self: Arc<Self>) {
@@ -499,7 +499,7 @@ fn commit_events_are_published_before_locks_are_released() {
                 panic!("expected all changes in memory and a position of 7");
             };
             let revisions = changes.iter().map(|change| change.revision).collect();
-            self.told.lock().unwrap().push(revisions);
+            self.notified.lock().unwrap().push(revisions);
         }
     }
     let key = keys().0;
@@ -507,7 +507,7 @@ fn commit_events_are_published_before_locks_are_released() {
     scenario.one(5, write((1, 1), 0, prepare(txn([place(key)]), 6, 4)));
     let waiter = Arc::new(Waiter {
         published: scenario.rig().published.clone(),
-        told: Mutex::default(),
+        notified: Mutex::default(),
     });
     let mut unlocked = std::pin::pin!(waiter.published.prepared().unlocked(4));
     let waker = Waker::from(waiter.clone());
@@ -523,5 +523,5 @@ fn commit_events_are_published_before_locks_are_released() {
         path: vec![true],
     };
     scenario.one(8, write((1, 1), 0, WriteAction::Commit(commit)));
-    assert_eq!(*waiter.told.lock().unwrap(), [[7]]);
+    assert_eq!(*waiter.notified.lock().unwrap(), [[7]]);
 }

@@ -128,7 +128,7 @@ impl ZnodeFixture {
         }
     }
 
-    fn asked(&self, steps: Vec<ZnodeStep>) -> Znodes {
+    fn operation_of(&self, steps: Vec<ZnodeStep>) -> Znodes {
         Znodes {
             root: self.root.clone(),
             session: if self.attach == 0 { 0 } else { self.session },
@@ -141,8 +141,8 @@ impl ZnodeFixture {
     }
 
     fn done(&mut self, steps: Vec<ZnodeStep>) -> ZnodesDone {
-        let asked = TxnOp::Znodes(self.asked(steps));
-        let answer = self.txn(vec![asked]).unwrap().answers.remove(0).answer;
+        let znodes = TxnOp::Znodes(self.operation_of(steps));
+        let answer = self.txn(vec![znodes]).unwrap().answers.remove(0).answer;
         match answer {
             Some(TxnOpAnswer::Znodes(done)) => done,
             answer => panic!("{answer:?}"),
@@ -252,9 +252,9 @@ fn steps_are_atomic_and_see_earlier_steps() {
     assert_eq!(tree.run(steps), Err((3, ZnodeRefusal::Exists)));
     assert_eq!(tree.records(), before);
     // Other operations of the same transaction still execute.
-    let asked = [vec![create("/a")], vec![create("/d")]];
-    let asked = asked.map(|steps| TxnOp::Znodes(tree.asked(steps)));
-    tree.txn(asked.into()).unwrap();
+    let batches = [vec![create("/a")], vec![create("/d")]];
+    let batches = batches.map(|steps| TxnOp::Znodes(tree.operation_of(steps)));
+    tree.txn(batches.into()).unwrap();
     assert!(tree.records().contains_key(&znode::key(&tree.root, b"/d")));
     tree.check();
 }

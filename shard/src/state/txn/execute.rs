@@ -42,9 +42,9 @@ pub(crate) fn first_problem<'p>(
         let at = chosen
             .iter()
             .position(|step| step.number == problem.operation)?;
-        let asked = &chosen[at].operation.operation;
+        let operation = &chosen[at].operation.operation;
         Some((
-            matches!(asked, Some(TxnOp::Range(_) | TxnOp::Remove(_))),
+            matches!(operation, Some(TxnOp::Range(_) | TxnOp::Remove(_))),
             at,
         ))
     };
@@ -162,7 +162,7 @@ pub(super) fn execute(step: &NumberedOp<'_>, view: &mut View<'_>) -> Result<Answ
         Some(TxnOp::Sequence(sequence)) => {
             sequence::place(sequence, view)?.map(TxnOpAnswer::Sequenced)
         }
-        Some(TxnOp::Znodes(asked)) => znode::execute(asked, view)?.map(TxnOpAnswer::Znodes),
+        Some(TxnOp::Znodes(znodes)) => znode::execute(znodes, view)?.map(TxnOpAnswer::Znodes),
         Some(TxnOp::Txn(_)) | None => None,
     };
     Ok(Answer { answer })

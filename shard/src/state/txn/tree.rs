@@ -180,7 +180,7 @@ pub(crate) fn read_write_set(txn: &Txn) -> ReadWriteSet {
                     let end = prefix_end(&sequence.prefix).unwrap_or_default();
                     return set.range(&sequence.prefix, &end, true);
                 }
-                Some(TxnOp::Znodes(asked)) => return znode::touch(asked, &mut set),
+                Some(TxnOp::Znodes(znodes)) => return znode::touch(znodes, &mut set),
                 Some(TxnOp::Lease(step)) => {
                     return set.key(&leases::lock_key(step.id), leases::ends_attaching(step));
                 }
@@ -217,7 +217,7 @@ pub(crate) fn vnodes(txn: &Txn, routing: &Routing) -> Result<VnodeSet, InvalidVn
             Some(TxnOp::Place(place)) => _ = all.insert(routing.vnode(&place.key)),
             Some(TxnOp::Change(change)) => _ = all.insert(routing.vnode(&change.key)),
             Some(TxnOp::Sequence(sequence)) => _ = all.insert(routing.vnode(&sequence.counter)),
-            Some(TxnOp::Znodes(asked)) => _ = all.insert(routing.vnode(&asked.root)),
+            Some(TxnOp::Znodes(znodes)) => _ = all.insert(routing.vnode(&znodes.root)),
             Some(TxnOp::Lease(step)) if leases::is_at_home(step) => {
                 all.insert(routing.ring.lease_vnode(step.id));
             }
@@ -294,9 +294,9 @@ pub(crate) fn check(
                 }
                 Some(TxnOp::Lease(step)) if leases::is_valid(step) => {}
                 Some(TxnOp::Lease(_)) => wrong = Some(bad_lease()),
-                Some(TxnOp::Znodes(asked)) => {
-                    has_puts |= znode::grows(asked);
-                    if !znode::is_valid(asked, &is_key) {
+                Some(TxnOp::Znodes(znodes)) => {
+                    has_puts |= znode::grows(znodes);
+                    if !znode::is_valid(znodes, &is_key) {
                         wrong = Some(BAD_NODES.to_owned());
                     }
                 }

@@ -90,7 +90,7 @@ pub(crate) struct Sequencer {
     pub(crate) revisions: Revisions,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) options: Options,
-    pub(crate) ask_timeout: AdaptiveTimeout,
+    pub(crate) oracle_timeout: AdaptiveTimeout,
 }
 
 impl Sequencer {
@@ -224,7 +224,7 @@ impl Sequencer {
     async fn sequence(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Slot) {
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.taken(now));
-        let Some(granted) = self.ask(term, &mut jobs).await else {
+        let Some(granted) = self.request_revisions(term, &mut jobs).await else {
             let leader = self.replica.group.leadership().leader;
             for job in jobs {
                 job.caller.fail(Failure::NotLeader { leader });
@@ -234,7 +234,7 @@ impl Sequencer {
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.ordered(now));
         #[cfg(feature = "planted")]
-        let jobs = self.let_commits_pass(term, jobs).await;
+        let jobs = self.let_commits_overtake(term, jobs).await;
         self.propose(term, jobs, granted, Some(slot)).await;
     }
 
@@ -303,7 +303,11 @@ impl Sequencer {
 
     /// Requests revisions, with retries, for the writes whose deadline has not passed. Returns `None` if leadership in
     /// `term` is lost or no write remains.
-    async fn ask(&mut self, term: u64, jobs: &mut Vec<WriteJob>) -> Option<(u64, InFlightTicket)> {
+    async fn request_revisions(
+        &mut self,
+        term: u64,
+        jobs: &mut Vec<WriteJob>,
+    ) -> Option<(u64, InFlightTicket)> {
         loop {
             fail_late(jobs, || Failure::Unavailable {
                 reason: "failed to get a revision from the placement group".to_owned(),
@@ -314,12 +318,12 @@ impl Sequencer {
             }
             let ticket = self.replica.inflight.open(touched(jobs));
             let started = Instant::now();
-            let asked = self.revisions.ask(jobs.len() as u32);
-            let granted = timeout(self.ask_timeout.now(), asked).await;
+            let pending = self.revisions.request_revisions(jobs.len() as u32);
+            let granted = timeout(self.oracle_timeout.now(), pending).await;
             match granted {
-                Ok(Some(_)) => self.ask_timeout.answered(started.elapsed()),
+                Ok(Some(_)) => self.oracle_timeout.answered(started.elapsed()),
                 Ok(None) => {}
-                Err(_) => self.ask_timeout.passed(),
+                Err(_) => self.oracle_timeout.passed(),
             }
             let leadership = self.replica.group.leadership();
             let leads = leadership.here && leadership.term == term;
@@ -327,7 +331,7 @@ impl Sequencer {
                 Ok(Some(first)) if leads => {
                     self.replica
                         .meters
-                        .ask_seconds
+                        .oracle_request_seconds
                         .record(started.elapsed().as_secs_f64());
                     #[cfg(feature = "planted")]
                     self.join_late(jobs);
@@ -335,7 +339,7 @@ impl Sequencer {
                 }
                 Ok(_) | Err(_) => {
                     // The request is abandoned. A late grant is discarded, so no read needs to wait for it.
-                    self.replica.meters.asks_void.increment(1);
+                    self.replica.meters.void_requests.increment(1);
                     ticket.settle();
                 }
             }
@@ -344,7 +348,7 @@ impl Sequencer {
             }
             if matches!(granted, Ok(None)) {
                 // The oracle rejected the request immediately, and will do so until it has a leader.
-                tokio::time::sleep(self.options.ask_timeout / 5).await;
+                tokio::time::sleep(self.options.oracle_timeout / 5).await;
             }
         }
     }

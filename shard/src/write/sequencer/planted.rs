@@ -19,7 +19,7 @@ impl Sequencer {
     }
 
     /// Simulates a slow grant during which Commits overtake the earlier batch.
-    pub(super) async fn let_commits_pass(
+    pub(super) async fn let_commits_overtake(
         &mut self,
         term: u64,
         jobs: Vec<WriteJob>,
@@ -35,7 +35,7 @@ impl Sequencer {
         for job in others {
             self.txns.send(job);
         }
-        if let Some(granted) = self.ask(term, &mut commits).await {
+        if let Some(granted) = self.request_revisions(term, &mut commits).await {
             self.propose(term, commits, granted, None).await;
         }
         jobs

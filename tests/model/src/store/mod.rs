@@ -325,12 +325,12 @@ impl StoreModel {
         Some(n)
     }
 
-    fn outstanding_le(&self, s: &State, g: usize, r: u8, asked: bool) -> bool {
+    fn outstanding_le(&self, s: &State, g: usize, r: u8, is_requested: bool) -> bool {
         let q = &s.g[g];
         q.q[..q.qn as usize]
             .iter()
             .any(|i| i.kind == WR && i.rev <= r)
-            || asked && q.seq.kind == WR && q.seq.rev > 0 && q.seq.rev <= r
+            || is_requested && q.seq.kind == WR && q.seq.rev > 0 && q.seq.rev <= r
             || q.parked.kind == WR && q.parked.rev <= r
     }
 

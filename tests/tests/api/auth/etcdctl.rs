@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use caucus_tests::process::{Finished, finish};
-use caucus_tests::{DevCluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, report_skip};
 
 const ETCDCTL: &str = "/usr/bin/etcdctl";
 const ROOT: &str = "root:secret";
@@ -17,7 +17,7 @@ struct Etcdctl {
 }
 
 impl Etcdctl {
-    fn run(&self, user: &str, words: &str) -> Finished {
+    fn run(&self, user: &str, args: &str) -> Finished {
         let mut command = Command::new(ETCDCTL);
         command
             .env("ETCDCTL_API", "3")
@@ -26,21 +26,21 @@ impl Etcdctl {
         if !user.is_empty() {
             command.args(["--user", user]);
         }
-        finish(command.args(words.split_whitespace()))
+        finish(command.args(args.split_whitespace()))
     }
 
     #[track_caller]
-    fn says(&self, user: &str, words: &str, answer: &str) {
-        let said = self.run(user, words).succeeds();
-        assert!(said.contains(answer), "{words}: {said}");
+    fn assert_stdout(&self, user: &str, args: &str, answer: &str) {
+        let output = self.run(user, args).succeeds();
+        assert!(output.contains(answer), "{args}: {output}");
     }
 
     #[track_caller]
-    fn fails(&self, user: &str, words: &str, why: &str) {
-        let done = self.run(user, words);
+    fn fails(&self, user: &str, args: &str, why: &str) {
+        let done = self.run(user, args);
         assert!(
             done.code != Some(0) && done.stderr.contains(why),
-            "{words}: {done:?}"
+            "{args}: {done:?}"
         );
     }
 }
@@ -48,7 +48,7 @@ impl Etcdctl {
 #[test]
 fn etcdctl_auth_commands_work() {
     if !Path::new(ETCDCTL).exists() {
-        return say_skipped("etcdctl is not installed");
+        return report_skip("etcdctl is not installed");
     }
     let mut options = Options::nodes(3);
     options.args.push("--tls".to_owned());
@@ -69,38 +69,38 @@ fn etcdctl_auth_commands_work() {
 
 fn enables_auth(etcdctl: &Etcdctl) {
     etcdctl.fails("", "auth enable", "root user does not exist");
-    etcdctl.says("", "user add root:secret", "User root created");
-    etcdctl.says("", "role add root", "Role root created");
+    etcdctl.assert_stdout("", "user add root:secret", "User root created");
+    etcdctl.assert_stdout("", "role add root", "Role root created");
     let granted = "Role root is granted to user root";
-    etcdctl.says("", "user grant-role root root", granted);
-    etcdctl.says("", "auth enable", "Authentication Enabled");
+    etcdctl.assert_stdout("", "user grant-role root root", granted);
+    etcdctl.assert_stdout("", "auth enable", "Authentication Enabled");
     etcdctl.fails("", "put a 1", "etcdserver: user name is empty");
     let wrong = "authentication failed, invalid user ID or password";
     etcdctl.fails("root:wrong", "put a 1", wrong);
 }
 
 fn makes_users(etcdctl: &Etcdctl) {
-    etcdctl.says(ROOT, "role add app", "Role app created");
+    etcdctl.assert_stdout(ROOT, "role add app", "Role app created");
     etcdctl.fails(ROOT, "role add app", "role name already exists");
     let grant = "role grant-permission app";
     let updated = "Role app updated";
-    etcdctl.says(ROOT, &format!("{grant} readwrite /app/ /app0"), updated);
-    etcdctl.says(ROOT, &format!("{grant} read a"), updated);
-    etcdctl.says(ROOT, "role list", "app\nroot\n");
-    etcdctl.says(ROOT, "role get app", "[/app/, /app0) (prefix /app/)");
-    etcdctl.says(ROOT, "user add ann:pw", "User ann created");
+    etcdctl.assert_stdout(ROOT, &format!("{grant} readwrite /app/ /app0"), updated);
+    etcdctl.assert_stdout(ROOT, &format!("{grant} read a"), updated);
+    etcdctl.assert_stdout(ROOT, "role list", "app\nroot\n");
+    etcdctl.assert_stdout(ROOT, "role get app", "[/app/, /app0) (prefix /app/)");
+    etcdctl.assert_stdout(ROOT, "user add ann:pw", "User ann created");
     etcdctl.fails(ROOT, "user add ann:pw", "user name already exists");
     let granted = "Role app is granted to user ann";
-    etcdctl.says(ROOT, "user grant-role ann app", granted);
-    etcdctl.says(ROOT, "user get ann", "Roles: app");
-    etcdctl.says(ROOT, "user list", "ann\nroot\n");
+    etcdctl.assert_stdout(ROOT, "user grant-role ann app", granted);
+    etcdctl.assert_stdout(ROOT, "user get ann", "Roles: app");
+    etcdctl.assert_stdout(ROOT, "user list", "ann\nroot\n");
 }
 
 fn enforces_permissions(etcdctl: &Etcdctl) {
-    etcdctl.says(ANN, "put /app/1 x", "OK");
-    etcdctl.says(ANN, "get --prefix /app/", "/app/1\nx\n");
-    etcdctl.says(ANN, "user get ann", "Roles: app");
-    for words in [
+    etcdctl.assert_stdout(ANN, "put /app/1 x", "OK");
+    etcdctl.assert_stdout(ANN, "get --prefix /app/", "/app/1\nx\n");
+    etcdctl.assert_stdout(ANN, "user get ann", "Roles: app");
+    for args in [
         "put a 1",
         "get --prefix /",
         "del --from-key /app/",
@@ -110,26 +110,26 @@ fn enforces_permissions(etcdctl: &Etcdctl) {
         "defrag",
         "endpoint hashkv",
     ] {
-        etcdctl.fails(ANN, words, "permission denied");
+        etcdctl.fails(ANN, args, "permission denied");
     }
 }
 
 fn revokes_and_deletes(etcdctl: &Etcdctl) {
     let revoke = "role revoke-permission app a";
     let revoked = "Permission of key a is revoked from role app";
-    etcdctl.says(ROOT, revoke, revoked);
+    etcdctl.assert_stdout(ROOT, revoke, revoked);
     etcdctl.fails(ROOT, revoke, "permission is not granted to the role");
     let revoke = "user revoke-role ann app";
-    etcdctl.says(ROOT, revoke, "Role app is revoked from user ann");
+    etcdctl.assert_stdout(ROOT, revoke, "Role app is revoked from user ann");
     // Every node enforces the revocation by now, whichever one serves the request.
     for _ in 0..6 {
         etcdctl.fails(ANN, "put /app/1 x", "permission denied");
     }
     etcdctl.fails(ROOT, revoke, "role is not granted to the user");
-    etcdctl.says(ROOT, "user delete ann", "User ann deleted");
+    etcdctl.assert_stdout(ROOT, "user delete ann", "User ann deleted");
     etcdctl.fails(ROOT, "user delete root", "invalid auth management");
-    etcdctl.says(ROOT, "role delete app", "Role app deleted");
+    etcdctl.assert_stdout(ROOT, "role delete app", "Role app deleted");
     etcdctl.fails(ROOT, "role get app", "role name not found");
-    etcdctl.says(ROOT, "auth disable", "Authentication Disabled");
-    etcdctl.says("", "put a 1", "OK");
+    etcdctl.assert_stdout(ROOT, "auth disable", "Authentication Disabled");
+    etcdctl.assert_stdout("", "put a 1", "OK");
 }

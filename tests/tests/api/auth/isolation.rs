@@ -11,7 +11,7 @@ use caucus_zookeeper::ConnectResponse;
 use caucus_zookeeper::client::Client;
 use serde_json::{Value, json};
 
-use super::{ask, enable_auth};
+use super::{enable_auth, request_as};
 
 const ROOT: &str = "root:secret";
 /// Ann and Bob each write their own prefix, and share locks and services.
@@ -23,14 +23,14 @@ const EVE: &str = "eve:pw";
 struct AuthNode(DevCluster);
 
 impl AuthNode {
-    fn root(&self, words: &str) -> Finished {
-        run_at(&self.0.endpoints(), &format!("{words} --user {ROOT}")[..])
+    fn root(&self, args: &str) -> Finished {
+        run_at(&self.0.endpoints(), &format!("{args} --user {ROOT}")[..])
     }
 
     /// Sends a request, given as "METHOD TARGET", as `user`.
     fn send(&self, user: &str, request: &str, body: &Value) -> HttpResponse {
         let request = request.split_once(' ').expect("a method and a target");
-        ask(&mut self.0.client(1), user, request, body)
+        request_as(&mut self.0.client(1), user, request, body)
     }
 
     #[track_caller]
@@ -266,7 +266,7 @@ fn account_inputs_mean_what_they_say(node: &AuthNode) {
     std::fs::write(&file, utf16.collect::<Vec<u8>>()).expect("a file");
     let set = |roles: &str| {
         let file = file.to_str().expect("the path is valid UTF-8");
-        let words = [
+        let args = [
             "user",
             "set",
             "kim",
@@ -277,7 +277,7 @@ fn account_inputs_mean_what_they_say(node: &AuthNode) {
             "--user",
             ROOT,
         ];
-        run_at(&node.0.endpoints(), &words[..])
+        run_at(&node.0.endpoints(), &args[..])
     };
     set("ann, absent").fails(1, &["no such role: `absent`"]);
     set("ann, eve").succeeds();
@@ -287,7 +287,7 @@ fn account_inputs_mean_what_they_say(node: &AuthNode) {
 fn refusals_are_logged(node: &AuthNode) {
     node.send("ann:hunter2", "GET /v1/leases", &Value::Null);
     let log = wait_for("the rejections to be logged", LIMIT, || {
-        let log = node.0.said(1);
+        let log = node.0.log_output(1);
         log.contains("client refused: authentication failed")
             .then_some(log)
     });

@@ -8,7 +8,7 @@ use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
-use super::{ask, enable_auth};
+use super::{enable_auth, request_as};
 
 const WATCH: &str =
     "GET /v1/watch?prefix=/ HTTP/1.0\r\nhost: a\r\nauthorization: Basic YW5uOnB3\r\n\r\n";
@@ -18,13 +18,13 @@ fn role_limits_are_enforced() {
     let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
     enable_auth(&endpoints);
-    let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
+    let as_root = |args: &str| run_at(&endpoints, &format!("{args} --user root:secret")[..]);
     as_root("role set few --readwrite / --watches 1 --leases 1").succeeds();
     as_root("user set ann --roles few --new-password pw").succeeds();
     let node = &mut cluster.client(1);
 
     let lease = json!({ "ttl": 1000 });
-    let mut grant = |user| ask(node, user, ("POST", "/v1/leases"), &lease);
+    let mut grant = |user| request_as(node, user, ("POST", "/v1/leases"), &lease);
     let first = grant("ann:pw").done();
     let second = grant("ann:pw");
     second.assert_problem(429, "limit_reached");
@@ -61,10 +61,10 @@ fn role_limits_are_enforced() {
     as_root("role set few --readwrite / --requests-per-s 1").succeeds();
     let node = &mut cluster.client(1);
     wait_for("the rate limit to reject a request", LIMIT, || {
-        let read = ask(node, "ann:pw", ("GET", "/v1/kv?prefix=/"), &Value::Null);
+        let read = request_as(node, "ann:pw", ("GET", "/v1/kv?prefix=/"), &Value::Null);
         (read.status == 429).then_some(())
     });
-    let read = ask(
+    let read = request_as(
         node,
         "root:secret",
         ("GET", "/v1/kv?prefix=/"),

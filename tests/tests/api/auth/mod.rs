@@ -27,7 +27,7 @@ fn enable_auth(endpoints: &str) {
 }
 
 /// Sends a request with HTTP Basic authentication.
-fn ask(
+fn request_as(
     node: &mut Client,
     user: &str,
     (method, target): (&str, &str),
@@ -59,23 +59,23 @@ fn roles_are_enforced_on_every_node_and_audited() {
     enable_auth(&endpoints);
 
     run_at(&endpoints, "kv get /other/a").fails(1, &["authentication is required"]);
-    let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
+    let as_root = |args: &str| run_at(&endpoints, &format!("{args} --user root:secret")[..]);
     as_root("role set app --readwrite /app/ --read /shared/").succeeds();
     as_root("user set ann --roles app --new-password pw").succeeds();
     // A node that has not yet learned of the new user must still authenticate her.
     for node in cluster.nodes() {
         let node = &mut cluster.client(node);
-        let put = ask(node, "ann:pw", ("PUT", "/v1/kv/%2Fapp%2Fa"), &json!(1));
+        let put = request_as(node, "ann:pw", ("PUT", "/v1/kv/%2Fapp%2Fa"), &json!(1));
         assert!(put.status < 300, "{}", put.text());
-        let read = ask(node, "ann:pw", ("GET", "/v1/kv/%2Fapp%2Fa"), &Value::Null);
+        let read = request_as(node, "ann:pw", ("GET", "/v1/kv/%2Fapp%2Fa"), &Value::Null);
         assert_eq!(read.status, 200, "{}", read.text());
-        let denied = ask(node, "ann:pw", ("GET", "/v1/kv/%2Fother%2Fa"), &Value::Null);
+        let denied = request_as(node, "ann:pw", ("GET", "/v1/kv/%2Fother%2Fa"), &Value::Null);
         denied.assert_problem(403, "permission_denied");
-        let wrong = ask(node, "ann:wp", ("GET", "/v1/kv/%2Fapp%2Fa"), &Value::Null);
+        let wrong = request_as(node, "ann:wp", ("GET", "/v1/kv/%2Fapp%2Fa"), &Value::Null);
         wrong.assert_problem(401, "not_signed_in");
     }
     let batch = json!({"operations": [{"delete": {"key": "/app/a"}}]});
-    let batch = ask(
+    let batch = request_as(
         &mut cluster.client(1),
         "ann:pw",
         ("POST", "/v1/batch"),
@@ -112,14 +112,14 @@ fn watch_ends_when_its_permission_is_revoked() {
     let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
     enable_auth(&endpoints);
-    let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
+    let as_root = |args: &str| run_at(&endpoints, &format!("{args} --user root:secret")[..]);
     as_root("role set app --read /app/").succeeds();
     as_root("user set ann --roles app --new-password pw").succeeds();
 
     let mut stream = TcpStream::connect(cluster.address(1)).expect("failed to connect to the node");
-    let ask = "GET /v1/watch?prefix=/app/&initial HTTP/1.0\r\nhost: a\r\nauthorization: Basic YW5uOnB3\r\n\r\n";
+    let request = "GET /v1/watch?prefix=/app/&initial HTTP/1.0\r\nhost: a\r\nauthorization: Basic YW5uOnB3\r\n\r\n";
     stream
-        .write_all(ask.as_bytes())
+        .write_all(request.as_bytes())
         .expect("failed to send the request");
     let mut lines = BufReader::new(stream.try_clone().expect("a copy")).lines();
     let mut until = |wanted: &str| loop {

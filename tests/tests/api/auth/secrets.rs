@@ -54,11 +54,11 @@ fn commands_do_not_print_secrets() {
     assert!(!help.contains(SECRET), "{help}");
 }
 
-fn openssl(dir: &Path, words: &str) {
+fn openssl(dir: &Path, args: &str) {
     finish(
         Command::new("openssl")
             .current_dir(dir)
-            .args(words.split(' ')),
+            .args(args.split(' ')),
     )
     .succeeds();
 }
@@ -108,10 +108,10 @@ fn tutorial_certificates_work_and_refusals_are_explained() {
     let mut cluster = DevCluster::prepare(options);
     cluster.try_up();
     let endpoints = cluster.endpoints().replace("http://", "https://");
-    let caucus = |name: &str, words: &str| {
+    let caucus = |name: &str, args: &str| {
         let (ca, name) = (path("ca.crt"), path(name));
         run(&format!(
-            "{words} --endpoints {endpoints} --cacert {ca} --cert {name}.crt --key {name}.key"
+            "{args} --endpoints {endpoints} --cacert {ca} --cert {name}.crt --key {name}.key"
         )[..])
     };
     wait_until("the node to become ready", LIMIT, || {
@@ -126,7 +126,7 @@ fn tutorial_certificates_work_and_refusals_are_explained() {
         "`nobody` of the client certificate",
         "certificate was revoked",
     ] {
-        wait_until(reason, LIMIT, || cluster.said(1).contains(reason));
+        wait_until(reason, LIMIT, || cluster.log_output(1).contains(reason));
     }
 
     // The version field is `[0] { INTEGER 2 }`; 0 means version 1.

@@ -6,7 +6,7 @@ use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options, sources};
 use serde_json::{Value, json};
 
-use super::{ask, enable_auth};
+use super::{enable_auth, request_as};
 
 /// Maps each request in the first column to the requirement in the second.
 fn documented() -> BTreeMap<String, String> {
@@ -97,7 +97,7 @@ fn every_http_operation_enforces_its_documented_permission() {
                 example => example.clone(),
             });
             let status = |node: &mut _, user| {
-                let answer = ask(node, user, (&method.to_uppercase(), &target), &body);
+                let answer = request_as(node, user, (&method.to_uppercase(), &target), &body);
                 // A batch reports a result for each operation.
                 match path == "/v1/batch" && answer.text().contains("permission_denied") {
                     true => 403,
@@ -173,11 +173,11 @@ fn every_etcd_call_enforces_its_documented_permission() {
         // Include a key for the calls that require one.
         let read = json!([{ "requestRange": { "key": "YQ==" } }]);
         let body = json!({ "key": "YQ==", "name": "YQ==", "success": read, "failure": read });
-        let mut said = |user| {
-            let answer = ask(node, user, ("POST", target), &body);
+        let mut response_for = |user| {
+            let answer = request_as(node, user, ("POST", target), &body);
             (answer.status, answer.text())
         };
-        let (stranger, bare) = (said(""), said("bare:pw"));
+        let (stranger, bare) = (response_for(""), response_for("bare:pw"));
         match &needs[..] {
             "nothing" => assert!(
                 !stranger.1.contains("user name is empty"),

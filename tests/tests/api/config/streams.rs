@@ -81,12 +81,12 @@ fn resumes(cluster: &DevCluster, last: &Value) {
     client.post("/v1/compact", &body).done();
     // Compacted history is removed after a delay, so that reads in progress can finish.
     wait_until("the compacted history to be removed", LIMIT, || {
-        let told = NdjsonMessages::open_after(&cluster.address(2), target, last).expect_next();
+        let message = NdjsonMessages::open_after(&cluster.address(2), target, last).expect_next();
         assert!(
-            told["event"] == "state" || told["revision"] == revisions[0],
-            "{told}"
+            message["event"] == "state" || message["revision"] == revisions[0],
+            "{message}"
         );
-        told["event"] == "state"
+        message["event"] == "state"
     });
     // An event id from a different cluster.
     let state =

@@ -19,13 +19,13 @@ fn every_option_is_in_the_help_of_its_command() {
     assert!(promised.len() > 300, "{}", promised.len());
     for of_one in promised.chunk_by(|a, b| a.0 == b.0) {
         let command = of_one[0].0;
-        let words: Vec<&str> = command.split_whitespace().chain(["--help"]).collect();
-        let help = run(&words).stdout;
+        let args: Vec<&str> = command.split_whitespace().chain(["--help"]).collect();
+        let help = run(&args).stdout;
         for (_, option) in of_one {
             let shown = help.lines().any(|line| {
-                let mut words = line.split_whitespace();
+                let mut args = line.split_whitespace();
                 // `-o, --output <OUTPUT>`
-                let name = words.find(|word| !word.ends_with(','));
+                let name = args.find(|word| !word.ends_with(','));
                 name == Some(option)
             });
             assert!(shown, "`caucus {command}` has no {option}:\n{help}");

@@ -24,9 +24,9 @@ const TTL: Duration = Duration::from_secs(10);
 #[test]
 fn locks_watches_and_writes_survive_a_frozen_node() {
     let cluster = DevCluster::start(Options::nodes(3));
-    let start = |name: &str, words: &str| {
-        let words = format!("{words} {NO_TIMEOUT}");
-        ChildProcess::start(caucus(&cluster, &words), cluster.dir(), name)
+    let start = |name: &str, args: &str| {
+        let args = format!("{args} {NO_TIMEOUT}");
+        ChildProcess::start(caucus(&cluster, &args), cluster.dir(), name)
     };
     let await_output = |process: &ChildProcess, text: &str| {
         wait_until(text, LIMIT, || process.stdout().contains(text));

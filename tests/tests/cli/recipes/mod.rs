@@ -68,7 +68,7 @@ fn leases(cluster: &DevCluster) {
         json!(lease)
     );
     assert_eq!(run(cluster, &format!("lease revoke {lease}")), "");
-    ended(cluster, &format!("lease show {lease}")).says(1, &["lease_not_found"]);
+    ended(cluster, &format!("lease show {lease}")).assert_stderr(1, &["lease_not_found"]);
 }
 
 fn configuration(cluster: &DevCluster) {
@@ -166,12 +166,12 @@ fn a_command_under_a_lock(cluster: &DevCluster) {
 
 /// A lock is released immediately if its command fails to start.
 fn a_command_that_does_not_start(cluster: &DevCluster) {
-    for (words, holders) in [
+    for (args, holders) in [
         (["lock", "typo"], ["lock", "typo", "--show"]),
         (["elect", "typo"], ["elect", "typo", "--leader"]),
     ] {
-        let done = ended(cluster, &[&words[..], &["--", "no-such-program"]].concat());
-        done.says(2, &["no-such-program: No such file"]);
+        let done = ended(cluster, &[&args[..], &["--", "no-such-program"]].concat());
+        done.assert_stderr(2, &["no-such-program: No such file"]);
         let shown = ended(cluster, &holders);
         let shown = shown.stdout + &shown.stderr;
         assert!(
@@ -286,8 +286,8 @@ fn paused_lock_holder_is_fenced() {
     wait_until("the lock to be acquired", LIMIT, || {
         !stopped.stdout().is_empty()
     });
-    let said = stopped.stdout();
-    let (key, token) = said.trim().split_once(' ').expect("a key and a token");
+    let output = stopped.stdout();
+    let (key, token) = output.trim().split_once(' ').expect("a key and a token");
     let token: u64 = token.parse().expect("a number");
     let held = json!({"key": key, "token": token});
     assert_eq!(client.post("/v1/locks/p/check", &held).status, 200);

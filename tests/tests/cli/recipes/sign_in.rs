@@ -4,8 +4,8 @@ use caucus_tests::process::{Finished, command, finish, run_at};
 use caucus_tests::{DevCluster, Options};
 
 /// Runs a command with environment variables, given as `NAME=VALUE` without the `CAUCUS_` prefix.
-fn run_with(variables: &[&str], words: &str) -> Finished {
-    let mut command = command(words);
+fn run_with(variables: &[&str], args: &str) -> Finished {
+    let mut command = command(args);
     for variable in variables {
         let (name, value) = variable.split_once('=').expect("NAME=VALUE");
         command.env(format!("CAUCUS_{name}"), value);
@@ -16,13 +16,13 @@ fn run_with(variables: &[&str], words: &str) -> Finished {
 #[test]
 fn options_take_precedence_over_the_environment() {
     let cluster = DevCluster::start(Options::nodes(1));
-    for words in [
+    for args in [
         "user set root --roles root --new-password secret",
         "role set app --readwrite /app/",
         "user set ann --roles app --new-password=-p:w@",
         "auth enable",
     ] {
-        run_at(&cluster.endpoints(), words).succeeds();
+        run_at(&cluster.endpoints(), args).succeeds();
     }
     let host = cluster.address(1);
     let root = ["USER=root", "PASSWORD=secret"];
@@ -41,9 +41,9 @@ fn options_take_precedence_over_the_environment() {
     ];
     for (variables, user, options) in cases {
         eprintln!("case: {variables:?} {user} {options}");
-        let words = format!("{options} --endpoints http://{user}{host} kv put /other 1");
+        let args = format!("{options} --endpoints http://{user}{host} kv put /other 1");
         // `root` would succeed, and wrong credentials give `not_signed_in`.
-        run_with(variables, &words).fails(1, &["permission_denied"]);
+        run_with(variables, &args).fails(1, &["permission_denied"]);
     }
     let get = format!("kv get /a --endpoints {host}");
     run_with(&["USER=ann", "PASSWORD="], &get).fails(2, &["a password is missing"]);
@@ -61,11 +61,11 @@ fn an_import_signs_in(target: &str) {
     let value = run_at(target, "kv get /app/imported --user root:secret").succeeds();
     assert_eq!(value.trim(), "1");
     let url = format!("http://ann:s3cret@{target}");
-    for (words, code) in [
+    for (args, code) in [
         (format!("import etcd --from {url} --endpoints {target}"), 2),
         (format!("bench get --endpoints {url}"), 1),
     ] {
-        let refused = run_with(&[], &words);
+        let refused = run_with(&[], &args);
         refused.fails(code, &["credentials", "URL"]);
         assert!(!refused.stderr.contains("s3cret"), "{refused:?}");
     }

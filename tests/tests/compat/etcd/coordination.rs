@@ -80,8 +80,8 @@ fn etcdctl_locks_and_elects() {
     };
     let ctl = |args: &[&str]| etcdctl(&all, args, "");
     // Run a command while holding a lock.
-    let said = ctl(&["lock", "mine", "--", "sh", "-c", "echo $ETCD_LOCK_KEY"]);
-    assert!(said.starts_with("mine/"), "{said}");
+    let output = ctl(&["lock", "mine", "--", "sh", "-c", "echo $ETCD_LOCK_KEY"]);
+    assert!(output.starts_with("mine/"), "{output}");
     let mut first = begin(&cluster, &all, "lock-1", &["lock", "mine"]);
     wait_until("the first client to acquire the lock", LIMIT, || {
         first.stdout().starts_with("mine/")
@@ -130,22 +130,22 @@ fn lease(cluster: &DevCluster, ttl: u64) -> i64 {
 
 async fn lock_at(
     address: &str,
-    ask: LockRequest,
+    request: LockRequest,
 ) -> Result<tonic::Response<caucus_etcd::v3lockpb::LockResponse>, tonic::Status> {
-    LockClient::new(super::channel(address)).lock(ask).await
+    LockClient::new(super::channel(address)).lock(request).await
 }
 
 #[test]
 fn lock_service_grants_queues_and_releases() {
     let cluster = DevCluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 60), lease(&cluster, 60));
-    let ask = |lease| LockRequest {
+    let make_request = |lease| LockRequest {
         name: "/locks/service/a".into(),
         lease,
     };
     let lock = |at, lease| {
-        let (address, ask) = (cluster.address(at), ask(lease));
-        run(async move { lock_at(&address, ask).await })
+        let (address, make_request) = (cluster.address(at), make_request(lease));
+        run(async move { lock_at(&address, make_request).await })
     };
     let first = lock(1, one)
         .expect("failed to acquire the lock")
@@ -154,9 +154,9 @@ fn lock_service_grants_queues_and_releases() {
     let again = lock(2, one).expect("failed to reacquire the lock with the same lease");
     assert_eq!(again.into_inner().key, first.key);
     let (sender, answers) = mpsc::channel();
-    let (address, asked) = (cluster.address(2), ask(two));
+    let (address, request) = (cluster.address(2), make_request(two));
     let waits = std::thread::spawn(move || {
-        _ = sender.send(run(async move { lock_at(&address, asked).await }));
+        _ = sender.send(run(async move { lock_at(&address, request).await }));
     });
     let mut client = cluster.client(3);
     let waiting =
@@ -185,9 +185,9 @@ fn lock_service_grants_queues_and_releases() {
     lock(1, one).expect("failed to acquire the lock");
     let brief = lease(&cluster, 600);
     let (sender, answers) = mpsc::channel();
-    let (address, asked) = (cluster.address(2), ask(brief));
+    let (address, request) = (cluster.address(2), make_request(brief));
     let waits = std::thread::spawn(move || {
-        _ = sender.send(run(async move { lock_at(&address, asked).await }));
+        _ = sender.send(run(async move { lock_at(&address, request).await }));
     });
     wait_until("the waiter to be queued", LIMIT, || {
         let found = client.request("POST", "/v3/kv/range", &[], waiting.to_string().as_bytes());
@@ -210,14 +210,14 @@ fn waiters_on_one_connection_do_not_block_unlock() {
     const WAITING: usize = 1500;
     let cluster = DevCluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 600), lease(&cluster, 600));
-    let ask = |lease| LockRequest {
+    let make_request = |lease| LockRequest {
         name: "/locks/many".into(),
         lease,
     };
     run(async {
         let mut client = LockClient::new(node(&cluster, 1));
         let held = client
-            .lock(ask(one))
+            .lock(make_request(one))
             .await
             .expect("failed to acquire the lock")
             .into_inner();
@@ -226,7 +226,7 @@ fn waiters_on_one_connection_do_not_block_unlock() {
             let (mut client, begun) = (client.clone(), begun.clone());
             tokio::spawn(async move {
                 begun.fetch_add(1, Ordering::Relaxed);
-                client.lock(ask(two)).await
+                client.lock(make_request(two)).await
             })
         });
         let waiting: Vec<_> = waiting.collect();
@@ -256,19 +256,20 @@ fn keepalives_continue_while_one_group_is_unavailable() {
     let leases: Vec<i64> = (0..40).map(|_| lease(&cluster, 3600)).collect();
     cluster.kill(3);
     run(async {
-        let (ask, asked) = tokio::sync::mpsc::unbounded_channel();
-        let asked = futures::stream::unfold(asked, |mut asked| async move {
-            let id = asked.recv().await?;
-            Some((LeaseKeepAliveRequest { id }, asked))
-        });
+        let (request, request_receiver) = tokio::sync::mpsc::unbounded_channel();
+        let request_receiver =
+            futures::stream::unfold(request_receiver, |mut request_receiver| async move {
+                let id = request_receiver.recv().await?;
+                Some((LeaseKeepAliveRequest { id }, request_receiver))
+            });
         let mut client = LeaseClient::new(node(&cluster, 1));
-        let answers = client.lease_keep_alive(asked).await;
+        let answers = client.lease_keep_alive(request_receiver).await;
         let mut answers = answers.expect("a stream").into_inner();
         // Meanwhile, keepalives for the unavailable group time out repeatedly.
         let (mut kept, begun) = (BTreeSet::new(), Stopwatch::start());
         while begun.elapsed() < 6 * TIMEOUT || kept.is_empty() {
             for id in &leases {
-                ask.send(*id).expect("the stream is open");
+                request.send(*id).expect("the stream is open");
             }
             while let Ok(answer) = tokio::time::timeout(TIMEOUT / 5, answers.message()).await {
                 let answer = answer
@@ -289,7 +290,7 @@ fn election_service_campaigns_proclaims_and_resigns() {
     let leader_of = || LeaderRequest {
         name: "boss".into(),
     };
-    let ask = |lease, value: &'static str| CampaignRequest {
+    let make_request = |lease, value: &'static str| CampaignRequest {
         name: "boss".into(),
         lease,
         value: value.into(),
@@ -297,44 +298,46 @@ fn election_service_campaigns_proclaims_and_resigns() {
     run(async {
         let mut client = ElectionClient::new(node(&cluster, 1));
         let mut other = ElectionClient::new(node(&cluster, 2));
-        let nobody = client.leader(leader_of()).await;
-        let nobody = nobody.expect_err("the election has no leader");
-        assert_eq!(nobody.message(), "election: no leader");
+        let no_leader = client.leader(leader_of()).await.unwrap_err();
+        assert_eq!(no_leader.message(), "election: no leader");
         let mut seen = other
             .observe(leader_of())
             .await
             .expect("a stream")
             .into_inner();
         let first = client
-            .campaign(ask(one, "v1"))
+            .campaign(make_request(one, "v1"))
             .await
             .expect("the campaign failed")
             .into_inner();
         let first = first.leader.expect("a leader");
         assert_eq!(first.key, format!("boss/{one:x}"));
-        let told = |told: Option<caucus_etcd::v3electionpb::LeaderResponse>| {
-            let kv = told.expect("a leader").kv.expect("the leader has a key");
+        let value_of = |response: Option<caucus_etcd::v3electionpb::LeaderResponse>| {
+            let kv = response
+                .expect("a leader")
+                .kv
+                .expect("the leader has a key");
             String::from_utf8_lossy(&kv.value).into_owned()
         };
-        assert_eq!(told(seen.message().await.expect("a message")), "v1");
+        assert_eq!(value_of(seen.message().await.expect("a message")), "v1");
         let second = tokio::spawn({
             let mut client = ElectionClient::new(node(&cluster, 3));
-            let ask = ask(two, "v2");
-            async move { client.campaign(ask).await }
+            let request = make_request(two, "v2");
+            async move { client.campaign(request).await }
         });
-        let say = ProclaimRequest {
+        let proclamation = ProclaimRequest {
             leader: Some(first.clone()),
             value: "v1b".into(),
         };
-        let proclaimed = client.proclaim(say.clone()).await;
+        let proclaimed = client.proclaim(proclamation.clone()).await;
         proclaimed.expect("failed to proclaim");
-        assert_eq!(told(seen.message().await.expect("a message")), "v1b");
+        assert_eq!(value_of(seen.message().await.expect("a message")), "v1b");
         let found = other
             .leader(leader_of())
             .await
             .expect("a leader")
             .into_inner();
-        assert_eq!(told(Some(found)), "v1b");
+        assert_eq!(value_of(Some(found)), "v1b");
         let resign = ResignRequest {
             leader: Some(first),
         };
@@ -345,8 +348,8 @@ fn election_service_campaigns_proclaims_and_resigns() {
             .expect("the campaign failed")
             .into_inner();
         assert_eq!(second.leader.expect("a leader").lease, two);
-        assert_eq!(told(seen.message().await.expect("a message")), "v2");
-        let late = client.proclaim(say).await;
+        assert_eq!(value_of(seen.message().await.expect("a message")), "v2");
+        let late = client.proclaim(proclamation).await;
         let late = late.expect_err("a resigned leader cannot proclaim");
         assert_eq!(late.message(), "election: not leader");
     });

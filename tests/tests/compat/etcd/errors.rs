@@ -209,9 +209,9 @@ async fn prepare(channel: Channel) {
     client.compact(compact).await.expect("a compaction");
 }
 
-async fn refusal(channel: Channel, asked: &RejectedRequest) -> Option<Status> {
+async fn refusal(channel: Channel, rejected: &RejectedRequest) -> Option<Status> {
     let mut client = KvClient::new(channel);
-    match asked {
+    match rejected {
         RejectedRequest::Range(request) => client.range(request.clone()).await.err(),
         RejectedRequest::Put(request) => client.put(request.clone()).await.err(),
         RejectedRequest::Delete(request) => client.delete_range(request.clone()).await.err(),
@@ -221,8 +221,8 @@ async fn refusal(channel: Channel, asked: &RejectedRequest) -> Option<Status> {
 }
 
 /// Returns the gateway's unmodified status and body.
-fn through_gateway(address: &str, asked: &RejectedRequest) -> (u16, Value) {
-    let (path, body) = match asked {
+fn through_gateway(address: &str, rejected: &RejectedRequest) -> (u16, Value) {
+    let (path, body) = match rejected {
         RejectedRequest::Range(request) => ("range", serde_json::to_vec(request)),
         RejectedRequest::Put(request) => ("put", serde_json::to_vec(request)),
         RejectedRequest::Delete(request) => ("deleterange", serde_json::to_vec(request)),

@@ -11,12 +11,13 @@ use crate::etcd::{node, run};
 fn keepalive_of_a_revoked_lease_returns_zero_ttl() {
     let cluster = DevCluster::start(Options::nodes(3));
     run(async {
-        let (ask, mut request_stream) = mpsc::unbounded_channel();
+        let (request_sender, mut request_stream) = mpsc::unbounded_channel();
         let keepalives = futures::stream::poll_fn(move |context| request_stream.poll_recv(context));
         let mut keeper = LeaseClient::new(node(&cluster, 2));
         let mut granter = LeaseClient::new(node(&cluster, 1));
         let mut revoker = LeaseClient::new(node(&cluster, 3));
-        ask.send(LeaseKeepAliveRequest { id: 4711 })
+        request_sender
+            .send(LeaseKeepAliveRequest { id: 4711 })
             .expect("the stream is open");
         let answers = keeper.lease_keep_alive(keepalives).await;
         let mut answers = answers.expect("a stream").into_inner();
@@ -30,14 +31,15 @@ fn keepalive_of_a_revoked_lease_returns_zero_ttl() {
             let grant = LeaseGrantRequest { ttl: 60, id };
             granter.lease_grant(grant).await.expect("a lease");
             for ttl in [60, 0, 0] {
-                ask.send(LeaseKeepAliveRequest { id })
+                request_sender
+                    .send(LeaseKeepAliveRequest { id })
                     .expect("the stream is open");
-                let kept = answers
+                let renewal = answers
                     .message()
                     .await
                     .expect("the stream failed")
                     .expect("the stream ended unexpectedly");
-                assert_eq!((kept.id, kept.ttl), (id, ttl));
+                assert_eq!((renewal.id, renewal.ttl), (id, ttl));
                 if ttl > 0 {
                     let revoke = LeaseRevokeRequest { id };
                     revoker.lease_revoke(revoke).await.expect("revoked");

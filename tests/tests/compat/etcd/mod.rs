@@ -20,14 +20,14 @@ mod unchanged;
 mod watch;
 
 use caucus_etcd::real::Etcd;
-use caucus_tests::{DevCluster, say_skipped};
+use caucus_tests::{DevCluster, report_skip};
 use tonic::transport::{Channel, Endpoint};
 
 /// Starts a real etcd for comparison. Reports a skip and returns `None` if etcd is not installed.
 fn real_etcd() -> Option<Etcd> {
     let etcd = run(Etcd::start());
     if etcd.is_none() {
-        say_skipped("etcd is not installed");
+        report_skip("etcd is not installed");
     }
     etcd
 }

@@ -15,7 +15,7 @@ use caucus_etcd::health::health_check_response::ServingStatus;
 use caucus_etcd::health::health_client::HealthClient;
 use caucus_tests::http::Client;
 use caucus_tests::wait::wait_until;
-use caucus_tests::{DevCluster, Options, process, say_skipped};
+use caucus_tests::{DevCluster, Options, process, report_skip};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -33,7 +33,7 @@ fn cluster_without_users_reports_auth_as_disabled() {
         let put = ["--user", "root:secret", "put", "/a/b/c", "d"];
         assert_eq!(etcdctl(&cluster.address(1), &put, ""), "OK\n");
     } else {
-        say_skipped("etcdctl is not installed");
+        report_skip("etcdctl is not installed");
     }
     let mut client = cluster.client(1);
     let mut post = |path: &str, body: Value| {
@@ -96,9 +96,9 @@ fn operators_see_a_healthy_etcd_3_6() {
         assert!(status.errors.is_empty() && status.leader > 0, "{status:?}");
         refusals(channel.clone(), status.leader).await;
         let mut health = HealthClient::new(channel);
-        let told = health.check(HealthCheckRequest::default()).await;
+        let response = health.check(HealthCheckRequest::default()).await;
         assert_eq!(
-            told.expect("health").get_ref().status(),
+            response.expect("health").get_ref().status(),
             ServingStatus::Serving
         );
     });
@@ -131,7 +131,7 @@ fn move_leader_and_member_remove_work() {
         assert_eq!(leader(new as u32).await, new);
         let wrong = MoveLeaderRequest { target_id: 4 };
         let mut maintenance = MaintenanceClient::new(node(&cluster, new as u32));
-        let (_, text) = said(maintenance.move_leader(wrong).await);
+        let (_, text) = code_and_message(maintenance.move_leader(wrong).await);
         assert_eq!(text, "etcdserver: bad leader transferee");
 
         let mut members = ClusterClient::new(node(&cluster, 1));
@@ -148,7 +148,7 @@ fn move_leader_and_member_remove_work() {
         let left: Vec<u64> = left.iter().map(|member| member.id).collect();
         assert_eq!(left, [1, 2, 3]);
         let few = "etcdserver: re-configuration failed due to not enough started members";
-        assert_eq!(said(remove(3).await).1, few);
+        assert_eq!(code_and_message(remove(3).await).1, few);
     });
 }
 
@@ -187,7 +187,7 @@ fn probes(client: &mut Client) {
     assert_eq!(get(client, "/healthz"), (200, "ok\n".to_owned()));
 }
 
-fn said<T>(answer: Result<T, Status>) -> (Code, String) {
+fn code_and_message<T>(answer: Result<T, Status>) -> (Code, String) {
     let status = answer.err().expect("the request is rejected");
     (status.code(), status.message().to_owned())
 }
@@ -197,10 +197,10 @@ async fn refusals(channel: Channel, leader: u64) {
     let mut maintenance = MaintenanceClient::new(channel);
     let missing = (Code::NotFound, "etcdserver: member not found".to_owned());
     let removal = members.member_remove(MemberRemoveRequest { id: 99 }).await;
-    assert_eq!(said(removal), missing);
+    assert_eq!(code_and_message(removal), missing);
     let promotion = members.member_promote(MemberPromoteRequest { id: 2 }).await;
     assert_eq!(
-        said(promotion).1,
+        code_and_message(promotion).1,
         "etcdserver: can only promote a learner member"
     );
     let add = MemberAddRequest {
@@ -209,7 +209,7 @@ async fn refusals(channel: Channel, leader: u64) {
     };
     let addition = members.member_add(add).await;
     assert_eq!(
-        said(addition).1,
+        code_and_message(addition).1,
         "etcdserver: given member URLs are invalid"
     );
     let moved = maintenance
@@ -219,7 +219,7 @@ async fn refusals(channel: Channel, leader: u64) {
         1 => "etcdserver: bad leader transferee",
         _ => "etcdserver: not leader",
     };
-    assert_eq!(said(moved).1, text);
+    assert_eq!(code_and_message(moved).1, text);
     let mut downgrade = async |action: DowngradeAction, version: &str| {
         let request = DowngradeRequest {
             action: action.into(),
@@ -229,11 +229,14 @@ async fn refusals(channel: Channel, leader: u64) {
     };
     let wrong = downgrade(DowngradeAction::Validate, "old").await;
     assert_eq!(
-        said(wrong).1,
+        code_and_message(wrong).1,
         "etcdserver: wrong downgrade target version format"
     );
     let none = downgrade(DowngradeAction::Enable, "3.5").await;
-    assert_eq!(said(none).1, "etcdserver: invalid downgrade target version");
+    assert_eq!(
+        code_and_message(none).1,
+        "etcdserver: invalid downgrade target version"
+    );
     let cancelled = downgrade(DowngradeAction::Cancel, "").await;
     assert_eq!(
         cancelled

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use caucus_tests::{DevCluster, Options, SecureCluster, say_skipped};
+use caucus_tests::{DevCluster, Options, SecureCluster, report_skip};
 
 const PYTHON: &str = "/usr/bin/python3";
 
@@ -42,7 +42,7 @@ except grpc.RpcError as error:
 fn python_client_works_with_and_without_auth() {
     let has = Command::new(PYTHON).args(["-c", "import etcd3"]).output();
     if !has.is_ok_and(|done| done.status.success()) {
-        return say_skipped("python3-etcd3 is not installed");
+        return report_skip("python3-etcd3 is not installed");
     }
     let cluster = DevCluster::start(Options::nodes(3));
     run(&cluster.address(2), &[]);
@@ -57,6 +57,6 @@ fn run(address: &str, shown: &[&str]) {
     let mut command = Command::new(PYTHON);
     let done = command.args(["-c", PROGRAM, address]).args(shown).output();
     let done = done.expect("failed to start Python");
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{said}");
+    let output = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.success(), "{output}");
 }

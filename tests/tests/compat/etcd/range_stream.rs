@@ -59,12 +59,12 @@ fn merged_chunks_equal_the_range_response() {
         // The full response exceeds this client's message size limit.
         let (whole, pieces) = streamed(&mut client, all()).await.expect("pieces");
         assert!(pieces >= 4, "{pieces}");
-        let mut patient = client.clone().max_decoding_message_size(usize::MAX);
+        let mut unlimited_client = client.clone().max_decoding_message_size(usize::MAX);
         let then = |request| RangeRequest {
             revision: last,
             ..request
         };
-        let expected = patient.range(then(all())).await.expect("a range");
+        let expected = unlimited_client.range(then(all())).await.expect("a range");
         let expected = expected.into_inner();
         assert_eq!(whole.kvs, expected.kvs);
         assert_eq!((whole.count, whole.more), (KEYS as i64, false));
@@ -94,7 +94,11 @@ fn merged_chunks_equal_the_range_response() {
             let (whole, _) = streamed(&mut client, request.clone())
                 .await
                 .expect("pieces");
-            let expected = patient.range(request).await.expect("a range").into_inner();
+            let expected = unlimited_client
+                .range(request)
+                .await
+                .expect("a range")
+                .into_inner();
             let summary = |answer: RangeResponse| (answer.kvs, answer.more, answer.count);
             assert_eq!(summary(whole), summary(expected));
         }

@@ -323,20 +323,20 @@ fn check_real_time(events: &[RecordedOperation]) {
     by_end.sort_by_key(|event| event.ended);
     let mut by_begin: Vec<&RecordedOperation> = events.iter().collect();
     by_begin.sort_by_key(|event| event.begun);
-    let (mut told, mut ended) = (0, by_end.iter().peekable());
+    let (mut highest_revision, mut ended) = (0, by_end.iter().peekable());
     for event in by_begin {
         while let Some(before) = ended.next_if(|before| before.ended < event.begun) {
-            told = told.max(before.revision);
+            highest_revision = highest_revision.max(before.revision);
         }
         let writes = match &event.what {
             SerialOperation::Put { .. } | SerialOperation::Deleted { .. } => true,
             SerialOperation::Swapped { succeeded, .. } => *succeeded,
             SerialOperation::Read { .. } => false,
         };
-        let least = told + u64::from(writes);
+        let least = highest_revision + u64::from(writes);
         assert!(
             event.revision >= least,
-            "{event:?} started after revision {told} was returned"
+            "{event:?} started after revision {highest_revision} was returned"
         );
     }
 }

@@ -38,7 +38,7 @@ fn with_timeout<T>(message: T) -> Request<T> {
     request
 }
 
-fn ask(address: &str, request: RangeRequest) -> Result<RangeResponse, Status> {
+fn range_at(address: &str, request: RangeRequest) -> Result<RangeResponse, Status> {
     run(async {
         let read = KvClient::new(channel(address))
             .range(with_timeout(request))
@@ -48,7 +48,7 @@ fn ask(address: &str, request: RangeRequest) -> Result<RangeResponse, Status> {
 }
 
 fn read(cluster: &DevCluster, at: u32, keys: (&str, &str)) -> RangeResponse {
-    ask(&cluster.address(at), serializable(keys)).expect("a serializable read")
+    range_at(&cluster.address(at), serializable(keys)).expect("a serializable read")
 }
 
 /// Waits until a node returns these values. On a slow machine, the latest write may take longer to arrive than a read
@@ -136,16 +136,16 @@ fn is_served(cluster: &DevCluster, before: &RangeResponse, first: i64) {
         revision: first,
         ..serializable(WIDE)
     };
-    let past = ask(&address, past).expect("the historical read failed");
+    let past = range_at(&address, past).expect("the historical read failed");
     assert_eq!(values(&past), [b"1"; SPREAD]);
     let future = RangeRequest {
         revision: i64::MAX,
         ..serializable(WIDE)
     };
-    let refused = ask(&address, future).expect_err("a future revision is rejected");
+    let refused = range_at(&address, future).expect_err("a future revision is rejected");
     assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
     let refused =
-        ask(&address, range("/wide/0/k", "")).expect_err("a linearizable read needs a quorum");
+        range_at(&address, range("/wide/0/k", "")).expect_err("a linearizable read needs a quorum");
     let codes = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled];
     assert!(codes.contains(&refused.code()), "{refused}");
     run(async {
@@ -185,7 +185,7 @@ fn read_on(address: &str, is_over: &AtomicBool, answered: &AtomicU64, restarts: 
     let (mut highest, mut of) = (0, 0);
     while !is_over.load(Ordering::Relaxed) {
         let started = restarts.load(Ordering::Relaxed);
-        let Ok(found) = ask(address, serializable(WIDE)) else {
+        let Ok(found) = range_at(address, serializable(WIDE)) else {
             pause();
             continue;
         };

@@ -8,7 +8,7 @@ use caucus_tests::http::Client;
 use caucus_tests::process::ChildProcess;
 use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::wait_until;
-use caucus_tests::{DevCluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, report_skip};
 use serde_json::{Value, json};
 
 pub(super) const ETCDCTL: &str = "/usr/bin/etcdctl";
@@ -44,7 +44,7 @@ pub(super) fn etcdctl(endpoints: &str, args: &[&str], input: &str) -> String {
 /// Starts a cluster and returns it with its endpoints, or `None` if etcdctl is not installed.
 pub(super) fn started() -> Option<(DevCluster, String)> {
     if !Path::new(ETCDCTL).exists() {
-        say_skipped("etcdctl is not installed");
+        report_skip("etcdctl is not installed");
         return None;
     }
     let cluster = DevCluster::start(Options::nodes(3));
@@ -230,9 +230,9 @@ fn the_gateway_streams_watches() {
     let body = json!({"key": "Zm9v", "value": "YmFy"}).to_string();
     let put = Client::new(&address).request("POST", "/v3/kv/put", &[], body.as_bytes());
     let put = put.expect("the node responds").json();
-    let told = next();
-    let event = &told["result"]["events"][0];
-    assert_eq!(event["kv"]["value"], "YmFy", "{told}");
+    let message = next();
+    let event = &message["result"]["events"][0];
+    assert_eq!(event["kv"]["value"], "YmFy", "{message}");
     assert_eq!(event["kv"]["mod_revision"], put["header"]["revision"]);
 }
 

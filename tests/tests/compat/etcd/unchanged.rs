@@ -127,18 +127,18 @@ fn no_op_requests_consume_no_revision() {
 
 /// Returns the response of a transaction that consumes no revision. Concurrent activity may consume revisions, so the
 /// transaction is retried. One that is executed as a write would consume a revision on every attempt.
-async fn unnumbered(client: &mut KvClient<Channel>, asked: TxnRequest) -> TxnResponse {
-    let asking = async {
+async fn unnumbered(client: &mut KvClient<Channel>, txn_request: TxnRequest) -> TxnResponse {
+    let attempts = async {
         loop {
             let before = now(client).await;
-            let done = client.txn(asked.clone()).await;
+            let done = client.txn(txn_request.clone()).await;
             let done = done.expect("the transaction failed").into_inner();
             if revision(done.header) == before && now(client).await == before {
                 return done;
             }
         }
     };
-    let done = timeout(LIMIT, asking).await;
+    let done = timeout(LIMIT, attempts).await;
     done.expect("the transaction consumes no revision")
 }
 

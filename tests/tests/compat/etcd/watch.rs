@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A watch stream and a client that writes.
 struct WatchExchange {
     kv: KvClient<Channel>,
-    ask: mpsc::UnboundedSender<WatchRequest>,
+    request_sender: mpsc::UnboundedSender<WatchRequest>,
     answers: Streaming<WatchResponse>,
     /// The revisions of the writes so far.
     revisions: Vec<i64>,
@@ -39,34 +39,37 @@ struct WatchExchange {
 
 impl WatchExchange {
     async fn begin(channel: Channel) -> WatchExchange {
-        let (ask, asked) = mpsc::unbounded_channel();
+        let (request_sender, request_receiver) = mpsc::unbounded_channel();
         let mut watch = WatchClient::new(channel.clone());
         // A real etcd responds to the call only after it has received a request.
         let first = WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
         };
-        ask.send(first).expect("a stream");
-        let asked = futures::stream::unfold(asked, |mut asked| async move {
-            let request = asked.recv().await?;
-            Some((request, asked))
-        });
-        let answers = watch.watch(asked).await;
-        let mut talk = WatchExchange {
+        request_sender.send(first).expect("a stream");
+        let request_receiver =
+            futures::stream::unfold(request_receiver, |mut request_receiver| async move {
+                let request = request_receiver.recv().await?;
+                Some((request, request_receiver))
+            });
+        let answers = watch.watch(request_receiver).await;
+        let mut exchange = WatchExchange {
             kv: KvClient::new(channel),
-            ask,
+            request_sender,
             answers: answers.expect("a stream").into_inner(),
             revisions: Vec::new(),
             transcript: Vec::new(),
         };
-        talk.next().await;
-        talk
+        exchange.next().await;
+        exchange
     }
 
-    fn ask(&self, request: RequestUnion) {
+    fn send_request(&self, request: RequestUnion) {
         let request = WatchRequest {
             request_union: Some(request),
         };
-        self.ask.send(request).expect("the stream is open");
+        self.request_sender
+            .send(request)
+            .expect("the stream is open");
     }
 
     async fn next(&mut self) -> WatchResponse {
@@ -194,99 +197,99 @@ fn cancel(watch_id: i64) -> RequestUnion {
     RequestUnion::CancelRequest(WatchCancelRequest { watch_id })
 }
 
-async fn talk(channel: Channel) -> Vec<String> {
-    let mut talk = WatchExchange::begin(channel).await;
-    talk.ask(RequestUnion::CreateRequest(prefix()));
-    talk.note("all").await;
-    talk.put("/w/1/a", "1").await;
-    talk.put("/w/2/b", "2").await;
-    talk.put("/x/other", "-").await;
-    talk.put_both(["/w/1/a", "/w/3/c"], "both").await;
-    talk.delete("/w/1/a").await;
-    talk.note_events("all", 5).await;
+async fn exchange(channel: Channel) -> Vec<String> {
+    let mut exchange = WatchExchange::begin(channel).await;
+    exchange.send_request(RequestUnion::CreateRequest(prefix()));
+    exchange.note("all").await;
+    exchange.put("/w/1/a", "1").await;
+    exchange.put("/w/2/b", "2").await;
+    exchange.put("/x/other", "-").await;
+    exchange.put_both(["/w/1/a", "/w/3/c"], "both").await;
+    exchange.delete("/w/1/a").await;
+    exchange.note_events("all", 5).await;
 
     let twice = WatchCreateRequest {
         watch_id: 7,
         ..prefix()
     };
-    talk.ask(cancel(0));
-    talk.note("cancel").await;
-    talk.ask(cancel(99));
-    talk.ask(RequestUnion::CreateRequest(WatchCreateRequest {
-        start_revision: talk.revisions[1],
+    exchange.send_request(cancel(0));
+    exchange.note("cancel").await;
+    exchange.send_request(cancel(99));
+    exchange.send_request(RequestUnion::CreateRequest(WatchCreateRequest {
+        start_revision: exchange.revisions[1],
         prev_kv: true,
         ..twice.clone()
     }));
-    talk.note("historical").await;
-    talk.note_events("historical", 4).await;
-    talk.ask(RequestUnion::CreateRequest(twice));
-    talk.note("the same id").await;
-    talk.ask(cancel(7));
-    talk.note("cancel").await;
+    exchange.note("historical").await;
+    exchange.note_events("historical", 4).await;
+    exchange.send_request(RequestUnion::CreateRequest(twice));
+    exchange.note("the same id").await;
+    exchange.send_request(cancel(7));
+    exchange.note("cancel").await;
 
-    talk.ask(RequestUnion::CreateRequest(WatchCreateRequest {
+    exchange.send_request(RequestUnion::CreateRequest(WatchCreateRequest {
         key: "b".into(),
         range_end: "a".into(),
         ..WatchCreateRequest::default()
     }));
-    talk.note("an empty range").await;
-    talk.ask(RequestUnion::CreateRequest(WatchCreateRequest {
-        start_revision: talk.revisions[0],
+    exchange.note("an empty range").await;
+    exchange.send_request(RequestUnion::CreateRequest(WatchCreateRequest {
+        start_revision: exchange.revisions[0],
         filters: vec![FilterType::Noput as i32],
         prev_kv: true,
         ..prefix()
     }));
-    talk.note("deletes").await;
-    talk.note_events("deletes", 1).await;
-    talk.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-    let mark = talk.note("progress").await;
-    assert!(mark.header.expect("a header").revision >= talk.revisions[4]);
+    exchange.note("deletes").await;
+    exchange.note_events("deletes", 1).await;
+    exchange.send_request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    let mark = exchange.note("progress").await;
+    assert!(mark.header.expect("a header").revision >= exchange.revisions[4]);
 
-    watch_one_key_and_compacted_history(&mut talk).await;
-    talk.transcript
+    watch_one_key_and_compacted_history(&mut exchange).await;
+    exchange.transcript
 }
 
-async fn watch_one_key_and_compacted_history(talk: &mut WatchExchange) {
+async fn watch_one_key_and_compacted_history(exchange: &mut WatchExchange) {
     let one = WatchCreateRequest {
         key: "/w/2/b".into(),
         filters: vec![FilterType::Nodelete as i32],
         ..WatchCreateRequest::default()
     };
-    talk.ask(RequestUnion::CreateRequest(one));
-    talk.note("one key").await;
-    talk.put("/w/2/b0", "not that").await;
-    talk.put("/w/2/b", "3").await;
-    talk.note_events("one key", 1).await;
+    exchange.send_request(RequestUnion::CreateRequest(one));
+    exchange.note("one key").await;
+    exchange.put("/w/2/b0", "not that").await;
+    exchange.put("/w/2/b", "3").await;
+    exchange.note_events("one key", 1).await;
 
     // Do not compact at the revision of the deletion, whose event etcd before 3.4.36 loses.
     let compact = CompactionRequest {
-        revision: talk.revisions[3],
+        revision: exchange.revisions[3],
         ..CompactionRequest::default()
     };
-    talk.kv.compact(compact).await.expect("a compaction");
-    talk.ask(RequestUnion::CreateRequest(WatchCreateRequest {
-        start_revision: talk.revisions[1],
+    exchange.kv.compact(compact).await.expect("a compaction");
+    exchange.send_request(RequestUnion::CreateRequest(WatchCreateRequest {
+        start_revision: exchange.revisions[1],
         ..prefix()
     }));
-    talk.note("below the compacted revision").await;
-    let ended = talk.note("below the compacted revision").await;
-    assert_eq!(ended.compact_revision, talk.revisions[3]);
-    talk.ask(RequestUnion::CreateRequest(WatchCreateRequest {
-        start_revision: talk.revisions[3],
+    exchange.note("below the compacted revision").await;
+    let ended = exchange.note("below the compacted revision").await;
+    assert_eq!(ended.compact_revision, exchange.revisions[3]);
+    exchange.send_request(RequestUnion::CreateRequest(WatchCreateRequest {
+        start_revision: exchange.revisions[3],
         ..prefix()
     }));
-    talk.note("the compacted revision").await;
-    talk.note_events("the compacted revision", 5).await;
+    exchange.note("the compacted revision").await;
+    exchange.note_events("the compacted revision", 5).await;
 }
 
 #[test]
 fn watch_exchange_matches_etcd() {
     let cluster = DevCluster::start(Options::nodes(3));
-    let ours = run(async { talk(node(&cluster, 2)).await });
+    let ours = run(async { exchange(node(&cluster, 2)).await });
     let Some(etcd) = real_etcd() else {
         return;
     };
-    let theirs = run(async { talk(etcd.channel()).await });
+    let theirs = run(async { exchange(etcd.channel()).await });
     assert_eq!(ours, theirs);
 }
 
@@ -296,10 +299,10 @@ fn progress_notification_covers_all_watches() {
     const PAST: usize = 300;
     let cluster = DevCluster::start(Options::nodes(3));
     run(async {
-        let mut talk = WatchExchange::begin(node(&cluster, 1)).await;
+        let mut exchange = WatchExchange::begin(node(&cluster, 1)).await;
         let mut first = None;
         for number in 0..PAST {
-            let written = talk.kv.put(put("/past/a", number.to_string())).await;
+            let written = exchange.kv.put(put("/past/a", number.to_string())).await;
             let header = written.expect("the put failed").into_inner().header;
             first.get_or_insert(header.expect("a header").revision);
         }
@@ -311,24 +314,24 @@ fn progress_notification_covers_all_watches() {
                 watch_id,
                 ..WatchCreateRequest::default()
             };
-            talk.ask(progress());
-            talk.ask(RequestUnion::CreateRequest(from_the_first));
-            talk.ask(progress());
-            let (mut created, mut told, mut marks) = (false, 0, 0);
-            while told < PAST || marks < 2 {
-                let answer = talk.next().await;
+            exchange.send_request(progress());
+            exchange.send_request(RequestUnion::CreateRequest(from_the_first));
+            exchange.send_request(progress());
+            let (mut created, mut event_count, mut marks) = (false, 0, 0);
+            while event_count < PAST || marks < 2 {
+                let answer = exchange.next().await;
                 created |= answer.created;
-                told += answer.events.len();
+                event_count += answer.events.len();
                 if answer.watch_id == NO_WATCH {
                     marks += 1;
                     assert!(
-                        !created || told == PAST,
-                        "only {told} of {PAST} events arrived before the progress notification"
+                        !created || event_count == PAST,
+                        "only {event_count} of {PAST} events arrived before the progress notification"
                     );
                 }
             }
-            talk.ask(cancel(watch_id));
-            assert!(talk.next().await.canceled);
+            exchange.send_request(cancel(watch_id));
+            assert!(exchange.next().await.canceled);
         }
     });
 }

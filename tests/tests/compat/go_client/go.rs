@@ -11,7 +11,7 @@ const MINOR_MIN: u32 = 26;
 pub(super) fn program(module: &str, package: &str) -> Result<PathBuf, String> {
     let module = Path::new(env!("CARGO_MANIFEST_DIR")).join(module);
     let version = go(&module, &["env", "GOVERSION"]).ok();
-    let version = version.map(|done| said(&done)).unwrap_or_default();
+    let version = version.map(|done| output_text(&done)).unwrap_or_default();
     let minor = version
         .trim()
         .strip_prefix("go1.")
@@ -23,7 +23,7 @@ pub(super) fn program(module: &str, package: &str) -> Result<PathBuf, String> {
     }
     // Load all modules. Without a network this is a skip; any other failure is a bug in this repository.
     let loaded = go(&module, &["list", "-deps", package]).map_err(|error| error.to_string())?;
-    let why = said(&loaded);
+    let why = output_text(&loaded);
     let is_away = [
         "dial tcp",
         "no such host",
@@ -41,7 +41,7 @@ pub(super) fn program(module: &str, package: &str) -> Result<PathBuf, String> {
     let built = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("go-{file}-{name}"));
     let to = built.to_str().expect("the path is valid UTF-8");
     let done = go(&module, &["build", "-o", to, package]).expect("failed to start go");
-    assert!(done.status.success(), "{}", said(&done));
+    assert!(done.status.success(), "{}", output_text(&done));
     Ok(built)
 }
 
@@ -56,7 +56,7 @@ fn go(module: &Path, args: &[&str]) -> std::io::Result<Output> {
         .output()
 }
 
-fn said(done: &Output) -> String {
+fn output_text(done: &Output) -> String {
     let both = [&done.stdout[..], &done.stderr].concat();
     String::from_utf8_lossy(&both).into_owned()
 }

@@ -10,7 +10,7 @@ mod snapshot;
 use std::path::PathBuf;
 use std::process::Command;
 
-use caucus_tests::{DevCluster, Options, SecureCluster, say_skipped};
+use caucus_tests::{DevCluster, Options, SecureCluster, report_skip};
 
 /// Runs a program to completion. Panics with its output lines that start with `FAILED`.
 fn run(command: &mut Command) {
@@ -40,7 +40,7 @@ fn programs() -> Result<(PathBuf, PathBuf), String> {
 fn go_client_and_etcdctl_work() {
     let (checks, etcdctl) = match programs() {
         Ok(built) => built,
-        Err(why) => return say_skipped(&why),
+        Err(why) => return report_skip(&why),
     };
     let cluster = DevCluster::start(Options::nodes(3));
     run(Command::new(checks)
@@ -54,7 +54,7 @@ fn go_client_and_etcdctl_work() {
 fn go_client_works_with_tls_and_auth() {
     let (checks, etcdctl) = match programs() {
         Ok(built) => built,
-        Err(why) => return say_skipped(&why),
+        Err(why) => return report_skip(&why),
     };
     let guarded = SecureCluster::start(3);
     run(Command::new(checks)
@@ -76,7 +76,7 @@ fn go_client_works_with_tls_and_auth() {
 fn old_client_without_a_valid_authority_is_served() {
     let old = match go::program("clients/old", ".") {
         Ok(built) => built,
-        Err(why) => return say_skipped(&why),
+        Err(why) => return report_skip(&why),
     };
     let cluster = DevCluster::start(Options::nodes(3));
     run(Command::new(old).arg(cluster.endpoints()));

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use caucus_tests::process::{ChildProcess, command, finish};
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{DevCluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, report_skip};
 
 use super::go;
 
@@ -13,7 +13,7 @@ fn backups_are_stored_in_an_s3_bucket() {
     let built = go::program("clients/s3", "github.com/versity/versitygw/cmd/versitygw");
     let program = match built {
         Ok(program) => program,
-        Err(why) => return say_skipped(&why),
+        Err(why) => return report_skip(&why),
     };
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::create_dir(folder.path().join("bucket"))
@@ -28,8 +28,8 @@ fn backups_are_stored_in_an_s3_bucket() {
     let output = tempfile::tempdir().expect("a folder");
     let _server = ChildProcess::start(server, output.path(), "server");
     let cluster = DevCluster::start(Options::nodes(1));
-    let ask = |words: &str, secret: &str| {
-        let mut command = command(&format!("{words} --endpoints {}", cluster.endpoints()));
+    let run_command = |args: &str, secret: &str| {
+        let mut command = command(&format!("{args} --endpoints {}", cluster.endpoints()));
         command
             .env("AWS_ACCESS_KEY_ID", "user")
             .env("AWS_SECRET_ACCESS_KEY", secret)
@@ -38,20 +38,20 @@ fn backups_are_stored_in_an_s3_bucket() {
             .env("AWS_ALLOW_HTTP", "true");
         finish(&mut command)
     };
-    ask("kv put /a 1", "secret").succeeds();
+    run_command("kv put /a 1", "secret").succeeds();
     wait_for("the S3 server to become ready", LIMIT, || {
-        let saved = ask("backup create s3://bucket/caucus", "secret");
+        let saved = run_command("backup create s3://bucket/caucus", "secret");
         (saved.code == Some(0)).then_some(())
     });
-    ask("kv put /a 2", "secret").succeeds();
-    ask("backup create s3://bucket/caucus", "secret").succeeds();
-    ask(
+    run_command("kv put /a 2", "secret").succeeds();
+    run_command("backup create s3://bucket/caucus", "secret").succeeds();
+    run_command(
         "restore s3://bucket/caucus --prefix /a --to-prefix /b",
         "secret",
     )
     .succeeds();
-    assert_eq!(ask("kv get /b", "secret").succeeds(), "2");
-    let said = ["s3://bucket/caucus", "signature"];
-    ask("backup create s3://bucket/caucus", "wrong").fails(1, &said);
-    ask("backup create s3://none/caucus", "secret").fails(1, &["bucket does not exist"]);
+    assert_eq!(run_command("kv get /b", "secret").succeeds(), "2");
+    let expected = ["s3://bucket/caucus", "signature"];
+    run_command("backup create s3://bucket/caucus", "wrong").fails(1, &expected);
+    run_command("backup create s3://none/caucus", "secret").fails(1, &["bucket does not exist"]);
 }

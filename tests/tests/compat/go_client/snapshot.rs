@@ -5,19 +5,17 @@ use std::process::Command;
 
 use caucus_tests::process::{ChildProcess, run_at};
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{DevCluster, Options, ports, say_skipped};
+use caucus_tests::{DevCluster, Options, ports, report_skip};
 use serde_json::Value;
 
 use super::go;
 
 /// Runs a command and returns its standard output.
-fn said(program: &Path, words: &str) -> String {
-    let done = Command::new(program)
-        .args(words.split_whitespace())
-        .output();
+fn stdout_of(program: &Path, args: &str) -> String {
+    let done = Command::new(program).args(args.split_whitespace()).output();
     let done = done.expect("failed to start the program");
     let error = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{words}: {error}");
+    assert!(done.status.success(), "{args}: {error}");
     String::from_utf8_lossy(&done.stdout).into_owned()
 }
 
@@ -40,12 +38,12 @@ impl Programs {
     }
 
     /// Runs `etcdctl` against a server.
-    fn ask(&self, endpoints: &str, words: &str) -> String {
-        said(&self.etcdctl, &format!("--endpoints {endpoints} {words}"))
+    fn run_etcdctl(&self, endpoints: &str, args: &str) -> String {
+        stdout_of(&self.etcdctl, &format!("--endpoints {endpoints} {args}"))
     }
 
     fn listed(&self, endpoints: &str) -> Value {
-        let answer = self.ask(endpoints, "get --from-key \u{1} -w json");
+        let answer = self.run_etcdctl(endpoints, "get --from-key \u{1} -w json");
         let mut answer: Value = serde_json::from_str(&answer).expect("JSON");
         answer["kvs"].take()
     }
@@ -58,7 +56,7 @@ impl Programs {
         let member = format!(
             "--name one --data-dir {data} --initial-cluster one={peer} --initial-advertise-peer-urls {peer}"
         );
-        said(&self.etcdutl, &format!("snapshot restore {saved} {member}"));
+        stdout_of(&self.etcdutl, &format!("snapshot restore {saved} {member}"));
         let serve = format!(
             "{member} --listen-peer-urls {peer} --listen-client-urls {client} --advertise-client-urls {client}"
         );
@@ -66,8 +64,10 @@ impl Programs {
         etcd.args(serve.split_whitespace());
         let etcd = ChildProcess::start(etcd, folder, "etcd");
         wait_for("etcd to become ready", LIMIT, || {
-            let mut ask = Command::new(&self.etcdctl);
-            let done = ask.args(["--endpoints", &client, "get", "a"]).output();
+            let mut run_command = Command::new(&self.etcdctl);
+            let done = run_command
+                .args(["--endpoints", &client, "get", "a"])
+                .output();
             done.is_ok_and(|done| done.status.success()).then_some(())
         });
         (etcd, client)
@@ -78,12 +78,12 @@ impl Programs {
 fn snapshots_round_trip_with_the_latest_etcd() {
     let programs = match Programs::build() {
         Ok(programs) => programs,
-        Err(why) => return say_skipped(&why),
+        Err(why) => return report_skip(&why),
     };
     let cluster = DevCluster::start(Options::nodes(3));
     let endpoints = cluster.endpoints();
-    let ask = |words: &str| programs.ask(&endpoints, words);
-    let lease = ask("lease grant 1000");
+    let run_command = |args: &str| programs.run_etcdctl(&endpoints, args);
+    let lease = run_command("lease grant 1000");
     let lease = lease
         .split_whitespace()
         .nth(1)
@@ -97,8 +97,8 @@ fn snapshots_round_trip_with_the_latest_etcd() {
     for number in (0..300).step_by(3) {
         node.delete(&format!("/v1/kv/%2Fmany%2F{number}")).done();
     }
-    ask(&format!("put /leased 1 --lease {lease}"));
-    ask("put /many/1 again");
+    run_command(&format!("put /leased 1 --lease {lease}"));
+    run_command("put /many/1 again");
     run_at(
         &endpoints,
         &["kv", "put", "/large", &"x".repeat(100_000)][..],
@@ -108,8 +108,8 @@ fn snapshots_round_trip_with_the_latest_etcd() {
     let folder = tempfile::tempdir().expect("a folder");
     let saved = folder.path().join("saved.db").display().to_string();
     // etcdctl requires a single endpoint for a snapshot.
-    programs.ask(&cluster.address(2), &format!("snapshot save {saved}"));
-    let status = said(
+    programs.run_etcdctl(&cluster.address(2), &format!("snapshot save {saved}"));
+    let status = stdout_of(
         &programs.etcdutl,
         &format!("snapshot status {saved} -w json"),
     );
@@ -120,17 +120,17 @@ fn snapshots_round_trip_with_the_latest_etcd() {
     assert_eq!(ours.as_array().map(Vec::len), Some(202));
     let theirs = programs.listed(&etcd);
     assert!(theirs == ours, "{theirs:#}");
-    let alive = programs.ask(&etcd, &format!("lease timetolive {lease} --keys"));
+    let alive = programs.run_etcdctl(&etcd, &format!("lease timetolive {lease} --keys"));
     assert!(alive.contains("/leased"), "{alive}");
     back(&programs, &etcd, folder.path());
 }
 
 /// Imports a snapshot of etcd, which also contains history.
 fn back(programs: &Programs, etcd: &str, folder: &Path) {
-    programs.ask(etcd, "put /many/1 third");
-    programs.ask(etcd, "del /many/2");
+    programs.run_etcdctl(etcd, "put /many/1 third");
+    programs.run_etcdctl(etcd, "del /many/2");
     let saved = folder.join("back.db").display().to_string();
-    programs.ask(etcd, &format!("snapshot save {saved}"));
+    programs.run_etcdctl(etcd, &format!("snapshot save {saved}"));
     let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
     let import = format!("import etcd --snapshot {saved} -o json");

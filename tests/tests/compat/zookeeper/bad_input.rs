@@ -39,7 +39,7 @@ fn hello() -> Vec<u8> {
     out
 }
 
-fn asked(request: &Request) -> Vec<u8> {
+fn encode_request(request: &Request) -> Vec<u8> {
     let mut out = hello();
     frame(&mut out, |out| {
         1.write(out);
@@ -91,14 +91,14 @@ fn operations(here: &str) {
         path: "/".to_owned(),
         kind: 17,
     };
-    let answer = response(here, &asked(&Request::AddWatch(odd)));
+    let answer = response(here, &encode_request(&Request::AddWatch(odd)));
     assert_eq!(answer[answer.len() - 4..], (-8_i32).to_be_bytes());
 }
 
 /// Sends valid requests with randomly corrupted bytes.
 fn corrupt_requests(here: &str) {
     let mut random = Random::new(7);
-    let good = asked(&Request::GetData(Read {
+    let good = encode_request(&Request::GetData(Read {
         path: "/zookeeper".to_owned(),
         watch: true,
     }));
@@ -119,7 +119,7 @@ fn many(here: &str) {
     run(async {
         let mut client = Client::open(here, SESSION_MS).await.expect("a session");
         for _ in 0..5_000 {
-            client.ask(Request::GetChildren(read("/")));
+            client.enqueue(Request::GetChildren(read("/")));
         }
         client.flush().await.expect("failed to send the requests");
         for _ in 0..5_000 {

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};
 
-use caucus_tests::{DevCluster, Options, parts, say_skipped};
+use caucus_tests::{DevCluster, Options, parts, report_skip};
 
 use crate::zookeeper::{address, real};
 
@@ -88,10 +88,10 @@ fn text(done: &Output) -> String {
 }
 
 fn command_line(jars: &str, all: &str) {
-    let run = |words: &[&str]| {
+    let run = |args: &[&str]| {
         let mut command = java(jars);
         command.args(["org.apache.zookeeper.ZooKeeperMain", "-server", all]);
-        let done = command.args(words).stdin(Stdio::null()).output();
+        let done = command.args(args).stdin(Stdio::null()).output();
         text(&done.expect("failed to start Java"))
     };
     assert!(run(&["create", "/cli", "hello"]).contains("Created /cli"));
@@ -106,7 +106,7 @@ fn command_line(jars: &str, all: &str) {
 fn kazoo(all: &str) {
     let has = Command::new(PYTHON).args(["-c", "import kazoo"]).output();
     if !has.is_ok_and(|done| done.status.success()) {
-        return say_skipped("python3-kazoo is not installed");
+        return report_skip("python3-kazoo is not installed");
     }
     let done = Command::new(PYTHON).args(["-c", PROGRAM, all]).output();
     let done = done.expect("failed to start Python");
@@ -125,8 +125,11 @@ fn survivor(mut cluster: DevCluster, jars: &str, all: &str) {
     command.args([RECIPES, all, "survive"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut client = command.spawn().expect("failed to start Java");
-    let mut said = BufReader::new(client.stdout.take().expect("stdout is piped")).lines();
-    let begun = said.next().expect("a line").expect("failed to read a line");
+    let mut output = BufReader::new(client.stdout.take().expect("stdout is piped")).lines();
+    let begun = output
+        .next()
+        .expect("a line")
+        .expect("failed to read a line");
     assert_eq!(begun, "ready");
     for node in 1..=3 {
         cluster.kill(node);
@@ -134,16 +137,16 @@ fn survivor(mut cluster: DevCluster, jars: &str, all: &str) {
         cluster.await_ready(node);
     }
     drop(client.stdin.take());
-    let said: Vec<String> = said.map_while(Result::ok).collect();
+    let output: Vec<String> = output.map_while(Result::ok).collect();
     assert!(
         client
             .wait()
             .expect("failed to wait for the client")
             .success(),
-        "{said:?}"
+        "{output:?}"
     );
     assert!(
-        said.iter().any(|line| line == "so: no session was lost"),
-        "{said:?}"
+        output.iter().any(|line| line == "so: no session was lost"),
+        "{output:?}"
     );
 }

@@ -17,8 +17,8 @@ fn works(jars: &str, broker: &str, topic: &str) {
     command.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=error");
     let done = command.args([WORK, broker, topic]).output();
     let done = done.expect("failed to start Java");
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{topic}: {said}");
+    let output = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.success(), "{topic}: {output}");
 }
 
 #[test]

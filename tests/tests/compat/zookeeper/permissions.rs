@@ -13,13 +13,13 @@ use crate::zookeeper::{SESSION_MS, address, run};
 fn client_has_the_permissions_of_its_user() {
     let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
-    for words in [
+    for args in [
         "user set root --roles root --new-password secret",
         "auth enable",
         "--user root:secret role set app --readwrite /@zk/main/app",
         "--user root:secret user set ann --roles app --new-password secret",
     ] {
-        run_at(&endpoints, words).succeeds();
+        run_at(&endpoints, args).succeeds();
     }
     run(async {
         let here = address(&cluster, 1);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use caucus_tests::process::ChildProcess;
 use caucus_tests::wait::wait_for;
-use caucus_tests::{ports, say_skipped};
+use caucus_tests::{ports, report_skip};
 use tempfile::TempDir;
 
 use crate::zookeeper::SUPER;
@@ -25,7 +25,7 @@ pub(super) fn jars_in(variable: &str) -> Option<String> {
     let folder = std::env::var_os(variable).map(PathBuf::from);
     let folder = folder.filter(|folder| folder.join("done").exists());
     if folder.is_none() {
-        say_skipped("the Java test programs are missing; run `deploy/local/test` to fetch them");
+        report_skip("the Java test programs are missing; run `deploy/local/test` to fetch them");
     }
     folder.map(|folder| folder.join("*").display().to_string())
 }
@@ -86,12 +86,12 @@ impl Server {
 
     fn serves(&self) -> bool {
         let mut answer = String::new();
-        let asked = TcpStream::connect(self.address()).and_then(|mut stream| {
+        let response = TcpStream::connect(self.address()).and_then(|mut stream| {
             // A connection that arrives during startup never gets a response.
             stream.set_read_timeout(Some(Duration::from_secs(1)))?;
             stream.write_all(b"ruok")?;
             stream.read_to_string(&mut answer)
         });
-        asked.is_ok() && answer == "imok"
+        response.is_ok() && answer == "imok"
     }
 }

@@ -42,8 +42,8 @@ const ODD: [&str; 10] = [
 
 /// A request and a description of its response.
 pub(super) struct ScriptExchange {
-    asked: String,
-    told: String,
+    request_text: String,
+    reply_text: String,
 }
 
 struct Script {
@@ -70,28 +70,31 @@ pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<ScriptExchange
     for step in 0..STEPS {
         let at = script.random.below(2) as usize;
         let request = script.request();
-        let asked = format!("{step}: client {at}: {request:?}");
+        let request_text = format!("{step}: client {at}: {request:?}");
         let reply = call(&mut clients[at], request.clone()).await;
         if is_write(&request) && is_done(&reply) {
             script.steps.entry(reply.zxid).or_insert(step);
         }
-        let mut told = script.words(&reply);
+        let mut reply_text = script.describe_reply(&reply);
         // Both sessions receive all pending events before the response to this sync.
         for (number, client) in clients.iter_mut().enumerate() {
-            let early = client.told();
+            let early = client.take_events();
             let sync = Request::Sync(Path {
                 path: "/".to_owned(),
             });
             call(client, sync).await;
-            let late = client.told();
+            let late = client.take_events();
             if number == at {
-                told += &format!(" | before: {}", events(early, &request));
-                told += &format!(" | after: {}", events(late, &request));
+                reply_text += &format!(" | before: {}", events(early, &request));
+                reply_text += &format!(" | after: {}", events(late, &request));
             } else {
-                told += &format!(" | other: {}", events([early, late].concat(), &request));
+                reply_text += &format!(" | other: {}", events([early, late].concat(), &request));
             }
         }
-        lines.push(ScriptExchange { asked, told });
+        lines.push(ScriptExchange {
+            request_text,
+            reply_text,
+        });
     }
     for mut client in clients {
         call(&mut client, Request::Close).await;
@@ -100,10 +103,10 @@ pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<ScriptExchange
 }
 
 async fn call(client: &mut Client, request: Request) -> ZkReply {
-    let asked = format!("{request:?}");
+    let request_text = format!("{request:?}");
     let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.call(request)).await;
-    let answer = answer.unwrap_or_else(|_| panic!("no response to {asked}"));
-    answer.unwrap_or_else(|error| panic!("{asked}: {error}"))
+    let answer = answer.unwrap_or_else(|_| panic!("no response to {request_text}"));
+    answer.unwrap_or_else(|error| panic!("{request_text}: {error}"))
 }
 
 /// Returns the first difference between two runs of a script.
@@ -115,10 +118,10 @@ pub(super) fn difference(
     let both = theirs.iter().zip(ours);
     let (theirs, ours) = both
         .into_iter()
-        .find(|(theirs, ours)| theirs.told != ours.told)?;
+        .find(|(theirs, ours)| theirs.reply_text != ours.reply_text)?;
     Some(format!(
         "seed {seed}, {}\n theirs {}\n ours   {}",
-        theirs.asked, theirs.told, ours.told
+        theirs.request_text, theirs.reply_text, ours.reply_text
     ))
 }
 
@@ -290,7 +293,7 @@ impl Script {
         match self.random.below(40) {
             0..=15 => match self.write() {
                 // A check is valid only inside a `multi`.
-                Request::Check(asked) => Request::Multi(vec![Request::Check(asked)]),
+                Request::Check(request_text) => Request::Multi(vec![Request::Check(request_text)]),
                 write => write,
             },
             16..=18 => {
@@ -344,7 +347,7 @@ impl Script {
     }
 
     /// Describes a reply. Each zxid is replaced by the step that created it, and timestamps are omitted.
-    fn words(&self, reply: &ZkReply) -> String {
+    fn describe_reply(&self, reply: &ZkReply) -> String {
         match &reply.answer {
             Ok(answer) => self.answer(answer),
             Err(code) => format!("{code:?}"),

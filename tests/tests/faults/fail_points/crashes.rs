@@ -10,7 +10,7 @@ use caucus_tests::DevCluster;
 use caucus_tests::wait::{Stopwatch, pause, wait_for};
 
 use crate::fail_points::traffic::{self, Traffic};
-use crate::fail_points::{armed, said};
+use crate::fail_points::{armed, trigger_line};
 
 /// The timeout for all crashes together.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -134,12 +134,12 @@ fn dies_when_sent(cluster: &mut DevCluster, traffic: &Traffic, at: usize) {
 fn died_at(cluster: &DevCluster, node: u32) -> usize {
     let begun = Stopwatch::start();
     wait_for("the crashed node's last output", 2 * OUTPUT_LIMIT, || {
-        let words = cluster.said(node);
+        let output = cluster.log_output(node);
         let at = POINTS
             .iter()
-            .position(|point: &Point| words.contains(&said(point, "die")));
+            .position(|point: &Point| output.contains(&trigger_line(point, "die")));
         if at.is_none() && begun.elapsed() > OUTPUT_LIMIT {
-            panic!("node {node} exited for another reason:\n{words}");
+            panic!("node {node} exited for another reason:\n{output}");
         }
         at
     })

@@ -32,7 +32,7 @@ fn armed(node: u32, point: &Point, action: &str) -> String {
 }
 
 /// Returns the line that a node logs when it triggers a fail point.
-fn said(point: &Point, action: &str) -> String {
+fn trigger_line(point: &Point, action: &str) -> String {
     format!("fail point: {}={action}", point.name)
 }
 

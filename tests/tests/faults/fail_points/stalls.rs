@@ -9,7 +9,7 @@ use caucus_tests::DevCluster;
 use caucus_tests::wait::{Stopwatch, pause, wait_until};
 
 use crate::fail_points::traffic::{self, Traffic};
-use crate::fail_points::{armed, said};
+use crate::fail_points::{armed, trigger_line};
 
 /// The timeout for all fail points together.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -55,8 +55,8 @@ fn nodes_stall_or_fail_at_each_fail_point() {
     while !wanted.is_empty() {
         let before = wanted.len();
         for node in cluster.nodes() {
-            let output = cluster.said(node);
-            wanted.retain(|(at, action)| !output.contains(&said(&POINTS[*at], action)));
+            let output = cluster.log_output(node);
+            wanted.retain(|(at, action)| !output.contains(&trigger_line(&POINTS[*at], action)));
         }
         if wanted.len() < before {
             since = Stopwatch::start();
@@ -91,7 +91,9 @@ fn fail_and_revive(cluster: &mut DevCluster, point: &Point, node: u32, traffic: 
     cluster.kill(node);
     cluster.revive_armed(node, Some(&armed(node, point, "fail")));
     wait_until("a node to fail", LIMIT, || {
-        cluster.said(node).contains(&said(point, "fail"))
+        cluster
+            .log_output(node)
+            .contains(&trigger_line(point, "fail"))
     });
     traffic.await_progress();
     cluster.kill(node);

@@ -321,8 +321,8 @@ fn keep_alive(addresses: &[String], kept: &Arc<RenewedLease>) -> WorkloadStep {
             return;
         };
         let since = Stopwatch::start();
-        let asked = json!({ "leases": [now.lease] });
-        if let Some(answer) = clients.post("/v1/leases/keepalive", &asked) {
+        let request = json!({ "leases": [now.lease] });
+        if let Some(answer) = clients.post("/v1/leases/keepalive", &request) {
             if answer["leases"][0]["ttl"] == json!(KEPT_TTL_S) {
                 now.since = since;
             } else {

@@ -68,10 +68,10 @@ fn mixed_recipe_workload_survives_node_failures() {
     let tokens: Vec<u64> = candidates.into_iter().flat_map(join).collect();
     workers::check_election(tokens);
     assert!(join(instance) > 50, "too few heartbeats");
-    let said = join(speaker);
-    workers::check_messages(&mut any, &said, &join(reader));
+    let published = join(speaker);
+    workers::check_messages(&mut any, &published, &join(reader));
     assert!(join(keeper) > 50, "too few keepalives");
-    workers::check_that_all_ends(&mut any);
+    workers::check_lease_expiry(&mut any);
 }
 
 /// Repeatedly kills and restarts a random node. Returns the number of kills.

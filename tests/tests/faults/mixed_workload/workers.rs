@@ -130,8 +130,8 @@ pub(super) fn count_under_lock(mut any: FailoverClient, over: &AtomicBool) -> Ve
     let mut tokens = Vec::new();
     let path = kv::path("/day/count");
     while !over.load(Ordering::Acquire) {
-        let ask = json!({"ttl": 3, "wait": 5});
-        let held = any.try_send(("POST", "/v1/locks/day/acquire"), None, &ask);
+        let body = json!({"ttl": 3, "wait": 5});
+        let held = any.try_send(("POST", "/v1/locks/day/acquire"), None, &body);
         let Some(held) = held.filter(|held| held.status == 200) else {
             continue;
         };
@@ -180,8 +180,8 @@ pub(super) fn check_lock(any: &mut FailoverClient, mut tokens: Vec<u64>) {
 pub(super) fn lead_and_resign(mut any: FailoverClient, over: &AtomicBool) -> Vec<u64> {
     let mut tokens: Vec<u64> = Vec::new();
     while !over.load(Ordering::Acquire) {
-        let ask = json!({"ttl": 3, "wait": 5, "value": "me"});
-        let led = any.try_send(("POST", "/v1/elections/day/campaign"), None, &ask);
+        let body = json!({"ttl": 3, "wait": 5, "value": "me"});
+        let led = any.try_send(("POST", "/v1/elections/day/campaign"), None, &body);
         let Some(led) = led.filter(|led| led.status == 200) else {
             continue;
         };
@@ -242,7 +242,7 @@ pub(super) fn stay_registered(mut any: FailoverClient, over: &AtomicBool) -> usi
 
 /// Publishes messages. Returns the value at each offset.
 pub(super) fn publish_messages(mut any: FailoverClient, over: &AtomicBool) -> BTreeMap<u64, u64> {
-    let mut said = BTreeMap::new();
+    let mut published = BTreeMap::new();
     let mut next = 0_u64;
     while !over.load(Ordering::Acquire) {
         let messages: Vec<Value> = (next..next + 3).map(|n| json!({ "value": n })).collect();
@@ -251,10 +251,10 @@ pub(super) fn publish_messages(mut any: FailoverClient, over: &AtomicBool) -> BT
         let answer = any.send(("POST", "/v1/topics/day/messages"), Some(&name), &body);
         assert_eq!(answer.status, 201, "{}", answer.text());
         let first = answer.json()["first"].as_u64().expect("an offset");
-        said.extend((first..).zip(next..next + 3));
+        published.extend((first..).zip(next..next + 3));
         next += 3;
     }
-    said
+    published
 }
 
 /// Subscribes to the topic and resumes whenever the stream ends. Returns the offset and value of each message.
@@ -287,11 +287,11 @@ pub(super) fn read_messages(any: FailoverClient, over: &AtomicBool) -> Vec<(u64,
 /// Asserts that each message was stored and read exactly once, at its offset, without gaps.
 pub(super) fn check_messages(
     any: &mut FailoverClient,
-    said: &BTreeMap<u64, u64>,
+    published: &BTreeMap<u64, u64>,
     read: &[(u64, u64)],
 ) {
-    assert!(said.len() > 100, "only {} messages", said.len());
-    for (at, (offset, value)) in said.iter().enumerate() {
+    assert!(published.len() > 100, "only {} messages", published.len());
+    for (at, (offset, value)) in published.iter().enumerate() {
         assert_eq!((*offset, *value), (at as u64, at as u64));
     }
     assert!(read.len() > 50, "only {} messages were read", read.len());
@@ -303,7 +303,7 @@ pub(super) fn check_messages(
         );
     }
     let shown = any.get("/v1/topics/day");
-    assert_eq!(shown["next"], json!(said.len()));
+    assert_eq!(shown["next"], json!(published.len()));
 }
 
 /// Renews a lease that has keys in several groups. Returns the number of acknowledged keepalives.
@@ -340,7 +340,7 @@ pub(super) fn keep_a_lease(mut any: FailoverClient, over: &AtomicBool) -> usize 
 }
 
 /// Asserts that leases expire with all their keys once the keepalives stop.
-pub(super) fn check_that_all_ends(any: &mut FailoverClient) {
+pub(super) fn check_lease_expiry(any: &mut FailoverClient) {
     wait_until("the lease's keys to be deleted", LIMIT, || {
         let listed = any.get("/v1/kv?prefix=/day-lease/");
         listed["items"] == json!([])

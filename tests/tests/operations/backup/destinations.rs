@@ -9,7 +9,7 @@ use caucus_tests::metrics::Scrape;
 use caucus_tests::process::{Finished, command, finish, run, run_at, wrapped_command};
 use caucus_tests::strace::Strace;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{DevCluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, report_skip};
 
 fn list_bucket(endpoint: &str, more: &[(&str, &str)]) -> Finished {
     let mut list = command("backup list s3://bucket/März");
@@ -61,7 +61,7 @@ fn s3_errors_name_their_cause() {
 /// Waits until a backup fails on the only node, and returns the logged cause.
 fn failure(cluster: &DevCluster) -> String {
     let line = wait_for("a backup to fail", LIMIT, || {
-        let log = cluster.said(1);
+        let log = cluster.log_output(1);
         let line = log.lines().find(|line| line.contains("backup failed"));
         line.map(str::to_owned)
     });
@@ -111,7 +111,7 @@ fn backup_errors_do_not_stop_or_block_a_node() {
 #[test]
 fn folder_destination_works_without_hard_links() {
     if !Strace::is_available() {
-        return say_skipped("strace is not installed");
+        return report_skip("strace is not installed");
     }
     let cluster = DevCluster::start(Options::nodes(1));
     let folder = cluster.dir().join("backups").display().to_string();
@@ -127,7 +127,7 @@ fn folder_destination_works_without_hard_links() {
 fn invalid_destination_errors_suggest_a_fix() {
     let dir = tempfile::tempdir().expect("a folder");
     std::fs::write(dir.path().join("caucus.tar"), "").expect("failed to write the file");
-    let run = |words: &str| finish(command(words).current_dir(dir.path()));
+    let run = |args: &str| finish(command(args).current_dir(dir.path()));
     run("restore caucus.tar").fails(2, &["tar -xf"]);
     run("backup list s3:/bucket/x").fails(2, &["`://`"]);
     run("backup create ~/backups --endpoints http://127.0.0.1:0").fails(2, &["expands `~`"]);

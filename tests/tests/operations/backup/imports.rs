@@ -30,14 +30,14 @@ fn snapshot(file: &Path, sizes: &[usize]) -> String {
 fn a_dry_run_fails_where_the_import_would() {
     let cluster = DevCluster::start(Options::nodes(1));
     let (dir, endpoints) = (cluster.dir(), cluster.endpoints());
-    let import = |words: &str| run_at(&endpoints, &format!("import etcd {words}"));
+    let import = |args: &str| run_at(&endpoints, &format!("import etcd {args}"));
     let large = snapshot(&dir.join("large.db"), &[2_000_000]);
     let good = snapshot(&dir.join("good.db"), &[2_000_000, 10]);
     let planned = import(&format!("--snapshot {good} --dry-run -o json")).json();
     assert_eq!(planned["keys"], 1, "{planned}");
-    import(&format!("--snapshot {good}")).says(0, &["1 users", "not imported"]);
+    import(&format!("--snapshot {good}")).assert_stderr(0, &["1 users", "not imported"]);
     for dry_run in ["", "--dry-run"] {
-        let import = |words: &str| import(&format!("--snapshot {words} {dry_run}"));
+        let import = |args: &str| import(&format!("--snapshot {args} {dry_run}"));
         import(&large).fails(1, &["`/key`", "2000000 bytes"]);
         import(&good).fails(1, &["already contains keys"]);
         import(&format!("{good} --prefix /none")).fails(2, &["no keys with the prefix"]);
@@ -57,6 +57,6 @@ fn a_dry_run_fails_where_the_import_would() {
     feed(&mut command(&put), &value).succeeds();
     run_at(&endpoints, "user set ann --new-password secret").succeeds();
     let from = format!("--from {endpoints} --dry-run");
-    import(&from).says(1, &["`/too/large`", "limit"]);
-    import(&format!("{from} --prefix /key")).says(0, &["1 users"]);
+    import(&from).assert_stderr(1, &["`/too/large`", "limit"]);
+    import(&format!("{from} --prefix /key")).assert_stderr(0, &["1 users"]);
 }

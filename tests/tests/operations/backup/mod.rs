@@ -13,7 +13,7 @@ use caucus_tests::http::Client;
 use caucus_tests::process::{finish, run, run_at, wrapped_command};
 use caucus_tests::random::Random;
 use caucus_tests::wait::{LIMIT, wait_for};
-use caucus_tests::{DevCluster, Options, say_skipped};
+use caucus_tests::{DevCluster, Options, report_skip};
 use serde_json::{Value, json};
 
 /// The keys with a lease, in creation order.
@@ -173,13 +173,19 @@ fn scheduled_backup_is_taken_and_listed() {
     let mut cluster = cluster.with(&format!("backup.to={}", folder.display()));
     cluster.up();
     run_at(&cluster.endpoints(), "kv put /a 1").succeeds();
-    let told = wait_for("the first backup", LIMIT, || {
-        let told = cluster.client(2).get("/v1/backups").done();
-        let is_there = !told["backups"].as_array().expect("a list").is_empty();
-        is_there.then_some(told)
+    let backup_status = wait_for("the first backup", LIMIT, || {
+        let backup_status = cluster.client(2).get("/v1/backups").done();
+        let is_there = !backup_status["backups"]
+            .as_array()
+            .expect("a list")
+            .is_empty();
+        is_there.then_some(backup_status)
     });
-    assert_eq!(told["backups"][0]["kind"], "full", "{told}");
-    assert_eq!(told["every_minutes"], 15);
+    assert_eq!(
+        backup_status["backups"][0]["kind"], "full",
+        "{backup_status}"
+    );
+    assert_eq!(backup_status["every_minutes"], 15);
     run(&format!("backup verify {}", folder.display())).succeeds();
 }
 
@@ -209,7 +215,7 @@ fn full_disk_is_reported_and_leaves_no_partial_backup() {
     let folder = dir.path().join("small");
     let disks = match Disks::mount(std::slice::from_ref(&folder), "1m") {
         Ok(disks) => disks,
-        Err(why) => return say_skipped(&why),
+        Err(why) => return report_skip(&why),
     };
     let cluster = DevCluster::start(Options::nodes(1));
     let node = &mut cluster.client(1);
@@ -223,8 +229,8 @@ fn full_disk_is_reported_and_leaves_no_partial_backup() {
         node.put(&key, &json!(value)).done();
     }
     let (endpoints, to) = (cluster.endpoints(), folder.display().to_string());
-    let words = ["backup", "create", &to, "--endpoints", &endpoints];
-    let save = || finish(&mut wrapped_command(&disks.enter(), &words));
+    let args = ["backup", "create", &to, "--endpoints", &endpoints];
+    let save = || finish(&mut wrapped_command(&disks.enter(), &args));
     save().fails(1, &["No space left on device"]);
     let list = || {
         finish(&mut wrapped_command(

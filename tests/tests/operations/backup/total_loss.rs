@@ -17,29 +17,29 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().join("backups").display().to_string();
     let lost = DevCluster::start(Options::nodes(1));
-    let ask = |words: &str| run_at(&lost.endpoints(), words);
+    let run_command = |args: &str| run_at(&lost.endpoints(), args);
     let create = format!("backup create {folder} -o json");
-    ask(&create).succeeds();
-    ask(&format!("restore {folder}")).fails(2, &["contains no keys"]);
-    ask("kv put /a 1").succeeds();
-    let first = ask(&create).json()[0].take();
+    run_command(&create).succeeds();
+    run_command(&format!("restore {folder}")).fails(2, &["contains no keys"]);
+    run_command("kv put /a 1").succeeds();
+    let first = run_command(&create).json()[0].take();
     // This is the latest backup so far, and its timestamp has milliseconds that the list does not show.
     let by_time = format!("--to-time {} --to-prefix /b", text(&first, "time"));
-    let planned = ask(&format!("restore {folder} {by_time} --dry-run -o json")).json();
+    let planned = run_command(&format!("restore {folder} {by_time} --dry-run -o json")).json();
     assert_eq!(planned["backup"], first["backup"]);
-    ask("kv put /a 2").succeeds();
-    let last = ask(&create).json()[0].take();
+    run_command("kv put /a 2").succeeds();
+    let last = run_command(&create).json()[0].take();
     reads_keys_in_utf16(&lost, dir.path());
     drop(lost);
 
     let new = DevCluster::start(Options::nodes(1).set(&format!("backup.to={folder}")));
-    let ask = |words: &str| run_at(&new.endpoints(), words);
+    let run_command = |args: &str| run_at(&new.endpoints(), args);
     wait_until("the empty cluster to skip its backup", LIMIT, || {
-        new.said(1).contains("backup skipped")
+        new.log_output(1).contains("backup skipped")
     });
     let since = Scrape::of(&mut new.client(1)).sum("caucus_backup_success_time_seconds", &[]);
     assert!(since > 0.0);
-    let planned = ask(&format!("restore {folder} --dry-run -o json")).json();
+    let planned = run_command(&format!("restore {folder} --dry-run -o json")).json();
     assert_eq!(
         (&planned["keys"], &planned["backup"]),
         (&1.into(), &last["backup"])
@@ -47,13 +47,13 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
     // The dry run has not advanced the revision.
     let listed = new.client(1).get("/v1/kv?consistency=global").done();
     assert!(listed["revision"].as_u64() < Some(1_000_000), "{listed}");
-    let restored = ask(&format!("restore {folder} -o json")).json();
+    let restored = run_command(&format!("restore {folder} -o json")).json();
     for field in ["backup", "cluster", "time"] {
         assert_eq!(restored[field], last[field], "{restored}");
     }
-    assert_eq!(ask("kv get /a").succeeds(), "2");
+    assert_eq!(run_command("kv get /a").succeeds(), "2");
     for dry_run in ["", "--dry-run"] {
-        let restore = |options: &str| ask(&format!("restore {folder} {options} {dry_run}"));
+        let restore = |options: &str| run_command(&format!("restore {folder} {options} {dry_run}"));
         restore("").fails(1, &["already contains keys", "--to-prefix"]);
         restore("--prefix /none").fails(2, &["no keys with the prefix `/none`"]);
         restore(&format!("--to-prefix {}", "x".repeat(5000))).fails(1, &["5002 bytes"]);
@@ -62,10 +62,10 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
 }
 
 fn shares_the_destination(new: &DevCluster, folder: &str, first: &Value) {
-    let ask = |words: &str| run_at(&new.endpoints(), words);
+    let run_command = |args: &str| run_at(&new.endpoints(), args);
     let (name, lost) = (text(first, "backup"), text(first, "cluster"));
-    ask(&format!("backup create {folder}")).says(0, &["another cluster"]);
-    ask(&format!("restore {folder}")).fails(2, &["several clusters", lost, "--cluster"]);
+    run_command(&format!("backup create {folder}")).assert_stderr(0, &["another cluster"]);
+    run_command(&format!("restore {folder}")).fails(2, &["several clusters", lost, "--cluster"]);
     let table = run(&format!("backup list {folder}")).succeeds();
     let row = table.lines().nth(1).expect("a backup");
     assert!(row.ends_with(lost), "{table}");
@@ -78,11 +78,14 @@ fn shares_the_destination(new: &DevCluster, folder: &str, first: &Value) {
     .iter()
     .enumerate()
     {
-        ask(&format!("restore {choice} --to-prefix /{number}")).succeeds();
-        assert_eq!(ask(&format!("kv get /{number}/a")).succeeds(), *value);
+        run_command(&format!("restore {choice} --to-prefix /{number}")).succeeds();
+        assert_eq!(
+            run_command(&format!("kv get /{number}/a")).succeeds(),
+            *value
+        );
     }
     run(&format!("backup delete {folder} --cluster {lost} --all")).succeeds();
-    ask(&format!("restore {folder} --to-prefix /own")).succeeds();
+    run_command(&format!("restore {folder} --to-prefix /own")).succeeds();
 }
 
 fn reads_keys_in_utf16(cluster: &DevCluster, dir: &Path) {
@@ -102,5 +105,5 @@ fn reads_keys_in_utf16(cluster: &DevCluster, dir: &Path) {
         run(&format!("backup verify {folder} --key-file {}", at(reader))).succeeds();
     }
     let plain = format!("backup create {}", at("raw-backups"));
-    run_at(&cluster.endpoints(), &plain).says(0, &["NOT encrypted"]);
+    run_at(&cluster.endpoints(), &plain).assert_stderr(0, &["NOT encrypted"]);
 }

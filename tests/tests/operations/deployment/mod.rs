@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use caucus_tests::process::{finish, run, shipped};
-use caucus_tests::{say_skipped, sources};
+use caucus_tests::{report_skip, sources};
 
 fn deployed(path: &str) -> PathBuf {
     sources::root().join("deploy").join(path)
@@ -28,7 +28,7 @@ fn are_installed(programs: &[&str]) -> bool {
     let is_missing = |name: &&&str| Command::new(name).arg("--version").output().is_err();
     let missing = programs.iter().find(is_missing);
     if let Some(name) = missing {
-        say_skipped(&format!("{name} is not installed"));
+        report_skip(&format!("{name} is not installed"));
     }
     missing.is_none()
 }

@@ -37,10 +37,10 @@ impl ScratchRoot {
         self.dir.path().join("root").join(path)
     }
 
-    fn dpkg(&self, words: &[&str]) -> String {
+    fn dpkg(&self, args: &[&str]) -> String {
         let mut dpkg = Command::new("dpkg");
         dpkg.arg(format!("--root={}", self.at("").display()));
-        finish(dpkg.args(DPKG.split(' ')).args(words)).succeeds()
+        finish(dpkg.args(DPKG.split(' ')).args(args)).succeeds()
     }
 
     /// Builds the package and a copy with an older version. Returns the old and the new package.
@@ -61,7 +61,7 @@ impl ScratchRoot {
         let is_package = |path: &PathBuf| path.extension().is_some_and(|end| end == "deb");
         let new = found.find(is_package).expect("a package");
         let (tree, old) = (dir.join("old"), dir.join("old.deb"));
-        let deb = |words: &[&str]| finish(Command::new("dpkg-deb").args(words)).succeeds();
+        let deb = |args: &[&str]| finish(Command::new("dpkg-deb").args(args)).succeeds();
         deb(&["--raw-extract", plain(&new), plain(&tree)]);
         let control = text(&tree.join("DEBIAN/control"));
         let older = control.replace(&format!("Version: {version}"), "Version: 0.0.1");
@@ -84,14 +84,14 @@ impl ScratchRoot {
         let start = unit
             .lines()
             .find_map(|line| line.strip_prefix("ExecStart="));
-        let words = start.expect("a command").split(' ');
-        let words = words.map(|word| match word.strip_prefix('/') {
+        let args = start.expect("a command").split(' ');
+        let args = args.map(|word| match word.strip_prefix('/') {
             Some(path) => plain(&self.at(path)).to_owned(),
             None => word.to_owned(),
         });
-        let words: Vec<String> = words.collect();
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let service = command_of(words[0].as_ref(), &[], &words[1..]);
+        let args: Vec<String> = args.collect();
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let service = command_of(args[0].as_ref(), &[], &args[1..]);
         let mut node = ChildProcess::start_nodes(service, self.dir.path(), "service");
         wait_until("the service to be ready", LIMIT, || is_ready(port));
         and(&mut Client::new(&format!("127.0.0.1:{port}")));

@@ -8,7 +8,7 @@ use caucus_tests::corruption::{corrupt_value, incompressible};
 use caucus_tests::process::run_at;
 use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::{LIMIT, Stopwatch, pause};
-use caucus_tests::{kv, say_skipped};
+use caucus_tests::{kv, report_skip};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -234,12 +234,12 @@ fn await_ok(what: &str, limit: Duration, mut check: impl FnMut() -> Result<(), S
 
 fn go_through(states: &[State], needs_disks: bool) {
     if Command::new("promtool").arg("--version").output().is_err() {
-        return say_skipped("promtool is not installed");
+        return report_skip("promtool is not installed");
     }
     let settings = format!("[storage]\nfree_space_reserve_bytes = {RESERVE_BYTES}");
     let mut servers = Servers::start(3, &settings);
     if needs_disks && !servers.have_disks() {
-        return say_skipped("cannot mount file systems on this machine");
+        return report_skip("cannot mount file systems on this machine");
     }
     let node = OBSERVER;
     await_ok("healthy", LIMIT, || {

@@ -24,7 +24,7 @@ pub(super) struct ChunkOutcome {
     /// The number and the error of each failed line.
     pub(super) failed: Vec<(u64, String)>,
     /// The error that aborts the import, if any.
-    pub(super) gave_up: Option<String>,
+    pub(super) fatal_error: Option<String>,
 }
 
 /// Sends chunks.
@@ -94,7 +94,7 @@ impl Sender {
                 outcome
                     .failed
                     .extend(lines.map(|line| (line.number, reason.clone())));
-                outcome.gave_up = Some(reason);
+                outcome.fatal_error = Some(reason);
                 return outcome;
             }
             outcome.retries += 1;
@@ -108,12 +108,12 @@ impl Sender {
     async fn attempt(&self, lines: &[ImportLine]) -> BatchAttempt {
         let operations: Vec<&str> = lines.iter().map(|line| line.operation.as_str()).collect();
         let body = format!("{{\"operations\":[{}]}}", operations.join(","));
-        let ask = Ask::new(Method::POST, "/v1/batch".to_owned())
+        let request = Ask::new(Method::POST, "/v1/batch".to_owned())
             .header(CONTENT_TYPE, "application/json")
             .expect("the header is valid")
             .body(body);
         let endpoint = self.endpoints.in_use();
-        match self.endpoints.attempt(endpoint, &ask).await {
+        match self.endpoints.attempt(endpoint, &request).await {
             Ok(body) => match results(&body, lines.len()) {
                 Some(results) => BatchAttempt::Responded(results),
                 None => BatchAttempt::Later("the response is not a batch result".to_owned()),

@@ -156,5 +156,5 @@ async fn import_gives_up_after_the_retry_timeout() {
     let closed = vec!["http://127.0.0.1:1".to_owned()];
     let done = import(closed, &text, Duration::ZERO).await;
     assert_eq!(done.written, 0);
-    assert!(done.failed >= 4 && done.gave_up.is_some());
+    assert!(done.failed >= 4 && done.fatal_error.is_some());
 }

@@ -95,7 +95,7 @@ const PORTS: [&str; 2] = ["client", "peer"];
 /// The recorder of this process.
 pub(super) struct Telemetry {
     recorder: PrometheusHandle,
-    doors: TlsAcceptors,
+    acceptors: TlsAcceptors,
     /// The start time of the process, in seconds of Unix time.
     started_at: f64,
 }
@@ -104,11 +104,11 @@ impl Telemetry {
     /// Returns the renderer of `/metrics`. `watched` is set once the node has opened its storage.
     pub(super) fn text(&self, watched: Option<MetricSources>) -> MetricsText {
         let (recorder, started_at) = (self.recorder.clone(), self.started_at);
-        let doors = self.doors.clone();
+        let acceptors = self.acceptors.clone();
         Arc::new(move || {
-            for (port, door) in PORTS.iter().zip(&doors) {
-                if let Some(door) = door {
-                    gauge!(EXPIRES, "port" => *port).set(door.expires_at() as f64);
+            for (port, acceptor) in PORTS.iter().zip(&acceptors) {
+                if let Some(acceptor) = acceptor {
+                    gauge!(EXPIRES, "port" => *port).set(acceptor.expires_at() as f64);
                 }
             }
             recorder.run_upkeep();
@@ -125,7 +125,7 @@ impl Telemetry {
 
 /// Installs the recorder. Call this before any metric handle is resolved, on a runtime that lives as long as the
 /// process.
-pub(super) fn install(unix_ms: u64, doors: TlsAcceptors) -> Result<Telemetry, String> {
+pub(super) fn install(unix_ms: u64, acceptors: TlsAcceptors) -> Result<Telemetry, String> {
     let recorder = PrometheusBuilder::new()
         .set_buckets(&COUNTS)
         .and_then(|builder| {
@@ -138,7 +138,7 @@ pub(super) fn install(unix_ms: u64, doors: TlsAcceptors) -> Result<Telemetry, St
     tokio::spawn(keep_up(recorder.clone()));
     Ok(Telemetry {
         recorder,
-        doors,
+        acceptors,
         started_at: unix_ms as f64 / 1000.0,
     })
 }

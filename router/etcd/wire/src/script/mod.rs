@@ -88,7 +88,7 @@ pub async fn run(channel: Channel, seed: u64) -> Transcript {
     let mut entries = Vec::with_capacity(STEPS);
     for (number, step) in generate::steps(seed).into_iter().enumerate() {
         let request = normal::request(&step);
-        let answer = ask(&mut client, step, number, &mut revisions).await;
+        let answer = exchange(&mut client, step, number, &mut revisions).await;
         let answer = answer.unwrap_or_else(|status| normal::error(&status));
         revisions.step_ends();
         entries.push(TranscriptEntry { request, answer });
@@ -105,7 +105,7 @@ pub fn compare(left: &Transcript, right: &Transcript) -> Option<Difference> {
         if a == b {
             continue;
         }
-        let said = |entry: Option<&TranscriptEntry>| {
+        let describe = |entry: Option<&TranscriptEntry>| {
             entry.map_or_else(|| NOTHING.to_owned(), |entry| entry.answer.clone())
         };
         return Some(Difference {
@@ -115,8 +115,8 @@ pub fn compare(left: &Transcript, right: &Transcript) -> Option<Difference> {
                 .or(b)
                 .map(|entry| entry.request.clone())
                 .unwrap_or_default(),
-            left: said(a),
-            right: said(b),
+            left: describe(a),
+            right: describe(b),
         });
     }
     None
@@ -133,7 +133,7 @@ async fn base(client: &mut KvClient<Channel>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-async fn ask(
+async fn exchange(
     client: &mut KvClient<Channel>,
     mut step: ScriptStep,
     number: usize,

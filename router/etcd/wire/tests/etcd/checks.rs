@@ -318,11 +318,11 @@ async fn etcd_returns_the_same_errors() {
             Request::RequestDeleteRange(request) => client.delete_range(request).await.map(drop),
             Request::RequestTxn(request) => client.txn(request).await.map(drop),
         };
-        let said = answer
+        let error = answer
             .err()
             .map(|status| (status.code(), status.message().to_owned()));
         let expected = case.error.map(Status::from);
         let expected = expected.map(|status| (status.code(), status.message().to_owned()));
-        assert_eq!(said, expected, "{}", case.what);
+        assert_eq!(error, expected, "{}", case.what);
     }
 }

@@ -293,21 +293,25 @@ async fn etcd_returns_the_same_errors() {
     let made = grant(LEASE, 60).over_grpc(&etcd).await;
     made.expect("a lease");
     for (what, call, found) in cases() {
-        let said = call.over_grpc(&etcd).await;
+        let grpc_response = call.over_grpc(&etcd).await;
         let (status, body) = call.through_gateway(&etcd).await;
         let expected = match found {
             Fine => None,
             Kept(error) | Checked(error) => Some(call.status(error)),
         };
         let Some(expected) = expected else {
-            said.unwrap_or_else(|error| panic!("{what}: {error}"));
+            grpc_response.unwrap_or_else(|error| panic!("{what}: {error}"));
             assert_eq!(status, 200, "{what}");
             assert!(body["error"].is_null(), "{what}");
             continue;
         };
-        let said = said.expect_err(what);
+        let grpc_response = grpc_response.expect_err(what);
         let (code, text) = (expected.code(), expected.message());
-        assert_eq!((said.code(), said.message()), (code, text), "{what}");
+        assert_eq!(
+            (grpc_response.code(), grpc_response.message()),
+            (code, text),
+            "{what}"
+        );
         assert_eq!(status, http_status(code), "{what}");
         let written = json!({"error": text, "message": text, "code": i32::from(code)});
         assert_eq!(body, written, "{what}");
@@ -321,10 +325,13 @@ async fn etcd_lease_responses_match_expectations() {
         return;
     };
     let mut leases = LeaseClient::new(etcd.channel());
-    for (asked, granted) in [(0, 2), (-1, 2), (1, 2), (60, 60)] {
-        let request = pb::LeaseGrantRequest { ttl: asked, id: 0 };
+    for (requested_ttl, granted) in [(0, 2), (-1, 2), (1, 2), (60, 60)] {
+        let request = pb::LeaseGrantRequest {
+            ttl: requested_ttl,
+            id: 0,
+        };
         let answer = leases.lease_grant(request).await.expect("a lease");
-        assert_eq!(answer.get_ref().ttl, granted, "{asked}");
+        assert_eq!(answer.get_ref().ttl, granted, "{requested_ttl}");
         assert!(granted > 2 || granted == check::MIN_LEASE_TTL_S);
     }
     for id in [LEASE, -LEASE] {

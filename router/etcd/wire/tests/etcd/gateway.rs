@@ -57,7 +57,7 @@ impl GatewayClient {
         Self(Client::builder(TokioExecutor::new()).build_http())
     }
 
-    async fn ask(
+    async fn exchange(
         &self,
         address: &str,
         method: Method,
@@ -212,12 +212,18 @@ async fn responses_match_etcds_gateway() {
         return;
     };
     let gateway = Gateway::start(Proxy::new(&etcd.channel())).await;
-    let asker = GatewayClient::new();
+    let gateway_client = GatewayClient::new();
     let ours = gateway.address.to_string();
     for (path, body) in [REQUESTS, COORDINATION].concat() {
         let path = format!("/v3/{path}");
-        let theirs = as_since(asker.ask(etcd.address(), Method::POST, &path, body).await);
-        let ours = asker.ask(&ours, Method::POST, &path, body).await;
+        let theirs = as_since(
+            gateway_client
+                .exchange(etcd.address(), Method::POST, &path, body)
+                .await,
+        );
+        let ours = gateway_client
+            .exchange(&ours, Method::POST, &path, body)
+            .await;
         let what = format!("{path} {body}");
         assert_eq!((ours.0, ours.1), (theirs.0, theirs.1), "{what}");
         if !path.ends_with("status") {
@@ -225,11 +231,13 @@ async fn responses_match_etcds_gateway() {
         }
     }
     for method in [Method::GET, Method::PUT, Method::DELETE] {
-        let theirs = asker
-            .ask(etcd.address(), method.clone(), "/v3/kv/range", "")
+        let theirs = gateway_client
+            .exchange(etcd.address(), method.clone(), "/v3/kv/range", "")
             .await;
         let theirs = as_since(theirs);
-        let ours = asker.ask(&ours, method, "/v3/kv/range", "").await;
+        let ours = gateway_client
+            .exchange(&ours, method, "/v3/kv/range", "")
+            .await;
         assert_eq!((ours.0, ours.1), (theirs.0, theirs.1));
         assert_eq!(without_header(&ours.2), without_header(&theirs.2));
     }
@@ -239,7 +247,7 @@ async fn responses_match_etcds_gateway() {
 async fn malformed_requests_get_a_json_error() {
     let gateway = Gateway::alone().await;
     let address = gateway.address.to_string();
-    let asker = GatewayClient::new();
+    let gateway_client = GatewayClient::new();
     for body in [
         "[]",
         "5",
@@ -247,8 +255,8 @@ async fn malformed_requests_get_a_json_error() {
         r#"{"key": 5}"#,
         r#"{"key": "YQ==", "limit": "x"}"#,
     ] {
-        let answer = asker
-            .ask(&address, Method::POST, "/v3/kv/range", body)
+        let answer = gateway_client
+            .exchange(&address, Method::POST, "/v3/kv/range", body)
             .await;
         let (status, kind, text) = answer;
         assert_eq!(
@@ -269,10 +277,10 @@ async fn oversized_requests_are_rejected() {
         r#"{{"key": "YQ==", "value": "{}"}}"#,
         "YWFh".repeat(MAX_REQUEST_BYTES)
     );
-    let asker = GatewayClient::new();
+    let gateway_client = GatewayClient::new();
     let address = gateway.address.to_string();
-    let (status, _, text) = asker
-        .ask(&address, Method::POST, "/v3/kv/put", &large)
+    let (status, _, text) = gateway_client
+        .exchange(&address, Method::POST, "/v3/kv/put", &large)
         .await;
     assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
     let error: Value = serde_json::from_str(&text).expect("JSON");
@@ -285,10 +293,12 @@ async fn snapshot_streams_as_json_lines() {
         return;
     };
     let gateway = Gateway::start(Proxy::new(&etcd.channel())).await;
-    let asker = GatewayClient::new();
+    let gateway_client = GatewayClient::new();
     let address = gateway.address.to_string();
     let path = "/v3/maintenance/snapshot";
-    let (status, _, text) = asker.ask(&address, Method::POST, path, "{}").await;
+    let (status, _, text) = gateway_client
+        .exchange(&address, Method::POST, path, "{}")
+        .await;
     assert_eq!(status, StatusCode::OK);
     let lines: Vec<Value> = text
         .lines()

@@ -84,8 +84,8 @@ impl Drop for StreamingGateway {
 async fn post(address: &str, path: &str, body: Body) -> GatewayLineReader {
     let client: Client<HttpConnector, Body> = Client::builder(TokioExecutor::new()).build_http();
     let request = http::Request::post(format!("http://{address}{path}")).body(body);
-    let asked = client.request(request.expect("a request"));
-    let answer = timeout(TEST_TIMEOUT, asked)
+    let pending_response = client.request(request.expect("a request"));
+    let answer = timeout(TEST_TIMEOUT, pending_response)
         .await
         .expect("timed out waiting for the response headers");
     let (head, body) = answer.expect("a head").into_parts();
@@ -334,9 +334,9 @@ async fn client_may_disconnect_before_the_first_response() {
         send(&sender, r#"{"cancel_request": {}}"#);
         let sender = (!ended).then_some(sender);
         let address = gateway.address.clone();
-        let asked = tokio::spawn(async move { post(&address, "/v3/watch", body).await });
+        let pending_response = tokio::spawn(async move { post(&address, "/v3/watch", body).await });
         gateway.sees(FakeWatchEvent::Cancelled).await;
-        asked.abort();
+        pending_response.abort();
         gateway.sees(FakeWatchEvent::Dropped).await;
         drop(sender);
     }

@@ -122,12 +122,12 @@ impl Ids {
     pub(super) fn executed(&mut self, id: &RequestId, fingerprint: u64, outcome: Outcome) {
         let name = (id.session, id.sequence);
         if fingerprint != 0 {
-            let kept = ModelIdempotencyKey {
+            let stored = ModelIdempotencyKey {
                 time: self.time,
                 fingerprint,
                 outcome,
             };
-            self.names.insert(name, kept);
+            self.names.insert(name, stored);
             return;
         }
         self.ever.insert(name);

@@ -140,14 +140,14 @@ fn put(
         return Err(ProblemKind::KeyNotFound);
     }
     let mut put = place.put.clone().unwrap_or_default();
-    let kept = old.clone().unwrap_or_default();
+    let stored = old.clone().unwrap_or_default();
     if place.keep_lease {
-        (put.lease, put.lease_grant) = (kept.lease, kept.lease_grant);
+        (put.lease, put.lease_grant) = (stored.lease, stored.lease_grant);
     } else {
         put.lease_grant = world.may_attach(&put, sight.model.fault)?;
     }
     if place.keep_value {
-        (put.value, put.content_type) = (kept.value, kept.content_type);
+        (put.value, put.content_type) = (stored.value, stored.content_type);
     }
     world.put(&place.key, put, sight.revision);
     Ok(Placed {
@@ -184,7 +184,7 @@ fn compute(
     world: &mut ModelState,
 ) -> Result<Changed, ProblemKind> {
     let old = world.keys.get(&change.key).cloned();
-    let kept = old.clone().unwrap_or_default();
+    let stored = old.clone().unwrap_or_default();
     let before = match &old {
         Some(old) => number_of(&old.value),
         None => Some(0),
@@ -200,8 +200,8 @@ fn compute(
     };
     let (value, content_type) = match (number, &change.by) {
         (None, Some(By::Append(tail))) => {
-            let value = [&kept.value[..], &tail[..]].concat();
-            (value.into(), kept.content_type)
+            let value = [&stored.value[..], &tail[..]].concat();
+            (value.into(), stored.content_type)
         }
         (number, _) => (
             Bytes::from(number.unwrap_or_default().to_string()),
@@ -211,8 +211,8 @@ fn compute(
     let put = Put {
         value,
         content_type,
-        lease: kept.lease,
-        lease_grant: kept.lease_grant,
+        lease: stored.lease,
+        lease_grant: stored.lease_grant,
         ..Put::default()
     };
     Ok(Changed {

@@ -21,15 +21,15 @@ const LIMIT: Duration = Duration::from_secs(60);
 fn watch_can_start_at_the_compacted_revision() {
     let cluster = DevCluster::start(Options::nodes(3));
     let revisions = run(async {
-        let mut talk = WatchExchange::begin(node(&cluster, 1)).await;
+        let mut exchange = WatchExchange::begin(node(&cluster, 1)).await;
         for value in ["1", "2", "3"] {
-            talk.put("/c/a", value).await;
+            exchange.put("/c/a", value).await;
         }
-        talk.delete("/c/a").await;
-        compact(&mut talk, 3).await;
-        watch_from_the_compacted_revision(&mut talk).await;
-        reads(&mut talk, node(&cluster, 2)).await;
-        talk.revisions
+        exchange.delete("/c/a").await;
+        compact(&mut exchange, 3).await;
+        watch_from_the_compacted_revision(&mut exchange).await;
+        reads(&mut exchange, node(&cluster, 2)).await;
+        exchange.revisions
     });
     let removed = |node| {
         let scrape = Scrape::of(&mut cluster.client(node));
@@ -39,21 +39,21 @@ fn watch_can_start_at_the_compacted_revision() {
         cluster.nodes().into_iter().all(removed)
     });
     run(async {
-        let mut talk = WatchExchange::begin(node(&cluster, 2)).await;
-        talk.revisions.clone_from(&revisions);
-        watch_from_the_compacted_revision(&mut talk).await;
-        below_zero(&mut talk).await;
+        let mut exchange = WatchExchange::begin(node(&cluster, 2)).await;
+        exchange.revisions.clone_from(&revisions);
+        watch_from_the_compacted_revision(&mut exchange).await;
+        below_zero(&mut exchange).await;
     });
     through_the_gateway(&cluster, revisions[3]);
 }
 
 /// Compacts up to the revision of the write with this index.
-async fn compact(talk: &mut WatchExchange, write: usize) {
+async fn compact(exchange: &mut WatchExchange, write: usize) {
     let request = CompactionRequest {
-        revision: talk.revisions[write],
+        revision: exchange.revisions[write],
         ..CompactionRequest::default()
     };
-    talk.kv.compact(request).await.expect("a compaction");
+    exchange.kv.compact(request).await.expect("a compaction");
 }
 
 fn from(start_revision: i64) -> RequestUnion {
@@ -65,14 +65,14 @@ fn from(start_revision: i64) -> RequestUnion {
     })
 }
 
-async fn watch_from_the_compacted_revision(talk: &mut WatchExchange) {
-    let compacted = talk.revisions[3];
-    talk.ask(from(compacted));
-    assert!(talk.next().await.created);
-    let told = talk.next().await;
-    assert!(!told.canceled, "{told:?}");
-    assert_eq!(told.events.len(), 1, "{told:?}");
-    let event = &told.events[0];
+async fn watch_from_the_compacted_revision(exchange: &mut WatchExchange) {
+    let compacted = exchange.revisions[3];
+    exchange.send_request(from(compacted));
+    assert!(exchange.next().await.created);
+    let message = exchange.next().await;
+    assert!(!message.canceled, "{message:?}");
+    assert_eq!(message.events.len(), 1, "{message:?}");
+    let event = &message.events[0];
     assert_eq!(event.r#type(), EventType::Delete);
     assert_eq!(event.kv.as_ref().expect("a key").mod_revision, compacted);
     assert_eq!(
@@ -84,10 +84,10 @@ async fn watch_from_the_compacted_revision(talk: &mut WatchExchange) {
         "3"
     );
 
-    talk.ask(from(compacted - 1));
-    let created = talk.next().await;
+    exchange.send_request(from(compacted - 1));
+    let created = exchange.next().await;
     assert!(created.created && !created.canceled, "{created:?}");
-    let ended = talk.next().await;
+    let ended = exchange.next().await;
     assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
     assert_eq!(ended.watch_id, created.watch_id);
     assert_eq!(
@@ -97,9 +97,9 @@ async fn watch_from_the_compacted_revision(talk: &mut WatchExchange) {
 }
 
 /// A negative revision is reported as compacted.
-async fn below_zero(talk: &mut WatchExchange) {
-    talk.ask(from(-1));
-    let refused = talk.next().await;
+async fn below_zero(exchange: &mut WatchExchange) {
+    exchange.send_request(from(-1));
+    let refused = exchange.next().await;
     assert!(refused.created && refused.canceled, "{refused:?}");
     assert_eq!(refused.watch_id, NO_WATCH);
     let why = "etcdserver: mvcc: required revision has been compacted";
@@ -107,16 +107,20 @@ async fn below_zero(talk: &mut WatchExchange) {
 }
 
 /// Reads and hashes follow the same rule.
-async fn reads(talk: &mut WatchExchange, other: Channel) {
-    let compacted = talk.revisions[3];
+async fn reads(exchange: &mut WatchExchange, other: Channel) {
+    let compacted = exchange.revisions[3];
     let range = |revision| RangeRequest {
         key: "/c/a".into(),
         revision,
         ..RangeRequest::default()
     };
-    let found = talk.kv.range(range(compacted)).await.expect("a read");
+    let found = exchange.kv.range(range(compacted)).await.expect("a read");
     assert_eq!(found.into_inner().count, 0);
-    let refused = talk.kv.range(range(compacted - 1)).await.expect_err("gone");
+    let refused = exchange
+        .kv
+        .range(range(compacted - 1))
+        .await
+        .expect_err("gone");
     assert_eq!(refused.code(), Code::OutOfRange);
     let mut maintenance = MaintenanceClient::new(other);
     let mut hash = async |revision| {
@@ -145,6 +149,9 @@ fn through_the_gateway(cluster: &DevCluster, compacted: i64) {
         serde_json::from_slice(&line).expect("JSON")
     };
     assert_eq!(next()["result"]["created"], json!(true));
-    let told = next();
-    assert_eq!(told["result"]["events"][0]["type"], "DELETE", "{told}");
+    let message = next();
+    assert_eq!(
+        message["result"]["events"][0]["type"], "DELETE",
+        "{message}"
+    );
 }

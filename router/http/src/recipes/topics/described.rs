@@ -18,10 +18,10 @@ pub(crate) fn operations() -> Vec<Operation> {
 
 fn of_topics() -> Vec<Operation> {
     const TOPIC: &str = "/v1/topics/{topic}";
-    let kept = fields().numbers("messages_max? bytes_max? age_seconds_max?");
+    let retention = fields().numbers("messages_max? bytes_max? age_seconds_max?");
     let status = || {
         let status = fields().texts("topic").numbers("first next bytes");
-        status.has("retention", kept.clone()).named("Topic")
+        status.has("retention", retention.clone()).named("Topic")
     };
     vec![
         listing::operation("list_topics", "/v1/topics", "topics"),

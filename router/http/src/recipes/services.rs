@@ -21,7 +21,7 @@ use crate::lease::ttl;
 use crate::openapi::{self, Operation, fields, message, text, word};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
-use crate::recipes::members::http::check_metadata;
+use crate::recipes::members::check_metadata;
 use crate::reply::{self, Answer};
 
 /// The default TTL in seconds.

@@ -219,8 +219,8 @@ async fn fetch(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answ
         ))
     })?;
     let until = Instant::now() + wait(requested.wait)?;
-    let ask = (&requested.member[..], count as u64, visible);
-    let fetched = topics::fetch(call.frontend, topic, name, ask, until).await?;
+    let request = (&requested.member[..], count as u64, visible);
+    let fetched = topics::fetch(call.frontend, topic, name, request, until).await?;
     Ok(reply::object_at(call.frontend.highest(), |object| {
         object.objects("messages", &fetched.messages, write_message);
         object.number("times", u64::from(fetched.times));

@@ -93,7 +93,7 @@ async fn one(mut call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
         object.number("first", status.first);
         object.number("next", status.next);
         object.number("bytes", status.bytes);
-        let mut kept = ObjectWriter::begin(object.field("retention"));
+        let mut retention = ObjectWriter::begin(object.field("retention"));
         let policy = status.policy;
         for (name, limit) in [
             ("messages_max", policy.messages_max),
@@ -101,10 +101,10 @@ async fn one(mut call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
             ("age_seconds_max", policy.age_seconds_max),
         ] {
             if let Some(limit) = limit {
-                kept.number(name, limit);
+                retention.number(name, limit);
             }
         }
-        kept.end();
+        retention.end();
     }))
 }
 
