@@ -401,7 +401,7 @@ impl DevCluster {
         self.revive_armed(node, None)
     }
 
-    /// Restarts a node with the given fail points armed, without waiting. [`DevCluster::said`] returns the node's fail
+    /// Restarts a node with the given fail points armed, without waiting. [`DevCluster::log_output`] returns the node's fail
     /// point messages.
     pub fn revive_armed(&mut self, node: u32, places: Option<&str>) -> &mut ChildProcess {
         let args = self.args_of(node);

@@ -261,7 +261,7 @@ impl Finished {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
     }
 
-    /// Asserts that the command exited with `code` and that its standard error contains all of `words`.
+    /// Asserts that the command exited with `code` and that its standard error contains all of `expected`.
     #[track_caller]
     pub fn assert_stderr(&self, code: i32, expected: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");

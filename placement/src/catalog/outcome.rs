@@ -150,9 +150,9 @@ pub enum Refusal {
         what: &'static str,
         /// The requested value.
         got: u64,
-        /// The minimum.
+        /// The smallest allowed value.
         min: u64,
-        /// The maximum.
+        /// The largest allowed value.
         max: u64,
     },
     /// An address or zone is empty, is too long or contains whitespace.

@@ -48,14 +48,14 @@ pub trait Mounts: Send + Sync {
     /// The service that a request is for; `None` selects the native API. Paths below `/v1/kv/` are never offered.
     fn select(&self, parts: &Parts) -> Option<Mounted>;
 
-    /// Answers a gRPC call.
+    /// Handles a gRPC call.
     fn grpc(
         &self,
         request: Request<Incoming>,
         client_frontend: Option<&Frontend>,
     ) -> BoxFuture<'_, Response<Body>>;
 
-    /// Answers a gateway request. `limit` is its timeout, unless the request waits for a lock or an election.
+    /// Handles a gateway request. `limit` is its timeout, unless the request waits for a lock or an election.
     fn json<'a>(
         &'a self,
         request: Request<Incoming>,
@@ -63,6 +63,6 @@ pub trait Mounts: Send + Sync {
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>>;
 
-    /// Answers a request for a file of the console.
+    /// Handles a request for a file of the console.
     fn console(&self, parts: &Parts) -> Result<Answer, Problem>;
 }

@@ -65,7 +65,7 @@ const LISTINGS: Rate = Rate {
     // One request may take a count and a few pages.
     burst: Duration::from_millis(150),
 };
-/// Higher than any write rate, or a watch would never catch up.
+/// The rate limit for history scans. It must exceed any write rate, or a watch would never catch up.
 const HISTORY: Rate = Rate {
     bytes_per_second: 512 << 20,
     gap: Duration::ZERO,

@@ -132,24 +132,24 @@ impl Lessee<'_> {
     fn grant(&mut self, ttl: u64) -> bool {
         let body = json!({"ttl": ttl, "lease": self.lease});
         let what = json!({"do": "grant", "ttl": ttl});
-        let succeeded = self.send_and_record(what, ("POST", "/v1/leases?timeout=3", body));
-        succeeded.is_some_and(|(done, _)| done)
+        let outcome = self.send_and_record(what, ("POST", "/v1/leases?timeout=3", body));
+        outcome.is_some_and(|(done, _)| done)
     }
 
     fn attach(&mut self, value: u64) -> bool {
         let put = |key: &String| json!({"put": {"key": key, "value": value, "lease": self.lease}});
         let body = json!({"then": self.keys.iter().map(put).collect::<Vec<_>>()});
         let what = json!({"do": "attach", "keys": self.keys, "value": value});
-        let succeeded = self.send_and_record(what, ("POST", "/v1/txn?timeout=3", body));
-        succeeded.is_some_and(|(done, _)| done)
+        let outcome = self.send_and_record(what, ("POST", "/v1/txn?timeout=3", body));
+        outcome.is_some_and(|(done, _)| done)
     }
 
     /// Sends a keepalive. Returns false if the lease does not exist.
     fn keep_alive(&mut self) -> bool {
         let target = format!("/v1/leases/{}/keepalive?timeout=2", self.lease);
-        let succeeded =
+        let outcome =
             self.send_and_record(json!({"do": "keepalive"}), ("POST", &target, json!({})));
-        succeeded.is_none_or(|(done, _)| done)
+        outcome.is_none_or(|(done, _)| done)
     }
 
     fn revoke(&mut self) {

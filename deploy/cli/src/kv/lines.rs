@@ -116,7 +116,7 @@ fn no_object(text: &str, error: &serde_json::Error) -> String {
         return "each line must be an object, not a list: `jq -c '.[]' FILE` converts a list to lines".to_owned();
     }
     match error.is_eof() {
-        true => "the object is incomplete on its line: `jq -c . FILE` puts each object on one line"
+        true => "the object does not end on this line: `jq -c . FILE` puts each object on one line"
             .to_owned(),
         false => error.to_string(),
     }
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn invalid_lines_have_helpful_errors() {
         for (text, word) in [
-            ("{\"key\":\"a\"", "incomplete on its line"),
+            ("{\"key\":\"a\"", "does not end on this line"),
             ("[1]", "not a list"),
             ("7", "map"),
             ("{\"value\":1}", "`key`"),

@@ -130,7 +130,7 @@ impl Revisions {
         match self.made.get(&revision) {
             Some(step) => format!("step {step}"),
             None if revision <= self.base => "before the start".to_owned(),
-            None => format!("{revision}, of no step"),
+            None => format!("{revision}, not written by any step"),
         }
     }
 }

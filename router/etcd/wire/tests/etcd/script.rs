@@ -66,7 +66,7 @@ fn covers_much(transcripts: &[script::Transcript]) {
     ] {
         assert!(answers().any(|answer| answer.contains(part)), "{part}");
     }
-    let strange = answers().find(|answer| answer.contains("of no step"));
+    let strange = answers().find(|answer| answer.contains("not written by any step"));
     assert_eq!(strange, None);
 }
 
