@@ -105,7 +105,11 @@ pub(crate) async fn call_placement(
 }
 
 /// Returns this node's cache of users and roles, which is fed by the placement group.
-pub(crate) fn roster(node: NodeId, own: Arc<OwnPlacement>, client: PlacementClient) -> AuthCache {
+pub(crate) fn auth_cache(
+    node: NodeId,
+    own: Arc<OwnPlacement>,
+    client: PlacementClient,
+) -> AuthCache {
     AuthCache::new(Arc::new(move |version, wait| {
         let (own, client) = (own.clone(), client.clone());
         Box::pin(async move {

@@ -34,7 +34,7 @@ const PLACEMENT_LOST_AFTER: Duration = Duration::from_millis(1900);
 pub(crate) struct Reporter {
     pub(crate) node: NodeId,
     pub(crate) client: PlacementClient,
-    pub(crate) roster: AuthCache,
+    pub(crate) auth_cache: AuthCache,
     pub(crate) own: Arc<OwnPlacement>,
     pub(crate) shard: Option<Shard>,
     pub(crate) engine: Arc<dyn Engine>,
@@ -156,7 +156,7 @@ impl Reporter {
     }
 
     async fn follow(&self, reported: Reported) {
-        self.roster.observe(reported.accounts);
+        self.auth_cache.observe(reported.accounts);
         // A leader of an earlier release sends no summary.
         (self.hooks.on_health)(&reported.health.unwrap_or_default());
         if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {

@@ -60,7 +60,7 @@ pub struct Serving {
     /// The router, which serves client requests.
     pub router: Router,
     /// The cache of users, roles and permissions.
-    pub roster: AuthCache,
+    pub auth_cache: AuthCache,
     /// The data groups on this node.
     pub shard: Option<Shard>,
     others: Arc<RemoteGroups>,
@@ -199,14 +199,15 @@ impl RunningNode {
         let shard =
             with_shard.then(|| self.start_shard(node, &maps, others.clone(), oracle.clone()));
         self.follow_placement(node, &maps, oracle);
-        let roster = placement::roster(node, self.placement.clone(), self.client.clone());
-        self.tasks.spawn(roster.clone().run(self.shutdown.clone()));
+        let auth_cache = placement::auth_cache(node, self.placement.clone(), self.client.clone());
+        self.tasks
+            .spawn(auth_cache.clone().run(self.shutdown.clone()));
         let followed = maps.subscribe();
         let router = self.start_router(node, maps, shard.clone())?;
         router.set_catching_up(true);
         let reporter = Reporter {
             node,
-            roster: roster.clone(),
+            auth_cache: auth_cache.clone(),
             client: self.client.clone(),
             own: self.placement.clone(),
             shard: shard.clone(),
@@ -224,7 +225,7 @@ impl RunningNode {
         self.start_auto_compaction(node, &router);
         Ok(Serving {
             router,
-            roster,
+            auth_cache,
             shard,
             others,
             maps: followed,

@@ -70,8 +70,8 @@ impl Frontend {
 
     /// Returns the current accounts without a permission check, for public information.
     pub async fn newest_accounts(&self, deadline: Instant) -> Result<Arc<AuthSnapshot>, Error> {
-        let is_new = self.shared.roster.refresh(deadline).await;
-        let known = self.shared.roster.now().clone();
+        let is_new = self.shared.auth_cache.refresh(deadline).await;
+        let known = self.shared.auth_cache.now().clone();
         known.filter(|_| is_new).ok_or_else(|| Error {
             reason: Reason::Unavailable(
                 "cannot load users and roles: placement group unavailable".to_owned(),
@@ -119,9 +119,9 @@ impl Frontend {
                 None => AccountChangeError::Other(operated.refusal, operated.detail),
             });
         }
-        self.shared.roster.observe(operated.change);
-        // If this refresh fails, the roster catches up in the background.
-        self.shared.roster.refresh(deadline).await;
+        self.shared.auth_cache.observe(operated.change);
+        // If this refresh fails, the auth_cache catches up in the background.
+        self.shared.auth_cache.refresh(deadline).await;
         Ok(operated.change)
     }
 

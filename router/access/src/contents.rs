@@ -109,9 +109,7 @@ impl Frontend {
             Entry::from(Kind::Lease(lease)).append(&mut first);
         }
         let rest = match wanted.after {
-            Some(after) => {
-                BackupRemainder::ChangeReader(self.changes(after, revision, deadline).await?)
-            }
+            Some(after) => BackupRemainder::Changes(self.changes(after, revision, deadline).await?),
             None => {
                 let listing = Listing {
                     start: wanted.from,
@@ -177,7 +175,7 @@ enum BackupRemainder {
     Page(Page, KeyPager),
     /// The next page is being read. The read stops when the client disconnects.
     Coming(AbortOnDropHandle<(Result<Page, Error>, KeyPager)>),
-    ChangeReader(ChangeReader),
+    Changes(ChangeReader),
     Nothing,
 }
 
@@ -228,7 +226,7 @@ struct ChangeReader {
 async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
     let (page, mut keys) = match rest {
         BackupRemainder::Nothing => return None,
-        BackupRemainder::ChangeReader(changes) => return Some(next_changes(changes).await),
+        BackupRemainder::Changes(changes) => return Some(next_changes(changes).await),
         BackupRemainder::Page(page, keys) => (page, keys),
         BackupRemainder::Coming(page) => match page.await {
             Ok((Ok(page), keys)) => (page, keys),
@@ -310,7 +308,7 @@ async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
         changes.through = through;
     }
     if changes.through < changes.until {
-        return (out.freeze(), BackupRemainder::ChangeReader(changes));
+        return (out.freeze(), BackupRemainder::Changes(changes));
     }
     let revision = changes.until;
     Entry::from(Kind::End(End { revision })).append(&mut out);

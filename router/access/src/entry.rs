@@ -103,7 +103,7 @@ impl Frontend {
             name, permissions, ..
         } = &mut principal
         {
-            let known = self.shared.roster.now();
+            let known = self.shared.auth_cache.now();
             let found = known.as_ref().and_then(|known| known.permissions_of(name));
             *permissions = found.map(|found| (version, found));
         }
@@ -118,15 +118,15 @@ impl Frontend {
 
     async fn identify(&self, headers: &HeaderMap, peer: &Peer) -> Principal {
         let deadline = Instant::now() + self.options().timeout;
-        let roster = &self.shared.roster;
+        let auth_cache = &self.shared.auth_cache;
         let known = loop {
-            if let Some(known) = &*roster.now() {
+            if let Some(known) = &*auth_cache.now() {
                 break known.clone();
             }
             if Instant::now() >= deadline {
                 return Principal::Anonymous(Denial::NotSignedIn);
             }
-            if !roster.refresh(deadline).await {
+            if !auth_cache.refresh(deadline).await {
                 sleep(RETRY_DELAY).await;
             }
         };
@@ -146,8 +146,8 @@ impl Frontend {
             return principal;
         }
         // The user may just have been created, or the password changed, through another node.
-        roster.refresh(deadline).await;
-        let newer = roster.now().clone();
+        auth_cache.refresh(deadline).await;
+        let newer = auth_cache.now().clone();
         let newer = newer.filter(|newer| newer.accounts().version() > known.accounts().version());
         match newer {
             Some(newer) => self.authenticate(&newer, &shown).await,

@@ -20,7 +20,7 @@ pub struct Frontend {
 
 pub(crate) struct FrontendShared {
     pub(crate) router: Router,
-    pub(crate) roster: AuthCache,
+    pub(crate) auth_cache: AuthCache,
     pub(crate) audit: Option<Audit>,
     pub(crate) passwords: Passwords,
     pub(crate) authentication_log: LogBudget,
@@ -33,11 +33,11 @@ pub(crate) struct FrontendShared {
 impl Frontend {
     /// Creates an anonymous handle. A node shares one between all protocols; its own work uses
     /// [`as_system`](Self::as_system).
-    pub fn new(router: Router, roster: AuthCache, audit: Option<Audit>) -> Frontend {
+    pub fn new(router: Router, auth_cache: AuthCache, audit: Option<Audit>) -> Frontend {
         Frontend {
             shared: Arc::new(FrontendShared {
                 router,
-                roster,
+                auth_cache,
                 audit,
                 passwords: Passwords::default(),
                 authentication_log: LogBudget::default(),

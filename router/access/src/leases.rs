@@ -351,7 +351,7 @@ impl Frontend {
         }
         // A permission may have been granted through another node just now.
         let version = self.accounts_version();
-        self.shared.roster.refresh(deadline).await;
+        self.shared.auth_cache.refresh(deadline).await;
         if self.accounts_version() != version && self.may_use(lease, usage, deadline).await? {
             return Ok(());
         }
@@ -396,7 +396,7 @@ impl Frontend {
 
     /// Whether the owner of a lease, if that user exists, may write keys. A ZooKeeper session accepts only its own znodes.
     fn owner_may_write(&self, lease: &LeaseStatus, keys: &[Bytes]) -> bool {
-        let known = self.shared.roster.now();
+        let known = self.shared.auth_cache.now();
         let owner = lease.owner.as_deref().zip(known.as_deref());
         let permissions = owner.and_then(|(owner, known)| known.permissions_of(owner));
         !lease.is_session

@@ -4,7 +4,7 @@
 //!  request ─▶ entry: token, password, certificate ─▶ Frontend of a principal
 //!                                                       │ get, write, txn, watches, … (guard, leases)
 //!                                                       ▼
-//!                                      action ─▶ permissions from the roster ─▶ Router
+//!                                      action ─▶ permissions from the auth_cache ─▶ Router
 //! ```
 //!
 //! Protocols and recipes reach the router only through the methods of this crate, so a new route cannot skip the permission
@@ -119,7 +119,7 @@ impl Frontend {
     /// Whether authentication is enabled. Returns `true` until the accounts are loaded.
     #[inline]
     pub fn is_auth_enabled(&self) -> bool {
-        let known = self.shared.roster.now();
+        let known = self.shared.auth_cache.now();
         known.as_ref().is_none_or(|known| known.accounts().is_on())
     }
 
@@ -150,7 +150,7 @@ impl Frontend {
     /// Checks an action against the cached accounts. Returns `None` if they are not loaded yet.
     #[inline]
     pub fn judge(&self, auth_action: &AuthAction<'_>) -> Option<Result<(), Denial>> {
-        let known = self.shared.roster.now();
+        let known = self.shared.auth_cache.now();
         self.principal().judge(known.as_deref(), auth_action)
     }
 
@@ -165,7 +165,7 @@ impl Frontend {
             false => Outcome::Read,
         };
         loop {
-            let is_new = self.shared.roster.refresh(deadline).await;
+            let is_new = self.shared.auth_cache.refresh(deadline).await;
             let reason = match self.judge(&auth_action) {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(denial)) => {

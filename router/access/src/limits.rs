@@ -206,7 +206,7 @@ impl Frontend {
     /// Whether any quota is set. Most clusters have none.
     #[inline]
     pub(super) fn has_quotas(&self) -> bool {
-        let known = self.shared.roster.now();
+        let known = self.shared.auth_cache.now();
         known
             .as_ref()
             .is_some_and(|known| !known.accounts().quotas().is_empty())
@@ -242,7 +242,7 @@ impl Frontend {
     }
 
     async fn check_quota_for(&self, growth: Vec<Growth>, deadline: Instant) -> Result<(), Error> {
-        let Some(known) = self.shared.roster.now().clone() else {
+        let Some(known) = self.shared.auth_cache.now().clone() else {
             return Ok(());
         };
         for quota in known.accounts().quotas() {

@@ -48,7 +48,7 @@ impl Frontend {
     }
 
     pub(super) fn accounts_version(&self) -> u64 {
-        let known = self.shared.roster.now();
+        let known = self.shared.auth_cache.now();
         known.as_ref().map_or(0, |known| known.accounts().version())
     }
 }

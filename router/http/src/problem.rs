@@ -89,11 +89,11 @@ codes! {
     /// The batch exceeds `BATCH_OPERATIONS_MAX`.
     TooManyOperations "too_many_operations" BAD_REQUEST false "too many operations in one batch",
     /// The route does not exist.
-    NotFound "not_found" NOT_FOUND false "route not found",
+    NotFound "not_found" NOT_FOUND false "there is no such route",
     /// The key does not exist.
-    KeyNotFound "key_not_found" NOT_FOUND false "key not found",
+    KeyNotFound "key_not_found" NOT_FOUND false "there is no such key",
     /// The lease does not exist or has expired.
-    LeaseNotFound "lease_not_found" NOT_FOUND false "lease not found",
+    LeaseNotFound "lease_not_found" NOT_FOUND false "there is no such lease",
     /// A lease with this ID exists.
     LeaseExists "lease_exists" CONFLICT false "the lease already exists",
     /// Another client held the lock for the caller's entire wait.
@@ -111,11 +111,11 @@ codes! {
     /// The resource already exists.
     Exists "exists" CONFLICT false "the resource already exists",
     /// The node does not exist.
-    NodeNotFound "node_not_found" NOT_FOUND false "node not found",
+    NodeNotFound "node_not_found" NOT_FOUND false "there is no such node",
     /// The data group does not exist.
-    GroupNotFound "group_not_found" NOT_FOUND false "group not found",
+    GroupNotFound "group_not_found" NOT_FOUND false "there is no such group",
     /// The vnode does not exist.
-    VnodeNotFound "vnode_not_found" NOT_FOUND false "vnode not found",
+    VnodeNotFound "vnode_not_found" NOT_FOUND false "there is no such vnode",
     /// The target node has no suitable replica.
     BadTarget "bad_target" CONFLICT false "the node is not a valid target",
     /// The node already has a replica of the group.
@@ -141,9 +141,9 @@ codes! {
     /// The replica is missing log entries.
     ReplicaBehind "replica_behind" SERVICE_UNAVAILABLE true "the replica is lagging",
     /// The member does not exist.
-    MemberNotFound "member_not_found" NOT_FOUND false "member not found",
+    MemberNotFound "member_not_found" NOT_FOUND false "there is no such member",
     /// The service instance does not exist.
-    InstanceNotFound "instance_not_found" NOT_FOUND false "instance not found",
+    InstanceNotFound "instance_not_found" NOT_FOUND false "there is no such instance",
     /// The retention limits have removed the version.
     VersionGone "version_gone" GONE false "the version is no longer retained",
     /// The version does not exist yet.
@@ -157,7 +157,7 @@ codes! {
     /// The offset is already acknowledged.
     Acknowledged "acknowledged" CONFLICT false "the offset is already acknowledged",
     /// The consumer does not exist.
-    NoConsumer "no_consumer" NOT_FOUND false "consumer not found",
+    NoConsumer "no_consumer" NOT_FOUND false "there is no such consumer",
     /// No lock holder or barrier party has this key and token.
     NotHeld "not_held" CONFLICT false "the lock or barrier entry is not held",
     /// Authentication is enabled, and the credentials are missing or invalid.
@@ -171,9 +171,9 @@ codes! {
     /// A user limit or a prefix quota was reached.
     LimitReached "limit_reached" TOO_MANY_REQUESTS true "a limit or quota was reached",
     /// The user does not exist.
-    UserNotFound "user_not_found" NOT_FOUND false "user not found",
+    UserNotFound "user_not_found" NOT_FOUND false "there is no such user",
     /// The role does not exist.
-    RoleNotFound "role_not_found" NOT_FOUND false "role not found",
+    RoleNotFound "role_not_found" NOT_FOUND false "there is no such role",
     /// A browser sent a write from an origin that is not allowed.
     OtherSite "other_site" FORBIDDEN false "the cross-site request is not allowed",
     /// The route does not support the method.

@@ -51,7 +51,7 @@ pub(super) struct PendingZkReply {
 pub(super) struct ZkBatchResult {
     pub(super) replies: Vec<PendingZkReply>,
     /// The events to send before the replies.
-    pub(super) notification: Vec<Notification>,
+    pub(super) notifications: Vec<Notification>,
     /// The client with its new identity, if the batch authenticated it.
     pub(super) client: Option<Box<Client>>,
     /// Whether to close the connection after writing the replies.
@@ -101,9 +101,7 @@ impl Client {
                 ZkBatch::Reads(requests) => self.read_all(requests, seen, deadline).await?,
                 ZkBatch::Writes(requests) => self.write_all(&requests, deadline).await?,
                 ZkBatch::Alone(requests) => match self.alone(&requests, seen, deadline).await {
-                    Err(ZkFailure::Notification(code)) => {
-                        [refusal(&requests, code)].into_iter().collect()
-                    }
+                    Err(ZkFailure::Code(code)) => [refusal(&requests, code)].into_iter().collect(),
                     done => done?,
                 },
             };
@@ -162,11 +160,11 @@ impl Client {
         let mut ran = ZkBatchResult::default();
         let answer = match &pipelined.request {
             Request::SetWatches(set) => {
-                ran.notification = self.restore_watches(set.clone(), deadline).await?;
+                ran.notifications = self.restore_watches(set.clone(), deadline).await?;
                 Ok(ZkResponse::Empty)
             }
             Request::SetWatches2(set) => {
-                ran.notification = self.restore_watches(set.once.clone(), deadline).await?;
+                ran.notifications = self.restore_watches(set.once.clone(), deadline).await?;
                 let persistent = set
                     .persistent
                     .iter()

@@ -42,14 +42,14 @@ struct ZkConnection {
     waiting: usize,
     /// The highest revision that the client has seen.
     seen: u64,
-    notification: mpsc::Receiver<Notification>,
+    notifications: mpsc::Receiver<Notification>,
     run: Option<BoxFuture<'static, Result<ZkBatchResult, ZkFailure>>>,
     /// The start time of the current batch.
     begun: Instant,
 }
 
 enum ConnectionEvent {
-    ZkBatchResult(Result<ZkBatchResult, ZkFailure>),
+    BatchFinished(Result<ZkBatchResult, ZkFailure>),
     Notification(Notification),
     Arrived(io::Result<bool>),
     Silent,
@@ -83,7 +83,7 @@ pub(super) async fn serve_client(
         }
     };
     let number = tree.count();
-    let (events, notification) = mpsc::channel(EVENTS_MAX);
+    let (events, notifications) = mpsc::channel(EVENTS_MAX);
     let ids = vec![ZnodeId {
         scheme: IP.to_owned(),
         id: from.ip().to_canonical().to_string(),
@@ -102,7 +102,7 @@ pub(super) async fn serve_client(
         }),
         seen,
         waiting: 0,
-        notification,
+        notifications,
         run: None,
         begun: Instant::now(),
     };
@@ -146,13 +146,13 @@ impl ZkConnection {
             let has_room = self.queue.len() < WAITING_MAX;
             let turn = tokio::select! {
                 biased;
-                ran = finish(&mut self.run) => ConnectionEvent::ZkBatchResult(ran),
-                Some(notification) = self.notification.recv() => ConnectionEvent::Notification(notification),
+                ran = finish(&mut self.run) => ConnectionEvent::BatchFinished(ran),
+                Some(notification) = self.notifications.recv() => ConnectionEvent::Notification(notification),
                 arrived = self.wire.read(), if has_room => ConnectionEvent::Arrived(arrived),
                 () = &mut silence => ConnectionEvent::Silent,
             };
             match turn {
-                ConnectionEvent::ZkBatchResult(ran) => {
+                ConnectionEvent::BatchFinished(ran) => {
                     self.run = None;
                     if !self.write_all(ran?) {
                         return self.flush(session_timeout).await;
@@ -231,10 +231,10 @@ impl ZkConnection {
     /// close.
     fn write_all(&mut self, ran: ZkBatchResult) -> bool {
         let took = self.begun.elapsed();
-        while let Ok(notification) = self.notification.try_recv() {
+        while let Ok(notification) = self.notifications.try_recv() {
             self.write_event(&notification);
         }
-        for notification in &ran.notification {
+        for notification in &ran.notifications {
             self.write_event(notification);
         }
         for reply in ran.replies {

@@ -8,23 +8,23 @@ use caucus_zookeeper::Code;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ZkFailure {
     /// The client receives this error code.
-    Notification(Code),
+    Code(Code),
     /// The connection is closed without a response. The client reconnects and determines the request's outcome itself.
     Disconnect(String),
 }
 
 impl From<Code> for ZkFailure {
     fn from(code: Code) -> ZkFailure {
-        ZkFailure::Notification(code)
+        ZkFailure::Code(code)
     }
 }
 
 impl From<Error> for ZkFailure {
     fn from(error: Error) -> ZkFailure {
         match &error.reason {
-            Reason::Denied(_) => ZkFailure::Notification(Code::NoAuth),
-            Reason::Limited(_) => ZkFailure::Notification(Code::QuotaExceeded),
-            Reason::Invalid(_) => ZkFailure::Notification(Code::BadArguments),
+            Reason::Denied(_) => ZkFailure::Code(Code::NoAuth),
+            Reason::Limited(_) => ZkFailure::Code(Code::QuotaExceeded),
+            Reason::Invalid(_) => ZkFailure::Code(Code::BadArguments),
             _ => {
                 metrics::counter!(super::metrics::SERVER_ERRORS_TOTAL).increment(1);
                 ZkFailure::Disconnect(error.to_string())
@@ -37,16 +37,14 @@ impl From<LeaseError> for ZkFailure {
     fn from(error: LeaseError) -> ZkFailure {
         match error {
             LeaseError::Store(error) => error.into(),
-            LeaseError::NotFound | LeaseError::Exists => {
-                ZkFailure::Notification(Code::SessionExpired)
-            }
+            LeaseError::NotFound | LeaseError::Exists => ZkFailure::Code(Code::SessionExpired),
         }
     }
 }
 
 /// Converts a group's rejection to a ZooKeeper error.
 pub(super) fn refused(refusal: ZnodeRefusal) -> ZkFailure {
-    ZkFailure::Notification(match refusal {
+    ZkFailure::Code(match refusal {
         ZnodeRefusal::None => Code::Ok,
         ZnodeRefusal::Expired => Code::SessionExpired,
         // The client has moved to another connection and will not read the response.

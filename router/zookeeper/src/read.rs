@@ -80,7 +80,7 @@ impl Client {
             let answer = self.answer(request, seen, deadline, (&mut at, &mut shown));
             let answer = match answer.await {
                 Ok(answer) => Ok(answer),
-                Err(ZkFailure::Notification(code)) => Err(code),
+                Err(ZkFailure::Code(code)) => Err(code),
                 Err(cut) => return Err(cut),
             };
             Ok(ZkReadResult {
@@ -159,7 +159,7 @@ impl Client {
             *at = (*at).min(found.at);
             *shown = (*shown).max(found.shown);
             match found.answer {
-                Ok(answer) => MultiStepResult::ZkResponse(read.kind(), answer),
+                Ok(answer) => MultiStepResult::Applied(read.kind(), answer),
                 Err(code) => MultiStepResult::Refused(code),
             }
         });

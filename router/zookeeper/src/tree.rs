@@ -124,9 +124,7 @@ pub(super) async fn write(
     if let Some(problem) = &done.problem {
         let why = format!("the transaction failed: {:?}", problem.kind());
         return Err(match problem.kind() {
-            ProblemKind::TooManyBytes => {
-                ZkFailure::Notification(caucus_zookeeper::Code::SystemError)
-            }
+            ProblemKind::TooManyBytes => ZkFailure::Code(caucus_zookeeper::Code::SystemError),
             _ => ZkFailure::Disconnect(why),
         });
     }

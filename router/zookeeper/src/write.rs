@@ -41,8 +41,8 @@ impl Client {
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
         match self.write_together(requests, deadline).await {
-            Err(ZkFailure::Notification(_)) if requests.len() > 1 => {}
-            Err(ZkFailure::Notification(code)) => {
+            Err(ZkFailure::Code(_)) if requests.len() > 1 => {}
+            Err(ZkFailure::Code(code)) => {
                 return Ok(requests
                     .iter()
                     .map(|requests| refusal(requests, code))
@@ -55,7 +55,7 @@ impl Client {
             let one = std::slice::from_ref(one);
             match self.write_together(one, deadline).await {
                 Ok(ran) => all.replies.extend(ran.replies),
-                Err(ZkFailure::Notification(code)) => all.replies.push(refusal(&one[0], code)),
+                Err(ZkFailure::Code(code)) => all.replies.push(refusal(&one[0], code)),
                 Err(cut) => return Err(cut),
             }
         }
@@ -268,7 +268,7 @@ fn answer(
             step.map_or(Code::BadArguments, |step| step.code)
         }
         refusal => match refused(refusal) {
-            ZkFailure::Notification(code) => code,
+            ZkFailure::Code(code) => code,
             cut => return Err(cut),
         },
     };
@@ -296,7 +296,7 @@ fn answer(
             operation::CREATE_CONTAINER | operation::CREATE_TTL => operation::CREATE2,
             kind => kind,
         };
-        MultiStepResult::ZkResponse(kind, answer_of_step(step, did))
+        MultiStepResult::Applied(kind, answer_of_step(step, did))
     });
     Ok(Ok(ZkResponse::Multi(answers.collect())))
 }

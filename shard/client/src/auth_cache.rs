@@ -222,24 +222,29 @@ mod tests {
     async fn cache_is_empty_until_the_first_response_and_then_follows_updates() {
         let accounts = Arc::new(Mutex::new(Accounts::default()));
         let source = accounts.clone();
-        let roster = AuthCache::new(Arc::new(move |since, _wait| {
+        let auth_cache = AuthCache::new(Arc::new(move |since, _wait| {
             let news = source.lock().unwrap().news(since).encode_to_vec();
             Box::pin(async move { Ok(news.into()) })
         }));
-        assert!(roster.now().is_none());
+        assert!(auth_cache.now().is_none());
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(roster.clone().run(shutdown.clone()));
+        let running = tokio::spawn(auth_cache.clone().run(shutdown.clone()));
         let until = async |wanted| {
-            while roster.now().as_ref().map(|known| known.accounts.version()) != Some(wanted) {
+            while auth_cache
+                .now()
+                .as_ref()
+                .map(|known| known.accounts.version())
+                != Some(wanted)
+            {
                 sleep(PAUSE).await;
             }
         };
         let first = add(&accounts, "a");
         until(first).await;
         let second = add(&accounts, "b");
-        roster.observe(second);
+        auth_cache.observe(second);
         until(second).await;
-        let known = roster.now().clone().unwrap();
+        let known = auth_cache.now().clone().unwrap();
         assert!(known.permissions_of("a").is_some() && known.permissions_of("b").is_some());
         assert!(known.permissions_of("c").is_none());
         shutdown.cancel();

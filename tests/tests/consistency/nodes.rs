@@ -104,7 +104,7 @@ fn written(recorder: &Recorder, begin: Line, reply: Option<&ZkReply>) -> bool {
     let is_done = |answer: &ZkResponse| match answer {
         ZkResponse::Multi(done) => done
             .iter()
-            .all(|done| matches!(done, MultiStepResult::ZkResponse(..))),
+            .all(|done| matches!(done, MultiStepResult::Applied(..))),
         _ => true,
     };
     let steps = begin.value.as_array().map_or(0, Vec::len);

@@ -208,7 +208,7 @@ async fn back_up(
     shutdown: &CancellationToken,
 ) {
     if let Some(schedule) = schedule {
-        let frontend = Frontend::new(roles.router.clone(), roles.roster.clone(), None);
+        let frontend = Frontend::new(roles.router.clone(), roles.auth_cache.clone(), None);
         schedule
             .run(frontend.as_system(), &roles.router, node, shutdown)
             .await;
@@ -336,17 +336,17 @@ async fn hold_port(
 
 /// Logs a warning if the port is reachable from other machines and authentication is disabled, as soon as that is
 /// known.
-async fn warn_if_unauthenticated(address: SocketAddr, roster: AuthCache) {
+async fn warn_if_unauthenticated(address: SocketAddr, auth_cache: AuthCache) {
     if address.ip().is_loopback() {
         return;
     }
-    while !roster
+    while !auth_cache
         .refresh(Instant::now() + FAILURE_CHECK_INTERVAL)
         .await
     {
         sleep(FAILURE_CHECK_INTERVAL).await;
     }
-    let known = roster.now().clone();
+    let known = auth_cache.now().clone();
     if !known.is_some_and(|known| known.accounts().is_on()) {
         tracing::warn!(%address, "authentication is disabled: any client that reaches this port has full access");
     }
@@ -372,13 +372,13 @@ async fn serve_clients(
     }
     let (audit, log) = audit.unzip();
     let sampler = tokio::spawn(router.clone().sample_revisions());
-    let frontend = Frontend::new(router, roles.roster.clone(), audit);
+    let frontend = Frontend::new(router, roles.auth_cache.clone(), audit);
     let checks = tokio::spawn(services::check::run(
         frontend.clone(),
         &config.services.check_networks,
         shutdown.clone(),
     ));
-    let auth_warning = warn_if_unauthenticated(config.listen.client, roles.roster.clone());
+    let auth_warning = warn_if_unauthenticated(config.listen.client, roles.auth_cache.clone());
     let auth_warning = tokio::spawn(auth_warning);
     let number = here.node.node();
     let trees = zookeeper.map(|port| port.serve(frontend.clone(), number, shutdown.clone()));

@@ -93,7 +93,7 @@ impl QueueEntry {
 /// Returns an entry's sharing mode. An entry that cannot be decoded is exclusive.
 fn share(record: &Record) -> HoldMode {
     match QueueEntry::read(record).map(|entry| entry.kind) {
-        Some(LockKind::Read) => HoldMode::Concurrent,
+        Some(LockKind::Read) => HoldMode::Shared,
         Some(LockKind::Semaphore { permits }) => HoldMode::Permit { of: permits },
         Some(LockKind::Mutex | LockKind::Write) | None => HoldMode::Exclusive,
     }

@@ -70,7 +70,7 @@ impl QueueOrder {
             let fits = match (first, share) {
                 // The first entry always holds.
                 _ if before == 0 => true,
-                (Some(HoldMode::Concurrent), HoldMode::Concurrent) => true,
+                (Some(HoldMode::Shared), HoldMode::Shared) => true,
                 (Some(HoldMode::Permit { .. }), HoldMode::Permit { .. }) => before < places,
                 (_, _) => false,
             };
@@ -96,7 +96,7 @@ mod tests {
     fn share(record: &Record) -> HoldMode {
         match record.value[0] {
             b'w' => HoldMode::Exclusive,
-            b'r' => HoldMode::Concurrent,
+            b'r' => HoldMode::Shared,
             digit => HoldMode::Permit {
                 of: u32::from(digit - b'0'),
             },

@@ -36,7 +36,7 @@ pub enum HoldMode {
     /// The entry must be the only holder.
     Exclusive,
     /// The entry can hold together with other shared entries.
-    Concurrent,
+    Shared,
     /// The entry takes one permit of a semaphore.
     Permit {
         /// The total number of permits.

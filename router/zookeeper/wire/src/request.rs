@@ -217,7 +217,7 @@ pub enum ZkResponse {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MultiStepResult {
     /// The step succeeded, with its operation code and its response.
-    ZkResponse(i32, ZkResponse),
+    Applied(i32, ZkResponse),
     /// The step was not applied. The steps before the failing one have [`Code::Ok`].
     Refused(Code),
 }
@@ -251,7 +251,7 @@ impl ZkResponse {
             ZkResponse::Multi(done) => {
                 for done in done {
                     match done {
-                        MultiStepResult::ZkResponse(kind, answer) => {
+                        MultiStepResult::Applied(kind, answer) => {
                             header(*kind, 0).write(out);
                             answer.write(out);
                         }
@@ -321,7 +321,7 @@ fn read_steps(steps: &[Request], input: &mut Input) -> Result<Vec<MultiStepResul
             continue;
         }
         let step = steps.get(done.len()).ok_or(Malformed)?;
-        done.push(MultiStepResult::ZkResponse(
+        done.push(MultiStepResult::Applied(
             header.kind,
             ZkResponse::read(step, input)?,
         ));
@@ -383,8 +383,8 @@ mod tests {
         ]);
         let answers = [
             vec![
-                MultiStepResult::ZkResponse(15, ZkResponse::Created(path(), stat)),
-                MultiStepResult::ZkResponse(2, ZkResponse::Empty),
+                MultiStepResult::Applied(15, ZkResponse::Created(path(), stat)),
+                MultiStepResult::Applied(2, ZkResponse::Empty),
             ],
             vec![
                 MultiStepResult::Refused(Code::Ok),

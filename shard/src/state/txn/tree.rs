@@ -23,7 +23,7 @@ pub(crate) struct NumberedOp<'a> {
 /// A compare or an operation in a tree.
 enum TxnTreeItem<'a> {
     Compare(&'a Compare),
-    NumberedOp(NumberedOp<'a>),
+    Op(NumberedOp<'a>),
 }
 
 /// Visits both branches of a whole tree, in numbering order.
@@ -49,7 +49,7 @@ fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(TxnTreeItem<'a
                     operation,
                 };
                 *number += 1;
-                seen(TxnTreeItem::NumberedOp(step));
+                seen(TxnTreeItem::Op(step));
             }
         }
     }
@@ -70,7 +70,7 @@ pub(crate) fn compares(txn: &Txn) -> Vec<&Compare> {
 pub(crate) fn steps(txn: &Txn) -> Vec<NumberedOp<'_>> {
     let mut steps = Vec::new();
     visit(txn, &mut 0, &mut |node| {
-        if let TxnTreeItem::NumberedOp(step) = node {
+        if let TxnTreeItem::Op(step) = node {
             steps.push(step);
         }
     });
@@ -158,7 +158,7 @@ pub(crate) fn read_write_set(txn: &Txn) -> ReadWriteSet {
     visit(txn, &mut 0, &mut |node| {
         let (span, writes) = match node {
             TxnTreeItem::Compare(compare) => (compare.span.as_ref(), false),
-            TxnTreeItem::NumberedOp(step) => match &step.operation.operation {
+            TxnTreeItem::Op(step) => match &step.operation.operation {
                 // Include historical reads: a prepared transaction may still commit at or below their revision.
                 Some(TxnOp::Range(range)) => (range.span.as_ref(), false),
                 Some(TxnOp::Remove(remove)) => {
@@ -211,7 +211,7 @@ pub(crate) fn vnodes(txn: &Txn, routing: &Routing) -> Result<VnodeSet, InvalidVn
     };
     visit(txn, &mut 0, &mut |node| match node {
         TxnTreeItem::Compare(compare) => span(&mut all, compare.span.as_ref()),
-        TxnTreeItem::NumberedOp(step) => match &step.operation.operation {
+        TxnTreeItem::Op(step) => match &step.operation.operation {
             Some(TxnOp::Range(range)) => span(&mut all, range.span.as_ref()),
             Some(TxnOp::Remove(remove)) => span(&mut all, remove.span.as_ref()),
             Some(TxnOp::Place(place)) => _ = all.insert(routing.vnode(&place.key)),
@@ -271,7 +271,7 @@ pub(crate) fn check(
         nodes += 1;
         match node {
             TxnTreeItem::Compare(compare) => span_key(compare.span.as_ref(), &mut key),
-            TxnTreeItem::NumberedOp(step) => match &step.operation.operation {
+            TxnTreeItem::Op(step) => match &step.operation.operation {
                 Some(TxnOp::Range(range)) => span_key(range.span.as_ref(), &mut key),
                 Some(TxnOp::Remove(remove)) => span_key(remove.span.as_ref(), &mut key),
                 Some(TxnOp::Place(place)) => {

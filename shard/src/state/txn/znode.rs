@@ -29,12 +29,12 @@ const BUILT_IN_ZNODES: [(&str, u32); 4] = [
 /// The reason a step failed.
 enum ZnodeStepError {
     Refused(ZnodeRefusal),
-    ExecError(ExecError),
+    Failed(ExecError),
 }
 
 impl From<ExecError> for ZnodeStepError {
     fn from(failure: ExecError) -> ZnodeStepError {
-        ZnodeStepError::ExecError(failure)
+        ZnodeStepError::Failed(failure)
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) fn execute(
     for (at, step) in request.steps.iter().enumerate() {
         match act.step(step) {
             Ok(did) => done.push(did),
-            Err(ZnodeStepError::ExecError(failure)) => return Err(failure),
+            Err(ZnodeStepError::Failed(failure)) => return Err(failure),
             Err(ZnodeStepError::Refused(refusal)) => {
                 act.undo();
                 return Ok(Some(refused(at, refusal)));

@@ -24,6 +24,7 @@ use crate::zookeeper::{SESSION_MS, address, real, run};
 const TIMEOUT_MS: i32 = 8000;
 const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS as u64);
 const EPHEMERAL: i32 = 1;
+const SEQUENTIAL: i32 = 2;
 
 const CURATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/Idle.java");
 const KAZOO: &str = r#"
@@ -59,6 +60,11 @@ async fn close_always_gets_a_response(cluster: &DevCluster) {
         let stopwatch = Stopwatch::start();
         while stopwatch.elapsed() < Duration::from_secs(3) {
             let mut client = connect(cluster, node, SESSION_MS).await;
+            // Ephemeral znodes make the revocation take longer.
+            for _ in 0..3 {
+                let created = call(&mut client, create("/closing-", EPHEMERAL | SEQUENTIAL)).await;
+                created.expect("failed to create a znode");
+            }
             let reply = client.call(Request::Close).await;
             let reply = reply.expect("the response precedes the end of the connection");
             assert_eq!(reply.answer, Ok(ZkResponse::Empty));

@@ -369,7 +369,7 @@ impl Script {
             ZkResponse::Children(names, stat) => format!("{:?} {}", sorted(names), self.stat(stat)),
             ZkResponse::Multi(done) => {
                 let words = done.iter().map(|done| match done {
-                    MultiStepResult::ZkResponse(kind, answer) => {
+                    MultiStepResult::Applied(kind, answer) => {
                         format!("{kind} {}", self.answer(answer))
                     }
                     MultiStepResult::Refused(code) => format!("{code:?}"),

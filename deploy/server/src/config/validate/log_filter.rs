@@ -38,13 +38,15 @@ const FORMER_TARGETS: [(&str, &str); 11] = [
 impl LogConfig {
     /// Returns the filter without spaces around its directives, which the library would treat as part of a name.
     pub(crate) fn normalized_filter(&self) -> String {
-        let mut directives: Vec<String> = self.directives().map(str::to_owned).collect();
+        let mut directives = Vec::new();
         for (former, current) in FORMER_TARGETS {
             let rests = self.directives().filter_map(|it| it.strip_prefix(former));
             // A directive for one module must not extend to the other crates.
             let rests = rests.filter(|rest| former.contains("::") || !rest.starts_with("::"));
             directives.extend(rests.map(|rest| format!("{current}{rest}")));
         }
+        // The last directive for a target applies, so explicit directives take precedence.
+        directives.extend(self.directives().map(str::to_owned));
         directives.join(",")
     }
 
@@ -105,11 +107,13 @@ mod tests {
                 format: LogFormat::Text,
                 slow_request_ms: 0,
             };
-            log.normalized_filter()[filter.len()..].to_owned()
+            let normalized = log.normalized_filter();
+            let derived = normalized.strip_suffix(filter);
+            derived.expect("explicit directives come last").to_owned()
         };
         assert_eq!(added("info,caucus_raft=debug"), "");
-        assert_eq!(added("caucus::node=off"), ",caucus_server::node=off");
-        assert_eq!(added("caucus_frontend::http=debug"), ",caucus_http=debug");
+        assert_eq!(added("caucus::node=off"), "caucus_server::node=off,");
+        assert_eq!(added("caucus_frontend::http=debug"), "caucus_http=debug,");
         assert_eq!(added("caucus_frontend=warn").matches("=warn").count(), 5);
     }
 }

@@ -145,7 +145,7 @@ struct BoltNode {
 /// An element of a branch page or a leaf page.
 enum Element {
     Branch(u64),
-    BucketEntry(bool, Vec<u8>, Vec<u8>),
+    Leaf(bool, Vec<u8>, Vec<u8>),
 }
 
 impl BoltNode {
@@ -166,11 +166,7 @@ impl BoltNode {
                 let end = value + word(3)?;
                 let (key, value) = (self.bytes.get(key..value)?, self.bytes.get(value..end)?);
                 let is_bucket = word(0)? as u32 & IS_BUCKET != 0;
-                Some(Element::BucketEntry(
-                    is_bucket,
-                    key.to_vec(),
-                    value.to_vec(),
-                ))
+                Some(Element::Leaf(is_bucket, key.to_vec(), value.to_vec()))
             }
             _ => None,
         }
@@ -208,7 +204,7 @@ impl<'a> BucketIter<'a> {
             let element = node.element(*next);
             *next += 1;
             match element {
-                Some(Element::BucketEntry(is_bucket, key, value)) => {
+                Some(Element::Leaf(is_bucket, key, value)) => {
                     return Ok(Some((is_bucket, key, value)));
                 }
                 Some(Element::Branch(page)) if self.pages_left > 0 => {

@@ -111,10 +111,7 @@ impl fmt::Display for PercentileStats {
             p99,
             ..
         } = self;
-        write!(
-            f,
-            "{samples} values, half ≥ {p50}, 10 % ≥ {p90}, 1 % ≥ {p99}"
-        )
+        write!(f, "{samples} values, p50 {p50}, p90 {p90}, p99 {p99}")
     }
 }
 
@@ -168,6 +165,6 @@ mod tests {
         let mut histogram = Histogram::new();
         histogram.record(8);
         let chart = AsciiChart::new().add("wait", histogram).to_string();
-        assert_eq!(chart, "wait: 1 values, half ≥ 8, 10 % ≥ 8, 1 % ≥ 8\n");
+        assert_eq!(chart, "wait: 1 values, p50 8, p90 8, p99 8\n");
     }
 }
