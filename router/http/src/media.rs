@@ -103,7 +103,7 @@ fn has_lone_surrogate(json: &str) -> bool {
     false
 }
 
-/// Parses the `\uXXXX` escape at the start of `text`.
+/// Parses the `\u` escape at the start of `text`.
 fn code_unit(text: &str) -> Option<u16> {
     let digits = text.strip_prefix("\\u")?.get(..4)?;
     u16::from_str_radix(digits, 16).ok()

@@ -59,7 +59,7 @@ async fn a_large_range_in_a_transaction_needs_the_scan_budget() {
             let write = cluster.write(&home, WriteAction::Txn(txn.build()));
             cluster.request(RequestBody::Write(write.encode_to_vec().into()))
         };
-        done(cluster.call(request(fill)).await);
+        let at_least = done(cluster.call(request(fill)).await).revision;
         let read = |keys: usize| {
             let span = Span {
                 start: key(0),
@@ -69,10 +69,15 @@ async fn a_large_range_in_a_transaction_needs_the_scan_budget() {
                     .to_packed()
                     .into(),
             };
-            request(TxnBuilder::new().range(RangeRead {
+            let range = RangeRead {
                 span: Some(span),
                 ..RangeRead::default()
-            }))
+            };
+            // Like a router, name a granted revision, at which the transaction reads without a log entry.
+            Request {
+                at_least,
+                ..request(TxnBuilder::new().range(range))
+            }
         };
         assert_eq!(values(&done(cluster.call(read(10)).await))[0].len(), 10);
         let mut large = read(1000);

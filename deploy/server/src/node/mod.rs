@@ -473,11 +473,7 @@ fn hooks(schedule: Option<&BackupSchedule>) -> NodeHooks {
     }
 }
 
-/// Returns the wall-clock time in milliseconds of Unix time.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the node's source of wall-clock time"
-)]
+/// Fills a buffer with random bytes from the operating system.
 fn fill_random(bytes: &mut [u8]) -> Result<(), String> {
     let flags = rustix::rand::GetRandomFlags::empty();
     match rustix::rand::getrandom(&mut *bytes, flags) {

@@ -14,6 +14,8 @@ use super::model::ModelFault;
 
 /// The environment variable that overrides the fixed seed.
 const SEED: &str = "CAUCUS_PROPERTY_SEED";
+/// The environment variable that limits the number of cases, for `.ci/run --quick`.
+const CASES_MAX: &str = "CAUCUS_PROPERTY_CASES_MAX";
 /// The number of histories for the longest property, with up to 100 operations each.
 const CASES: u32 = 2_000;
 
@@ -26,6 +28,10 @@ fn property<S: Strategy>(
 ) {
     let chosen = std::env::var(SEED).ok().and_then(|seed| seed.parse().ok());
     let seed = chosen.unwrap_or_else(|| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
+    let limit = std::env::var(CASES_MAX)
+        .ok()
+        .and_then(|max| max.parse().ok());
+    let cases = cases.min(limit.unwrap_or(u32::MAX));
     if let Err(error) = search(seed, cases, strategy, test) {
         panic!("{error}\nTo reproduce: {SEED}={seed} cargo test -p caucus-shard {name}");
     }

@@ -120,5 +120,5 @@ fn prefix_quota_is_enforced() {
     for key in 0..5 {
         put(&key.to_string(), 1000).done();
     }
-    run_at(&endpoints, "quota set /app/ --keys 0").fails(1, &["above 0"]);
+    run_at(&endpoints, "quota set /app/ --keys 0").fails(1, &["greater than 0"]);
 }

@@ -13,7 +13,7 @@ use super::describe_all;
 const COMMAND: &str = "WRITE_PAGES=1 deploy/local/test --lib page_of_metrics";
 
 const HEAD: &str = "# Metrics\n\nEach node exposes these metrics at `/metrics` in the Prometheus text format. This page is \
- generated from the code, and a test\nkeeps it current. [Monitoring](monitoring.md) describes the alerts \
+ generated from the code, and a test\nkeeps it current. [Monitoring](../operate/monitoring.md) describes the alerts \
  and dashboards.\n\nA series appears when its first value is recorded. All values are per node and start \
  at the node's last start.\n";
 
@@ -57,7 +57,10 @@ const LABELS: [(&str, &str); 20] = [
         "the gRPC service, such as `etcdserverpb.KV`",
     ),
     ("grpc_type", "`unary`"),
-    ("kind", "the [kind of problem](operations.md#health)"),
+    (
+        "kind",
+        "the [kind of problem](../operate/operations.md#health)",
+    ),
     (
         "limit",
         "the exceeded limit: `requests`, `watches`, `leases`, `keys`, `bytes`",
