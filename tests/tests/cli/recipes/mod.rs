@@ -369,7 +369,7 @@ fn sdk_fails_over_while_nodes_are_killed() {
         for node in [1, 2] {
             let (message, ()) = tokio::join!(watch.next(), async { cluster.kill(node) });
             last = Some(message.expect("a change"));
-            tokio::task::block_in_place(|| _ = cluster.revive(node));
+            tokio::task::block_in_place(|| cluster.revive(node));
         }
         first.await.expect("the writer task panicked");
         let value = |message: &Value| message["changes"][0]["value"].as_u64().expect("a number");
