@@ -270,7 +270,8 @@ fn all_initial_nodes_can_be_replaced() {
         leader(&cluster) == json!(4)
     });
     by(&cluster, STAY, "group remove-replica 0 --on 1 --wait").succeeds();
-    by(&cluster, STAY, "group remove-replica 0 --on 2").fails(1, &["bad_target", "needs 3"]);
+    by(&cluster, STAY, "group remove-replica 0 --on 2")
+        .fails(1, &["bad_target", "at least 3 replicas"]);
     for leaves in 1..=3 {
         kv::put(&mut client, "/counted", &json!(leaves));
         let goes = match leaves {
