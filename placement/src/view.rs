@@ -20,7 +20,7 @@ pub struct AppliedCeiling {
     pub ceiling: Revision,
 }
 
-/// The read side of a [`Machine`](crate::Machine).
+/// The read side of a [`CatalogMachine`](crate::CatalogMachine).
 #[derive(Debug)]
 pub struct CatalogView {
     state: Mutex<State>,

@@ -43,7 +43,7 @@ impl Destination {
     ///
     /// # Errors
     ///
-    /// [`Error::BadPlace`].
+    /// [`Error::InvalidDestination`].
     pub fn check(place: &str) -> Result<Option<PathBuf>, Error> {
         Ok(match Address::parse(place)? {
             Address::Folder(folder) => Some(folder),
@@ -56,7 +56,7 @@ impl Destination {
     ///
     /// # Errors
     ///
-    /// [`Error::BadPlace`] or [`Error::Open`]. A missing bucket is only noticed by the first request.
+    /// [`Error::InvalidDestination`] or [`Error::Open`]. A missing bucket is only noticed by the first request.
     pub fn open(place: &str) -> Result<Destination, Error> {
         let failed = |why: String| Error::Open {
             place: place.to_owned(),
