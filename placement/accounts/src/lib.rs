@@ -16,7 +16,7 @@
 //! accounts.apply(Change::AddUser(NewUser { name: "ann".to_owned(), password: String::new() }))?;
 //! accounts.apply(Change::GrantRole(RoleBinding { user: "ann".to_owned(), role: role() }))?;
 //!
-//! let permissions = accounts.rights("ann").expect("the user exists");
+//! let permissions = accounts.permissions_of("ann").expect("the user exists");
 //! assert!(permissions.may(Access::Read, b"/app/a"));
 //! assert!(!permissions.may(Access::Write, b"/app/a"));
 //! # Ok::<(), Box<dyn std::error::Error>>(())

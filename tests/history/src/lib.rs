@@ -24,7 +24,7 @@
 //! use caucus_history::{Recorder, check, history::Type};
 //!
 //! let recorder = Recorder::new();
-//! recorder.say(Type::Info, "test", "header", serde_json::json!({"nemesis": ["kill"]}));
+//! recorder.record_event(Type::Info, "test", "header", serde_json::json!({"nemesis": ["kill"]}));
 //! let found = check(&recorder.history()).violations;
 //! assert_eq!(found[0].why, "kill never happened");
 //! ```
