@@ -184,8 +184,7 @@ impl Frontend {
 
     /// Authorizes each operation separately: denied operations fail, and the others are executed.
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
-        let is_unchecked = self.is_system() || !(self.identifies_clients() || self.is_audited());
-        if is_unchecked && !self.has_quotas() {
+        if (self.is_system() || !self.identifies_clients()) && !self.has_quotas() {
             return self.shared.router.batch(ops, deadline).await;
         }
         let mut answers = Vec::with_capacity(ops.len());
