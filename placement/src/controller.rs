@@ -169,10 +169,10 @@ pub(crate) fn decide(
     let level = level.map_or(0, |level| level.min(FormatLevel::LATEST.number()));
     // A new cluster has no earlier release to downgrade to.
     let is_settled = health.led_for >= RAISE_LEVEL_AFTER;
-    if level > catalog.under_way().level && (is_settled || enough && !has_groups) {
+    if level > catalog.pending().level && (is_settled || enough && !has_groups) {
         return Some(Command::RaiseLevel(level));
     }
-    let change = catalog.under_way().rules.change;
+    let change = catalog.pending().rules.change;
     if let Some(change) = change.filter(|_| health.are_rules_late) {
         let version = change.rules.version();
         return Some(Command::StepRules(version, RulesStep::GiveUp));

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::health::View;
-use caucus_api::placement::{About, HealthSummary, Leads, NodeSeen, Report, Reported};
+use caucus_api::placement::{HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported};
 use caucus_ring::{FormatLevel, GroupId, NodeId, Vnode};
 use tokio::sync::Notify;
 
@@ -28,7 +28,7 @@ pub(crate) struct Reports {
     /// The state of the last term in which this replica was the leader.
     current: Mutex<Option<(u64, NodeLiveness, LoadTracker)>>,
     /// The latest self-description of each node in the catalog.
-    about: Mutex<BTreeMap<NodeId, About>>,
+    about: Mutex<BTreeMap<NodeId, NodeStatus>>,
     /// The last evaluation of the health model, and its time.
     summary: Mutex<Option<(Duration, HealthSummary)>>,
     revived: Notify,
@@ -141,12 +141,12 @@ impl Reports {
     }
 
     /// Stores a node's self-description, keeping only the replicas that the catalog places on that node.
-    fn remember(&self, catalog: &Catalog, node: NodeId, about: Option<&About>) {
+    fn remember(&self, catalog: &Catalog, node: NodeId, about: Option<&NodeStatus>) {
         let mut known = self.about.lock().expect("the mutex is not poisoned");
         known.retain(|node, _| catalog.node(*node).is_some());
         let Some(about) = about else {
             // The first release sends no self-description.
-            known.insert(node, About::default());
+            known.insert(node, NodeStatus::default());
             return;
         };
         let mut about = about.clone();
@@ -158,10 +158,10 @@ impl Reports {
         known.insert(node, about);
     }
 
-    fn all(&self, catalog: &Catalog, liveness: &NodeLiveness, now: Duration) -> Vec<NodeSeen> {
+    fn all(&self, catalog: &Catalog, liveness: &NodeLiveness, now: Duration) -> Vec<NodeReport> {
         let known = self.about.lock().expect("the mutex is not poisoned");
         let nodes = catalog.nodes().map(|record| record.node.id);
-        let seen = nodes.map(|node| NodeSeen {
+        let seen = nodes.map(|node| NodeReport {
             node: node.0,
             silent_ms: liveness.silent_for(node, now).as_millis() as u64,
             unheard: !liveness.has_reported(node),

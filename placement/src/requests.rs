@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{
-    self, AccountsSince, Activate, Activated, Backing, ChangeNews, Error, FollowMap, LastGrantedIs,
-    Leading, Map, MemberIs, MoveNews, Operate, Register, Registered, Report, Request, Response,
-    Retire, RulesNews,
+    self, AccountsSince, Activate, Activated, Backing, ChangeReport, Error, FollowMap,
+    LastGrantedRevision, Leading, Map, MemberStatus, MoveReport, Operate, Register, Registered,
+    Report, Request, Response, Retire, RulesReport,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, NodeId, Roles};
@@ -37,9 +37,9 @@ pub(crate) enum TaskRequest {
     Activate(GroupId),
     Retire(RetireGroup),
     Operate(Operate),
-    ChangeNews(ChangeNews),
-    MoveNews(MoveNews),
-    RulesNews(RulesNews),
+    ChangeReport(ChangeReport),
+    MoveReport(MoveReport),
+    RulesReport(RulesReport),
     AccountsSince(AccountsSince),
     /// Checks whether the replica with this id is a member of the group.
     FindMember(u64),
@@ -48,7 +48,7 @@ pub(crate) enum TaskRequest {
 /// Validates and classifies a request. Returns the error response for an invalid one.
 pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
     let task = match request.body {
-        Some(PlacementRequestBody::Ask(outgoing)) => {
+        Some(PlacementRequestBody::GrantRequest(outgoing)) => {
             if !(1..=BLOCK_REVISIONS_MAX).contains(&outgoing.count) {
                 return Err(invalid(format!(
                     "a block must have 1 to {BLOCK_REVISIONS_MAX} revisions, not {}",
@@ -81,9 +81,9 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
             })
         }
         Some(PlacementRequestBody::Operate(operate)) => TaskRequest::Operate(operate),
-        Some(PlacementRequestBody::ChangeNews(news)) => TaskRequest::ChangeNews(news),
-        Some(PlacementRequestBody::MoveNews(news)) => TaskRequest::MoveNews(news),
-        Some(PlacementRequestBody::RulesNews(news)) => TaskRequest::RulesNews(news),
+        Some(PlacementRequestBody::ChangeReport(report)) => TaskRequest::ChangeReport(report),
+        Some(PlacementRequestBody::MoveReport(report)) => TaskRequest::MoveReport(report),
+        Some(PlacementRequestBody::RulesReport(report)) => TaskRequest::RulesReport(report),
         Some(PlacementRequestBody::AccountsSince(since)) => TaskRequest::AccountsSince(since),
         Some(PlacementRequestBody::FindMember(task)) => TaskRequest::FindMember(task.replica),
         None => return Err(invalid("unknown request type".to_owned())),
@@ -128,7 +128,7 @@ impl Placement {
                 Ok(Granted::Last { revision, term }) => {
                     let this = this.as_ref();
                     let leader = this.and_then(|this| this.group.leadership().leader);
-                    response_of(PlacementResponseBody::LastGranted(LastGrantedIs {
+                    response_of(PlacementResponseBody::LastGranted(LastGrantedRevision {
                         revision,
                         leader: leader.unwrap_or(0),
                         term,
@@ -165,9 +165,9 @@ impl Placement {
             TaskRequest::Activate(group) => self.activate(group).await,
             TaskRequest::Retire(retire) => self.retire(retire).await,
             TaskRequest::Operate(operate) => self.operate(operate).await,
-            TaskRequest::ChangeNews(news) => self.handle_change_report(news).await,
-            TaskRequest::MoveNews(news) => self.handle_move_report(news).await,
-            TaskRequest::RulesNews(news) => self.handle_rules_report(news).await,
+            TaskRequest::ChangeReport(report) => self.handle_change_report(report).await,
+            TaskRequest::MoveReport(report) => self.handle_move_report(report).await,
+            TaskRequest::RulesReport(report) => self.handle_rules_report(report).await,
             TaskRequest::AccountsSince(since) => self.accounts_since(since).await,
             TaskRequest::FindMember(replica) => self.find_member(replica).await,
         };
@@ -195,13 +195,13 @@ impl Placement {
             map.as_ref()
                 .is_some_and(|map| map.epoch().0 > follow.known_epoch)
         });
-        let news = async {
+        let report = async {
             tokio::select! {
                 newer = newer => newer.ok().and_then(|map| map.clone()),
                 () = self.led_since(follow.term) => None,
             }
         };
-        let map = timeout(wait, news).await.unwrap_or(None);
+        let map = timeout(wait, report).await.unwrap_or(None);
         response_of(PlacementResponseBody::Map(match map {
             Some(map) => Map {
                 epoch: map.epoch().0,
@@ -248,7 +248,7 @@ impl Placement {
                 | CommandOutput::Done
                 | CommandOutput::Changing(_)
                 | CommandOutput::Moving(_)
-                | CommandOutput::MoveIs(_)
+                | CommandOutput::MoveStatus(_)
                 | CommandOutput::Accounts { .. }
                 | CommandOutput::Ceiling { .. },
                 _,
@@ -259,7 +259,7 @@ impl Placement {
     async fn find_member(&self, replica: u64) -> Response {
         let confirmed = self.group.confirm().await;
         match self.group.members().filter(|_| confirmed.is_ok()) {
-            Some(members) => response_of(PlacementResponseBody::MemberIs(MemberIs {
+            Some(members) => response_of(PlacementResponseBody::MemberStatus(MemberStatus {
                 is_member: members.may_have(replica),
             })),
             None => self.not_leader(self.group.leadership().leader),

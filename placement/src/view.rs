@@ -118,7 +118,7 @@ impl CatalogView {
         if catalog.epoch() <= epoch {
             return;
         }
-        metrics::changing(catalog.under_way().replicas.len());
+        metrics::changing(catalog.pending().replicas.len());
         let map = catalog.cluster_map();
         // Publish the catalog first, so that a task woken by the map reads a catalog that is at least as new.
         self.lock().catalog = Arc::new(catalog.clone());

@@ -119,8 +119,8 @@ impl LoadTracker {
 
     /// Whether vnodes should move because groups are imbalanced. Must be called periodically.
     pub(crate) fn is_due(&mut self, catalog: &Catalog, weights: &Weights, now: Duration) -> bool {
-        let under_way = catalog.under_way();
-        if !under_way.moves.is_empty() || !under_way.planned.is_empty() {
+        let pending = catalog.pending();
+        if !pending.moves.is_empty() || !pending.planned.is_empty() {
             self.moved_at = Some(now);
         }
         let is_uneven = planner::is_uneven(catalog, weights);
@@ -131,12 +131,9 @@ impl LoadTracker {
 
     /// Whether a routing rule change has timed out. Must be called periodically.
     pub(crate) fn are_rules_late(&mut self, catalog: &Catalog, now: Duration) -> bool {
-        let under_way = catalog.under_way();
+        let pending = catalog.pending();
         // The rule change makes no progress until vnode moves have finished, so that time does not count.
-        let change = under_way
-            .rules
-            .change
-            .filter(|_| under_way.moves.is_empty());
+        let change = pending.rules.change.filter(|_| pending.moves.is_empty());
         let version = change.map(|change| change.rules.version());
         let known = self
             .rules_since

@@ -6,7 +6,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use caucus_api::placement::{Ask, LastGranted, LastGrantedIs};
+use caucus_api::placement::{GrantRequest, LastGranted, LastGrantedRevision};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::Leading;
 use caucus_ring::Revision;
@@ -89,9 +89,9 @@ impl Router {
 
     /// Skips `count` revisions and returns the last of them.
     async fn skip(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
-        let question = PlacementRequestBody::Ask(Ask {
+        let question = PlacementRequestBody::GrantRequest(GrantRequest {
             count,
-            ..Ask::default()
+            ..GrantRequest::default()
         });
         match self.shared.placement.call(question, deadline).await {
             Ok(PlacementResponseBody::Granted(block)) => {
@@ -144,7 +144,10 @@ impl Router {
     }
 
     /// Sends one request to the oracle, without any effect on this router's reads.
-    pub(crate) async fn last_granted(&self, deadline: Instant) -> Result<LastGrantedIs, Error> {
+    pub(crate) async fn last_granted(
+        &self,
+        deadline: Instant,
+    ) -> Result<LastGrantedRevision, Error> {
         let question = PlacementRequestBody::LastGranted(LastGranted::default());
         match self.shared.placement.call(question, deadline).await {
             Ok(PlacementResponseBody::LastGranted(last)) => Ok(last),
@@ -155,7 +158,7 @@ impl Router {
         }
     }
 
-    fn note(&self, last: &LastGrantedIs) {
+    fn note(&self, last: &LastGrantedRevision) {
         self.shared.placement.observe(Leading {
             node: last.leader,
             term: last.term,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use caucus_api::placement::operate::Operation;
-use caucus_api::placement::{Load, Operate, Operated, Report, Reported};
+use caucus_api::placement::{Load, Operate, OperationResult, Report, Reported};
 use caucus_api::shard::{self, Reply, RequestId, Sparing, Write};
 use caucus_api::{
     PlacementRequestBody, PlacementResponseBody, ProblemKind, ReplyBody, RequestBody, WriteAction,
@@ -378,12 +378,12 @@ impl Router {
         &self,
         operation: Operation,
         deadline: Instant,
-    ) -> Result<Operated, PlacementError> {
+    ) -> Result<OperationResult, PlacementError> {
         let question = PlacementRequestBody::Operate(Operate {
             operation: Some(operation),
         });
         match self.shared.placement.call(question, deadline).await? {
-            PlacementResponseBody::Operated(operated) => Ok(*operated),
+            PlacementResponseBody::OperationResult(operated) => Ok(*operated),
             _ => Err(PlacementError::Invalid(
                 "unexpected response type".to_owned(),
             )),

@@ -40,7 +40,7 @@ impl Conversion {
             let now = *leadership.borrow_and_update();
             let is_due = self.maps.borrow_and_update().as_ref().is_some_and(|map| {
                 let known = map.group(GroupId(group));
-                map.under_way().supports(FormatLevel::SeparateValues)
+                map.pending().supports(FormatLevel::SeparateValues)
                     && known.is_some_and(|known| known.state.can_serve())
             });
             let mut pause = Duration::MAX;

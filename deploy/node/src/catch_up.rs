@@ -59,7 +59,7 @@ impl CatchUp {
         let is_empty = groups().all(|group| group.replica_on(this.id).is_none());
         let is_predecessor = |id: NodeId| {
             let node = map.node(id).filter(|n| n.peer_address == this.peer_address);
-            let is_replaced = map.under_way().heirs.get(&id) == Some(&this.id);
+            let is_replaced = map.pending().heirs.get(&id) == Some(&this.id);
             node.is_some_and(|n| is_replaced || (is_empty && id < this.id && n.roles == this.roles))
         };
         let mut is_done = true;

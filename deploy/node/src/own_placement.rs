@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwapOption, Guard};
-use caucus_api::placement::{FindMember, MemberIs};
+use caucus_api::placement::{FindMember, MemberStatus};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::PlacementClient;
 use caucus_placement::Placement;
@@ -149,7 +149,8 @@ impl PlacementLifecycle {
                 .client
                 .call(request, Instant::now() + FIND_WITHIN)
                 .await;
-            let Ok(PlacementResponseBody::MemberIs(MemberIs { is_member: false })) = response
+            let Ok(PlacementResponseBody::MemberStatus(MemberStatus { is_member: false })) =
+                response
             else {
                 return false;
             };
@@ -182,7 +183,7 @@ impl PlacementLifecycle {
         if self.own.now().is_some() {
             return true;
         }
-        let change = map.under_way().replicas.get(&GroupId::PLACEMENT);
+        let change = map.pending().replicas.get(&GroupId::PLACEMENT);
         let is_joining = change.is_some_and(|change| change.joins == Some(replica));
         // A replica that may have voted and has lost its state must not vote again.
         if !is_joining && !self.stored().contains(&replica.0) {

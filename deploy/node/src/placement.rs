@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_api::placement::move_is::State;
-use caucus_api::placement::move_news::Step;
+use caucus_api::placement::move_report::Step;
+use caucus_api::placement::move_status::State;
 use caucus_api::placement::{
-    AccountsSince, Activate, Ask, ChangeIs, ChangeNews, MoveNews, Request, Retire, RulesNews,
+    AccountsSince, Activate, ChangeReport, ChangeStatus, GrantRequest, MoveReport, Request, Retire,
+    RulesReport,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{AuthCache, Leading, PlacementClient, PlacementError};
@@ -120,7 +121,7 @@ pub(crate) fn auth_cache(
             });
             let limit = wait + ACCOUNTS_TIMEOUT;
             match call_placement(&own, &client, question, limit).await? {
-                PlacementResponseBody::Accounts(news) => Ok(news),
+                PlacementResponseBody::Accounts(delta) => Ok(delta),
                 _ => Err(PlacementError::Unavailable {
                     last: "unexpected response type".to_owned(),
                 }),
@@ -134,7 +135,7 @@ async fn call_local(
     own: Option<&Placement>,
     question: &PlacementRequestBody,
 ) -> Option<PlacementResponseBody> {
-    let is_for_leader = matches!(question, PlacementRequestBody::Ask(_));
+    let is_for_leader = matches!(question, PlacementRequestBody::GrantRequest(_));
     let own = own.filter(|own| !is_for_leader || own.group().leadership().here)?;
     let request = Request {
         body: Some(question.clone()),
@@ -153,9 +154,9 @@ pub(crate) struct PlacementProxy {
 
 impl RevisionSource for PlacementProxy {
     fn request_revisions(&self, count: u32) -> BoxFuture<'static, Option<u64>> {
-        let question = PlacementRequestBody::Ask(Ask {
+        let question = PlacementRequestBody::GrantRequest(GrantRequest {
             count,
-            ..Ask::default()
+            ..GrantRequest::default()
         });
         let response = self.call_placement(question, ORACLE_TIMEOUT);
         Box::pin(async move {
@@ -197,19 +198,19 @@ impl PlacementReporter for PlacementProxy {
         self.note(PlacementRequestBody::Retire(Retire { group, epoch }))
     }
 
-    fn report_rules(&self, news: RulesNews) -> BoxFuture<'static, bool> {
-        self.note(PlacementRequestBody::RulesNews(news))
+    fn report_rules(&self, report: RulesReport) -> BoxFuture<'static, bool> {
+        self.note(PlacementRequestBody::RulesReport(report))
     }
 
     fn step_move(&self, number: u64, step: Step) -> BoxFuture<'static, Option<State>> {
-        let question = PlacementRequestBody::MoveNews(MoveNews {
+        let question = PlacementRequestBody::MoveReport(MoveReport {
             r#move: number,
             step: step.into(),
         });
         let response = self.call_placement(question, MOVE_TIMEOUT);
         Box::pin(async move {
             match response.await {
-                Ok(PlacementResponseBody::MoveIs(is)) => Some(is.state()),
+                Ok(PlacementResponseBody::MoveStatus(status)) => Some(status.state()),
                 Ok(_) | Err(_) => None,
             }
         })
@@ -218,8 +219,8 @@ impl PlacementReporter for PlacementProxy {
 
 impl PlacementProxy {
     /// Sends a notification to the placement group, and returns whether it was acknowledged.
-    fn note(&self, news: PlacementRequestBody) -> BoxFuture<'static, bool> {
-        let response = self.call_placement(news, CHANGE_TIMEOUT);
+    fn note(&self, report: PlacementRequestBody) -> BoxFuture<'static, bool> {
+        let response = self.call_placement(report, CHANGE_TIMEOUT);
         Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
     }
 
@@ -228,8 +229,8 @@ impl PlacementProxy {
         group: u32,
         number: u64,
         is_done: bool,
-    ) -> impl Future<Output = Option<ChangeIs>> + Send + use<> {
-        let question = PlacementRequestBody::ChangeNews(ChangeNews {
+    ) -> impl Future<Output = Option<ChangeStatus>> + Send + use<> {
+        let question = PlacementRequestBody::ChangeReport(ChangeReport {
             group,
             number,
             is_done,
@@ -237,7 +238,7 @@ impl PlacementProxy {
         let response = self.call_placement(question, CHANGE_TIMEOUT);
         async move {
             match response.await {
-                Ok(PlacementResponseBody::ChangeIs(change)) => Some(change),
+                Ok(PlacementResponseBody::ChangeStatus(change)) => Some(change),
                 Ok(_) | Err(_) => None,
             }
         }

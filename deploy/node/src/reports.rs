@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caucus_api::placement::{
-    About, Contact, HealthSummary, Leads, Load, ReplicaAbout, Report, Reported,
+    Contact, HealthSummary, Leads, Load, NodeStatus, ReplicaReport, Report, Reported,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{AuthCache, PlacementClient};
@@ -91,12 +91,12 @@ impl Reporter {
         }
     }
 
-    fn about(&self, stats: &Stats) -> About {
+    fn about(&self, stats: &Stats) -> NodeStatus {
         let groups = self.host.groups();
         let replica = |group: &Group| {
             let progress = group.progress();
             let contact = self.host.contact(group);
-            ReplicaAbout {
+            ReplicaReport {
                 group: group.id(),
                 replica: group.replica(),
                 last: progress.last,
@@ -112,7 +112,7 @@ impl Reporter {
                 }),
             }
         };
-        About {
+        NodeStatus {
             release: RELEASE.to_owned(),
             disk_bytes: stats.disk_bytes + stats.wal_bytes,
             free_bytes: stats.free_bytes,

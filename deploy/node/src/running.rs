@@ -74,7 +74,7 @@ impl Serving {
         let mut maps = self.maps.clone();
         let now = |map: &Option<Arc<ClusterMap>>| {
             map.as_ref()
-                .map_or(FormatLevel::Initial.number(), |map| map.under_way().level)
+                .map_or(FormatLevel::Initial.number(), |map| map.pending().level)
         };
         let above = maps.wait_for(|map| now(map) > level).await;
         let above = above.map(|map| now(&map));

@@ -285,7 +285,7 @@ impl Accounts {
     }
 
     /// Returns the changes since a version, or the full state for version 0.
-    pub fn news(&self, since: u64) -> AccountsDelta {
+    pub fn delta(&self, since: u64) -> AccountsDelta {
         let parts = self.parts.iter().enumerate();
         let changed = parts.filter(|(_, part)| part.version > since);
         AccountsDelta {
@@ -297,9 +297,9 @@ impl Accounts {
     }
 
     /// Applies the changes since [`version`](Self::version).
-    pub fn take(&mut self, news: AccountsDelta) {
-        self.head = news.head.unwrap_or_default();
-        for (number, part) in news.parts {
+    pub fn take(&mut self, delta: AccountsDelta) {
+        self.head = delta.head.unwrap_or_default();
+        for (number, part) in delta.parts {
             if let Some(known) = self.parts.get_mut(number as usize) {
                 *known = Arc::new(part);
             }

@@ -156,7 +156,7 @@ fn debug_output_omits_secrets() {
     };
     let shown = format!(
         "{accounts:?} {change:?} {:?} {:?}",
-        accounts.news(0),
+        accounts.delta(0),
         named("b")
     );
     assert!(
@@ -292,8 +292,8 @@ proptest! {
             prop_assert_eq!(accounts.version() > before.version(), cached == Ok(true));
             stored.extend(accounts.records(before.version()));
             if hears {
-                let news = accounts.news(received.version()).encode_to_vec();
-                received.take(AccountsDelta::decode(&news[..]).unwrap());
+                let delta = accounts.delta(received.version()).encode_to_vec();
+                received.take(AccountsDelta::decode(&delta[..]).unwrap());
                 prop_assert_eq!(&received, &accounts);
             }
         }

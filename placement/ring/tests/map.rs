@@ -50,7 +50,7 @@ fn content() -> MapContent {
         groups: vec![learning, group(1, vec![replica(2, 1)])],
         placement: group(0, vec![replica(1, 1)]),
         owners: [1, 2, 2, 1].map(GroupId).to_vec(),
-        under_way: Default::default(),
+        pending: Default::default(),
     }
 }
 

@@ -95,7 +95,7 @@ impl Catalog {
     fn change_accounts(&mut self, change: caucus_accounts::Change) -> HandlerResult {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
         level::needs(cluster, FormatLevel::Accounts)?;
-        let format = match cluster.under_way.supports(FormatLevel::Privileges) {
+        let format = match cluster.pending.supports(FormatLevel::Privileges) {
             true => RoleFormat::WithPrivileges,
             false => RoleFormat::Legacy,
         };

@@ -62,7 +62,7 @@ fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
         next_node: NodeId(node + 1),
         next_group: GroupId(1),
         next_replica: ReplicaId(replica + 1),
-        under_way: PendingChanges::default(),
+        pending: PendingChanges::default(),
         next_change: 1,
         removed: BTreeSet::new(),
     })

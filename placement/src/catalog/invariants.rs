@@ -28,7 +28,7 @@ impl Catalog {
         cluster.check_nodes()?;
         cluster.check_groups()?;
         cluster.check_owners()?;
-        cluster.check_under_way()?;
+        cluster.check_pending()?;
         let map = self.map_content().map(ClusterMap::new);
         must(matches!(map, Some(Ok(_))), || {
             format!("failed to build the cluster map: {map:?}")
@@ -99,8 +99,8 @@ impl CatalogCluster {
         Ok(())
     }
 
-    fn check_under_way(&self) -> Result<(), Violation> {
-        for (id, change) in &self.under_way.replicas {
+    fn check_pending(&self) -> Result<(), Violation> {
+        for (id, change) in &self.pending.replicas {
             let group = self.group(*id);
             let role = |replica| Some(group.as_ref()?.replica(replica?)?.role);
             must(change.number < self.next_change, || {
@@ -122,7 +122,7 @@ impl CatalogCluster {
             })?;
         }
         let mut busy = BTreeSet::new();
-        for (number, known) in &self.under_way.moves {
+        for (number, known) in &self.pending.moves {
             let owner = if known.is_flipped {
                 known.to
             } else {
@@ -135,24 +135,24 @@ impl CatalogCluster {
                 && vnodes.all(|v| self.owners.get(usize::from(v.0)) == Some(&owner));
             must(is_right, || format!("move {number} is invalid"))?;
         }
-        for planned in &self.under_way.planned {
+        for planned in &self.pending.planned {
             let mut vnodes = planned.vnodes.iter();
             let is_right = !planned.vnodes.is_empty()
                 && self.groups.contains_key(&planned.to)
                 && vnodes.all(|v| self.owners.get(usize::from(v.0)) == Some(&planned.from));
             must(is_right, || format!("{planned:?} is invalid"))?;
         }
-        if let Some(change) = &self.under_way.rules.change {
+        if let Some(change) = &self.pending.rules.change {
             must(change.rules.version() == self.rules.version() + 1, || {
                 format!("{change:?} does not follow the current rules version")
             })?;
         }
-        for group in &self.under_way.emptying {
+        for group in &self.pending.emptying {
             must(self.groups.contains_key(group), || {
                 format!("group {group} is being emptied but does not exist")
             })?;
         }
-        for node in &self.under_way.draining {
+        for node in &self.pending.draining {
             must(self.nodes.contains_key(node), || {
                 format!("node {node} is being drained but does not exist")
             })?;

@@ -22,24 +22,24 @@ pub(super) fn change(
     let has_changed = match change {
         NodeChange::Drain => {
             check_rest(cluster, node)?;
-            cluster.under_way.heirs.retain(|_, heir| *heir != node);
-            cluster.under_way.draining.insert(node)
+            cluster.pending.heirs.retain(|_, heir| *heir != node);
+            cluster.pending.draining.insert(node)
         }
         NodeChange::Replace(heir) => {
             check_heir(cluster, node, heir)?;
             check_rest(cluster, node)?;
-            let before = cluster.under_way.heirs.insert(node, heir);
-            cluster.under_way.draining.insert(node) || before != Some(heir)
+            let before = cluster.pending.heirs.insert(node, heir);
+            cluster.pending.draining.insert(node) || before != Some(heir)
         }
         NodeChange::Add => {
-            cluster.under_way.heirs.remove(&node);
-            cluster.under_way.draining.remove(&node)
+            cluster.pending.heirs.remove(&node);
+            cluster.pending.draining.remove(&node)
         }
         NodeChange::Remove => {
             check_unused(cluster, node)?;
             let is_other = |of: &NodeId, heir: &mut NodeId| *of != node && *heir != node;
-            cluster.under_way.heirs.retain(is_other);
-            cluster.under_way.draining.remove(&node);
+            cluster.pending.heirs.retain(is_other);
+            cluster.pending.draining.remove(&node);
             cluster.nodes.remove(&node);
             cluster.removed.insert(node)
         }
@@ -54,7 +54,7 @@ fn check_heir(cluster: &CatalogCluster, node: NodeId, heir: NodeId) -> Result<()
     }
     let why = if heir == node {
         "is the same node"
-    } else if cluster.under_way.draining.contains(&heir) {
+    } else if cluster.pending.draining.contains(&heir) {
         "is being drained itself"
     } else if !cluster.can_hold(GroupId(1), heir) {
         "does not have the shard role"
@@ -66,7 +66,7 @@ fn check_heir(cluster: &CatalogCluster, node: NodeId, heir: NodeId) -> Result<()
 
 /// Checks that enough nodes remain for the voters of the node's groups.
 fn check_rest(cluster: &CatalogCluster, node: NodeId) -> Result<(), Refusal> {
-    let is_drained = |id: &NodeId| *id == node || cluster.under_way.draining.contains(id);
+    let is_drained = |id: &NodeId| *id == node || cluster.pending.draining.contains(id);
     let voters = |group: &Group| {
         let replicas = group.replicas.iter();
         replicas.filter(|r| r.role == ReplicaRole::Voter).count()

@@ -16,7 +16,7 @@ pub(super) fn raise(cluster: &mut CatalogCluster, to: u32) -> HandlerResult {
             level: FormatLevel::LATEST.number(),
         });
     }
-    let level = &mut cluster.under_way.level;
+    let level = &mut cluster.pending.level;
     let change = Change::of_map(to > *level);
     *level = to.max(*level);
     Ok((CommandOutput::Done, change))
@@ -24,7 +24,7 @@ pub(super) fn raise(cluster: &mut CatalogCluster, to: u32) -> HandlerResult {
 
 /// Rejects a node whose release does not support the cluster's level.
 pub(super) fn needed(cluster: &CatalogCluster, can: u32) -> Result<(), Refusal> {
-    let level = cluster.under_way.level;
+    let level = cluster.pending.level;
     match can >= level {
         true => Ok(()),
         false => Err(Refusal::OlderRelease { level, can }),
@@ -33,7 +33,7 @@ pub(super) fn needed(cluster: &CatalogCluster, can: u32) -> Result<(), Refusal> 
 
 /// Rejects a command that needs a higher level than the cluster's.
 pub(super) fn needs(cluster: &CatalogCluster, needed: FormatLevel) -> Result<(), Refusal> {
-    let (needed, level) = (needed.number(), cluster.under_way.level);
+    let (needed, level) = (needed.number(), cluster.pending.level);
     match level >= needed {
         true => Ok(()),
         false => Err(Refusal::Level { needed, level }),

@@ -31,7 +31,7 @@ pub(super) fn begin(
         }
     }
     let same = |known: &VnodeMove| (known.from, known.to, &known.vnodes) == (from, to, &vnodes);
-    let moves = &cluster.under_way.moves;
+    let moves = &cluster.pending.moves;
     if let Some((number, _)) = moves.iter().find(|(_, known)| same(known)) {
         return Ok((CommandOutput::Moving(*number), Change::Nothing));
     }
@@ -51,11 +51,11 @@ pub(super) fn begin(
     // Each group has one move at a time, so a request for a frozen vnode waits for at most one move.
     let busy = [from, to]
         .iter()
-        .find_map(|group| cluster.under_way.move_of(*group));
+        .find_map(|group| cluster.pending.move_of(*group));
     if let Some(number) = busy {
         return Err(Refusal::Moving(number));
     }
-    if cluster.under_way.rules.change.is_some() {
+    if cluster.pending.rules.change.is_some() {
         return Err(Refusal::OtherRules);
     }
     let number = cluster.next_change;
@@ -66,39 +66,42 @@ pub(super) fn begin(
         vnodes,
         is_flipped: false,
     };
-    cluster.under_way.moves.insert(number, begun);
+    cluster.pending.moves.insert(number, begun);
     Ok((CommandOutput::Moving(number), Change::Map))
 }
 
 pub(super) fn step(cluster: &mut CatalogCluster, number: u64, step: MoveStep) -> HandlerResult {
-    let Some(known) = cluster.under_way.moves.get_mut(&number) else {
-        return Ok((CommandOutput::MoveIs(MoveState::Over), Change::Nothing));
+    let Some(known) = cluster.pending.moves.get_mut(&number) else {
+        return Ok((CommandOutput::MoveStatus(MoveState::Over), Change::Nothing));
     };
     match (step, known.is_flipped) {
         (MoveStep::Flip, false) => {
             known.is_flipped = true;
             let (to, vnodes) = (known.to, known.vnodes.clone());
             own(cluster, to, &vnodes);
-            Ok((CommandOutput::MoveIs(MoveState::Flipped), Change::Map))
+            Ok((CommandOutput::MoveStatus(MoveState::Flipped), Change::Map))
         }
         (MoveStep::Abort, false) | (MoveStep::End, true) => {
-            cluster.under_way.moves.remove(&number);
-            Ok((CommandOutput::MoveIs(MoveState::Over), Change::Map))
+            cluster.pending.moves.remove(&number);
+            Ok((CommandOutput::MoveStatus(MoveState::Over), Change::Map))
         }
         (MoveStep::Again, false) => {
             let next = cluster.next_change;
             cluster.next_change += 1;
-            let known = cluster.under_way.moves.remove(&number);
+            let known = cluster.pending.moves.remove(&number);
             cluster
-                .under_way
+                .pending
                 .moves
                 .extend(known.map(|known| (next, known)));
-            Ok((CommandOutput::MoveIs(MoveState::Over), Change::Map))
+            Ok((CommandOutput::MoveStatus(MoveState::Over), Change::Map))
         }
-        (MoveStep::Flip | MoveStep::Abort | MoveStep::Again, true) => {
-            Ok((CommandOutput::MoveIs(MoveState::Flipped), Change::Nothing))
+        (MoveStep::Flip | MoveStep::Abort | MoveStep::Again, true) => Ok((
+            CommandOutput::MoveStatus(MoveState::Flipped),
+            Change::Nothing,
+        )),
+        (MoveStep::End, false) => {
+            Ok((CommandOutput::MoveStatus(MoveState::Begun), Change::Nothing))
         }
-        (MoveStep::End, false) => Ok((CommandOutput::MoveIs(MoveState::Begun), Change::Nothing)),
     }
 }
 
@@ -121,11 +124,11 @@ pub(super) fn empty(
     if !cluster.groups.contains_key(&group) {
         return Err(Refusal::UnknownGroup(group));
     }
-    let stays = |id: &&GroupId| **id != group && !cluster.under_way.emptying.contains(id);
+    let stays = |id: &&GroupId| **id != group && !cluster.pending.emptying.contains(id);
     if is_emptied && cluster.groups.keys().filter(stays).count() == 0 {
         return Err(Refusal::LastGroup(group));
     }
-    let emptying = &mut cluster.under_way.emptying;
+    let emptying = &mut cluster.pending.emptying;
     let has_changed = match is_emptied {
         true => emptying.insert(group),
         false => emptying.remove(&group),
@@ -147,11 +150,11 @@ pub(super) fn retire(
     }
     let state = cluster.groups.get(&group).map(|group| group.state);
     let is_free =
-        state == Some(GroupState::Active) && cluster.under_way.is_emptied(group, &cluster.owners);
+        state == Some(GroupState::Active) && cluster.pending.is_emptied(group, &cluster.owners);
     if epoch != now || !is_free {
         return Err(Refusal::Changing(group));
     }
-    cluster.under_way.emptying.remove(&group);
+    cluster.pending.emptying.remove(&group);
     cluster.groups.remove(&group);
     Ok((CommandOutput::Done, Change::Map))
 }
@@ -163,6 +166,6 @@ fn is_retired(cluster: &CatalogCluster, group: GroupId) -> bool {
 
 pub(super) fn pause(cluster: &mut CatalogCluster, is_paused: bool) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
-    let before = std::mem::replace(&mut cluster.under_way.is_paused, is_paused);
+    let before = std::mem::replace(&mut cluster.pending.is_paused, is_paused);
     Ok((CommandOutput::Done, Change::of_map(before != is_paused)))
 }

@@ -106,7 +106,7 @@ pub enum CommandOutput {
     /// The vnode move with this number is in progress.
     Moving(u64),
     /// The current state of a vnode move.
-    MoveIs(MoveState),
+    MoveStatus(MoveState),
     /// The ceiling is at least the requested revision.
     Ceiling {
         /// The current ceiling.

@@ -15,19 +15,19 @@ pub(super) fn replace(cluster: &mut CatalogCluster, plan: Plan, now: Epoch) -> H
     level::needs(cluster, FormatLevel::Moves)?;
     let Plan { epoch, mut moves } = plan;
     moves.retain(|planned| !planned.vnodes.is_empty());
-    if moves == cluster.under_way.planned {
+    if moves == cluster.pending.planned {
         return Ok((CommandOutput::Done, Change::Nothing));
     }
     if !moves.is_empty() {
         if epoch != now {
             return Err(Refusal::StalePlan { made: epoch, now });
         }
-        if cluster.under_way.is_paused {
+        if cluster.pending.is_paused {
             return Err(Refusal::Paused);
         }
         check(cluster, &moves)?;
     }
-    cluster.under_way.planned = moves;
+    cluster.pending.planned = moves;
     Ok((CommandOutput::Done, Change::Map))
 }
 
@@ -40,10 +40,10 @@ fn check(cluster: &CatalogCluster, moves: &[PlannedMove]) -> Result<(), Refusal>
                 return Err(Refusal::Changing(id));
             }
         }
-        if planned.from == planned.to || cluster.under_way.emptying.contains(&planned.to) {
+        if planned.from == planned.to || cluster.pending.emptying.contains(&planned.to) {
             return Err(Refusal::NoTarget(planned.to));
         }
-        let mut moves = cluster.under_way.moves.iter();
+        let mut moves = cluster.pending.moves.iter();
         let moved =
             |known: &caucus_ring::VnodeMove| !known.vnodes.intersection(&planned.vnodes).is_empty();
         if let Some((number, _)) = moves.find(|(_, known)| moved(known)) {
@@ -62,18 +62,18 @@ fn check(cluster: &CatalogCluster, moves: &[PlannedMove]) -> Result<(), Refusal>
 
 /// Removes from the plan the moves that have started, and those that other commands have made impossible.
 pub(super) fn prune(cluster: &mut CatalogCluster) {
-    let (under_way, owners) = (&mut cluster.under_way, &cluster.owners);
-    if under_way.planned.is_empty() {
+    let (pending, owners) = (&mut cluster.pending, &cluster.owners);
+    if pending.planned.is_empty() {
         return;
     }
     let mut moving = VnodeSet::new();
-    for known in under_way.moves.values() {
+    for known in pending.moves.values() {
         moving.union_with(&known.vnodes);
     }
-    let emptying = &under_way.emptying;
+    let emptying = &pending.emptying;
     let has_place =
         |group: GroupId| cluster.groups.contains_key(&group) && !emptying.contains(&group);
-    for planned in &mut under_way.planned {
+    for planned in &mut pending.planned {
         let stays = |vnode: &caucus_ring::Vnode| {
             owners[usize::from(vnode.0)] == planned.from && !moving.contains(*vnode)
         };
@@ -82,7 +82,5 @@ pub(super) fn prune(cluster: &mut CatalogCluster) {
             false => VnodeSet::new(),
         };
     }
-    under_way
-        .planned
-        .retain(|planned| !planned.vnodes.is_empty());
+    pending.planned.retain(|planned| !planned.vnodes.is_empty());
 }

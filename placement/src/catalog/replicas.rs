@@ -30,7 +30,7 @@ pub(super) fn change(cluster: &mut CatalogCluster, wanted: ChangeReplicas) -> Ha
     level::needs(cluster, FormatLevel::Moves)?;
     let group = cluster.group(id).ok_or(Refusal::UnknownGroup(id))?;
     let node_of = |id: Option<ReplicaId>| Some(group.replica(id?)?.node);
-    if let Some(known) = cluster.under_way.replicas.get(&id) {
+    if let Some(known) = cluster.pending.replicas.get(&id) {
         let is_same = node_of(known.joins) == to && node_of(known.leaves) == from;
         return match is_same {
             true => Ok((CommandOutput::Changing(known.number), Change::Nothing)),
@@ -67,7 +67,7 @@ pub(super) fn change(cluster: &mut CatalogCluster, wanted: ChangeReplicas) -> Ha
         // `joining` rules out an overflow.
         cluster.next_replica = ReplicaId(joins.id.0 + 1).max(cluster.next_replica);
     }
-    cluster.under_way.replicas.insert(id, change);
+    cluster.pending.replicas.insert(id, change);
     cluster.set_replicas(id, replicas);
     Ok((CommandOutput::Changing(change.number), Change::Map))
 }
@@ -83,7 +83,7 @@ fn joining(cluster: &CatalogCluster, group: &Group, node: NodeId) -> Result<Repl
             _ => GroupFault::NoShardNode(node),
         });
     }
-    if cluster.under_way.draining.contains(&node) {
+    if cluster.pending.draining.contains(&node) {
         return Err(GroupFault::Draining(node));
     }
     let id = match planted::is(planted::PLACEMENT_ID_IS_NODE_ID) && group.id == GroupId::PLACEMENT {
@@ -104,7 +104,7 @@ pub(super) fn undo(
     cluster: &mut CatalogCluster,
     ChangeId { group, number }: ChangeId,
 ) -> HandlerResult {
-    let known = cluster.under_way.replicas.get_mut(&group);
+    let known = cluster.pending.replicas.get_mut(&group);
     match known.filter(|known| known.number == number && known.joins.is_some()) {
         Some(known) => {
             *known = ReplicaChange {
@@ -127,7 +127,7 @@ pub(super) fn end(
     cluster: &mut CatalogCluster,
     ChangeId { group: id, number }: ChangeId,
 ) -> HandlerResult {
-    let known = cluster.under_way.replicas.get(&id).copied();
+    let known = cluster.pending.replicas.get(&id).copied();
     let known = known.filter(|known| known.number == number);
     let (Some(change), Some(group)) = (known, cluster.group(id)) else {
         return Ok((CommandOutput::Done, Change::Nothing));
@@ -151,6 +151,6 @@ pub(super) fn end(
         (_, None) => {}
     }
     cluster.set_replicas(id, replicas);
-    cluster.under_way.replicas.remove(&id);
+    cluster.pending.replicas.remove(&id);
     Ok((CommandOutput::Done, Change::Map))
 }

@@ -22,7 +22,7 @@ pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult 
     let current = cluster.rules.version();
     let version = current + 1;
     let rules = Rules::new(version, set.entries)?;
-    if let Some(change) = &cluster.under_way.rules.change {
+    if let Some(change) = &cluster.pending.rules.change {
         return match change.rules == rules {
             true => Ok((CommandOutput::RulesSet { version }, Change::Nothing)),
             false => Err(Refusal::OtherRules),
@@ -53,7 +53,7 @@ pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult 
         done: Default::default(),
         since: Revision(0),
     };
-    let next = &mut cluster.under_way.rules;
+    let next = &mut cluster.pending.rules;
     (next.change, next.refused) = (Some(change), None);
     Ok((CommandOutput::RulesSet { version }, Change::Map))
 }
@@ -61,7 +61,7 @@ pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult 
 /// Advances a rule change. A step for a version that is not pending is stale and ignored; its sender learns the outcome
 /// from the map.
 pub(super) fn step(cluster: &mut CatalogCluster, version: u64, step: RulesStep) -> HandlerResult {
-    let next = &mut cluster.under_way.rules;
+    let next = &mut cluster.pending.rules;
     let Some(change) = &mut next.change else {
         return Ok((CommandOutput::Done, Change::Nothing));
     };
@@ -78,7 +78,7 @@ pub(super) fn step(cluster: &mut CatalogCluster, version: u64, step: RulesStep) 
                 return Ok((CommandOutput::Done, Change::Nothing));
             }
             // Moving vnodes would have to be scanned twice.
-            if let Some(number) = cluster.under_way.moves.keys().next() {
+            if let Some(number) = cluster.pending.moves.keys().next() {
                 return Err(Refusal::Moving(*number));
             }
             change.since = change.since.max(highest);

@@ -44,7 +44,7 @@ pub(super) struct CatalogCluster {
     pub(super) next_group: GroupId,
     /// Like `next_node`, for replicas.
     pub(super) next_replica: ReplicaId,
-    pub(super) under_way: PendingChanges,
+    pub(super) pending: PendingChanges,
     /// Greater than the number of every membership change and vnode move.
     pub(super) next_change: u64,
     /// The nodes that were removed from the cluster. They may still be running, unaware of their removal.
@@ -83,7 +83,7 @@ impl CatalogCluster {
         let nodes = self
             .nodes
             .keys()
-            .filter(|node| !self.under_way.draining.contains(node) && self.can_hold(group, **node));
+            .filter(|node| !self.pending.draining.contains(node) && self.can_hold(group, **node));
         let nodes = nodes.count();
         match group {
             GroupId::PLACEMENT if nodes < PLACEMENT_REPLICAS => 1,
@@ -185,9 +185,9 @@ impl Catalog {
     }
 
     /// Returns the changes in progress. Before the cluster is initialized, there are none and the level is 1.
-    pub fn under_way(&self) -> PendingChanges {
+    pub fn pending(&self) -> PendingChanges {
         let cluster = self.cluster.as_ref();
-        cluster.map_or_else(PendingChanges::default, |cluster| cluster.under_way.clone())
+        cluster.map_or_else(PendingChanges::default, |cluster| cluster.pending.clone())
     }
 
     /// Returns the owner of each vnode, indexed by vnode.
@@ -218,7 +218,7 @@ impl Catalog {
 
     pub(super) fn map_content(&self) -> Option<MapContent> {
         let cluster = self.cluster.as_ref()?;
-        let mut rules = cluster.under_way.rules.clone();
+        let mut rules = cluster.pending.rules.clone();
         if let Some(change) = &mut rules.change {
             // These fields change without a new epoch, and only the catalog needs them.
             (change.done, change.since) = (BTreeSet::new(), Revision(0));
@@ -236,11 +236,11 @@ impl Catalog {
             groups: cluster.groups.values().cloned().collect(),
             placement: cluster.group(GroupId::PLACEMENT)?,
             owners: cluster.owners.clone(),
-            under_way: PendingChanges {
+            pending: PendingChanges {
                 next_replica: cluster.next_replica,
                 next_group: cluster.next_group,
                 rules,
-                ..cluster.under_way.clone()
+                ..cluster.pending.clone()
             },
         })
     }

@@ -72,7 +72,7 @@ fn takeovers<'a>(catalog: &'a Catalog, health: &'a Health) -> impl Iterator<Item
     // Nodes are ordered by ID, so the newest node of each address remains.
     let newest: BTreeMap<&str, NodeId> =
         nodes().map(|node| (&*node.peer_address, node.id)).collect();
-    let heirs = catalog.under_way().heirs;
+    let heirs = catalog.pending().heirs;
     nodes().filter_map(move |node: &Node| {
         let (old, new) = (node.id, newest[&*node.peer_address]);
         if old == new || health.silent.contains(&new) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_accounts::ChangeEnvelope;
 use caucus_api::PlacementResponseBody;
-use caucus_api::placement::{AccountsSince, Operated, Response};
+use caucus_api::placement::{AccountsSince, OperationResult, Response};
 use caucus_ring::NodeId;
 use prost::Message;
 use tokio::sync::watch;
@@ -43,9 +43,9 @@ impl Placement {
         match self.try_propose(&Command::ChangeAccounts(change)).await {
             Ok(Ok(CommandOutput::Accounts { version })) => {
                 self.wait_for_acks(version).await;
-                to_response(Operated {
+                to_response(OperationResult {
                     change: version,
-                    ..Operated::default()
+                    ..OperationResult::default()
                 })
             }
             Ok(Ok(_)) => unavailable("the catalog returned an unexpected result type"),
@@ -94,7 +94,9 @@ impl Placement {
         let newer = accounts.wait_for(|accounts| accounts.version() > since.version);
         // After a timeout, the response reports no changes.
         _ = timeout(wait, newer).await;
-        let news = self.view.accounts().news(since.version);
-        response_of(PlacementResponseBody::Accounts(news.encode_to_vec().into()))
+        let delta = self.view.accounts().delta(since.version);
+        response_of(PlacementResponseBody::Accounts(
+            delta.encode_to_vec().into(),
+        ))
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::leaving_node::Change;
-use caucus_api::placement::move_news::Step;
+use caucus_api::placement::move_report::Step;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    ChangeIs, ChangeNews, EmptyGroup, LeavingNode, MoveIs, MoveNews, MoveReplica, Operate,
-    Operated, Response, move_is,
+    ChangeReport, ChangeStatus, EmptyGroup, LeavingNode, MoveReplica, MoveReport, MoveStatus,
+    Operate, OperationResult, Response, move_status,
 };
 use caucus_raft::TransferError;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
@@ -71,7 +71,7 @@ impl Placement {
             Err(refused) => return self.refused(refused),
         };
         let response = self.done(Some(command)).await;
-        let is_done = matches!(&response.body, Some(PlacementResponseBody::Operated(done)) if done.refusal.is_empty());
+        let is_done = matches!(&response.body, Some(PlacementResponseBody::OperationResult(done)) if done.refusal.is_empty());
         let followed = match operation {
             _ if !is_done => Ok(()),
             Operation::Abort(_) => self.abort_moves().await,
@@ -104,19 +104,19 @@ impl Placement {
             Ok(_) => 0,
             Err(refusal) => return self.refused((word(&refusal), refusal.to_string())),
         };
-        to_response(Operated {
-            level: self.view.catalog().under_way().level,
+        to_response(OperationResult {
+            level: self.view.catalog().pending().level,
             change,
-            ..Operated::default()
+            ..OperationResult::default()
         })
     }
 
     fn refused(&self, (refusal, detail): OperatorRejection) -> Response {
-        to_response(Operated {
-            level: self.view.catalog().under_way().level,
+        to_response(OperationResult {
+            level: self.view.catalog().pending().level,
             refusal: refusal.to_owned(),
             detail,
-            ..Operated::default()
+            ..OperationResult::default()
         })
     }
 
@@ -129,11 +129,11 @@ impl Placement {
                 Ok(leader) => (leader, ("", String::new())),
                 Err(refused) => (own, refused),
             };
-            to_response(Operated {
+            to_response(OperationResult {
                 leader,
                 refusal: refusal.to_owned(),
                 detail,
-                ..Operated::default()
+                ..OperationResult::default()
             })
         };
         if to != 0 && to == own {
@@ -160,7 +160,7 @@ impl Placement {
                     "unavailable"
                 }
                 TransferError::NoVoter => "bad_target",
-                TransferError::UnderWay => "in_progress",
+                TransferError::InProgress => "in_progress",
                 TransferError::Behind => "replica_behind",
             };
             (word, error.to_string())
@@ -195,8 +195,8 @@ impl Placement {
     }
 
     /// Handles a progress report from the source group of a move. The response always carries the move's current state.
-    pub(crate) async fn handle_move_report(&self, news: MoveNews) -> Response {
-        let step = match news.step() {
+    pub(crate) async fn handle_move_report(&self, report: MoveReport) -> Response {
+        let step = match report.step() {
             Step::None => None,
             Step::Flip => Some(MoveStep::Flip),
             Step::Abort => Some(MoveStep::Abort),
@@ -205,9 +205,9 @@ impl Placement {
         };
         let state = match step {
             Some(step) => {
-                let command = Command::StepMove(news.r#move, step);
+                let command = Command::StepMove(report.r#move, step);
                 match self.try_propose(&command).await {
-                    Ok(Ok(CommandOutput::MoveIs(state))) => state,
+                    Ok(Ok(CommandOutput::MoveStatus(state))) => state,
                     Ok(Ok(_)) => {
                         return unavailable("the catalog returned an unexpected result type");
                     }
@@ -216,18 +216,18 @@ impl Placement {
                 }
             }
             None if self.group.confirm().await.is_err() => return self.not_leader(None),
-            None => match self.view.catalog().under_way().moves.get(&news.r#move) {
+            None => match self.view.catalog().pending().moves.get(&report.r#move) {
                 None => MoveState::Over,
                 Some(known) if known.is_flipped => MoveState::Flipped,
                 Some(_) => MoveState::Begun,
             },
         };
         let state = match state {
-            MoveState::Begun => move_is::State::Begun,
-            MoveState::Flipped => move_is::State::Flipped,
-            MoveState::Over => move_is::State::Over,
+            MoveState::Begun => move_status::State::Begun,
+            MoveState::Flipped => move_status::State::Flipped,
+            MoveState::Over => move_status::State::Over,
         };
-        response_of(PlacementResponseBody::MoveIs(MoveIs {
+        response_of(PlacementResponseBody::MoveStatus(MoveStatus {
             state: state.into(),
         }))
     }
@@ -303,14 +303,16 @@ impl Placement {
 
     /// Handles a group leader's report on a membership change. Before each step, the leader checks that the change is
     /// still current and that no other leader has completed it.
-    pub(crate) async fn handle_change_report(&self, news: ChangeNews) -> Response {
+    pub(crate) async fn handle_change_report(&self, report: ChangeReport) -> Response {
         let id = ChangeId {
-            group: GroupId(news.group),
-            number: news.number,
+            group: GroupId(report.group),
+            number: report.number,
         };
-        if news.is_done {
+        if report.is_done {
             return match self.try_propose(&Command::EndReplicas(id)).await {
-                Ok(Ok(_)) => response_of(PlacementResponseBody::ChangeIs(ChangeIs::default())),
+                Ok(Ok(_)) => {
+                    response_of(PlacementResponseBody::ChangeStatus(ChangeStatus::default()))
+                }
                 Ok(Err(refusal)) => unavailable(&refusal.to_string()),
                 Err(response) => response,
             };
@@ -318,16 +320,16 @@ impl Placement {
         if self.group.confirm().await.is_err() {
             return self.not_leader(None);
         }
-        let under_way = self.view.catalog().under_way();
-        let current = under_way.replicas.get(&id.group);
-        response_of(PlacementResponseBody::ChangeIs(ChangeIs {
+        let pending = self.view.catalog().pending();
+        let current = pending.replicas.get(&id.group);
+        response_of(PlacementResponseBody::ChangeStatus(ChangeStatus {
             is_wanted: current.is_some_and(|change| change.number == id.number),
         }))
     }
 }
 
-fn to_response(operated: Operated) -> Response {
-    response_of(PlacementResponseBody::Operated(Box::new(operated)))
+fn to_response(operated: OperationResult) -> Response {
+    response_of(PlacementResponseBody::OperationResult(Box::new(operated)))
 }
 
 fn named(nodes: &[NodeId]) -> String {

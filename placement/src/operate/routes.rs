@@ -1,6 +1,6 @@
 //! Handles operators' routing rule changes, and the progress reports of groups on them.
 
-use caucus_api::placement::{Operated, Response, RulesNews, SetRoute};
+use caucus_api::placement::{OperationResult, Response, RulesReport, SetRoute};
 use caucus_ring::{GroupId, Revision, RuleEntry, wire};
 
 use super::{OperatorRejection, to_response, word};
@@ -44,10 +44,10 @@ impl Placement {
             match self.try_propose(&set).await {
                 Err(response) => return response,
                 Ok(Ok(CommandOutput::RulesSet { version })) => {
-                    return to_response(Operated {
-                        level: catalog.under_way().level,
+                    return to_response(OperationResult {
+                        level: catalog.pending().level,
                         change: version,
-                        ..Operated::default()
+                        ..OperationResult::default()
                     });
                 }
                 Ok(Ok(_)) => return unavailable("the catalog returned an unexpected result type"),
@@ -61,16 +61,16 @@ impl Placement {
     }
 
     /// Handles a group's progress report on a pending rule change.
-    pub(crate) async fn handle_rules_report(&self, news: RulesNews) -> Response {
-        let step = match news.found.is_empty() {
+    pub(crate) async fn handle_rules_report(&self, report: RulesReport) -> Response {
+        let step = match report.found.is_empty() {
             true => RulesStep::Done {
-                is_closed: news.is_closed,
-                group: GroupId(news.group),
-                highest: Revision(news.highest),
+                is_closed: report.is_closed,
+                group: GroupId(report.group),
+                highest: Revision(report.highest),
             },
-            false => RulesStep::Found(news.found.to_vec()),
+            false => RulesStep::Found(report.found.to_vec()),
         };
-        self.noted(&Command::StepRules(news.version, step)).await
+        self.noted(&Command::StepRules(report.version, step)).await
     }
 }
 

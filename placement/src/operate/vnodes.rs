@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use caucus_api::PlacementResponseBody;
-use caucus_api::placement::{self, Held, MoveReplica, MoveVnodes, Operated, Response};
+use caucus_api::placement::{self, Blocker, MoveReplica, MoveVnodes, OperationResult, Response};
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
 
 use super::{OperatorRejection, to_response, word};
@@ -21,25 +21,25 @@ impl Placement {
         let held = planner::explain(&catalog, &health.usable, &health.weights).into_iter();
         let hot = planner::heaviest(&catalog, &health.weights);
         let hot = hot.map(|vnode| self.of_hot_spot(vnode, term));
-        let held = held.chain(hot).map(|held| Held {
+        let held = held.chain(hot).map(|held| Blocker {
             what: held.what,
             why: held.why,
             remedy: held.remedy,
         });
-        to_response(Operated {
-            level: catalog.under_way().level,
+        to_response(OperationResult {
+            level: catalog.pending().level,
             held: held.collect(),
-            ..Operated::default()
+            ..OperationResult::default()
         })
     }
 
-    fn of_hot_spot(&self, vnode: Vnode, term: u64) -> planner::Held {
+    fn of_hot_spot(&self, vnode: Vnode, term: u64) -> planner::Blocker {
         let directory = self.reports.busiest(term, vnode);
         let directory = directory.map(|name| String::from_utf8_lossy(&name).into_owned());
         let busiest = directory.map_or_else(String::new, |name| {
             format!(", and its busiest directory is `{name}`")
         });
-        planner::Held {
+        planner::Blocker {
             what: format!("vnode {vnode}"),
             why: format!("its load alone exceeds a group's share{busiest}"),
             remedy:
@@ -58,13 +58,13 @@ impl Placement {
             from: number(change.from),
             to: number(change.to),
         });
-        to_response(Operated {
-            level: catalog.under_way().level,
+        to_response(OperationResult {
+            level: catalog.pending().level,
             epoch: catalog.epoch().0,
             planned: forecast.moves.iter().map(encode_move).collect(),
             planned_replicas: replicas.collect(),
             detail: forecast.waits_for.unwrap_or_default().to_owned(),
-            ..Operated::default()
+            ..OperationResult::default()
         })
     }
 
@@ -90,7 +90,7 @@ impl Placement {
         // A plan computed here is already in the catalog and needs no second proposal.
         let command = (request.epoch != 0).then_some(Command::Plan(plan));
         let mut response = self.done(command).await;
-        if let Some(PlacementResponseBody::Operated(operated)) = &mut response.body
+        if let Some(PlacementResponseBody::OperationResult(operated)) = &mut response.body
             && operated.refusal.is_empty()
         {
             operated.planned = planned;
@@ -128,12 +128,12 @@ impl Placement {
     /// Clears the plan and aborts the moves that have not flipped. No new moves may be starting. Groups learn of the
     /// abort from the next map.
     pub(super) async fn abort_moves(&self) -> Result<(), Response> {
-        let under_way = self.view.catalog().under_way();
+        let pending = self.view.catalog().pending();
         let nothing = Command::Plan(Plan {
             epoch: Epoch(0),
             moves: Vec::new(),
         });
-        let moves = under_way.moves.into_keys();
+        let moves = pending.moves.into_keys();
         let taken_back = moves.map(|number| Command::StepMove(number, MoveStep::Abort));
         for command in std::iter::once(nothing).chain(taken_back) {
             drop(self.try_propose(&command).await?);
@@ -150,7 +150,7 @@ impl Placement {
             moved.entry(owner).or_default().insert(vnode);
         }
         let to = GroupId(request.to);
-        if catalog.under_way().emptying.contains(&to) {
+        if catalog.pending().emptying.contains(&to) {
             let detail = format!(
                 "group {to} is being removed: cancel the removal with `caucus group remove {to} --undo`"
             );

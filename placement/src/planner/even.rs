@@ -20,9 +20,9 @@ pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Command> {
 }
 
 pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplicas> {
-    let under_way = catalog.under_way();
-    let is_free = under_way.replicas.is_empty() && under_way.moves.is_empty();
-    if !under_way.supports(FormatLevel::Moves) || under_way.is_paused || !is_free {
+    let pending = catalog.pending();
+    let is_free = pending.replicas.is_empty() && pending.moves.is_empty();
+    if !pending.supports(FormatLevel::Moves) || pending.is_paused || !is_free {
         return None;
     }
     let is_well = |group: &Group| {
@@ -35,7 +35,7 @@ pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Chang
     }
     let shards = catalog.nodes().map(|record| &record.node);
     let shards = shards.filter(|node| {
-        let stays = !under_way.draining.contains(&node.id);
+        let stays = !pending.draining.contains(&node.id);
         node.roles.shard && stays && usable.contains(&node.id)
     });
     let mut counts: BTreeMap<NodeId, usize> = shards.map(|node| (node.id, 0)).collect();

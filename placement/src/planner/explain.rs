@@ -9,7 +9,7 @@ use crate::catalog::Catalog;
 
 /// A pending or blocked change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct Blocker {
     /// The subject of the change.
     pub what: String,
     /// The reason why the change is blocked or waiting.
@@ -19,24 +19,24 @@ pub struct Held {
 }
 
 /// Returns all pending changes with their reasons. `usable` holds the live nodes.
-pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) -> Vec<Held> {
-    let under_way = catalog.under_way();
+pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) -> Vec<Blocker> {
+    let pending = catalog.pending();
     let mut found = Vec::new();
     let mut add_finding = |what: String, why: String, remedy: &str| {
-        found.push(Held {
+        found.push(Blocker {
             what,
             why,
             remedy: remedy.to_owned(),
         });
     };
-    if !under_way.supports(FormatLevel::Moves) {
+    if !pending.supports(FormatLevel::Moves) {
         add_finding(
             "replica and vnode moves".to_owned(),
             "the cluster's format level still allows a downgrade to a release that does not support moves".to_owned(),
             "caucus cluster upgrade",
         );
     }
-    if under_way.is_paused {
+    if pending.is_paused {
         add_finding(
             "automatic rebalancing".to_owned(),
             "paused by an operator".to_owned(),
@@ -51,7 +51,7 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
             &format!("start the node, or run `caucus node remove {id} --dead`"),
         );
     }
-    for (id, change) in &under_way.replicas {
+    for (id, change) in &pending.replicas {
         let group = catalog.group(*id).cloned().or_else(|| catalog.placement());
         let node = |replica| Some(group.as_ref()?.replica(replica?)?.node);
         let why = match node(change.joins) {
@@ -64,7 +64,7 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
     }
     let placement = catalog.placement();
     for group in placement.iter().chain(catalog.groups()) {
-        if !under_way.replicas.contains_key(&group.id)
+        if !pending.replicas.contains_key(&group.id)
             && let Some((why, remedy)) = stuck(catalog, group, usable)
         {
             let what = format!("the replicas of {}", name(group.id));
@@ -72,9 +72,9 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
         }
     }
     found.extend(of_vnodes(catalog));
-    let is_resting = under_way.moves.is_empty() && under_way.planned.is_empty();
+    let is_resting = pending.moves.is_empty() && pending.planned.is_empty();
     if is_resting && !balance(catalog, weights).is_empty() {
-        found.push(Held {
+        found.push(Blocker {
             what: "vnodes of overloaded groups".to_owned(),
             why: "rebalancing starts when a group has been 10% off its share for ten minutes, at least an \
              hour after the last move".to_owned(),
@@ -95,9 +95,9 @@ pub fn heaviest(catalog: &Catalog, weights: &Weights) -> Option<Vnode> {
 }
 
 /// Explains the running and planned vnode moves, and the groups being emptied.
-fn of_vnodes(catalog: &Catalog) -> Vec<Held> {
-    let under_way = catalog.under_way();
-    let moves = under_way.moves.values().map(|known| {
+fn of_vnodes(catalog: &Catalog) -> Vec<Blocker> {
+    let pending = catalog.pending();
+    let moves = pending.moves.values().map(|known| {
         let why = match known.is_flipped {
             false => format!("being copied to group {}", known.to),
             true => format!(
@@ -108,8 +108,8 @@ fn of_vnodes(catalog: &Catalog) -> Vec<Held> {
         let what = format!("{} vnodes of group {}", known.vnodes.len(), known.from);
         (what, why)
     });
-    let planned = under_way.planned.iter().map(|planned| {
-        let why = match under_way.is_paused {
+    let planned = pending.planned.iter().map(|planned| {
+        let why = match pending.is_paused {
             true => format!("will move to group {} when rebalancing resumes", planned.to),
             false => format!(
                 "will move to group {} when neither group has another move",
@@ -123,7 +123,7 @@ fn of_vnodes(catalog: &Catalog) -> Vec<Held> {
         );
         (what, why)
     });
-    let emptying = under_way.emptying.iter().map(|group| {
+    let emptying = pending.emptying.iter().map(|group| {
         let vnodes = catalog.owners().iter().filter(|owner| *owner == group);
         let why = match vnodes.count() {
             0 => "the group has no vnodes and is deleted when its last transactions finish"
@@ -135,7 +135,7 @@ fn of_vnodes(catalog: &Catalog) -> Vec<Held> {
     let held = moves
         .chain(planned)
         .chain(emptying)
-        .map(|(what, why)| Held {
+        .map(|(what, why)| Blocker {
             what,
             why,
             remedy: String::new(),
@@ -156,7 +156,7 @@ fn stuck(
     group: &Group,
     usable: &BTreeSet<NodeId>,
 ) -> Option<(&'static str, &'static str)> {
-    let draining = catalog.under_way().draining;
+    let draining = catalog.pending().draining;
     let leaves = group.replicas.iter().map(|replica| replica.node);
     let leaves = leaves.filter(|node| draining.contains(node)).max();
     let live = group.replicas.iter();

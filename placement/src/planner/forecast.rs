@@ -52,19 +52,19 @@ pub fn forecast(
     let moves = moves.into_iter();
     let moves = moves.map(|((from, to), vnodes)| PlannedMove { from, to, vnodes });
     let moves: Vec<PlannedMove> = moves.collect();
-    let under_way = catalog.under_way();
-    let is_requested = |moved: &PlannedMove| under_way.emptying.contains(&moved.from);
+    let pending = catalog.pending();
+    let is_requested = |moved: &PlannedMove| pending.emptying.contains(&moved.from);
     let begins =
-        || !under_way.moves.is_empty() || rebalance(catalog, limits, weights, false).is_some();
+        || !pending.moves.is_empty() || rebalance(catalog, limits, weights, false).is_some();
     let waits_for = if moves.is_empty() && replicas.is_empty() {
         None
-    } else if !under_way.supports(FormatLevel::Moves) {
+    } else if !pending.supports(FormatLevel::Moves) {
         Some("the cluster's format level does not support moves: run `caucus cluster upgrade`")
-    } else if !under_way.replicas.is_empty() {
+    } else if !pending.replicas.is_empty() {
         Some("replicas are moving to other nodes: vnode moves resume afterwards")
     } else if !limits.is_auto && !moves.iter().any(is_requested) {
         Some("`balance.auto` is off on the placement leader: only operators start moves")
-    } else if under_way.is_paused && !moves.iter().any(is_requested) {
+    } else if pending.is_paused && !moves.iter().any(is_requested) {
         Some("rebalancing is paused: run `caucus rebalance resume`")
     } else if !moves.is_empty() && !begins() {
         Some(
@@ -84,15 +84,15 @@ pub fn forecast(
 /// Returns the catalog as it would be with all changes in progress completed and nothing blocking new ones.
 fn settled(catalog: &Catalog) -> Catalog {
     let mut future = catalog.clone();
-    let under_way = catalog.under_way();
-    let replicas = under_way.replicas.iter().map(|(group, change)| {
+    let pending = catalog.pending();
+    let replicas = pending.replicas.iter().map(|(group, change)| {
         let number = change.number;
         Command::EndReplicas(ChangeId {
             group: *group,
             number,
         })
     });
-    let moves = under_way.moves.keys().flat_map(|number| {
+    let moves = pending.moves.keys().flat_map(|number| {
         [MoveStep::Flip, MoveStep::End].map(|step| Command::StepMove(*number, step))
     });
     let groups: Vec<GroupId> = catalog.groups().map(|group| group.id).collect();

@@ -62,7 +62,7 @@ pub fn more_groups(
     count: usize,
 ) -> Result<Command, PlanningError> {
     let settings = catalog.settings().ok_or(PlanningError::NotInitialized)?;
-    let draining = catalog.under_way().draining;
+    let draining = catalog.pending().draining;
     let mut candidates = candidates(catalog, usable);
     candidates.retain(|candidate| !draining.contains(&candidate.node));
     if candidates.is_empty() {

@@ -17,9 +17,9 @@ pub fn lead(
     usable: &BTreeSet<NodeId>,
     weights: &Weights,
 ) -> Option<(GroupId, NodeId)> {
-    let under_way = catalog.under_way();
-    let is_quiet = under_way.replicas.is_empty() && under_way.moves.is_empty();
-    if under_way.is_paused || !is_quiet {
+    let pending = catalog.pending();
+    let is_quiet = pending.replicas.is_empty() && pending.moves.is_empty();
+    if pending.is_paused || !is_quiet {
         return None;
     }
     let mut groups = BTreeMap::<GroupId, u64>::new();
@@ -32,7 +32,7 @@ pub fn lead(
         *nodes.entry(*leader).or_default() += work(group);
     }
     let has = |node: &NodeId| nodes.get(node).copied().unwrap_or(0);
-    let may_lead = |node: &NodeId| usable.contains(node) && !under_way.draining.contains(node);
+    let may_lead = |node: &NodeId| usable.contains(node) && !pending.draining.contains(node);
     let steps = leaders.iter().flat_map(|(id, from)| {
         let replicas = catalog
             .group(*id)

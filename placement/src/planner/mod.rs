@@ -23,7 +23,7 @@ pub mod spread;
 mod weights;
 
 pub use even::even;
-pub use explain::{Held, explain, heaviest};
+pub use explain::{Blocker, explain, heaviest};
 pub use forecast::{Forecast, forecast};
 pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leads::lead;

@@ -33,15 +33,15 @@ struct GroupShares {
 impl GroupShares {
     /// Computes the distribution, or returns `None` if no group can take vnodes.
     fn of(catalog: &Catalog, weights: &Weights) -> Option<GroupShares> {
-        let under_way = catalog.under_way();
+        let pending = catalog.pending();
         let active = catalog.groups();
         let active = active.filter(|group| group.state == GroupState::Active);
         let (mut leave, mut stay): (BTreeMap<_, _>, BTreeMap<_, _>) = active
             .map(|group| (group.id, GroupShare::default()))
-            .partition(|(group, _)| under_way.emptying.contains(group));
+            .partition(|(group, _)| pending.emptying.contains(group));
         let mut total = 0;
         for (vnode, owner) in (0..).map(Vnode).zip(catalog.owners()) {
-            let mut moves = under_way.moves.values();
+            let mut moves = pending.moves.values();
             let moved = moves.find(|known| known.vnodes.contains(vnode));
             let place = moved.map_or(*owner, |known| known.to);
             let weight = weights.of(vnode);
@@ -133,19 +133,19 @@ pub fn rebalance(
     weights: &Weights,
     is_due: bool,
 ) -> Option<Command> {
-    let under_way = catalog.under_way();
+    let pending = catalog.pending();
     // No vnode move starts during a routing rule change.
-    if !under_way.supports(FormatLevel::Moves)
-        || !under_way.replicas.is_empty()
-        || under_way.rules.change.is_some()
+    if !pending.supports(FormatLevel::Moves)
+        || !pending.replicas.is_empty()
+        || pending.rules.change.is_some()
     {
         return None;
     }
     // Operator requests proceed even without automatic rebalancing.
-    let is_auto = limits.is_auto && !under_way.is_paused;
+    let is_auto = limits.is_auto && !pending.is_paused;
     let comes = |group: GroupId| {
-        let mut moves = under_way.moves.values();
-        let mut planned = under_way.planned.iter();
+        let mut moves = pending.moves.values();
+        let mut planned = pending.planned.iter();
         moves.any(|known| known.to == group) || planned.any(|planned| planned.to == group)
     };
     let is_new = |group: &GroupId| !catalog.owners().contains(group) && !comes(*group);
@@ -158,12 +158,12 @@ pub fn rebalance(
             return Some(Command::Plan(Plan { epoch, moves }));
         }
     }
-    if under_way.moves.len() < limits.moves
+    if pending.moves.len() < limits.moves
         && let Some(begin) = next(catalog, weights)
     {
         return Some(Command::BeginMove(begin));
     }
-    let is_idle = under_way.planned.is_empty() && under_way.moves.is_empty();
+    let is_idle = pending.planned.is_empty() && pending.moves.is_empty();
     let moves = match is_auto && is_due && is_idle {
         true => balance(catalog, weights),
         false => Vec::new(),
@@ -174,9 +174,9 @@ pub fn rebalance(
 
 /// Returns the next move that can start.
 fn next(catalog: &Catalog, weights: &Weights) -> Option<PlannedMove> {
-    let under_way = catalog.under_way();
-    let is_idle = |group: &GroupId| under_way.move_of(*group).is_none();
-    if !under_way.emptying.is_empty() {
+    let pending = catalog.pending();
+    let is_idle = |group: &GroupId| pending.move_of(*group).is_none();
+    if !pending.emptying.is_empty() {
         let shares = GroupShares::of(catalog, weights)?;
         let mut emptied = shares.leave.iter();
         let emptied = emptied.find(|(group, share)| is_idle(group) && !share.vnodes.is_empty());
@@ -194,7 +194,7 @@ fn next(catalog: &Catalog, weights: &Weights) -> Option<PlannedMove> {
             });
         }
     }
-    let mut planned = under_way.planned.iter().filter(|_| !under_way.is_paused);
+    let mut planned = pending.planned.iter().filter(|_| !pending.is_paused);
     let planned = planned.find(|planned| is_idle(&planned.from) && is_idle(&planned.to))?;
     Some(PlannedMove {
         vnodes: weights.first(planned.vnodes.iter()),

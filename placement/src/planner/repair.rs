@@ -29,18 +29,18 @@ pub fn repair(
     dead: &BTreeSet<NodeId>,
     limits: PlannerLimits,
 ) -> Option<Command> {
-    let under_way = catalog.under_way();
-    if !under_way.supports(FormatLevel::Moves) {
+    let pending = catalog.pending();
+    if !pending.supports(FormatLevel::Moves) {
         return None;
     }
     let placement = catalog.placement()?;
     let groups = || std::iter::once(&placement).chain(catalog.groups());
     let mut busy = BTreeSet::new();
-    for (id, change) in &under_way.replicas {
+    for (id, change) in &pending.replicas {
         let group = groups().find(|group| group.id == *id);
         let joins = change.joins.and_then(|joins| group?.replica(joins));
         let Some(joins) = joins else { continue };
-        if dead.contains(&joins.node) || under_way.draining.contains(&joins.node) {
+        if dead.contains(&joins.node) || pending.draining.contains(&joins.node) {
             return Some(Command::UndoReplicas(ChangeId {
                 group: *id,
                 number: change.number,
@@ -48,16 +48,16 @@ pub fn repair(
         }
         busy.insert(joins.node);
     }
-    if under_way.replicas.len() >= limits.replica_changes {
+    if pending.replicas.len() >= limits.replica_changes {
         return None;
     }
-    let goes = |node: &NodeId| under_way.draining.contains(node) || dead.contains(node);
+    let goes = |node: &NodeId| pending.draining.contains(node) || dead.contains(node);
     let lacking = |group| {
         let group: &Group = group;
         let nodes = || group.replicas.iter().map(|replica| replica.node);
         let live = nodes().filter(|node| usable.contains(node)).count();
         let is_settled =
-            group.state == GroupState::Active && !under_way.replicas.contains_key(&group.id);
+            group.state == GroupState::Active && !pending.replicas.contains_key(&group.id);
         // A membership change needs a quorum.
         if !is_settled || 2 * live <= group.replicas.len() {
             return None;
@@ -113,7 +113,7 @@ fn place(
             .filter(|g| g.replica_on(id).is_some())
             .count()
     };
-    let heirs = catalog.under_way().heirs;
+    let heirs = catalog.pending().heirs;
     let heir = from.and_then(|from| heirs.get(&from).copied());
     let best = free.min_by_key(|node| {
         let is_other = Some(node.id) != heir;

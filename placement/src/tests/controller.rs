@@ -153,7 +153,7 @@ fn a_drained_node_loses_its_replicas_two_at_a_time() {
             None,
             "node 4 receives one replica at a time"
         );
-        let number = catalog.under_way().replicas[&change.group].number;
+        let number = catalog.pending().replicas[&change.group].number;
         let end = ChangeId {
             group: change.group,
             number,
@@ -223,7 +223,7 @@ fn under_replicated_groups_grow_as_nodes_join() {
             for group in groups {
                 catalog.apply(Command::ActivateGroup(group)).answer.unwrap();
             }
-            for (group, change) in catalog.under_way().replicas {
+            for (group, change) in catalog.pending().replicas {
                 let number = change.number;
                 let end = Command::EndReplicas(ChangeId { group, number });
                 catalog.apply(end).answer.unwrap();
@@ -275,7 +275,7 @@ fn a_new_node_replaces_the_silent_node_at_its_address() {
     }
     while let Some(command) = decide(&catalog, &silent(&catalog, &[2]), &beginning()) {
         catalog.apply(command).answer.unwrap();
-        for (group, change) in catalog.under_way().replicas {
+        for (group, change) in catalog.pending().replicas {
             let number = change.number;
             let end = Command::EndReplicas(ChangeId { group, number });
             catalog.apply(end).answer.unwrap();

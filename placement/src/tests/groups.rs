@@ -130,7 +130,7 @@ async fn invalid_requests_are_rejected() {
     leader(&members).await;
     let placement = &members[&1].placement;
     let send_request = |count| {
-        PlacementRequestBody::Ask(caucus_api::placement::Ask {
+        PlacementRequestBody::GrantRequest(caucus_api::placement::GrantRequest {
             count,
             ..Default::default()
         })

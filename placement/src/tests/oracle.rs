@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_api::placement::{Ask, FollowMap, LastGranted};
+use caucus_api::placement::{FollowMap, GrantRequest, LastGranted};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
@@ -14,9 +14,9 @@ use super::cluster::{LIMIT, call_placement, client, leader, replica, start};
 const ROUNDS: u32 = 200;
 
 async fn block(client: &PlacementClient, count: u32) -> u64 {
-    let body = PlacementRequestBody::Ask(Ask {
+    let body = PlacementRequestBody::GrantRequest(GrantRequest {
         count,
-        ..Ask::default()
+        ..GrantRequest::default()
     });
     match call_placement(client, body).await {
         PlacementResponseBody::Granted(granted) => {

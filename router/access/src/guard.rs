@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
-use caucus_api::placement::{HealthSummary, Load, Operated, Reported};
+use caucus_api::placement::{HealthSummary, Load, OperationResult, Reported};
 use caucus_api::shard::{self, Reply, Span, Sparing, Txn, Write};
 use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_client::PlacementError;
@@ -275,7 +275,7 @@ impl Frontend {
         &self,
         operation: Operation,
         deadline: Instant,
-    ) -> Result<Operated, PlacementError> {
+    ) -> Result<OperationResult, PlacementError> {
         let duty = match &operation {
             Operation::Forecast(_) | Operation::Explain(_) => ClusterPrivilege::Status,
             Operation::ChangeAccounts(_) => ClusterPrivilege::Admin,

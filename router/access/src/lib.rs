@@ -92,10 +92,7 @@ impl Frontend {
     /// Whether the cluster's format level records lease owners and the compaction privilege.
     pub fn records_privileges(&self) -> bool {
         let map = self.map();
-        map.is_some_and(|map| {
-            map.under_way()
-                .supports(caucus_ring::FormatLevel::Privileges)
-        })
+        map.is_some_and(|map| map.pending().supports(caucus_ring::FormatLevel::Privileges))
     }
 
     /// Logs why a client was rejected, at a limited rate. Failed authentication and missing permissions have separate

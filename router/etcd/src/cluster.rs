@@ -7,7 +7,7 @@ use caucus_access::AuthAction;
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
-use caucus_api::placement::{LeavingNode, Operated};
+use caucus_api::placement::{LeavingNode, OperationResult};
 use caucus_etcd::Refusal;
 use caucus_etcd::etcdserverpb::cluster_server::Cluster;
 use caucus_etcd::etcdserverpb::{
@@ -166,7 +166,7 @@ impl EtcdServices {
         node: u32,
         change: Change,
         deadline: Instant,
-    ) -> Result<Operated, Status> {
+    ) -> Result<OperationResult, Status> {
         let change = LeavingNode {
             node,
             change: change.into(),
@@ -180,7 +180,7 @@ impl EtcdServices {
         &self,
         operation: Operation,
         deadline: Instant,
-    ) -> Result<Operated, Status> {
+    ) -> Result<OperationResult, Status> {
         let action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
         self.frontend
             .allow(action, deadline)
@@ -215,7 +215,7 @@ impl EtcdServices {
 }
 
 /// Converts a rejected node change to etcd's error, if there is an equivalent.
-fn refused_change(operated: &Operated) -> Status {
+fn refused_change(operated: &OperationResult) -> Status {
     match &*operated.refusal {
         "too_few_nodes" => Refusal::MemberNotEnoughStarted.into(),
         "mixed_versions" => Refusal::NotCapable.into(),

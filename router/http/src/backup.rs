@@ -164,7 +164,7 @@ async fn prepare(
         )));
     }
     let map = frontend.map().ok_or_else(no_map)?;
-    if !map.under_way().supports(caucus_ring::FormatLevel::Accounts) {
+    if !map.pending().supports(caucus_ring::FormatLevel::Accounts) {
         let why = "some nodes run a release that cannot restore keys; see `caucus cluster upgrade`";
         return Err(Problem::new(Code::MixedVersions, why));
     }

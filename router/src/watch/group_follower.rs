@@ -220,10 +220,10 @@ impl GroupFollower {
             return self.begin(router);
         }
         let reach = self.reach();
-        let has_news = self.group_watches.has_unsent() || reach > self.requested_reach;
+        let has_updates = self.group_watches.has_unsent() || reach > self.requested_reach;
         match self.pending_follows.len() {
             0 => {}
-            1 if has_news && self.position.is_some() => {}
+            1 if has_updates && self.position.is_some() => {}
             _ => return,
         }
         let turn = if self.sending_all { 0 } else { self.turn + 1 };
@@ -254,7 +254,7 @@ impl GroupFollower {
             }
             Some(_) => self.build_request(0),
         };
-        follow.anew = true;
+        follow.reset = true;
         follow.now = self.position.is_none();
         follow.after = self.position.unwrap_or(0);
         follow.partial = follow.now || self.group_watches.has_unsent();

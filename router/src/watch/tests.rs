@@ -134,7 +134,7 @@ fn map() -> Arc<ClusterMap> {
         groups: vec![group(1, vec![replica])],
         placement: group(0, Vec::new()),
         owners: vec![GroupId(1); 16],
-        under_way: Default::default(),
+        pending: Default::default(),
     };
     Arc::new(ClusterMap::new(content).unwrap())
 }

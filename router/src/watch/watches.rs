@@ -198,7 +198,7 @@ impl Watches {
         let map = table.map();
         let spans = |groups| Spans {
             rules: map.rules().version(),
-            since: map.under_way().rules.since.0,
+            since: map.pending().rules.since.0,
             groups,
         };
         let Some(end) = &spec.end else {

@@ -64,10 +64,7 @@ impl ZnodeTree {
     /// connected.
     pub(super) async fn found(&self, deadline: Instant) -> Result<(), ZkFailure> {
         let map = self.frontend.map();
-        if map.is_none_or(|map| {
-            !map.under_way()
-                .supports(caucus_ring::FormatLevel::ZooKeeper)
-        }) {
+        if map.is_none_or(|map| !map.pending().supports(caucus_ring::FormatLevel::ZooKeeper)) {
             return Err(ZkFailure::Disconnect(TOO_OLD.to_owned()));
         }
         let top = znode::key(&self.root, b"/");

@@ -137,7 +137,7 @@ impl AuthCache {
         let known = self.shared.known.load_full();
         let version = known.map_or(0, |known| known.accounts.version());
         match source(version, wait).await {
-            Ok(news) => self.take(AccountsDelta::decode(news).unwrap_or_default()),
+            Ok(delta) => self.take(AccountsDelta::decode(delta).unwrap_or_default()),
             // The leader runs a release without user support, so no users exist.
             Err(PlacementError::Invalid(_)) if version == 0 => self.take(AccountsDelta::default()),
             Err(error) => {
@@ -149,7 +149,7 @@ impl AuthCache {
     }
 
     /// Installs an update if it is newer. An update contains at least all changes since a cached version.
-    fn take(&self, news: AccountsDelta) {
+    fn take(&self, delta: AccountsDelta) {
         let _taking = self
             .shared
             .taking
@@ -158,12 +158,12 @@ impl AuthCache {
         let before = self.shared.known.load_full();
         if before
             .as_ref()
-            .is_some_and(|before| before.accounts.version() >= news.version())
+            .is_some_and(|before| before.accounts.version() >= delta.version())
         {
             return;
         }
         let mut accounts = before.map_or_else(Accounts::default, |before| before.accounts.clone());
-        accounts.take(news);
+        accounts.take(delta);
         let known = AuthSnapshot {
             accounts,
             permissions: RwLock::default(),
@@ -191,9 +191,9 @@ impl AuthCache {
             }
             let begun = Instant::now();
             let is_answered = self.fetch_changes(source, wait).await;
-            let is_news = is_answered && self.now().as_ref().map(version) != before;
+            let is_new = is_answered && self.now().as_ref().map(version) != before;
             // Also back off if the long poll returned early without changes.
-            if !is_news && begun.elapsed() < wait.max(PAUSE) {
+            if !is_new && begun.elapsed() < wait.max(PAUSE) {
                 sleep(PAUSE).await;
             }
         }
@@ -223,8 +223,8 @@ mod tests {
         let accounts = Arc::new(Mutex::new(Accounts::default()));
         let source = accounts.clone();
         let auth_cache = AuthCache::new(Arc::new(move |since, _wait| {
-            let news = source.lock().unwrap().news(since).encode_to_vec();
-            Box::pin(async move { Ok(news.into()) })
+            let delta = source.lock().unwrap().delta(since).encode_to_vec();
+            Box::pin(async move { Ok(delta.into()) })
         }));
         assert!(auth_cache.now().is_none());
         let shutdown = CancellationToken::new();

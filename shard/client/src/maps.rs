@@ -143,11 +143,11 @@ impl MapFollower {
         let mut turn = 0;
         loop {
             let addrs = self.placement.addrs();
-            let news = match addrs.get(turn % addrs.len().max(1)) {
+            let is_updated = match addrs.get(turn % addrs.len().max(1)) {
                 Some(addr) => self.poll_replica(addr).await,
                 None => false,
             };
-            if news {
+            if is_updated {
                 continue;
             }
             // Rotate after a stale map too: the next replica may be ahead of this one.

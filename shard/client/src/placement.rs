@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::error::Code;
-use caucus_api::placement::{Ask, Backing, LastGranted, Request, Response};
+use caucus_api::placement::{Backing, GrantRequest, LastGranted, Request, Response};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
 use prost::Message;
@@ -115,7 +115,7 @@ impl PlacementClient {
         mut body: PlacementRequestBody,
         deadline: Instant,
     ) -> Result<PlacementResponseBody, PlacementError> {
-        if let PlacementRequestBody::Ask(Ask { backing, .. })
+        if let PlacementRequestBody::GrantRequest(GrantRequest { backing, .. })
         | PlacementRequestBody::LastGranted(LastGranted { backing }) = &mut body
         {
             *backing = self.shared.backer.get().and_then(|backer| backer());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{
-    self, Error, FollowMap, LastGranted, LastGrantedIs, Map, Request, Response,
+    self, Error, FollowMap, LastGranted, LastGrantedRevision, Map, Request, Response,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{
@@ -52,9 +52,9 @@ fn error(code: Code, leader_addr: &str) -> PlacementResponseBody {
 }
 
 fn last_granted(revision: u64) -> PlacementResponseBody {
-    PlacementResponseBody::LastGranted(LastGrantedIs {
+    PlacementResponseBody::LastGranted(LastGrantedRevision {
         revision,
-        ..LastGrantedIs::default()
+        ..LastGrantedRevision::default()
     })
 }
 
@@ -188,7 +188,7 @@ fn map(epoch: u64) -> ClusterMap {
             replicas: Vec::new(),
         },
         owners: vec![GroupId::PLACEMENT; 64],
-        under_way: Default::default(),
+        pending: Default::default(),
     })
     .unwrap()
 }
@@ -200,7 +200,7 @@ fn known_epoch(question: &Frame) -> u64 {
     }
 }
 
-fn news(epoch: u64) -> PlacementResponseBody {
+fn map_response(epoch: u64) -> PlacementResponseBody {
     PlacementResponseBody::Map(Map {
         epoch,
         map: map(epoch).encode().into(),
@@ -222,14 +222,14 @@ async fn map_epoch_never_decreases() {
 
     let (link, question) = first.next().await;
     assert_eq!(known_epoch(&question), 0);
-    answer(&link, &question, news(3));
+    answer(&link, &question, map_response(3));
     maps.reach(Epoch(3)).await;
     assert_eq!(maps.current().unwrap().epoch(), Epoch(3));
 
     // The follower stays on the replica that had a new map, and ignores an older map from it.
     let (link, question) = first.next().await;
     assert_eq!(known_epoch(&question), 3);
-    answer(&link, &question, news(2));
+    answer(&link, &question, map_response(2));
     let (_, question) = second.next().await;
     assert_eq!(known_epoch(&question), 3, "the stale map must be ignored");
     maps.publish(Arc::new(map(2)));
@@ -238,7 +238,7 @@ async fn map_epoch_never_decreases() {
     // The poll is pending on the second replica when a caller encounters epoch 5.
     maps.refresh(Epoch(5));
     let (link, question) = first.next().await;
-    answer(&link, &question, news(5));
+    answer(&link, &question, map_response(5));
     maps.reach(Epoch(5)).await;
 
     stop.cancel();

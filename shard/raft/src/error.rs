@@ -45,7 +45,7 @@ pub enum TransferError {
     NoVoter,
     /// Another transfer is in progress.
     #[error("a leadership transfer is already in progress")]
-    UnderWay,
+    InProgress,
     /// The target replica is lagging.
     #[error("the target replica is lagging and did not catch up in time")]
     Behind,

@@ -147,7 +147,10 @@ impl Group {
         {
             return Err(TransferError::NoVoter);
         }
-        let _closed = self.transfer_gate.close().ok_or(TransferError::UnderWay)?;
+        let _closed = self
+            .transfer_gate
+            .close()
+            .ok_or(TransferError::InProgress)?;
         let caught_up = timeout_at(Instant::now() + CATCH_UP, self.caught_up(to));
         if !planted::is(planted::TRANSFER_TO_ONE_BEHIND) && caught_up.await.is_err() {
             return Err(TransferError::Behind);

@@ -152,8 +152,8 @@ impl ExpiryQueue {
     }
 
     /// Updates the queue with applied lease changes.
-    pub(super) fn apply_changes(&mut self, news: Vec<(u64, Option<Lease>)>, now: Instant) {
-        for (id, lease) in news {
+    pub(super) fn apply_changes(&mut self, updates: Vec<(u64, Option<Lease>)>, now: Instant) {
+        for (id, lease) in updates {
             match lease {
                 None => _ = self.leases.remove(&id),
                 Some(lease) => match self.leases.get_mut(&id) {

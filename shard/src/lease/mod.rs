@@ -150,7 +150,7 @@ impl Lessor {
         let mut guard = self.lock();
         let expiry = guard.as_mut()?;
         let now = Instant::now();
-        expiry.apply_changes(self.parts.replica.published.leases().news(), now);
+        expiry.apply_changes(self.parts.replica.published.leases().updates(), now);
         let mut over = Vec::new();
         while let Some((id, due)) = expiry.next_due(now) {
             match due {
@@ -198,7 +198,10 @@ impl Lessor {
     fn with<T>(&self, term: u64, work: impl FnOnce(&mut ExpiryQueue) -> T) -> Option<T> {
         let mut guard = self.lock();
         let expiry = guard.as_mut().filter(|expiry| expiry.term == term)?;
-        expiry.apply_changes(self.parts.replica.published.leases().news(), Instant::now());
+        expiry.apply_changes(
+            self.parts.replica.published.leases().updates(),
+            Instant::now(),
+        );
         Some(work(expiry))
     }
 

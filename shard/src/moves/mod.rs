@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use caucus_api::placement::move_is::State;
-use caucus_api::placement::move_news::Step;
+use caucus_api::placement::move_report::Step;
+use caucus_api::placement::move_status::State;
 use caucus_api::{CommandBody, Failure};
 use caucus_ring::{ClusterMap, GroupId, VnodeMove};
 use tokio::sync::watch;
@@ -96,7 +96,7 @@ impl Mover {
     /// Performs this group's part of the moves in a map.
     async fn look(&self, map: &ClusterMap) -> Result<(), Failure> {
         let group = GroupId(self.replica.group.id());
-        let moves = &map.under_way().moves;
+        let moves = &map.pending().moves;
         let is_ours =
             |known: &VnodeMove| known.from == group || known.is_flipped && known.to == group;
         let ours = moves.iter().filter(|(_, known)| is_ours(known));
@@ -106,7 +106,7 @@ impl Mover {
         // A new leader may not know yet which vnodes are frozen here, and no later map would trigger another check.
         let is_caught_up =
             self.caught_up.load(Ordering::Relaxed) == self.replica.group.leadership().term;
-        let is_emptied = map.under_way().is_emptied(group, map.owners());
+        let is_emptied = map.pending().is_emptied(group, map.owners());
         if is_caught_up && ours.clone().next().is_none() && !left.any(is_unknown) && !is_emptied {
             return Ok(());
         }

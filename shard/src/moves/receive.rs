@@ -61,11 +61,11 @@ impl PartOrder {
 
     fn pass(&self, sender: u64, part: u64) {
         self.next.send_if_modified(|next| {
-            let is_news = next.0 != sender || next.1 <= part;
-            if is_news {
+            let is_new = next.0 != sender || next.1 <= part;
+            if is_new {
                 *next = (sender, part + 1);
             }
-            is_news
+            is_new
         });
     }
 }

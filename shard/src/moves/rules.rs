@@ -7,7 +7,7 @@
 //! ```
 
 use bytes::Bytes;
-use caucus_api::placement::RulesNews;
+use caucus_api::placement::RulesReport;
 use caucus_api::shard::Close;
 use caucus_api::{CommandBody, Failure};
 use caucus_planted as planted;
@@ -22,7 +22,7 @@ use crate::state::rules::RelocationSearch;
 impl Mover {
     /// Performs this group's part of a change of the routing rules.
     pub(super) async fn follow_rules(&self, map: &ClusterMap) -> Result<(), Failure> {
-        let change = map.under_way().rules.change.as_ref();
+        let change = map.pending().rules.change.as_ref();
         let known = || {
             let scope = self.replica.published.scope();
             let routing = scope.routing.as_ref();
@@ -59,7 +59,7 @@ impl Mover {
             .filter(|vnode| map.owner(*vnode) == GroupId(group))
             .collect();
         // Wait for moves to finish; a later map triggers another check.
-        if share.is_empty() || !map.under_way().moves.is_empty() {
+        if share.is_empty() || !map.pending().moves.is_empty() {
             return Ok(());
         }
         let version = change.rules.version();
@@ -75,14 +75,14 @@ impl Mover {
             true => None,
             false => self.misplaced(&share, map.rules(), &change.rules).await?,
         };
-        let news = RulesNews {
+        let report = RulesReport {
             version,
             group,
             highest: self.replica.published.highest(),
             found: found.unwrap_or_default(),
             is_closed: change.is_closing,
         };
-        match self.placement.report_rules(news).await {
+        match self.placement.report_rules(report).await {
             true => Ok(()),
             false => Err(no_placement()),
         }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use caucus_api::placement::move_is::State;
-use caucus_api::placement::move_news::Step;
+use caucus_api::placement::move_report::Step;
+use caucus_api::placement::move_status::State;
 use caucus_api::shard::move_call::Call;
 use caucus_api::shard::move_stepped::Result as Stepped;
 use caucus_api::shard::{Adopt, Content, Freeze, LeaseStep, MoveCall, Txn};

@@ -32,7 +32,7 @@ pub(crate) async fn transfer(group: Group, to: u32, deadline: Instant, caller: C
         }
         Err(TransferError::Stopped(why)) => return caller.fail(Failure::Internal(why)),
         Err(TransferError::NoVoter) => (Refusal::NoVoter, own),
-        Err(TransferError::UnderWay) => (Refusal::UnderWay, own),
+        Err(TransferError::InProgress) => (Refusal::InProgress, own),
         Err(TransferError::Behind) => (Refusal::Behind, own),
         Err(TransferError::Untaken) => (Refusal::Untaken, None),
     };

@@ -42,7 +42,7 @@ struct MembershipTarget {
 
 impl MembershipTarget {
     fn of(map: &ClusterMap, group: u32) -> Option<MembershipTarget> {
-        let change = *map.under_way().replicas.get(&GroupId(group))?;
+        let change = *map.pending().replicas.get(&GroupId(group))?;
         let record = map.group(GroupId(group))?;
         let voters = change.voters(record);
         let replicas = record
@@ -183,7 +183,7 @@ async fn next(
 
 /// Planted bug: treats a replica that the map schedules for removal as already removed.
 pub(crate) fn removes_replica_early(map: &ClusterMap, group: GroupId, replica: u64) -> bool {
-    let change = map.under_way().replicas.get(&group);
+    let change = map.pending().replicas.get(&group);
     let leaves = change.and_then(|change| change.leaves);
     planted::is(planted::WIPED_BY_OLD_MAP) && leaves.map(|leaves| leaves.0) == Some(replica)
 }

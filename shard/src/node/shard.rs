@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use caucus_api::placement::RulesNews;
-use caucus_api::placement::move_is::State;
-use caucus_api::placement::move_news::Step;
+use caucus_api::placement::RulesReport;
+use caucus_api::placement::move_report::Step;
+use caucus_api::placement::move_status::State;
 use caucus_api::shard::{FindMember, MemberFound, Request, SessionProgress, Sparing, Unit};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_planted as planted;
@@ -69,7 +69,7 @@ pub trait PlacementReporter: Send + Sync + 'static {
     fn step_move(&self, number: u64, step: Step) -> BoxFuture<'static, Option<State>>;
 
     /// Reports a group's progress with pending routing rules. Returns `false` if the report must be retried.
-    fn report_rules(&self, news: RulesNews) -> BoxFuture<'static, bool>;
+    fn report_rules(&self, report: RulesReport) -> BoxFuture<'static, bool>;
 }
 
 /// The dependencies of a [`Shard`].

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Content, Lease, MovedChange, MovedKey, MovedLease, MovedPast, MovedRequest, SessionProgress,
+    Content, Lease, MovedChange, MovedKey, MovedLease, MovedRequest, MovedVersion, SessionProgress,
 };
 use caucus_engine::keys::{self, state_kind};
 use caucus_engine::{Direction, Error, Snapshot, Space};
@@ -270,7 +270,7 @@ impl Departure {
         part.add(key.len() + record.len());
         let stored = StoredRecord::decode(vnode, record.clone())?;
         let packed_value = self.packed_value(part, &key, &stored)?;
-        part.content.past.push(MovedPast {
+        part.content.past.push(MovedVersion {
             key,
             until,
             record,

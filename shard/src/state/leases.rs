@@ -12,7 +12,7 @@
 //! outside the home group names the exact OPEN record, so an attach that is delayed past CLOSE finds a different record
 //! or none. The engine holds an index of attached keys, which is derived from the records.
 //!
-//! Only the state machine writes this state. The leader receives changes through [`LeaseTable::news`].
+//! Only the state machine writes this state. The leader receives changes through [`LeaseTable::updates`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard};
@@ -44,7 +44,7 @@ struct LeaseTableInner {
     /// The number of local keys of each lease that has any. Counting them in the index would have to skip tombstones.
     keys: foldhash::HashMap<u64, u64>,
     /// Locally homed leases that were added, changed or removed; `None` while changes are not tracked.
-    news: Option<Vec<u64>>,
+    updates: Option<Vec<u64>>,
 }
 
 /// The lease changes that a transaction has made so far.
@@ -113,8 +113,8 @@ impl LeaseTable {
     /// Applies a transaction's change to a locally homed lease, and returns the previous state.
     pub(super) fn set(&self, id: u64, lease: Option<Lease>) -> Option<Lease> {
         let mut table = self.lock();
-        if let Some(news) = &mut table.news {
-            news.push(id);
+        if let Some(updates) = &mut table.updates {
+            updates.push(id);
             self.changed.notify_one();
         }
         match lease {
@@ -151,23 +151,23 @@ impl LeaseTable {
 
     /// Starts tracking changes and returns the current leases.
     pub(crate) fn start_tracking(&self) -> Vec<(u64, Lease)> {
-        self.lock().news = Some(Vec::new());
+        self.lock().updates = Some(Vec::new());
         self.all()
     }
 
     /// Stops tracking changes.
     pub(crate) fn stop_tracking(&self) {
-        self.lock().news = None;
+        self.lock().updates = None;
     }
 
     /// Returns the current state of the leases that changed since the last call, possibly with duplicates.
-    pub(crate) fn news(&self) -> Vec<(u64, Option<Lease>)> {
+    pub(crate) fn updates(&self) -> Vec<(u64, Option<Lease>)> {
         let mut table = self.lock();
-        let Some(news) = table.news.as_mut().map(std::mem::take) else {
+        let Some(updates) = table.updates.as_mut().map(std::mem::take) else {
             return Vec::new();
         };
         let now = |id: u64| (id, table.home.get(&id).cloned());
-        news.into_iter().map(now).collect()
+        updates.into_iter().map(now).collect()
     }
 
     /// Waits for a change.

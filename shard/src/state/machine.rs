@@ -581,7 +581,7 @@ impl StateMachine for GroupState {
                 owned: self.vnodes.owned(),
             });
             self.published
-                .set_moves(self.arrivals.taken, self.under_way());
+                .set_moves(self.arrivals.taken, self.pending());
             self.published.feed().nudge();
         }
         self.published

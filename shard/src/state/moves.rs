@@ -51,7 +51,7 @@ impl GroupState {
     pub(super) fn load_arrivals(&mut self, state: &caucus_raft::StateView) -> Result<(), Error> {
         self.arrivals = arrivals(&**state.engine(), state.storage())?;
         self.published
-            .set_moves(self.arrivals.taken, self.under_way());
+            .set_moves(self.arrivals.taken, self.pending());
         Ok(())
     }
 
@@ -62,7 +62,7 @@ impl GroupState {
     }
 
     /// Returns the moves that this group takes part in.
-    pub(super) fn under_way(&self) -> super::LocalMoves {
+    pub(super) fn pending(&self) -> super::LocalMoves {
         let arrivals = self.arrivals.arrivals.iter();
         super::LocalMoves {
             arriving: arrivals.map(|arrival| arrival.number).collect(),
@@ -239,7 +239,7 @@ impl GroupState {
             outcome: request.outcome.unwrap_or_default(),
         });
         // Skip finished requests: a restarted replica would evict them, and a running replica would not.
-        let news = items.filter(|item| {
+        let new_items = items.filter(|item| {
             let id = RequestId {
                 session: item.session,
                 sequence: item.sequence,
@@ -248,7 +248,7 @@ impl GroupState {
             self.dedup.look_up(&id) == DedupStatus::Fresh
         });
         let executed = DedupRecord {
-            items: news.collect(),
+            items: new_items.collect(),
         };
         if !executed.items.is_empty() {
             let key = keys::dedup(txn.storage(), at.index);

@@ -188,7 +188,7 @@ pub(super) struct SessionRecord {
 
 /// Returns the create revision of a record first written at `revision`. The two differ only under a planted bug.
 pub(super) fn created(revision: u64, lease: u64) -> u64 {
-    match lease != 0 && planted::is(planted::TOKEN_BEGINS_ANEW) {
+    match lease != 0 && planted::is(planted::TOKEN_RESTARTS) {
         true => revision % 1000 + 1,
         false => revision,
     }

@@ -64,8 +64,8 @@ async fn idempotency_key_is_retained_for_its_window_and_across_a_restart() {
     assert_eq!(value(stands), Some(Bytes::from_static(b"other")));
 
     cluster.pass(WINDOW + Duration::from_millis(1));
-    let anew = outcome(cluster.call(named(&cluster, &key, "two", (1, 6))).await);
-    assert!(anew.revision > first.revision);
+    let repeated = outcome(cluster.call(named(&cluster, &key, "two", (1, 6))).await);
+    assert!(repeated.revision > first.revision);
     let stands = cluster.call(cluster.get(&key)).await;
     assert_eq!(value(stands), Some(Bytes::from_static(b"two")));
     cluster.end().await;

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::placement::RulesNews;
-use caucus_api::placement::move_is::State;
-use caucus_api::placement::move_news::Step;
+use caucus_api::placement::RulesReport;
+use caucus_api::placement::move_report::Step;
+use caucus_api::placement::move_status::State;
 use caucus_api::shard::{Delete, Get, List, Outcome, Put, Reply, Request, RequestId, Write};
 use caucus_api::{Failure, Groups, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::memory::MemoryEngine;
@@ -100,7 +100,7 @@ fn map(nodes: u32, level: u32) -> Arc<ClusterMap> {
             ..group(1)
         },
         owners: (0..VNODES).map(|v| GroupId(1 + v % GROUPS)).collect(),
-        under_way: PendingChanges {
+        pending: PendingChanges {
             level,
             ..PendingChanges::default()
         },
@@ -157,7 +157,7 @@ impl PlacementReporter for ActivationRecorder {
         Box::pin(async { None })
     }
 
-    fn report_rules(&self, _: RulesNews) -> BoxFuture<'static, bool> {
+    fn report_rules(&self, _: RulesReport) -> BoxFuture<'static, bool> {
         Box::pin(async { false })
     }
 }

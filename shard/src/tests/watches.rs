@@ -34,7 +34,7 @@ impl MockWatchRouter {
     /// Starts a watch session at the current revision.
     fn begin(&mut self, add: Vec<Interest>) -> RequestBody {
         self.next(Follow {
-            anew: true,
+            reset: true,
             now: true,
             add,
             ..Follow::default()
@@ -93,7 +93,7 @@ async fn poll_waits_for_a_watched_change() {
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let mut watcher = MockWatchRouter::new();
     let begin = watcher.next(Follow {
-        anew: true,
+        reset: true,
         now: true,
         partial: true,
         ..Follow::default()
@@ -264,7 +264,7 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
     cluster.leader(1).await;
     let mut watcher = MockWatchRouter::new();
     let begin = watcher.next(Follow {
-        anew: true,
+        reset: true,
         after: expected[0].0 - 1,
         add: vec![key_interest(&key)],
         ..Follow::default()
@@ -300,7 +300,7 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
     let response = followed(cluster.call(replay(expected[1].0)).await);
     assert_eq!(seen(&response), expected[2..]);
     let begin = watcher.next(Follow {
-        anew: true,
+        reset: true,
         after: expected[0].0,
         add: vec![key_interest(&key)],
         ..Follow::default()
@@ -342,7 +342,7 @@ async fn watch_resumes_on_a_new_leader() {
     let lost = cluster.send(new, cluster.request(next)).reply().await;
     assert!(followed(lost).out_of_step);
     let again = watcher.next(Follow {
-        anew: true,
+        reset: true,
         after: one,
         add: vec![key_interest(&key)],
         ..Follow::default()

@@ -44,7 +44,7 @@ impl TxnCoordinator {
     pub(super) fn settles(&self) -> bool {
         let map = self.parts.maps.borrow();
         map.as_ref()
-            .is_some_and(|map| map.under_way().supports(FormatLevel::Settle))
+            .is_some_and(|map| map.pending().supports(FormatLevel::Settle))
     }
 
     /// Executes a cross-group transaction. With `guess`, a failed compare makes the transaction a no-op that is not

@@ -104,7 +104,7 @@ impl WatchServer {
             Err(failure) => return waiting.caller.fail(failure),
         };
         let known = state.sessions.get(&follow.watcher).map(|known| known.turn);
-        let in_step = match (follow.anew, known) {
+        let in_step = match (follow.reset, known) {
             // A delayed request must not undo later ones.
             (true, Some(turn)) => turn < follow.turn,
             (true, None) => true,
@@ -117,7 +117,7 @@ impl WatchServer {
                 ..Followed::default()
             });
         }
-        if follow.anew {
+        if follow.reset {
             if let Err(failure) = state.make_room(follow.watcher, now) {
                 return waiting.caller.fail(failure);
             }

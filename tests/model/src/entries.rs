@@ -241,14 +241,14 @@ impl Entries {
         let queued = s.queue.iter().fold(0, |all, item| all | batch(item));
         for op in ops(!s.done & !s.waiting) {
             let bit = 1 << op;
-            let under_way = (s.batch | queued) & bit != 0 || s.kept[op] + s.parked[op] > 0;
+            let is_in_flight = (s.batch | queued) & bit != 0 || s.kept[op] + s.parked[op] > 0;
             let mut n = *s;
             n.waiting |= bit;
             if s.begun & bit == 0 {
                 n.begun |= bit;
                 n.floor[op] = s.complete;
                 out.push((Action::Arrives(op), n));
-            } else if !under_way {
+            } else if !is_in_flight {
                 out.push((Action::SentAgain(op), n));
             } else if s.again < self.again {
                 n.again += 1;

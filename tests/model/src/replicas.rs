@@ -155,8 +155,8 @@ impl Replicas {
             }
         }
         for (to, other) in s.replicas.iter().enumerate() {
-            let is_news = other.term < one.term || !starts_with(&other.log, &one.log);
-            if to != leader && !other.is_wiped && other.term <= one.term && is_news {
+            let is_new = other.term < one.term || !starts_with(&other.log, &one.log);
+            if to != leader && !other.is_wiped && other.term <= one.term && is_new {
                 let mut n = *s;
                 n.replicas[to].term = one.term;
                 if !starts_with(&other.log, &one.log) {

@@ -188,7 +188,7 @@ bugs! {
     /// Revoking a lease does not delete its keys in other groups.
     LEASE_LEAVES_KEYS = "lease-leaves-keys", breaks [9], seen by ["lease", "replay"];
     /// Fencing tokens wrap around after a while.
-    TOKEN_BEGINS_ANEW = "token-begins-anew", breaks [10], seen by ["locks", "replay"];
+    TOKEN_RESTARTS = "token-restarts", breaks [10], seen by ["locks", "replay"];
 
     // ---- The router ----
 

@@ -23,7 +23,7 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::PARTS_BY_OTHER_RULES, SimFaultKind::SetRule),
     (planted::PARTS_BY_OTHER_RULES, SimFaultKind::SlowDisk),
     (planted::BACKED_BY_TOO_FEW, SimFaultKind::Split),
-    (planted::BACKED_IN_ANY_TERM, SimFaultKind::LateNews),
+    (planted::BACKED_IN_ANY_TERM, SimFaultKind::DelayedStepDown),
     (planted::DECISION_FORGOTTEN_EARLY, SimFaultKind::NoMajority),
     (planted::TOLD_BEFORE_DECIDED, SimFaultKind::NoMajority),
     (planted::KEEPALIVE_NOT_CONFIRMED, SimFaultKind::Deposed),

@@ -188,7 +188,7 @@ impl Nemesis {
             SimFaultKind::YoungLeader => self.kill_leader_with_slow_disks(world),
             SimFaultKind::Deposed => self.depose(world),
             SimFaultKind::NoMajority => self.sever(world),
-            SimFaultKind::LateNews => self.delay_leader_and_transfer(world),
+            SimFaultKind::DelayedStepDown => self.delay_leader_and_transfer(world),
             SimFaultKind::Split => self.split(world),
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
             SimFaultKind::Rot => self.force_lag(world),
@@ -253,7 +253,7 @@ impl Nemesis {
             SetRule => set_rule(world, host, random.fork()),
             BackUp => back_up(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
-            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | LateNews => {
+            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | DelayedStepDown => {
                 unreachable!("targeted faults are started by `begin`")
             }
         }
@@ -338,7 +338,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             SimFaultKind::CutOneWay
             | SimFaultKind::CutPair
             | SimFaultKind::Isolate
-            | SimFaultKind::LateNews
+            | SimFaultKind::DelayedStepDown
             | SimFaultKind::Split
             | SimFaultKind::Storm
             | SimFaultKind::Reset
@@ -481,7 +481,7 @@ fn operate(world: &SimWorld, host: HostId, mut random: fastrand::Rng) {
         let (Some(group), Some(node)) = (random.choice(&groups), random.choice(&shards)) else {
             return;
         };
-        let draining = map.under_way().draining.iter().next();
+        let draining = map.pending().draining.iter().next();
         let operation = match (random.u8(0..8), draining) {
             (0..3, Some(drained)) => change_node(drained.0, Change::Add),
             (0, None) => change_node(*node, Change::Drain),
@@ -517,12 +517,12 @@ fn move_vnodes(world: &SimWorld, host: HostId, mut random: fastrand::Rng) {
             return;
         };
         let operation = match random.u8(0..12) {
-            _ if map.under_way().is_paused => Operation::Pause(false),
+            _ if map.pending().is_paused => Operation::Pause(false),
             2 => Operation::Abort(Abort {}),
             0 if map.groups().len() < GROUPS_MAX => Operation::AddGroups(1),
             1 => Operation::EmptyGroup(EmptyGroup {
                 group: to.id.0,
-                undo: map.under_way().emptying.contains(&to.id),
+                undo: map.pending().emptying.contains(&to.id),
             }),
             3 => Operation::Plan(Plan::default()),
             4 => {

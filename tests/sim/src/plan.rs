@@ -64,7 +64,7 @@ pub(crate) enum SimFaultKind {
     /// Disks are slow, and then two nodes are isolated for a long time.
     NoMajority,
     /// Messages to a leader are delayed while it transfers its leadership, so it learns late that it is deposed.
-    LateNews,
+    DelayedStepDown,
     /// The oracle and one other node are partitioned from the majority, but stay connected to each other and to the
     /// clients.
     Split,
@@ -107,7 +107,7 @@ impl SimFaultKind {
         SimFaultKind::YoungLeader,
         SimFaultKind::Deposed,
         SimFaultKind::NoMajority,
-        SimFaultKind::LateNews,
+        SimFaultKind::DelayedStepDown,
     ];
 
     fn all() -> impl Iterator<Item = SimFaultKind> {
@@ -166,7 +166,7 @@ impl SimFaultKind {
             SimFaultKind::YoungLeader => "young-leader",
             SimFaultKind::Deposed => "deposed",
             SimFaultKind::NoMajority => "no-majority",
-            SimFaultKind::LateNews => "late-news",
+            SimFaultKind::DelayedStepDown => "delayed-step-down",
             SimFaultKind::Split => "split",
             SimFaultKind::MoveReplica => "move-replica",
             SimFaultKind::MoveVnodes => "move-vnodes",

@@ -112,20 +112,20 @@ impl ClusterMap {
         let is_there = self
             .group(group)
             .is_some_and(|group| group.replica(replica).is_some());
-        !is_there && replica < self.content.under_way.next_replica
+        !is_there && replica < self.content.pending.next_replica
     }
 
     /// Whether a data group existed and has been permanently removed. Returns `false` for a group that is newer than
     /// this map.
     pub fn is_gone(&self, group: GroupId) -> bool {
         group != GroupId::PLACEMENT
-            && group < self.content.under_way.next_group
+            && group < self.content.pending.next_group
             && self.group(group).is_none()
     }
 
     /// Returns the changes in progress.
-    pub fn under_way(&self) -> &PendingChanges {
-        &self.content.under_way
+    pub fn pending(&self) -> &PendingChanges {
+        &self.content.pending
     }
 
     /// Returns the content of the map.

@@ -26,7 +26,7 @@ pub struct MapContent {
     /// The owner of each vnode, indexed by vnode. [`GroupId::PLACEMENT`] means that the vnode has no owner yet.
     pub owners: Vec<GroupId>,
     /// The changes in progress.
-    pub under_way: PendingChanges,
+    pub pending: PendingChanges,
 }
 
 /// A node's entry in the cluster map.

@@ -2,12 +2,10 @@
 
 mod cluster_map;
 mod content;
-mod under_way;
+mod pending;
 pub mod wire;
 
 pub use cluster_map::{ClusterMap, MapError};
 pub use content::{Group, GroupState, MapContent, Node, Replica, ReplicaRole, Roles};
-pub use under_way::{
-    NextRules, PendingChanges, PlannedMove, ReplicaChange, RulesChange, VnodeMove,
-};
+pub use pending::{NextRules, PendingChanges, PlannedMove, ReplicaChange, RulesChange, VnodeMove};
 pub use wire::DecodeError;

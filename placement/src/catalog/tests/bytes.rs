@@ -152,7 +152,7 @@ fn level_2_commands() {
 #[test]
 fn level_2_catalog() {
     let mut catalog = grouped();
-    assert_eq!(catalog.under_way().level, 1);
+    assert_eq!(catalog.pending().level, 1);
     for command in [
         Command::RaiseLevel(2),
         Command::RegisterNode(register(4, 4)),

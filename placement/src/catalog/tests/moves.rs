@@ -46,14 +46,14 @@ fn vnodes_belong_to_one_group_at_a_time() {
     );
     assert_eq!(refused(&mut catalog, begin(0..1)), Refusal::Moving(1));
     assert_eq!(catalog.owners()[1], ONE);
-    let begun = CommandOutput::MoveIs(MoveState::Begun);
+    let begun = CommandOutput::MoveStatus(MoveState::Begun);
     assert_eq!(done(&mut catalog, step(1, MoveStep::End)), begun);
     // A flip may be in flight. After the restart, that flip has no effect.
-    let over = CommandOutput::MoveIs(MoveState::Over);
+    let over = CommandOutput::MoveStatus(MoveState::Over);
     assert_eq!(done(&mut catalog, step(1, MoveStep::Again)), over);
     assert_eq!(done(&mut catalog, step(1, MoveStep::Flip)), over);
     assert_eq!(catalog.owners()[1], ONE);
-    let flipped = CommandOutput::MoveIs(MoveState::Flipped);
+    let flipped = CommandOutput::MoveStatus(MoveState::Flipped);
     assert_eq!(done(&mut catalog, step(2, MoveStep::Flip)), flipped);
     assert_eq!(catalog.owners()[..4], [ONE, TWO, TWO, ONE]);
     for late in [MoveStep::Flip, MoveStep::Abort, MoveStep::Again] {
@@ -91,7 +91,7 @@ fn plan_persists_until_done_and_stale_plan_is_rejected() {
     assert!(matches!(not_there, Refusal::NotOwner { .. }));
     done(&mut catalog, plan(now, 0..3));
     let left = |catalog: &Catalog| {
-        let planned = catalog.under_way().planned.into_iter();
+        let planned = catalog.pending().planned.into_iter();
         planned.map(|planned| planned.vnodes.len()).sum::<usize>()
     };
     done(&mut catalog, begin(0..1));
@@ -122,7 +122,7 @@ fn last_group_cannot_be_emptied() {
     assert_eq!(refused(&mut catalog, last), Refusal::LastGroup(TWO));
     done(&mut catalog, Command::EmptyGroup(ONE, false));
     done(&mut catalog, Command::Pause(true));
-    assert!(catalog.under_way().is_paused);
+    assert!(catalog.pending().is_paused);
 }
 
 #[test]

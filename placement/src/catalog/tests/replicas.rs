@@ -58,13 +58,13 @@ fn a_replica_moves_in_two_entries() {
         [(1, true), (2, true), (3, true), (4, false)]
     );
     assert_eq!(refused(&mut catalog, moves(1, 4)), Refusal::Changing(GROUP));
-    let change = catalog.under_way().replicas[&GROUP];
+    let change = catalog.pending().replicas[&GROUP];
     let group = catalog.group(GROUP).unwrap();
     assert_eq!(change.voters(group), [4, 6, 10].into());
 
     done(&mut catalog, Command::EndReplicas(id(7)));
     assert_eq!(
-        catalog.under_way().replicas.len(),
+        catalog.pending().replicas.len(),
         1,
         "ending a different change has no effect"
     );
@@ -80,7 +80,7 @@ fn a_replica_moves_in_two_entries() {
         CommandOutput::Done,
         "the replica has already moved"
     );
-    assert!(catalog.under_way().replicas.is_empty());
+    assert!(catalog.pending().replicas.is_empty());
     let map = catalog.cluster_map().unwrap();
     assert!(map.has_lost(GROUP, ReplicaId(5)));
     assert!(!map.has_lost(GROUP, ReplicaId(4)) && !map.has_lost(GROUP, ReplicaId(11)));
@@ -102,7 +102,7 @@ fn rollback_is_a_new_membership_change() {
         done(&mut catalog, Command::UndoReplicas(id(2))),
         CommandOutput::Done
     );
-    let change = catalog.under_way().replicas[&GROUP];
+    let change = catalog.pending().replicas[&GROUP];
     assert_eq!(
         change.voters(catalog.group(GROUP).unwrap()),
         [4, 5, 6].into()
@@ -199,7 +199,7 @@ fn older_release_is_rejected_at_a_higher_level() {
     let mut catalog = grouped();
     done(&mut catalog, Command::RaiseLevel(2));
     done(&mut catalog, Command::RaiseLevel(1));
-    assert_eq!(catalog.under_way().level, 2, "the level never decreases");
+    assert_eq!(catalog.pending().level, 2, "the level never decreases");
     assert!(matches!(
         refused(&mut catalog, Command::RaiseLevel(99)),
         Refusal::Level { .. }

@@ -416,7 +416,7 @@ fn rules_take_effect_after_all_groups_freeze_and_rescan() {
         "partial progress needs no new epoch"
     );
     let is_closing = |catalog: &Catalog| {
-        let change = catalog.under_way().rules.change;
+        let change = catalog.pending().rules.change;
         change.is_some_and(|change| change.is_closing)
     };
     // No vnode is frozen until all groups have completed the first scan.
@@ -432,7 +432,7 @@ fn rules_take_effect_after_all_groups_freeze_and_rescan() {
     assert_eq!(read, catalog);
     apply(&mut catalog, done(true, 2, 60));
     assert_eq!(version(&catalog), Some(1));
-    let next = catalog.under_way().rules;
+    let next = catalog.pending().rules;
     assert_eq!((next.change, next.since), (None, Revision(70)));
     // A key blocks the change, so the next version has the old rules.
     let none = Command::SetRules(SetRules {
@@ -444,7 +444,7 @@ fn rules_take_effect_after_all_groups_freeze_and_rescan() {
     apply(&mut catalog, Command::StepRules(2, found));
     assert_eq!(version(&catalog), Some(2));
     assert_eq!(catalog.rules().map(|rules| rules.entries().len()), Some(1));
-    let refused = catalog.under_way().rules.refused;
+    let refused = catalog.pending().rules.refused;
     assert_eq!(refused.as_deref(), Some(&b"/b/x/y"[..]));
 }
 

@@ -106,17 +106,17 @@ impl From<&CatalogCluster> for State {
             next_node: cluster.next_node.0,
             next_group: cluster.next_group.0,
             next_replica: cluster.next_replica.0,
-            changes: wire::changes(&cluster.under_way),
-            level: wire::level_number(&cluster.under_way),
-            draining: wire::draining(&cluster.under_way),
+            changes: wire::changes(&cluster.pending),
+            level: wire::level_number(&cluster.pending),
+            draining: wire::draining(&cluster.pending),
             last_change: cluster.next_change.saturating_sub(1),
             removed: cluster.removed.iter().map(|node| node.0).collect(),
-            heirs: wire::heirs(&cluster.under_way),
-            moves: wire::moves(&cluster.under_way),
-            emptying: wire::emptying(&cluster.under_way),
-            is_paused: cluster.under_way.is_paused,
-            planned: wire::planned(&cluster.under_way.planned),
-            next_rules: wire::next_rules(&cluster.under_way),
+            heirs: wire::heirs(&cluster.pending),
+            moves: wire::moves(&cluster.pending),
+            emptying: wire::emptying(&cluster.pending),
+            is_paused: cluster.pending.is_paused,
+            planned: wire::planned(&cluster.pending.planned),
+            next_rules: wire::next_rules(&cluster.pending),
         }
     }
 }
@@ -143,14 +143,14 @@ impl TryFrom<State> for CatalogCluster {
             next_node: NodeId(state.next_node),
             next_group: GroupId(state.next_group),
             next_replica: ReplicaId(state.next_replica),
-            under_way: PendingChanges {
+            pending: PendingChanges {
                 heirs: wire::decode_heirs(state.heirs),
                 moves: wire::decode_moves(state.moves)?,
                 planned: wire::decode_planned(state.planned)?,
                 emptying: state.emptying.into_iter().map(GroupId).collect(),
                 is_paused: state.is_paused,
                 rules: wire::decode_next_rules(state.next_rules)?,
-                ..wire::under_way(state.level, state.changes, state.draining)
+                ..wire::pending(state.level, state.changes, state.draining)
             },
             next_change: state.last_change.saturating_add(1),
             removed: state.removed.into_iter().map(NodeId).collect(),

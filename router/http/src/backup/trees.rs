@@ -69,10 +69,7 @@ impl Restored {
             return Ok(());
         }
         let map = frontend.map().ok_or_else(no_map)?;
-        if !map
-            .under_way()
-            .supports(caucus_ring::FormatLevel::ZooKeeper)
-        {
+        if !map.pending().supports(caucus_ring::FormatLevel::ZooKeeper) {
             return Err(Problem::new(Code::MixedVersions, TOO_OLD));
         }
         let mut units: Vec<Znodes> = Vec::new();

@@ -20,7 +20,8 @@ use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    Abort, EmptyGroup, LeavingNode, MoveReplica, MoveVnodes, Operated, Plan, PlannedMove, Upgrade,
+    Abort, EmptyGroup, LeavingNode, MoveReplica, MoveVnodes, OperationResult, Plan, PlannedMove,
+    Upgrade,
 };
 use caucus_ring::{ClusterMap, GroupId};
 use caucus_router::PlacementError;
@@ -164,7 +165,7 @@ pub(super) fn step() -> serde_json::Value {
 
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
-    let done = || fields().numbers("level change?").named("Operated");
+    let done = || fields().numbers("level change?").named("OperationResult");
     let operations = operations
         .chain(of_rebalancing())
         .map(|it| it.gives(200, done()).gives(202, done()));
@@ -367,7 +368,7 @@ async fn operation(
     })
 }
 
-fn described(operated: Result<Operated, PlacementError>) -> Result<Answer, Problem> {
+fn described(operated: Result<OperationResult, PlacementError>) -> Result<Answer, Problem> {
     let operated = done(operated)?;
     let status = match operated.change {
         0 => StatusCode::OK,
@@ -382,7 +383,7 @@ fn described(operated: Result<Operated, PlacementError>) -> Result<Answer, Probl
 }
 
 /// Builds the response for an accepted plan.
-fn taken(map: &ClusterMap, operated: &Operated) -> Result<Answer, Problem> {
+fn taken(map: &ClusterMap, operated: &OperationResult) -> Result<Answer, Problem> {
     let status = match operated.planned.is_empty() {
         true => StatusCode::OK,
         false => StatusCode::ACCEPTED,
@@ -393,7 +394,9 @@ fn taken(map: &ClusterMap, operated: &Operated) -> Result<Answer, Problem> {
 }
 
 /// Converts a failed or rejected operation into a problem.
-pub(super) fn done(operated: Result<Operated, PlacementError>) -> Result<Operated, Problem> {
+pub(super) fn done(
+    operated: Result<OperationResult, PlacementError>,
+) -> Result<OperationResult, Problem> {
     let operated = operated.map_err(|error| match error {
         PlacementError::Invalid(_) => Problem::new(
             Code::MixedVersions,

@@ -78,7 +78,7 @@ fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Answer, Prob
             Code::BadTarget,
             format!("node {to} has no voting replica in group {group}"),
         ),
-        Refusal::UnderWay => (
+        Refusal::InProgress => (
             Code::InProgress,
             format!("a leadership transfer of group {group} is already in progress"),
         ),

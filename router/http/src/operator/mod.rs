@@ -61,7 +61,7 @@ pub(super) async fn cluster(State(cold): State<ColdState>, uri: Uri) -> Answer {
             "problems": problems,
             "cluster_id": map.cluster_id().to_string(),
             "epoch": map.epoch().0,
-            "level": map.under_way().level,
+            "level": map.pending().level,
             "vnodes": map.ring().vnodes(),
             "nodes": seen.nodes(),
             "placement": { "replicas": seen.replicas(map.placement()) },

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use caucus_api::placement::{Load, Operated, PlannedMove, VnodeLoad};
+use caucus_api::placement::{Load, OperationResult, PlannedMove, VnodeLoad};
 use caucus_ring::{ClusterMap, GroupId, Vnode};
 use serde_json::{Value, json};
 
@@ -72,8 +72,8 @@ pub(super) fn ring(map: &ClusterMap) -> Value {
 
 /// Describes current and planned vnode moves, and each group's share.
 pub(super) fn rebalance(map: &ClusterMap) -> Value {
-    let under_way = map.under_way();
-    let moves = under_way.moves.iter().map(|(number, known)| {
+    let pending = map.pending();
+    let moves = pending.moves.iter().map(|(number, known)| {
         json!({
             "change": number,
             "from": known.from.0,
@@ -82,7 +82,7 @@ pub(super) fn rebalance(map: &ClusterMap) -> Value {
             "state": if known.is_flipped { "cleaning" } else { "copying" },
         })
     });
-    let planned = under_way.planned.iter().map(|planned| {
+    let planned = pending.planned.iter().map(|planned| {
         json!({
             "from": planned.from.0,
             "to": planned.to.0,
@@ -91,10 +91,10 @@ pub(super) fn rebalance(map: &ClusterMap) -> Value {
     });
     json!({
         "epoch": map.epoch().0,
-        "paused": under_way.is_paused,
+        "paused": pending.is_paused,
         "moves": moves.collect::<Vec<_>>(),
         "planned": planned.collect::<Vec<_>>(),
-        "emptying": under_way.emptying,
+        "emptying": pending.emptying,
         "groups": ring(map)["groups"],
     })
 }
@@ -120,14 +120,14 @@ fn known(map: &ClusterMap, planned: &PlannedMove) -> impl Iterator<Item = Vnode>
 }
 
 /// Describes the planned moves, and each group's share after they complete.
-pub(super) fn plan(map: &ClusterMap, forecast: &Operated) -> Value {
+pub(super) fn plan(map: &ClusterMap, forecast: &OperationResult) -> Value {
     let now = shares(map);
     let mut planned: BTreeMap<GroupId, f64> = BTreeMap::new();
     let mut carry = |vnode: Vnode, to: GroupId| {
         *planned.entry(map.owner(vnode)).or_default() -= arc(map, vnode);
         *planned.entry(to).or_default() += arc(map, vnode);
     };
-    let begun = map.under_way().moves.values();
+    let begun = map.pending().moves.values();
     for begun in begun.filter(|begun| !begun.is_flipped) {
         begun.vnodes.iter().for_each(|vnode| carry(vnode, begun.to));
     }
@@ -157,7 +157,7 @@ pub(super) fn plan(map: &ClusterMap, forecast: &Operated) -> Value {
 }
 
 /// Describes deviations from the desired placement, with their causes and remedies.
-pub(super) fn explain(reported: &Operated) -> Value {
+pub(super) fn explain(reported: &OperationResult) -> Value {
     let held = reported.held.iter().map(|held| {
         let remedy = Some(&held.remedy).filter(|remedy| !remedy.is_empty());
         json!({ "what": held.what, "why": held.why, "remedy": remedy })

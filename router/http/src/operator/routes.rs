@@ -169,7 +169,7 @@ async fn in_force(
     while map.rules().version() < version {
         let next = frontend.map_after(map.epoch(), deadline).await;
         map = next.ok_or_else(|| {
-            let why = match map.under_way().moves.is_empty() {
+            let why = match map.pending().moves.is_empty() {
                 true => "the groups have not responded yet; repeat the request to get the result",
                 false => "the rules change after the vnode moves in progress finish; repeat the request, or \
                  pause the moves with `caucus rebalance pause`",
@@ -182,7 +182,7 @@ async fn in_force(
 
 /// Returns the reason that the rules were not changed.
 fn refused(map: &ClusterMap) -> Problem {
-    match map.under_way().rules.refused.as_deref() {
+    match map.pending().rules.refused.as_deref() {
         Some(key) if !key.is_empty() => {
             let key = String::from_utf8_lossy(key);
             let why = format!(

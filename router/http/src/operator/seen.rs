@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_api::health::{Liveness, View};
-use caucus_api::placement::{About, NodeSeen, ReplicaAbout, Reported};
+use caucus_api::placement::{NodeReport, NodeStatus, ReplicaReport, Reported};
 use caucus_ring::{ClusterMap, Group, GroupId, Node, NodeId, Replica};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -60,17 +60,17 @@ impl ObservedCluster {
     }
 
     /// Returns the placement leader's record of a node, or `None` if the release does not report it.
-    pub(super) fn node_report(&self, node: NodeId) -> Option<&NodeSeen> {
+    pub(super) fn node_report(&self, node: NodeId) -> Option<&NodeReport> {
         let nodes = &self.reported.as_ref()?.nodes;
         nodes.iter().find(|seen| seen.node == node.0)
     }
 
-    fn about(&self, node: NodeId) -> Option<&About> {
+    fn about(&self, node: NodeId) -> Option<&NodeStatus> {
         self.node_report(node)?.about.as_ref()
     }
 
     /// Returns a replica's status as its own node reported it.
-    pub(super) fn report(&self, group: GroupId, replica: &Replica) -> Option<&ReplicaAbout> {
+    pub(super) fn report(&self, group: GroupId, replica: &Replica) -> Option<&ReplicaReport> {
         let replicas = &self.about(replica.node)?.replicas;
         replicas
             .iter()
@@ -145,7 +145,7 @@ impl ObservedCluster {
                 None => "unknown",
                 Some(true) => "suspect",
                 Some(false) if node_report.map(Liveness::of) == Some(Liveness::Silent) => "silent",
-                Some(false) if self.map.under_way().draining.contains(&node.id) => "draining",
+                Some(false) if self.map.pending().draining.contains(&node.id) => "draining",
                 Some(false) if about.is_some_and(|about| about.leaving) => "leaving",
                 Some(false) => "up",
             },
@@ -187,8 +187,8 @@ impl ObservedCluster {
 
     fn describe_group(&self, group: &Group, shares: &Shares) -> Value {
         let (vnodes, arc) = shares.get(&group.id).copied().unwrap_or((0, 0.0));
-        let under_way = self.map.under_way();
-        let change = under_way.replicas.get(&group.id).map(|change| {
+        let pending = self.map.pending();
+        let change = pending.replicas.get(&group.id).map(|change| {
             json!({ "change": change.number, "joins": change.joins, "leaves": change.leaves })
         });
         json!({
@@ -214,7 +214,7 @@ impl ObservedCluster {
 }
 
 /// Returns the reason that a replica stopped, if it did.
-pub(super) fn stopped(report: Option<&ReplicaAbout>) -> Option<&str> {
+pub(super) fn stopped(report: Option<&ReplicaReport>) -> Option<&str> {
     report
         .map(|report| &*report.stopped)
         .filter(|why| !why.is_empty())

@@ -128,7 +128,7 @@ impl QueueAttempt {
             // From this level on, only the responding replica reads the queue.
             aside: frontend
                 .map()
-                .is_some_and(|map| map.under_way().supports(caucus_ring::FormatLevel::Settle)),
+                .is_some_and(|map| map.pending().supports(caucus_ring::FormatLevel::Settle)),
             ..RangeRead::default()
         };
         let QueueEntry { key, put, grant_s } = entry;

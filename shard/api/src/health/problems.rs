@@ -7,7 +7,7 @@ use caucus_ring::{Group, GroupId, Node};
 
 use super::view::{Liveness, View, voters};
 use super::{Access, HealthProblem, Kind, Status, listed};
-use crate::placement::{About, HealthSummary};
+use crate::placement::{HealthSummary, NodeStatus};
 
 /// A smaller lag is normal under load, because reports are up to a second apart.
 pub(super) const BEHIND_ENTRIES: u64 = 20_000;
@@ -77,7 +77,7 @@ impl View<'_> {
         Some(degraded(Kind::NodeSilent, problem, advice))
     }
 
-    fn full_disk(&self, node: &Node, about: &About) -> Option<HealthProblem> {
+    fn full_disk(&self, node: &Node, about: &NodeStatus) -> Option<HealthProblem> {
         if !about.low_space {
             return None;
         }
@@ -102,7 +102,7 @@ impl View<'_> {
     }
 
     /// One problem for each cause, however many replicas it affects.
-    fn of_replicas(&self, node: &Node, about: &About) -> Vec<HealthProblem> {
+    fn of_replicas(&self, node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
         let mut stopped: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
         let (mut unreachable, mut behind, mut lag_max) = (Vec::new(), Vec::new(), 0);
         for group in self.groups() {
@@ -196,7 +196,7 @@ impl View<'_> {
 }
 
 /// The problems that a node reports of itself.
-fn of_report(node: &Node, about: &About) -> Vec<HealthProblem> {
+fn of_report(node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
     let number = node.id;
     let mut found = Vec::new();
     if !about.corruption.is_empty() {

@@ -20,7 +20,7 @@ impl<'a> View<'a> {
         for group in self.groups().filter(|g| g.replica_on(node).is_some()) {
             let current: BTreeSet<u64> = voters(group).map(|voter| voter.id.0).collect();
             // A membership change needs a quorum of both the old and the new voters.
-            let change = self.map.under_way().replicas.get(&group.id);
+            let change = self.map.pending().replicas.get(&group.id);
             let next = change.map(|change| change.voters(group));
             let mut configurations = std::iter::once(current).chain(next);
             if let Some(cause) = configurations.find_map(|v| self.loss(group, &v, node, age_ms_max))

@@ -6,7 +6,7 @@ use caucus_ring::{
 };
 
 use super::{Access, HealthProblem, Kind, Status, View};
-use crate::placement::{About, Contact, HealthSummary, NodeSeen, ReplicaAbout};
+use crate::placement::{Contact, HealthSummary, NodeReport, NodeStatus, ReplicaReport};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -44,17 +44,17 @@ fn map(nodes: u32) -> ClusterMap {
         groups: vec![group(GROUP)],
         placement: group(GroupId::PLACEMENT),
         owners: vec![GROUP; 8],
-        under_way: Default::default(),
+        pending: Default::default(),
     };
     ClusterMap::new(content).expect("a valid map")
 }
 
-struct Reports(Vec<NodeSeen>);
+struct Reports(Vec<NodeReport>);
 
 impl Reports {
     /// Node 1 leads both groups.
     fn healthy(nodes: u32) -> Reports {
-        let replica = |group: GroupId, node| ReplicaAbout {
+        let replica = |group: GroupId, node| ReplicaReport {
             group: group.0,
             replica: replica_id(group, node),
             last: 100_000,
@@ -67,29 +67,29 @@ impl Reports {
                 ..Contact::default()
             }),
         };
-        let seen = |node| NodeSeen {
+        let seen = |node| NodeReport {
             node,
             silent_ms: 300,
             unheard: false,
-            about: Some(About {
+            about: Some(NodeStatus {
                 release: "1.0.0".to_owned(),
                 replicas: vec![replica(GroupId::PLACEMENT, node), replica(GROUP, node)],
-                ..About::default()
+                ..NodeStatus::default()
             }),
         };
         Reports((1..=nodes).map(seen).collect())
     }
 
-    fn node(&mut self, node: usize) -> &mut NodeSeen {
+    fn node(&mut self, node: usize) -> &mut NodeReport {
         &mut self.0[node - 1]
     }
 
-    fn about(&mut self, node: usize) -> &mut About {
+    fn about(&mut self, node: usize) -> &mut NodeStatus {
         self.node(node).about.as_mut().expect("a report")
     }
 
     /// A node's replica of the data group.
-    fn replica(&mut self, node: usize) -> &mut ReplicaAbout {
+    fn replica(&mut self, node: usize) -> &mut ReplicaReport {
         &mut self.about(node).replicas[1]
     }
 

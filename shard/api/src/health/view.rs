@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_ring::{ClusterMap, Group, GroupId, NodeId, Replica};
 
 use super::Access;
-use crate::placement::{About, Contact, NodeSeen, ReplicaAbout};
+use crate::placement::{Contact, NodeReport, NodeStatus, ReplicaReport};
 
 /// Nodes report every second. A node is silent once it has missed a report by another second.
 const SILENT_AFTER_MS: u64 = 2000;
@@ -23,7 +23,7 @@ pub enum Liveness {
 
 impl Liveness {
     /// The liveness of a node.
-    pub fn of(seen: &NodeSeen) -> Liveness {
+    pub fn of(seen: &NodeReport) -> Liveness {
         if seen.silent_ms >= SILENT_AFTER_MS {
             Liveness::Silent
         } else if seen.unheard {
@@ -40,16 +40,16 @@ pub struct View<'a> {
     pub(super) map: &'a ClusterMap,
     /// False if no placement leader has responded.
     pub(super) has_reports: bool,
-    nodes: BTreeMap<u32, &'a NodeSeen>,
+    nodes: BTreeMap<u32, &'a NodeReport>,
     /// The replicas of reporting nodes, by group and replica id.
-    replicas: BTreeMap<(u32, u64), &'a ReplicaAbout>,
+    replicas: BTreeMap<(u32, u64), &'a ReplicaReport>,
     /// Reporting nodes that some leader's messages do not reach. Requests from that leader's node fail likewise.
     cut_off: BTreeSet<NodeId>,
 }
 
 impl<'a> View<'a> {
     /// `reports` is `None` if no placement leader has responded.
-    pub fn new(map: &'a ClusterMap, reports: Option<&'a [NodeSeen]>) -> View<'a> {
+    pub fn new(map: &'a ClusterMap, reports: Option<&'a [NodeReport]>) -> View<'a> {
         let nodes = reports.unwrap_or_default();
         let reporting = nodes
             .iter()
@@ -90,7 +90,7 @@ impl<'a> View<'a> {
         std::iter::once(map.placement()).chain(map.groups().iter().filter(counts))
     }
 
-    pub(super) fn seen(&self, node: NodeId) -> Option<&'a NodeSeen> {
+    pub(super) fn seen(&self, node: NodeId) -> Option<&'a NodeReport> {
         self.nodes.get(&node.0).copied()
     }
 
@@ -100,13 +100,13 @@ impl<'a> View<'a> {
     }
 
     /// A node's current report. Nodes of the first release send none.
-    pub(super) fn about(&self, node: NodeId) -> Option<&'a About> {
+    pub(super) fn about(&self, node: NodeId) -> Option<&'a NodeStatus> {
         let seen = self.seen(node)?;
         let is_current = Liveness::of(seen) == Liveness::Reporting;
         seen.about.as_ref().filter(|_| is_current)
     }
 
-    pub(super) fn replica(&self, group: &Group, replica: &Replica) -> Option<&'a ReplicaAbout> {
+    pub(super) fn replica(&self, group: &Group, replica: &Replica) -> Option<&'a ReplicaReport> {
         self.replicas.get(&(group.id.0, replica.id.0)).copied()
     }
 

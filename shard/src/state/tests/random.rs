@@ -121,16 +121,16 @@ pub(super) fn matches_model(
 }
 
 #[test]
-fn answers_and_states_are_the_models() {
-    let name = "answers_and_states_are_the_models";
+fn results_and_state_match_the_model() {
+    let name = "results_and_state_match_the_model";
     property(name, CASES, &(acts(), items_max()), |(acts, items_max)| {
         matches_model(&acts, items_max, None)
     });
 }
 
 #[test]
-fn rounds_of_any_size_make_the_same_state() {
-    let name = "rounds_of_any_size_make_the_same_state";
+fn state_is_independent_of_the_apply_batch_size() {
+    let name = "state_is_independent_of_the_apply_batch_size";
     let cases = (acts(), items_max(), sizes());
     property(name, 700, &cases, |(acts, items_max, sizes)| {
         let history = GeneratedHistory::of(&acts, items_max);
@@ -155,8 +155,8 @@ fn rounds_of_any_size_make_the_same_state() {
 }
 
 #[test]
-fn a_replay_a_restart_and_a_snapshot_change_no_byte() {
-    let name = "a_replay_a_restart_and_a_snapshot_change_no_byte";
+fn replay_restart_and_snapshot_preserve_the_state() {
+    let name = "replay_restart_and_snapshot_preserve_the_state";
     let cases = ((acts(), acts()), items_max(), sizes());
     property(name, 300, &cases, |((acts, more), items_max, sizes)| {
         let all: Vec<LogAction> = acts.iter().chain(&more).cloned().collect();
@@ -273,8 +273,8 @@ fn engine_sync(engine: &MemoryEngine) {
 }
 
 #[test]
-fn a_crash_and_a_replay_make_the_same_state() {
-    let name = "a_crash_and_a_replay_make_the_same_state";
+fn replay_after_a_crash_restores_the_state() {
+    let name = "replay_after_a_crash_restores_the_state";
     let cases = (acts(), items_max(), crash());
     property(name, 700, &cases, |(acts, items_max, crash)| {
         survives(

@@ -6,13 +6,13 @@
 //!
 //! The messages are public because the catalog's encoding embeds them.
 
-mod under_way;
+mod pending;
 
 use prost::Message;
 
-pub use self::under_way::{
+pub use self::pending::{
     changes, decode_heirs, decode_moves, decode_next_rules, decode_planned, draining, emptying,
-    heirs, level_number, moves, next_rules, planned, under_way,
+    heirs, level_number, moves, next_rules, pending, planned,
 };
 use crate::{
     ClusterId, ClusterMap, Epoch, GroupId, MapContent, MapError, NodeId, ReplicaId, RulesError,
@@ -272,17 +272,17 @@ impl ClusterMap {
             groups: content.groups.iter().map(GroupMessage::from).collect(),
             placement: Some((&content.placement).into()),
             owners: content.owners.iter().map(|group| group.0).collect(),
-            level: level_number(&content.under_way),
-            changes: changes(&content.under_way),
-            draining: draining(&content.under_way),
-            next_replica: content.under_way.next_replica.0,
-            heirs: heirs(&content.under_way),
-            moves: moves(&content.under_way),
-            next_rules: next_rules(&content.under_way),
-            emptying: emptying(&content.under_way),
-            is_paused: content.under_way.is_paused,
-            next_group: content.under_way.next_group.0,
-            planned: planned(&content.under_way.planned),
+            level: level_number(&content.pending),
+            changes: changes(&content.pending),
+            draining: draining(&content.pending),
+            next_replica: content.pending.next_replica.0,
+            heirs: heirs(&content.pending),
+            moves: moves(&content.pending),
+            next_rules: next_rules(&content.pending),
+            emptying: emptying(&content.pending),
+            is_paused: content.pending.is_paused,
+            next_group: content.pending.next_group.0,
+            planned: planned(&content.pending.planned),
         };
         map.encode_to_vec()
     }
@@ -311,7 +311,7 @@ fn content(bytes: &[u8]) -> Result<MapContent, DecodeError> {
             .collect::<Result<_, _>>()?,
         placement: map.placement.ok_or(unknown("placement", 0))?.try_into()?,
         owners: map.owners.into_iter().map(GroupId).collect(),
-        under_way: crate::PendingChanges {
+        pending: crate::PendingChanges {
             next_replica: ReplicaId(map.next_replica),
             next_group: GroupId(map.next_group),
             heirs: decode_heirs(map.heirs),
@@ -320,7 +320,7 @@ fn content(bytes: &[u8]) -> Result<MapContent, DecodeError> {
             emptying: map.emptying.into_iter().map(GroupId).collect(),
             is_paused: map.is_paused,
             rules: decode_next_rules(map.next_rules)?,
-            ..under_way(map.level, map.changes, map.draining)
+            ..pending(map.level, map.changes, map.draining)
         },
     })
 }

@@ -92,7 +92,7 @@ pub fn map(epoch: u64) -> Arc<ClusterMap> {
             ..group(0)
         },
         owners: (0..VNODES).map(|v| GroupId(1 + v % GROUPS)).collect(),
-        under_way: Default::default(),
+        pending: Default::default(),
     };
     Arc::new(ClusterMap::new(content).unwrap())
 }

@@ -9,16 +9,16 @@ use crate::{
 };
 
 /// Encodes the format level of an [`PendingChanges`]. As with its other fields, the default value takes no bytes.
-pub fn level_number(under_way: &PendingChanges) -> u32 {
-    match under_way.level {
+pub fn level_number(pending: &PendingChanges) -> u32 {
+    match pending.level {
         1 => 0,
         level => level,
     }
 }
 
 /// Encodes the membership changes.
-pub fn changes(under_way: &PendingChanges) -> Vec<WireReplicaChange> {
-    let changes = under_way.replicas.iter();
+pub fn changes(pending: &PendingChanges) -> Vec<WireReplicaChange> {
+    let changes = pending.replicas.iter();
     let number = |replica: Option<ReplicaId>| replica.map_or(0, |replica| replica.0);
     changes
         .map(|(group, change)| WireReplicaChange {
@@ -31,13 +31,13 @@ pub fn changes(under_way: &PendingChanges) -> Vec<WireReplicaChange> {
 }
 
 /// Encodes the draining nodes.
-pub fn draining(under_way: &PendingChanges) -> Vec<u32> {
-    under_way.draining.iter().map(|node| node.0).collect()
+pub fn draining(pending: &PendingChanges) -> Vec<u32> {
+    pending.draining.iter().map(|node| node.0).collect()
 }
 
 /// Encodes the replacements of draining nodes.
-pub fn heirs(under_way: &PendingChanges) -> Vec<NodeReplacement> {
-    let heirs = under_way.heirs.iter();
+pub fn heirs(pending: &PendingChanges) -> Vec<NodeReplacement> {
+    let heirs = pending.heirs.iter();
     let heirs = heirs.map(|(of, heir)| NodeReplacement {
         of: of.0,
         heir: heir.0,
@@ -53,8 +53,8 @@ pub fn decode_heirs(heirs: Vec<NodeReplacement>) -> BTreeMap<NodeId, NodeId> {
 }
 
 /// Encodes the vnode moves in progress.
-pub fn moves(under_way: &PendingChanges) -> Vec<Move> {
-    let moves = under_way.moves.iter();
+pub fn moves(pending: &PendingChanges) -> Vec<Move> {
+    let moves = pending.moves.iter();
     moves
         .map(|(number, known)| Move {
             number: *number,
@@ -67,8 +67,8 @@ pub fn moves(under_way: &PendingChanges) -> Vec<Move> {
 }
 
 /// Encodes the groups that are being emptied.
-pub fn emptying(under_way: &PendingChanges) -> Vec<u32> {
-    under_way.emptying.iter().map(|group| group.0).collect()
+pub fn emptying(pending: &PendingChanges) -> Vec<u32> {
+    pending.emptying.iter().map(|group| group.0).collect()
 }
 
 /// Decodes the output of [`moves`].
@@ -88,8 +88,8 @@ pub fn decode_moves(moves: Vec<Move>) -> Result<BTreeMap<u64, VnodeMove>, Decode
 }
 
 /// Encodes the state of routing rule changes, or returns `None` for the default state.
-pub fn next_rules(under_way: &PendingChanges) -> Option<NextRules> {
-    let known = &under_way.rules;
+pub fn next_rules(pending: &PendingChanges) -> Option<NextRules> {
+    let known = &pending.rules;
     if *known == crate::NextRules::default() {
         return None;
     }
@@ -163,11 +163,7 @@ impl TryFrom<Move> for PlannedMove {
 }
 
 /// Decodes the output of [`level_number`], `changes` and `draining`.
-pub fn under_way(
-    level: u32,
-    changes: Vec<WireReplicaChange>,
-    draining: Vec<u32>,
-) -> PendingChanges {
+pub fn pending(level: u32, changes: Vec<WireReplicaChange>, draining: Vec<u32>) -> PendingChanges {
     let replica = |id: u64| Some(ReplicaId(id)).filter(|id| id.0 != 0);
     let change = |change: WireReplicaChange| {
         let known = ReplicaChange {
