@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::shard::{Reply, Request, Sparing, Write};
+use caucus_api::shard::{NoOpMode, Reply, Request, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_client::{CallError, Pending};
 use caucus_planted as planted;
@@ -87,7 +87,7 @@ impl Router {
         }
         loop {
             let now = Instant::now();
-            let attempt_input = (&*body, retry.sparing());
+            let attempt_input = (&*body, retry.no_op_mode());
             let (sent, error) =
                 match self.submit(target, attempt_input, at_least, wanted, now, deadline) {
                     Err(failed) => failed,
@@ -169,14 +169,14 @@ impl Router {
         now: Instant,
         deadline: Instant,
     ) -> Result<(Sent, Pending), (Option<Sent>, AttemptError)> {
-        let attempt_input = (body, Sparing::Not);
+        let attempt_input = (body, NoOpMode::Execute);
         self.submit(target, attempt_input, at_least, wanted, now, deadline)
     }
 
     fn submit(
         &self,
         target: RouteTarget<'_>,
-        (body, sparing): (&RequestBody, Sparing),
+        (body, no_op_mode): (&RequestBody, NoOpMode),
         at_least: u64,
         wanted: Option<NodeId>,
         now: Instant,
@@ -197,7 +197,7 @@ impl Router {
             return Err((None, AttemptError::NoGroup));
         };
         let mut request = self.request(&table, group.id(), body, at_least, now, deadline);
-        request.set_sparing(sparing);
+        request.set_no_op_mode(no_op_mode);
         let submitted = handle.submit(request);
         let group = group.id();
         let sent = Sent { table, group, node };

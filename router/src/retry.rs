@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use caucus_api::Failure;
-use caucus_api::shard::Sparing;
+use caucus_api::shard::NoOpMode;
 use caucus_client::CallError;
 use caucus_planted as planted;
 use caucus_ring::{Epoch, NodeId};
@@ -62,7 +62,7 @@ pub(crate) struct Retry {
     /// Whether the last failure was only a redirect to the leader.
     is_redirected: bool,
     /// How the write may be skipped if it is a no-op.
-    sparing: Sparing,
+    no_op_mode: NoOpMode,
 }
 
 impl Retry {
@@ -76,22 +76,22 @@ impl Retry {
             unknown: false,
             seen: None,
             is_redirected: false,
-            sparing: Sparing::Not,
+            no_op_mode: NoOpMode::Execute,
         }
     }
 
     /// Allows the write to be skipped if it would change nothing.
     #[must_use]
-    pub(crate) fn with_sparing(self, sparing: Sparing) -> Retry {
-        Retry { sparing, ..self }
+    pub(crate) fn with_no_op_mode(self, no_op_mode: NoOpMode) -> Retry {
+        Retry { no_op_mode, ..self }
     }
 
     /// Returns the no-op skipping mode for the next attempt. Skipping is disabled once the write may have been
     /// executed, because the check would then see the write's own changes.
-    pub(crate) fn sparing(&self) -> Sparing {
+    pub(crate) fn no_op_mode(&self) -> NoOpMode {
         match self.unknown {
-            true => Sparing::Not,
-            false => self.sparing,
+            true => NoOpMode::Execute,
+            false => self.no_op_mode,
         }
     }
 

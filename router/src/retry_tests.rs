@@ -181,15 +181,15 @@ async fn redirects_are_bounded_and_backoff_is_capped() {
 async fn no_op_skipping_stops_once_a_write_may_have_been_executed() {
     let now = Instant::now();
     let deadline = now + Duration::from_secs(5);
-    let mut retry = Retry::new(true, 1).with_sparing(Sparing::Guess);
+    let mut retry = Retry::new(true, 1).with_no_op_mode(NoOpMode::Skip);
     for unsent in [not_leader(None), unreachable(), unavailable(false)] {
         retry.step(unsent, now, deadline);
-        assert_eq!(retry.sparing(), Sparing::Guess);
+        assert_eq!(retry.no_op_mode(), NoOpMode::Skip);
     }
     retry.step(AttemptError::NoAnswer, now, deadline);
-    assert_eq!(retry.sparing(), Sparing::Not);
+    assert_eq!(retry.no_op_mode(), NoOpMode::Execute);
     retry.step(not_leader(Some(1)), now, deadline);
-    assert_eq!(retry.sparing(), Sparing::Not);
+    assert_eq!(retry.no_op_mode(), NoOpMode::Execute);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Load, Operate, OperationResult, Report, Reported};
-use caucus_api::shard::{self, Reply, RequestId, Sparing, Write};
+use caucus_api::shard::{self, NoOpMode, Reply, RequestId, Write};
 use caucus_api::{
     PlacementRequestBody, PlacementResponseBody, ProblemKind, ReplyBody, RequestBody, WriteAction,
 };
@@ -200,7 +200,7 @@ impl Router {
                 Box::pin(self.open_for_put(&key, put, deadline)).await?;
                 leases.insert(put.lease);
             }
-            let reply = self.write_once(&mut write, name, Sparing::Not, deadline);
+            let reply = self.write_once(&mut write, name, NoOpMode::Execute, deadline);
             let reply = reply.await?;
             match &reply.body {
                 Some(ReplyBody::Txn(done)) if is_not_open(done) && openings < OPENINGS_MAX => {
@@ -221,7 +221,7 @@ impl Router {
         &self,
         write: &mut Write,
         name: Option<IdempotencyKey>,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         deadline: Instant,
     ) -> Result<Reply, Error> {
         let key = write.key.clone();
@@ -241,7 +241,7 @@ impl Router {
             let ticket = self.begin(1);
             write.id = Some(ticket.id(0));
             let body = RequestBody::Write(write.encode_to_vec().into());
-            let retry = Retry::new(true, ticket.first).with_sparing(sparing);
+            let retry = Retry::new(true, ticket.first).with_no_op_mode(no_op_mode);
             let target = RouteTarget::Key(&key);
             match self.run(target, &body, 0, retry, deadline).await {
                 // A long-idle router has a stale stamp. The rejection carried a newer revision, and the write can no
@@ -265,10 +265,10 @@ impl Router {
             action: Some(WriteAction::Delete(shard::Delete {})),
             ..Write::default()
         };
-        let reply = self.write_once(&mut write, None, Sparing::Guess, deadline);
+        let reply = self.write_once(&mut write, None, NoOpMode::Skip, deadline);
         let reply = reply.await?;
         match &reply.body {
-            Some(ReplyBody::Spared(_)) => Ok(None),
+            Some(ReplyBody::Skipped(_)) => Ok(None),
             Some(_) | None => written(reply).map(Some),
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Participant, Position, Prepare, RequestId, Span, Sparing, Txn, TxnDone, Write,
+    NoOpMode, Participant, Position, Prepare, RequestId, Span, Txn, TxnDone, Write,
 };
 use caucus_api::txn::{always_changes, reads_only};
 use caucus_api::{ReplyBody, RequestBody, TxnOp, WriteAction};
@@ -49,7 +49,7 @@ struct TxnIdentity {
     fingerprint: u64,
     /// The minimum revision at which a read-only transaction reads.
     at_least: Revision,
-    sparing: Sparing,
+    no_op_mode: NoOpMode,
 }
 
 /// The routing of a transaction under one map.
@@ -76,32 +76,32 @@ impl Router {
     ) -> BoxFuture<'_, Result<Transacted, Error>> {
         Box::pin(async move {
             let next = || deadline;
-            self.txn_as(txn, name, Sparing::Not, &next).await
+            self.txn_as(txn, name, NoOpMode::Execute, &next).await
         })
     }
 
     /// Like [`txn`](Self::txn), but a single-group transaction that changes nothing gets no revision of its own and is
-    /// served at the last granted revision. `sparing` selects how a no-op is detected first. `next` returns the
+    /// served at the last granted revision. `no_op_mode` selects how a no-op is detected first. `next` returns the
     /// deadline for the transaction, or for each chunk of a large deletion.
-    pub fn txn_sparing<'a>(
+    pub fn txn_no_op_mode<'a>(
         &'a self,
         txn: Txn,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         next: DeadlineFn<'a>,
     ) -> BoxFuture<'a, Result<Transacted, Error>> {
-        Box::pin(self.txn_as(txn, None, sparing, next))
+        Box::pin(self.txn_as(txn, None, no_op_mode, next))
     }
 
     async fn txn_as(
         &self,
         txn: Txn,
         name: Option<IdempotencyKey>,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         next: DeadlineFn<'_>,
     ) -> Result<Transacted, Error> {
         let removal = pieces::lone_removal(&txn).filter(|_| name.is_none());
         let removal = removal.cloned();
-        let transacted = self.txn_whole(txn, name, sparing, next()).await?;
+        let transacted = self.txn_whole(txn, name, no_op_mode, next()).await?;
         match removal {
             Some(removal) if pieces::exceeds_txn_limits(&transacted.done) => {
                 // This rare path is boxed to keep the common future small.
@@ -116,13 +116,13 @@ impl Router {
         &self,
         mut txn: Txn,
         name: Option<IdempotencyKey>,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         let mut missed = None;
         for _ in 0..OPENINGS_MAX {
             let found = self.open_for_txn(&mut txn, deadline).await?;
-            let transacted = self.txn_once(&mut txn, name, sparing, deadline).await?;
+            let transacted = self.txn_once(&mut txn, name, no_op_mode, deadline).await?;
             if is_not_open(&transacted.done) {
                 self.forget_opened(&found.leases);
             } else if is_lease_missing(&transacted.done)
@@ -143,7 +143,7 @@ impl Router {
         &self,
         txn: &mut Txn,
         name: Option<IdempotencyKey>,
-        mut sparing: Sparing,
+        mut no_op_mode: NoOpMode,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         if let Some(name) = name {
@@ -151,7 +151,7 @@ impl Router {
                 id: name.id(self.highest()),
                 fingerprint: name.fingerprint(),
                 at_least: Revision(0),
-                sparing: Sparing::Not,
+                no_op_mode: NoOpMode::Execute,
             };
             let transacted = self.txn_under(txn, under, deadline).await?;
             return transacted.ok_or_else(|| unexpected_reply(Outcome::NotApplied));
@@ -160,9 +160,9 @@ impl Router {
         // The transaction always modifies something.
         let changes = txn.compares.is_empty() && txn.then.iter().any(always_changes);
         if reads || changes {
-            sparing = Sparing::Not;
+            no_op_mode = NoOpMode::Execute;
         }
-        let mut at_least = match reads || sparing == Sparing::Look {
+        let mut at_least = match reads || no_op_mode == NoOpMode::Evaluate {
             true => self.granted(deadline).await?,
             false => Revision(0),
         };
@@ -173,15 +173,15 @@ impl Router {
                 id: ticket.id(0),
                 fingerprint: 0,
                 at_least,
-                sparing,
+                no_op_mode,
             };
             match self.txn_under(txn, under, deadline).await {
                 Ok(Some(transacted)) => return Ok(transacted),
                 // A guessed no-op must be confirmed by a read. A transaction that does modify something is executed.
                 Ok(None) => {
-                    (sparing, at_least) = match sparing {
-                        Sparing::Guess => (Sparing::Look, self.granted(deadline).await?),
-                        Sparing::Look | Sparing::Not => (Sparing::Not, Revision(0)),
+                    (no_op_mode, at_least) = match no_op_mode {
+                        NoOpMode::Skip => (NoOpMode::Evaluate, self.granted(deadline).await?),
+                        NoOpMode::Evaluate | NoOpMode::Execute => (NoOpMode::Execute, Revision(0)),
                     };
                 }
                 Err(error) if error.is_stale_id() && ids < IDS_MAX && self.newer(&ticket) => {
@@ -207,7 +207,7 @@ impl Router {
                     Ok(transacted) => return Ok(transacted),
                     Err(failed) => {
                         // This attempt may have been executed.
-                        under.sparing = Sparing::Not;
+                        under.no_op_mode = NoOpMode::Execute;
                         failed
                     }
                 },
@@ -231,7 +231,7 @@ impl Router {
             target,
             &body,
             under.at_least.0,
-            retry.clone().with_sparing(under.sparing),
+            retry.clone().with_no_op_mode(under.no_op_mode),
             deadline,
             None,
         );
@@ -243,7 +243,7 @@ impl Router {
                 revision,
                 position: reply.position,
             })),
-            Some(ReplyBody::Spared(_)) => Ok(None),
+            Some(ReplyBody::Skipped(_)) => Ok(None),
             Some(_) | None => Err(RequestError::Failed(unexpected_reply(Outcome::Unknown))),
         }
     }

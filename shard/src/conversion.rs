@@ -10,13 +10,13 @@ use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, Space, SpaceState, keys};
 use caucus_raft::run_blocking;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId};
+use caucus_state::layout;
 use metrics::Gauge;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::read::engine_failure;
 use crate::replica::LocalReplica;
-use crate::state::layout;
 
 /// The size of the records in one step. Replicas apply a step in a few milliseconds.
 const STEP_BYTES: usize = 1 << 20;

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
 use caucus_raft::{Group, ProposeError, Reply};
+use caucus_state::ReplicaView;
 use prost::Message;
 
 use crate::metrics::Meters;
 use crate::moves::PartOrder;
 use crate::read::Scans;
-use crate::state::ReplicaView;
 use crate::txn::LiveAttempts;
 use crate::write::idempotency_clock::IdempotencyClock;
 use crate::write::inflight::InFlight;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{HealthSummary, Load, OperationResult, Reported};
-use caucus_api::shard::{self, Reply, Span, Sparing, Txn, Write};
+use caucus_api::shard::{self, NoOpMode, Reply, Span, Txn, Write};
 use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
@@ -159,17 +159,17 @@ impl Frontend {
     }
 
     /// Like [`txn`](Self::txn), but a transaction in one group that changes nothing consumes no revision.
-    pub async fn txn_sparing(
+    pub async fn txn_no_op_mode(
         &self,
         mut txn: Txn,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         next: &(dyn Fn() -> Instant + Sync),
     ) -> Result<Transacted, Error> {
         self.enter(AuthAction::Txn(&txn), next()).await?;
         self.allow_leases_of_txn(&mut txn, next()).await?;
         self.check_quota_for_txn(&txn, next()).await?;
         let draft = self.draft_of(&txn);
-        let work = self.shared.router.txn_sparing(txn, sparing, next);
+        let work = self.shared.router.txn_no_op_mode(txn, no_op_mode, next);
         self.audited(draft, work.await).await
     }
 

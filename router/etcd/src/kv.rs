@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use caucus_api::shard::{self, Sparing};
+use caucus_api::shard::{self, NoOpMode};
 use caucus_api::{OutcomeKind, WriteAction};
 use caucus_etcd::OpRequest;
 use caucus_etcd::OpResponse;
@@ -59,7 +59,7 @@ impl Kv for EtcdServices {
 
     async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = pin!(self.transact(request.into_inner(), Sparing::Guess, deadline));
+        let work = pin!(self.transact(request.into_inner(), NoOpMode::Skip, deadline));
         self.metrics.measured(EtcdCall::Txn, work).await
     }
 
@@ -117,7 +117,7 @@ impl EtcdServices {
             lease.map_err(not_leased)?;
         }
         if request.prev_kv || request.ignore_value || request.ignore_lease {
-            let done = self.single(OpRequest::RequestPut(request), Sparing::Not, deadline);
+            let done = self.single(OpRequest::RequestPut(request), NoOpMode::Execute, deadline);
             return match Box::pin(done).await? {
                 OpResponse::ResponsePut(response) => Ok(response),
                 _ => Err(reply::unexpected_response()),
@@ -145,7 +145,7 @@ impl EtcdServices {
     ) -> Result<DeleteRangeResponse, Status> {
         check::delete_range(&request)?;
         fits(&request)?;
-        let mut sparing = Sparing::Guess;
+        let mut no_op_mode = NoOpMode::Skip;
         if !request.prev_kv && request.range_end.is_empty() {
             self.learn_term(call_deadlines.next()).await?;
             let key = request.key.clone();
@@ -157,11 +157,11 @@ impl EtcdServices {
                     prev_kvs: Vec::new(),
                 });
             }
-            sparing = Sparing::Look;
+            no_op_mode = NoOpMode::Evaluate;
         }
         let done = self.single(
             OpRequest::RequestDeleteRange(request),
-            sparing,
+            no_op_mode,
             call_deadlines,
         );
         match done.await? {
@@ -173,7 +173,7 @@ impl EtcdServices {
     async fn transact(
         &self,
         request: TxnRequest,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         call_deadlines: impl Into<CallDeadlines>,
     ) -> Result<TxnResponse, Status> {
         let call_deadlines = call_deadlines.into();
@@ -185,7 +185,7 @@ impl EtcdServices {
         self.learn_term(call_deadlines.next()).await?;
         let transacted = self
             .frontend
-            .txn_sparing(tree::txn(&request), sparing, &|| call_deadlines.next())
+            .txn_no_op_mode(tree::txn(&request), no_op_mode, &|| call_deadlines.next())
             .await
             .map_err(refused)?;
         if let Some(problem) = &transacted.done.problem {
@@ -209,14 +209,14 @@ impl EtcdServices {
     async fn single(
         &self,
         op: OpRequest,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         call_deadlines: impl Into<CallDeadlines>,
     ) -> Result<OpResponse, Status> {
         let request = TxnRequest {
             success: vec![RequestOp { request: Some(op) }],
             ..TxnRequest::default()
         };
-        let response = self.transact(request, sparing, call_deadlines).await?;
+        let response = self.transact(request, no_op_mode, call_deadlines).await?;
         let header = response.header;
         let did = response.responses.into_iter().next();
         let mut did = did

@@ -5,7 +5,7 @@
 //! deleted. Keys written concurrently into an already deleted chunk remain.
 
 use bytes::Bytes;
-use caucus_api::shard::{Answer, Item, Remove, Removed, Span, Sparing, Txn, TxnDone};
+use caucus_api::shard::{Answer, Item, NoOpMode, Remove, Removed, Span, Txn, TxnDone};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_ring::Revision;
@@ -100,7 +100,7 @@ impl Router {
             };
             let txn = TxnBuilder::new().operation(TxnOp::Remove(piece));
             let mut transacted = self
-                .txn_whole(txn.build(), None, Sparing::Not, next())
+                .txn_whole(txn.build(), None, NoOpMode::Execute, next())
                 .await?;
             if exceeds_txn_limits(&transacted.done) && keys > 1 {
                 keys /= 2;

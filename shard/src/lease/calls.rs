@@ -4,6 +4,8 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{Attached, AttachedKey, AttachedTo, LeaseCall, LeaseNow, Leases, Outcome};
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, TxnOp, limits};
 use caucus_planted as planted;
+use caucus_state::versions::{self, ReadAt};
+use caucus_state::{last_left, leases};
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
@@ -11,8 +13,6 @@ use super::expiry::KeepAliveResult;
 use super::{Lessor, all, over, step};
 use crate::caller::Caller;
 use crate::read::{self, engine_failure};
-use crate::state::versions::{self, ReadAt};
-use crate::state::{last_left, leases};
 
 /// The maximum number of leases per request.
 const IDS_MAX: usize = 10_000;

@@ -22,12 +22,12 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{AttachedTo, Lease, LeaseCall, Operation, Remove, Span, TxnDone};
 use caucus_api::{Failure, LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp};
 use caucus_planted as planted;
+use caucus_state::leases;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::{Lessor, all, over, step};
 use crate::read::engine_failure;
-use crate::state::leases;
 
 /// The maximum number of keys that one transaction removes.
 const KEYS_MAX: usize = 1000;

@@ -27,6 +27,7 @@ use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::{CommandBody, Failure};
 use caucus_ring::{ClusterMap, GroupId, VnodeMove};
+use caucus_state::MoveStep;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -35,7 +36,6 @@ use self::send::Sender;
 use crate::PlacementReporter;
 use crate::read;
 use crate::replica::LocalReplica;
-use crate::state::MoveStep;
 use crate::txn::TxnCoordinator;
 
 /// The delay before a retry.

@@ -8,13 +8,13 @@ use caucus_api::shard::move_stepped::Result as Stepped;
 use caucus_api::shard::{Content, MoveCall, MoveStepped, RequestId, Take, Write};
 use caucus_api::{CommandBody, Failure, ReplyBody, WriteAction};
 use caucus_engine::SpaceState;
+use caucus_state::MoveStep;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caller::Caller;
 use crate::read;
 use crate::replica::LocalReplica;
-use crate::state::MoveStep;
 use crate::txn::TxnCoordinator;
 
 /// The number of entries by which the slowest replica may lag before the sender is throttled. Without this backpressure

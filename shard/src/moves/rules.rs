@@ -13,11 +13,11 @@ use caucus_api::{CommandBody, Failure};
 use caucus_planted as planted;
 use caucus_raft::run_blocking;
 use caucus_ring::{ClusterMap, GroupId, Rules, RulesChange, VnodeSet, wire};
+use caucus_state::rules::RelocationSearch;
 use prost::Message;
 
 use super::{Mover, no_placement};
 use crate::read::{self, engine_failure};
-use crate::state::rules::RelocationSearch;
 
 impl Mover {
     /// Performs this group's part of a change of the routing rules.

@@ -12,12 +12,12 @@ use caucus_api::txn::lease_step;
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp};
 use caucus_raft::run_blocking;
 use caucus_ring::{ClusterMap, VnodeMove};
+use caucus_state::departure::{Departure, LeaseGrantId, unpacked_bytes};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Mover, REQUEST_TIMEOUT, RETRY_DELAY, no_placement};
 use crate::read::engine_failure;
-use crate::state::departure::{Departure, LeaseGrantId, unpacked_bytes};
 use crate::txn::TxnCoordinator;
 
 /// The vnodes are frozen once a pass has copied no more than this.

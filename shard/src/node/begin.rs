@@ -9,10 +9,10 @@ use caucus_api::CommandBody;
 use caucus_api::shard::{Bootstrap, Command};
 use caucus_raft::Group;
 use caucus_ring::{ClusterMap, GroupId, wire};
+use caucus_state::ReplicaView;
 use prost::Message;
 
 use crate::PlacementReporter;
-use crate::state::ReplicaView;
 
 /// The delay before retrying a replica start or a report.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);

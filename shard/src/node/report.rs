@@ -8,10 +8,10 @@ use caucus_engine::keys::{self, state_kind};
 use caucus_engine::{Engine, Space, SpaceState};
 use caucus_raft::run_blocking;
 use caucus_ring::{Vnode, VnodeSet};
+use caucus_state::load::{SAMPLE, VnodeRequests};
 
 use super::handle::ReplicaHandle;
 use super::shard::Shard;
-use crate::load::{SAMPLE, VnodeRequests};
 use crate::metrics;
 
 /// The maximum number of hot keys per report.

@@ -7,13 +7,14 @@ use caucus_api::shard::{Prepare, Put, Request, Txn, Write};
 use caucus_api::{Failure, FullNodes, RequestBody, WriteAction, limits};
 use caucus_engine::SpaceState;
 use caucus_planted as planted;
+use caucus_state::WriteKeys;
+use caucus_state::txn;
 use prost::Message;
 use tokio::time::Instant;
 
 use crate::caller::Caller;
 use crate::read::{ReadJob, ReadRequest};
-use crate::state::txn;
-use crate::write::job::{Step, WriteKeys};
+use crate::write::job::Step;
 
 /// The timeout of a request that specifies none.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);

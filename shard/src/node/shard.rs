@@ -10,11 +10,12 @@ use bytes::Bytes;
 use caucus_api::placement::RulesReport;
 use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
-use caucus_api::shard::{FindMember, MemberFound, Request, SessionProgress, Sparing, Unit};
+use caucus_api::shard::{FindMember, MemberFound, NoOpMode, Request, SessionProgress, Unit};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_planted as planted;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
+use caucus_state::{GroupState, ReplicaView};
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -35,7 +36,6 @@ use crate::node::replicas::{find_member, follow_changes, removes_replica_early};
 use crate::node::space;
 use crate::read::{self, Reads, Scans};
 use crate::replica::LocalReplica;
-use crate::state::{GroupState, ReplicaView};
 use crate::txn::{OtherGroups, TxnCoordinator};
 use crate::watch::{FollowJob, WatchServer};
 use crate::write::adaptive_timeout::AdaptiveTimeout;
@@ -439,7 +439,7 @@ impl Shard {
         };
         let leadership = handle.replica.group.leadership();
         let deadline = requests::deadline_of(&request);
-        let sparing = request.sparing();
+        let no_op_mode = request.no_op_mode();
         if let Some(RequestBody::Write(_) | RequestBody::Get(_)) = request.body {
             self.inner.scans.note_foreground();
         }
@@ -453,7 +453,7 @@ impl Shard {
                 caller.fail(Failure::NotLeader { leader });
             }
             Some(RequestBody::Write(encoded)) => {
-                self.write(handle, encoded, sparing, deadline, caller);
+                self.write(handle, encoded, no_op_mode, deadline, caller);
             }
             Some(RequestBody::Follow(follow)) => {
                 let job = FollowJob {
@@ -496,7 +496,7 @@ impl Shard {
         &self,
         handle: &ReplicaHandle,
         encoded: Bytes,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         deadline: Instant,
         caller: Caller,
     ) {
@@ -508,14 +508,14 @@ impl Shard {
         if checked.is_named && !handle.replica.has_room_for_idempotency_key(keys_max) {
             return caller.fail(queue_is_full("idempotency keys"));
         }
-        if (sparing == Sparing::Guess || checked.is_guess)
+        if (no_op_mode == NoOpMode::Skip || checked.is_guess)
             && changes_nothing(
                 &handle.replica.group,
                 &handle.replica.published,
                 &checked.write,
             )
         {
-            return caller.answer(ReplyBody::Spared(Unit {}), 0);
+            return caller.answer(ReplyBody::Skipped(Unit {}), 0);
         }
         let at_least = caller.at_least;
         let job = WriteJob {
@@ -528,12 +528,12 @@ impl Shard {
             deadline,
         };
         // The no-op check of a cross-group transaction needs the other groups too.
-        if sparing == Sparing::Guess && matches!(job.step, Some(TxnStep::Drive)) {
+        if no_op_mode == NoOpMode::Skip && matches!(job.step, Some(TxnStep::Drive)) {
             return handle.txns.guess(job, checked.write);
         }
         // Evaluate at a revision that is known to be granted. Without one, the request goes through the log.
         let unsure = !checked.reads_only;
-        if (!unsure || sparing == Sparing::Look) && at_least > 0 {
+        if (!unsure || no_op_mode == NoOpMode::Evaluate) && at_least > 0 {
             return handle.txns.read_only(job, unsure);
         }
         let step = job.step;

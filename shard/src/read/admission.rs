@@ -1,8 +1,8 @@
 //! Admits reads through the node's scan budget.
 
 use caucus_api::{Failure, ReplyBody};
+use caucus_state::budget::Budget;
 
-use super::budget::Budget;
 use super::scans::Class;
 use super::{ReadJob, ReadRequest, Reads};
 

@@ -3,12 +3,12 @@
 use caucus_api::shard::{Evaluate, Part, Txn, TxnDone};
 use caucus_api::{Failure, ReplyBody};
 use caucus_engine::{Reader, keys};
+use caucus_state::budget::{Budget, Interrupted};
+use caucus_state::txn::{self, ExecError, View};
+use caucus_state::versions::ReadAt;
 
-use super::budget::{Budget, Interrupted};
 use super::metered::MeteredReader;
 use super::{Reads, engine_failure, unconfirmed};
-use crate::state::txn::{self, ExecError, View};
-use crate::state::versions::ReadAt;
 
 impl Reads {
     /// Returns the response and the highest revision in it, or `None` if the transaction exceeds an inline `budget`.

@@ -6,13 +6,14 @@ use caucus_api::shard::{List, Listed};
 use caucus_api::{Failure, ReplyBody};
 use caucus_engine::keys;
 use caucus_ring::VnodeSet;
+use caucus_state::Scope;
+use caucus_state::budget::{Budget, Interrupted};
+use caucus_state::list;
+use caucus_state::range_scan::{FirstKeys, KeyRange};
+use caucus_state::versions::{self, ReadAt};
 
-use super::budget::{Budget, Interrupted};
 use super::scans::Class;
-use super::{ReadJob, Reads, engine_failure, list};
-use crate::state::range_scan::{FirstKeys, KeyRange};
-use crate::state::versions::{self, ReadAt};
-use crate::state::{self, Scope};
+use super::{ReadJob, Reads, engine_failure};
 
 impl Reads {
     /// Returns the response and the highest revision in it, or `None` if the listing is long and must wait for the scan
@@ -80,7 +81,7 @@ impl Reads {
         let when = match job.what.when() {
             // The snapshot has nothing newer, so the current records suffice. The published revision may lag and cannot
             // be used here.
-            ReadAt::Revision(at) if state::highest(snapshot, storage)? <= at => ReadAt::Now,
+            ReadAt::Revision(at) if caucus_state::highest(snapshot, storage)? <= at => ReadAt::Now,
             when => when,
         };
         let scan = |list: &List, known: &mut FirstKeys| {

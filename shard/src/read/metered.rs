@@ -8,8 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Error, Reader, Scan, Space, Visitor};
-
-use super::budget::{Budget, Interrupted};
+use caucus_state::budget::{Budget, Interrupted};
 
 /// A reader whose calls fail once the budget is exhausted.
 pub(super) struct MeteredReader<'a> {

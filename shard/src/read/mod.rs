@@ -7,12 +7,9 @@
 //! Reads that need no confirmation are in `unconfirmed`.
 
 mod admission;
-pub(crate) mod budget;
 mod evaluation;
-pub(crate) mod list;
 mod listing;
 mod metered;
-pub(crate) mod paging;
 mod scans;
 mod unconfirmed;
 
@@ -26,17 +23,17 @@ use caucus_api::{Failure, ReplyBody, limits};
 use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, run_blocking};
+use caucus_state::Scope;
+use caucus_state::paging::Pages;
+use caucus_state::txn::ReadWriteSet;
+use caucus_state::versions::{self, Needs, ReadAt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-use self::paging::Pages;
 pub(crate) use self::scans::Scans;
 use self::scans::{Class, Permit};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
-use crate::state::Scope;
-use crate::state::txn::ReadWriteSet;
-use crate::state::versions::{self, Needs, ReadAt};
 use crate::watch;
 use crate::write::inflight::{InFlightWait, Settled};
 

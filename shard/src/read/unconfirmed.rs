@@ -21,13 +21,13 @@ use std::time::Duration;
 use caucus_api::shard::{Evaluate, Part, Resolve, Txn, TxnDone, Unit};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_raft::run_blocking;
+use caucus_state::txn::{self, ExecError, View};
+use caucus_state::versions::ReadAt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::scans::Class;
 use super::{ReadJob, ReadRequest, Reads, engine_failure};
 use crate::caller::Caller;
-use crate::state::txn::{self, ExecError, View};
-use crate::state::versions::ReadAt;
 use crate::txn::TxnCoordinator;
 use crate::watch;
 use crate::write::no_op::NO_OP_CHECK_BYTES_MAX;
@@ -202,7 +202,7 @@ pub(super) fn guess(
         return Ok(ReplyBody::Prepared(part));
     }
     match txn::would_write(tree, &evaluate_request.path, &view) {
-        Ok(false) => Ok(ReplyBody::Spared(Unit {})),
+        Ok(false) => Ok(ReplyBody::Skipped(Unit {})),
         // Execution reports the problem.
         Ok(true) | Err(ExecError::Problem(_)) => Ok(ReplyBody::Txn(TxnDone::default())),
         Err(ExecError::Engine(error)) => Err(engine_failure(error)),

@@ -1,7 +1,7 @@
 //! Tests of no-op writes: they take no revision, and a write that changes something is never treated as a no-op.
 
 use bytes::Bytes;
-use caucus_api::shard::{Remove, Request, Sparing, Txn, Write};
+use caucus_api::shard::{NoOpMode, Remove, Request, Txn, Write};
 use caucus_api::txn::only;
 use caucus_api::{ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use prost::Message;
@@ -22,17 +22,17 @@ fn either(key: &Bytes, other: &Bytes) -> Txn {
 }
 
 impl TestShardCluster {
-    fn sparing(
+    fn no_op_mode(
         &self,
         key: &Bytes,
         action: WriteAction,
-        sparing: Sparing,
+        no_op_mode: NoOpMode,
         at_least: u64,
     ) -> Request {
         let write: Write = self.write(key, action);
         Request {
             at_least,
-            sparing: sparing as i32,
+            no_op_mode: no_op_mode as i32,
             ..self.request(RequestBody::Write(write.encode_to_vec().into()))
         }
     }
@@ -44,20 +44,20 @@ async fn no_op_writes_are_not_executed() {
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let txn = || WriteAction::Txn(either(&key, &other));
     let delete = || WriteAction::Delete(Default::default());
-    let guess = |action| cluster.sparing(&key, action, Sparing::Guess, 0);
+    let guess = |action| cluster.no_op_mode(&key, action, NoOpMode::Skip, 0);
 
     let absent = cluster.call(guess(delete())).await;
     assert!(
-        matches!(absent.body, Some(ReplyBody::Spared(_))),
+        matches!(absent.body, Some(ReplyBody::Skipped(_))),
         "{absent:?}"
     );
     let created = cluster.call(guess(txn())).await;
     let last = created.revision;
     assert!(done(created).path[0], "the transaction must create the key");
     let lost = cluster.call(guess(txn())).await;
-    assert!(matches!(lost.body, Some(ReplyBody::Spared(_))), "{lost:?}");
+    assert!(matches!(lost.body, Some(ReplyBody::Skipped(_))), "{lost:?}");
 
-    let look = |at| cluster.sparing(&key, txn(), Sparing::Look, at);
+    let look = |at| cluster.no_op_mode(&key, txn(), NoOpMode::Evaluate, at);
     let looked = done(cluster.call(look(last)).await);
     assert_eq!((looked.revision, looked.path[0]), (last, false));
     let removed = looked.answers.into_iter().next();
@@ -67,7 +67,7 @@ async fn no_op_writes_are_not_executed() {
     let put = cluster.call(cluster.put(&other, "there")).await;
     let changes = cluster.call(look(put.revision)).await;
     assert!(
-        matches!(changes.body, Some(ReplyBody::Spared(_))),
+        matches!(changes.body, Some(ReplyBody::Skipped(_))),
         "{changes:?}"
     );
     assert_eq!(cluster.read_of(1, &other).await, text("there"));
@@ -94,7 +94,7 @@ async fn cross_group_no_op_writes_are_not_executed() {
         }))],
     };
     let guess = || Request {
-        sparing: Sparing::Guess as i32,
+        no_op_mode: NoOpMode::Skip as i32,
         ..cluster.over_both(&mine, create())
     };
     assert!(
@@ -114,11 +114,11 @@ async fn cross_group_no_op_writes_are_not_executed() {
     let last = cluster.oracle.last();
     let nothing = cluster.call(guess()).await;
     assert!(
-        matches!(nothing.body, Some(ReplyBody::Spared(_))),
+        matches!(nothing.body, Some(ReplyBody::Skipped(_))),
         "{nothing:?}"
     );
     let look = Request {
-        sparing: Sparing::Look as i32,
+        no_op_mode: NoOpMode::Evaluate as i32,
         at_least: last,
         ..guess()
     };

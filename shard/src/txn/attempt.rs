@@ -5,13 +5,13 @@ use std::time::Duration;
 use caucus_api::shard::{Answer, Commit, Part, Prepare, Problem, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
+use caucus_state::txn;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
 
 use super::TxnCoordinator;
 use crate::caller::Caller;
-use crate::state::txn;
 
 /// The part of a request's time that is reserved for the steps after the last Prepare.
 const DECIDE_RESERVE: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ pub(super) enum PrepareFailure {
     /// An operation or compare is invalid.
     Problem(Problem),
     /// The transaction would be a no-op.
-    Spared,
+    Skipped,
     Failure(Failure),
 }
 
@@ -75,7 +75,7 @@ impl TxnCoordinator {
                 problem: Some(problem),
                 ..
             })) => Err(PrepareFailure::Problem(problem)),
-            Ok(ReplyBody::Spared(_)) => Err(PrepareFailure::Spared),
+            Ok(ReplyBody::Skipped(_)) => Err(PrepareFailure::Skipped),
             Ok(_) => Err(PrepareFailure::Failure(Failure::Conflict)),
             Err(failure) => Err(PrepareFailure::Failure(failure)),
         }

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use caucus_api::shard::{Evaluate, Participant, Prepare, Problem, Txn, TxnDone, Write};
 use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody};
 use caucus_ring::VnodeSet;
+use caucus_state::txn;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::TxnCoordinator;
 use crate::read::ReadRequest;
-use crate::state::txn;
 
 impl TxnCoordinator {
     /// Returns a transaction's response on the state at `base`, without a revision of its own. Returns `None` if the

@@ -14,6 +14,7 @@
 use caucus_api::shard::{Abort, Decide, Part, Prepare, Problem, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, WriteAction};
 use caucus_planted as planted;
+use caucus_state::txn;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -24,7 +25,6 @@ use super::attempt::{
     step, unknown,
 };
 use super::live::AttemptGuard;
-use crate::state::txn;
 use crate::write::job::WriteJob;
 
 impl TxnCoordinator {
@@ -98,7 +98,7 @@ impl TxnCoordinator {
                 Err(PrepareFailure::Failure(failure)) => {
                     return self.abort(write, prepare, attempt, failure).await;
                 }
-                Err(PrepareFailure::Spared) => {
+                Err(PrepareFailure::Skipped) => {
                     return self.abort(write, prepare, attempt, Failure::Conflict).await;
                 }
             }

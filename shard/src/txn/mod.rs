@@ -33,6 +33,8 @@ use caucus_api::shard::{Outcome, Reply, RequestId, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use caucus_ring::ClusterMap;
+use caucus_state::WriteKeys;
+use caucus_state::{PreparedTxns, txn};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -45,8 +47,7 @@ pub(crate) use self::live::LiveAttempts;
 use crate::caller::{Caller, queue_is_full};
 use crate::read::{ReadJob, ReadRequest};
 use crate::replica::LocalReplica;
-use crate::state::{PreparedTxns, txn};
-use crate::write::job::{Step, WriteJob, WriteKeys};
+use crate::write::job::{Step, WriteJob};
 use crate::write::revisions::Revisions;
 
 /// The maximum number of writes per group that wait for locks.

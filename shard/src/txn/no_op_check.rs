@@ -9,18 +9,18 @@ use std::time::Duration;
 use caucus_api::shard::{Evaluate, Prepare, Unit, Write};
 use caucus_api::txn::changes_if_all_hold;
 use caucus_api::{ReplyBody, TxnOp};
+use caucus_state::txn;
 use tokio::time::{Instant, timeout_at};
 
 use super::TxnCoordinator;
 use super::attempt::split_prepare;
-use crate::state::txn;
 use crate::write::job::WriteJob;
 
 /// The timeout of the check, after which the transaction is executed.
 const NO_OP_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl TxnCoordinator {
-    /// Replies `Spared` if a transaction appears to be a no-op, and executes it otherwise.
+    /// Replies `Skipped` if a transaction appears to be a no-op, and executes it otherwise.
     pub(crate) fn guess(&self, job: WriteJob, write: Write) {
         let Some((write, prepare)) = split_prepare(write) else {
             return self.send(job);
@@ -43,7 +43,7 @@ impl TxnCoordinator {
             let guess = timeout_at(until, this.changes_nothing(&write, &prepare, until)).await;
             drop(place);
             match guess {
-                Ok(Some(true)) => job.caller.answer(ReplyBody::Spared(Unit {}), 0),
+                Ok(Some(true)) => job.caller.answer(ReplyBody::Skipped(Unit {}), 0),
                 Ok(Some(false) | None) | Err(_) => execute(&this, job, (write, prepare)),
             }
         });
@@ -100,7 +100,7 @@ impl TxnCoordinator {
         Some(
             responses
                 .iter()
-                .all(|body| matches!(body, ReplyBody::Spared(_))),
+                .all(|body| matches!(body, ReplyBody::Skipped(_))),
         )
     }
 }

@@ -29,10 +29,10 @@ impl TxnCoordinator {
             match this.read_as_of(encoded, at, deadline).await {
                 // A transaction with a problem is also left to execution, which reports the problem.
                 Ok(done) if unsure && (done.problem.is_some() || has_changed(&done.answers)) => {
-                    job.caller.answer(ReplyBody::Spared(Unit {}), at);
+                    job.caller.answer(ReplyBody::Skipped(Unit {}), at);
                 }
                 Err(Failure::Busy(_)) if unsure => {
-                    job.caller.answer(ReplyBody::Spared(Unit {}), at)
+                    job.caller.answer(ReplyBody::Skipped(Unit {}), at)
                 }
                 Ok(done) => job.caller.answer(ReplyBody::Txn(done), at),
                 Err(failure) => job.caller.fail(failure),

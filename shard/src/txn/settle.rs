@@ -14,6 +14,8 @@ use caucus_api::shard::{Abort, Part, Prepare, Settle, Unit, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use caucus_ring::FormatLevel;
+use caucus_state::WriteKeys;
+use caucus_state::txn;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -25,8 +27,7 @@ use super::attempt::{
 use super::evaluate::refused;
 use super::live::AttemptGuard;
 use super::{TxnCoordinator, replay};
-use crate::state::txn;
-use crate::write::job::{Step, WriteJob, WriteKeys};
+use crate::write::job::{Step, WriteJob};
 use crate::write::no_op::fails_here;
 
 impl TxnCoordinator {
@@ -68,7 +69,7 @@ impl TxnCoordinator {
             job.caller.at_least = job.caller.at_least.max(highest);
             match end {
                 Some(end) => this.report_outcome(job.caller, end, begun),
-                None => job.caller.answer(ReplyBody::Spared(Unit {}), 0),
+                None => job.caller.answer(ReplyBody::Skipped(Unit {}), 0),
             }
             drop(place);
         });
@@ -150,7 +151,7 @@ impl TxnCoordinator {
                         PrepareFailure::Failure(failure) => {
                             Some(AttemptOutcome::Failed(definite(failure)))
                         }
-                        PrepareFailure::Spared => None,
+                        PrepareFailure::Skipped => None,
                     };
                 }
             }

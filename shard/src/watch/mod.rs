@@ -10,15 +10,11 @@
 //! small. If the two get out of sync, the router resends all interests. An event is sent to a router once, however many
 //! of its clients watch the key.
 
-mod feed;
 mod past;
 mod resolve;
 mod server;
 mod session;
 
-#[cfg(test)]
-pub(crate) use feed::Since;
-pub(crate) use feed::{Feed, FeedChange};
 pub(crate) use past::past;
 pub(crate) use resolve::resolve_up_to;
 pub(crate) use server::{FollowJob, WatchServer};

@@ -4,11 +4,11 @@ use caucus_api::Failure;
 use caucus_api::shard::Event;
 use caucus_planted as planted;
 use caucus_ring::Vnode;
+use caucus_state::changes::{HistoryQuery, removed_through};
 
 use super::session::ANSWER_BYTES_MAX;
 use crate::read::engine_failure;
 use crate::replica::LocalReplica;
-use crate::state::changes::{HistoryQuery, removed_through};
 
 /// The maximum number of index changes examined per read.
 const SCANNED_MAX: usize = 20_000;

@@ -7,11 +7,11 @@ use caucus_api::shard::{Event, Follow, Followed, Interest, Span};
 use caucus_api::{Failure, ReplyBody};
 use caucus_planted as planted;
 use caucus_ring::{Vnode, VnodeSet};
+use caucus_state::feed::{Feed, Since};
+use caucus_state::{ReplicaView, Scope};
 use tokio::time::Instant;
 
-use super::feed::{Feed, Since};
 use crate::caller::Caller;
-use crate::state::{ReplicaView, Scope};
 
 /// The size limit of the events in one response. A revision is never split.
 pub(super) const ANSWER_BYTES_MAX: usize = 1 << 20;

@@ -13,16 +13,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_state::IdempotencyKeys;
+
 /// A monotonic clock that returns the time since an arbitrary origin.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
-
-/// A summary of a replica's idempotency keys. Times are in the group's milliseconds, and are 0 without keys.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct IdempotencyKeys {
-    pub(crate) count: usize,
-    pub(crate) oldest: u64,
-    pub(crate) newest: u64,
-}
 
 /// The group's clock on its leader.
 pub(crate) struct IdempotencyClock {

@@ -6,9 +6,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use caucus_state::txn::ReadWriteSet;
 use tokio::sync::watch;
-
-use crate::state::txn::ReadWriteSet;
 
 /// The outcome of a ticket's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! A write that is queued for a log entry.
 
 use bytes::Bytes;
+use caucus_state::WriteKeys;
 use tokio::time::Instant;
 
 use crate::caller::Caller;
-use crate::state::txn::ReadWriteSet;
 
 /// A queued write.
 pub(crate) struct WriteJob {
@@ -17,14 +17,6 @@ pub(crate) struct WriteJob {
     pub(crate) term: Option<u64>,
     pub(crate) encoded: Bytes,
     pub(crate) deadline: Instant,
-}
-
-/// The keys that a write accesses, for reads that arrive while it is in flight.
-pub(crate) enum WriteKeys {
-    Key(Bytes),
-    Many(ReadWriteSet),
-    /// The write changes no keys, or only keys that it has already locked.
-    Nothing,
 }
 
 /// A transaction or a step of one.

@@ -8,10 +8,9 @@ use caucus_api::shard::{Answer, Prepare, Txn, Write};
 use caucus_api::{TxnOpAnswer, WriteAction};
 use caucus_raft::Group;
 use caucus_ring::VnodeSet;
-
-use crate::state::ReplicaView;
-use crate::state::txn::{self, ExecError, LocalStore, View};
-use crate::state::versions::{self, ReadAt};
+use caucus_state::ReplicaView;
+use caucus_state::txn::{self, ExecError, LocalStore, View};
+use caucus_state::versions::{self, ReadAt};
 
 /// The maximum bytes that a no-op check reads.
 pub(crate) const NO_OP_CHECK_BYTES_MAX: usize = 64 << 10;

@@ -192,9 +192,9 @@ impl Nemesis {
         self.random.shuffle(&mut nodes);
         let mut survivors = voters.div_ceil(2);
         nodes.retain(|host| {
-            let is_spared = *host < voters && survivors > 0;
-            survivors -= usize::from(is_spared);
-            !is_spared
+            let is_skipped = *host < voters && survivors > 0;
+            survivors -= usize::from(is_skipped);
+            !is_skipped
         });
         let severed = nodes.get(..2)?.to_vec();
         let all = 0..world.hosts.len();

@@ -20,7 +20,7 @@ const CRATE_LINES_MAX: usize = 20_000;
 
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
 /// `planted`, which is empty in release builds, and the three services know each other only through `api`.
-const ALLOWED_DEPENDENCIES: [(&str, &str); 37] = [
+const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("base2histogram", ""),
     ("display-more", ""),
     ("caucus-ring", ""),
@@ -36,9 +36,10 @@ const ALLOWED_DEPENDENCIES: [(&str, &str); 37] = [
     ("caucus-api", "ring"),
     ("caucus-raft", "engine metrics peer planted"),
     ("caucus-client", "accounts api peer ring"),
+    ("caucus-state", "api engine planted raft ring"),
     (
         "caucus-shard",
-        "api client engine metrics peer planted raft ring",
+        "api client engine metrics peer planted raft ring state",
     ),
     (
         "caucus-placement",
@@ -91,7 +92,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &str); 37] = [
     ),
     (
         "caucus-server",
-        "api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard tls",
+        "api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
     ),
     ("caucus", "bench cli import planted server"),
     (
@@ -162,7 +163,7 @@ fn functions_are_short() {
 
 #[test]
 fn crates_use_only_allowed_dependencies() {
-    let allowed = BTreeMap::from(ALLOWED_DEPENDENCIES);
+    let allowed = BTreeMap::from_iter(ALLOWED_DEPENDENCIES.iter().copied());
     let mut wrong = Vec::new();
     let mut seen = BTreeSet::new();
     for source in sources::all()

@@ -4,8 +4,10 @@
 //! locks the key again, and every replica would reject the rest, so n waiters would cost n² writes. All writes of a
 //! batch arrive before any gets a reply, so any order is valid.
 
-use crate::state::txn::ReadWriteSet;
-use crate::write::job::{Step, WriteJob, WriteKeys};
+use caucus_state::WriteKeys;
+use caucus_state::txn::ReadWriteSet;
+
+use crate::write::job::{Step, WriteJob};
 
 /// Moves the Prepares of a batch to its end, earliest deadline first, because those have usually waited longest.
 /// Removes and returns the Prepares that would conflict with an earlier one.

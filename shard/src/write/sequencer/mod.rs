@@ -25,6 +25,10 @@ use std::sync::{Arc, Mutex};
 use caucus_api::shard::{Batch, Command, SessionProgress};
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::SpaceState;
+use caucus_state::WriteKeys;
+use caucus_state::packing::pack_write;
+use caucus_state::txn::ReadWriteSet;
+use caucus_state::{Holder, WriteRejection};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
@@ -33,13 +37,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::replies::{answered, finish, refuse};
 use crate::Options;
 use crate::replica::LocalReplica;
-use crate::state::packing::pack_write;
-use crate::state::txn::ReadWriteSet;
-use crate::state::{Holder, WriteRejection};
 use crate::txn::TxnCoordinator;
 use crate::write::adaptive_timeout::AdaptiveTimeout;
 use crate::write::inflight::InFlightTicket;
-use crate::write::job::{Step, WriteJob, WriteKeys};
+use crate::write::job::{Step, WriteJob};
 use crate::write::revisions::Revisions;
 
 /// The maximum bytes that an entry may replace while disk space is low. Replaced records are retained for a while, and

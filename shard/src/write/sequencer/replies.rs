@@ -4,10 +4,10 @@ use caucus_api::shard::{Answer, Outcome, TxnDone};
 use caucus_api::{Failure, OutcomeKind, ReplyBody};
 use caucus_planted as planted;
 use caucus_raft::ProposeError;
+use caucus_state::{AppliedBatch, WriteRejection, WriteVerdict};
 use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Meters;
-use crate::state::{AppliedBatch, WriteRejection, WriteVerdict};
 use crate::txn::TxnCoordinator;
 use crate::write::inflight::InFlightTicket;
 use crate::write::job::{Step, WriteJob};

@@ -8,7 +8,7 @@ use caucus_engine::keys::{kind_range, state_kind};
 use caucus_engine::{Engine, Space, Stats};
 use caucus_raft::{Group, Host};
 use caucus_ring::GroupId;
-use caucus_shard::state::live_value_bytes;
+use caucus_state::live_value_bytes;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 

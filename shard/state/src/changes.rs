@@ -1,0 +1,385 @@
+//! The change index: which keys changed at which revision.
+//!
+//! ```text
+//!  CHANGES  first revision ▶ [(revision - first, key)]       one record per log entry
+//!           0              ▶ how far this replica has compacted
+//! ```
+//!
+//! History records are sorted by key. To find all changes after a revision, a reader scans this index and then looks up
+//! each change in the history. Compaction follows the index too. The revisions of an entry form an exclusive block, so
+//! records never overlap. The commit of a cross-group transaction, whose revision comes from outside the block, has its
+//! own record.
+//!
+//! Each replica independently removes the changes below the compacted revision. The changes of that revision itself are
+//! kept, so that a watch may start there. Earlier releases remove those too, along with the record at revision 0, so a
+//! missing record implies that they are gone.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+use caucus_api::shard::{Event, MovedChange};
+use caucus_engine::{Direction, Error, Reader, Space, WriteBatch, keys};
+use caucus_planted as planted;
+use caucus_raft::Txn;
+use caucus_ring::Vnode;
+use prost::Message;
+
+use super::record::{self, corrupt};
+use super::replica_view::Routing;
+use super::values::StoredRecord;
+use super::versions::{self, ReadAt};
+use crate::feed::FeedChange;
+
+/// The keys that one entry changed.
+#[derive(Clone, PartialEq, Message)]
+pub struct ChangesRecord {
+    /// In ascending order of revisions.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: Vec<ChangedKey>,
+}
+
+/// One changed key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct ChangedKey {
+    /// The change's revision, relative to the record's revision.
+    #[prost(uint64, tag = "1")]
+    pub(crate) offset: u64,
+    /// The key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: Bytes,
+    /// Whether the change replaced a record, which is then in the history under this revision.
+    #[prost(bool, tag = "3")]
+    pub(crate) replaces: bool,
+}
+
+/// Records how much history a replica has removed. Stored under revision 0, which no change uses.
+#[derive(Clone, PartialEq, Message)]
+struct RemovedRecord {
+    // Tag 1 is reserved, because earlier releases decode this record as a `ChangesRecord`.
+    /// The highest revision whose changes or replaced records may have been removed; 0 if none.
+    #[prost(uint64, tag = "2")]
+    through: u64,
+}
+
+/// Returns the highest revision whose changes may be missing from the index, or 0 if the index is complete.
+pub fn removed_through(reader: &dyn Reader, storage: keys::StorageId) -> Result<u64, Error> {
+    if let Some(stored) = reader.get(Space::State, &keys::changes(storage, 0))? {
+        let removed = RemovedRecord::decode(stored);
+        return Ok(removed
+            .map_err(|_| corrupt("the compaction marker"))?
+            .through);
+    }
+    // No change at or below the compacted revision is applied after the compaction, so none lies between the two
+    // values.
+    let position = record::position(reader, storage)?;
+    Ok(position.compacted.min(position.highest))
+}
+
+/// Adds the compaction marker to the batch that removes the records.
+pub fn note_removed(batch: &mut WriteBatch, storage: keys::StorageId, through: u64) {
+    let record = RemovedRecord { through };
+    let key = keys::changes(storage, 0);
+    batch.put(Space::State, key, record.encode_to_vec());
+}
+
+/// Whether the replica has a compaction marker.
+pub(crate) fn is_removal_noted(
+    reader: &dyn Reader,
+    storage: keys::StorageId,
+) -> Result<bool, Error> {
+    let noted = reader.get(Space::State, &keys::changes(storage, 0))?;
+    Ok(noted.is_some())
+}
+
+/// Indexes the changes of one batch. `block` is the batch's own revision range. `has_others` means that the index may
+/// already hold changes that the same transaction made in another group.
+pub(super) fn index(
+    txn: &mut Txn,
+    block: Range<u64>,
+    changes: &[FeedChange],
+    has_others: bool,
+) -> Result<(), Error> {
+    let of = |change: &FeedChange| match block.contains(&change.revision) {
+        true => block.start,
+        false => change.revision,
+    };
+    let mut own = ChangesRecord::default();
+    let mut others: Vec<(u64, ChangesRecord)> = Vec::new();
+    for change in changes {
+        let first = of(change);
+        let changed = ChangedKey {
+            offset: change.revision - first,
+            key: change.key.clone(),
+            replaces: change.previous.is_some(),
+        };
+        if first == block.start {
+            own.changes.push(changed);
+        } else if let Some((_, record)) = others.iter_mut().find(|(of, _)| *of == first) {
+            record.changes.push(changed);
+        } else {
+            let changes = vec![changed];
+            others.push((first, ChangesRecord { changes }));
+        }
+    }
+    if !own.changes.is_empty() {
+        others.push((block.start, own));
+    }
+    for (first, mut record) in others {
+        let key = keys::changes(txn.storage(), first);
+        if has_others && let Some(stored) = txn.get(&key)? {
+            let known = changed(stored)?.changes.into_iter();
+            let own: BTreeSet<&ChangedKey> = record.changes.iter().collect();
+            let is_new = |known: &ChangedKey| !own.contains(known);
+            let known: Vec<ChangedKey> = known.filter(is_new).collect();
+            record.changes.extend(known);
+            record.changes.sort_by_key(|change| change.offset);
+        }
+        txn.put(key, record.encode_to_vec());
+    }
+    Ok(())
+}
+
+/// Imports changes from another group. A change of a transaction that spanned both groups may belong to an existing
+/// record.
+///
+/// Consecutive changes of one record share a single read and write. Returns the number of records written.
+pub(super) fn import<'a>(
+    txn: &mut Txn,
+    changes: impl Iterator<Item = &'a MovedChange>,
+) -> Result<usize, Error> {
+    let (mut open, mut written) = (None::<OpenRecord>, 0);
+    for change in changes {
+        if let Some(record) = open.take_if(|record| !record.spans(change.revision)) {
+            written += record.write(txn);
+        }
+        let record = match &mut open {
+            Some(record) => record,
+            None => open.insert(OpenRecord::read(txn, change.revision)?),
+        };
+        record.add(change);
+    }
+    Ok(written + open.map_or(0, |record| record.write(txn)))
+}
+
+/// A record that an import is extending.
+struct OpenRecord {
+    first: u64,
+    record: ChangesRecord,
+    /// The offset and key of each of its changes.
+    known: BTreeSet<(u64, Bytes)>,
+    has_changed: bool,
+}
+
+impl OpenRecord {
+    /// Loads the record that spans a revision, or starts a new one.
+    fn read(txn: &Txn, revision: u64) -> Result<OpenRecord, Error> {
+        let first = record_start(txn, txn.storage(), revision)?;
+        let stored = txn.get(&keys::changes(txn.storage(), first))?;
+        let stored = stored.map(changed).transpose()?.unwrap_or_default();
+        let last = stored.changes.last().map(|last| first + last.offset);
+        let (first, record) = match last >= Some(revision) {
+            true => (first, stored),
+            false => (revision, ChangesRecord::default()),
+        };
+        let known = record.changes.iter();
+        Ok(OpenRecord {
+            first,
+            known: known
+                .map(|known| (known.offset, known.key.clone()))
+                .collect(),
+            record,
+            has_changed: false,
+        })
+    }
+
+    fn spans(&self, revision: u64) -> bool {
+        let last = self.record.changes.last();
+        last.is_some_and(|last| (self.first..=self.first + last.offset).contains(&revision))
+    }
+
+    fn add(&mut self, change: &MovedChange) {
+        let offset = change.revision - self.first;
+        if self.known.insert((offset, change.key.clone())) {
+            let changes = &mut self.record.changes;
+            let changed = ChangedKey {
+                offset,
+                key: change.key.clone(),
+                replaces: change.replaces,
+            };
+            changes.insert(
+                changes.partition_point(|known| known.offset <= offset),
+                changed,
+            );
+            self.has_changed = true;
+        }
+    }
+
+    /// Returns the number of records written.
+    fn write(self, txn: &mut Txn) -> usize {
+        if self.has_changed {
+            let key = keys::changes(txn.storage(), self.first);
+            txn.put(key, self.record.encode_to_vec());
+        }
+        usize::from(self.has_changed)
+    }
+}
+
+/// Records that imported changes are complete only from `compacted`, the higher compacted revision of the two groups.
+pub(super) fn import_removed(txn: &mut Txn, compacted: u64) -> Result<(), Error> {
+    let storage = txn.storage();
+    let through = removed_through(txn, storage)?.max(compacted.saturating_sub(1));
+    let record = RemovedRecord { through };
+    txn.put(keys::changes(storage, 0), record.encode_to_vec());
+    Ok(())
+}
+
+/// Returns the first revision of the record that may hold `revision`.
+pub(crate) fn record_start(
+    reader: &dyn Reader,
+    storage: keys::StorageId,
+    revision: u64,
+) -> Result<u64, Error> {
+    let start = keys::kind_range(storage, keys::state_kind::CHANGES).start;
+    let end = keys::changes(storage, revision.saturating_add(1));
+    let mut scan = reader.scan(Space::State, &start, &end, Direction::Reverse)?;
+    match scan.next()? {
+        Some((key, _)) => first_revision(storage, &key),
+        None => Ok(revision),
+    }
+}
+
+/// Parses the revision from a record's engine key.
+pub fn first_revision(storage: keys::StorageId, key: &[u8]) -> Result<u64, Error> {
+    keys::parse_changes(storage, key).ok_or_else(|| corrupt("the key of a change index record"))
+}
+
+/// Decodes a record.
+pub fn changed(stored: Bytes) -> Result<ChangesRecord, Error> {
+    ChangesRecord::decode(stored).map_err(|_| corrupt("a change index record"))
+}
+
+/// A query for historical changes.
+pub struct HistoryQuery<'a> {
+    /// The engine or snapshot to read.
+    pub reader: &'a dyn Reader,
+    /// The replica's storage ID.
+    pub storage: keys::StorageId,
+    /// The mapping from keys to vnodes.
+    pub routing: &'a Routing,
+    /// Returns `None` for a key to skip, and otherwise whether to include the previous record.
+    pub wants: &'a (dyn Fn(&[u8], Vnode) -> Option<bool> + Sync),
+    /// The revisions to read, excluding the start and including the end. All must be applied.
+    pub between: Range<u64>,
+    /// The scan stops after this many bytes of events.
+    pub bytes_max: usize,
+    /// The scan stops after examining this many changes, including skipped ones.
+    pub looked_max: usize,
+}
+
+impl HistoryQuery<'_> {
+    /// Returns events in revision order, and the revision up to which they are complete.
+    pub fn read(&self) -> Result<(Vec<Event>, u64), Error> {
+        let (after, through) = (self.between.start, self.between.end);
+        let first = record_start(self.reader, self.storage, after.saturating_add(1))?;
+        let start = keys::changes(self.storage, first);
+        let end = keys::changes(self.storage, through.saturating_add(1));
+        let mut scan = self
+            .reader
+            .scan(Space::State, &start, &end, Direction::Forward)?;
+        let mut events: Vec<Event> = Vec::new();
+        let (mut bytes, mut looked) = (0, 0);
+        let mut last = after;
+        while let Some((key, stored)) = scan.next()? {
+            let first = first_revision(self.storage, &key)?;
+            for change in changed(stored)?.changes {
+                let revision = first.saturating_add(change.offset);
+                if revision <= after || revision > through {
+                    continue;
+                }
+                if revision > last {
+                    if bytes >= self.bytes_max || looked >= self.looked_max {
+                        return Ok((events, last));
+                    }
+                    last = revision;
+                }
+                looked += 1;
+                let vnode = self.routing.vnode(&change.key);
+                if let Some(with_previous) = (self.wants)(&change.key, vnode) {
+                    let event = self.event(revision, (vnode, change.key), with_previous)?;
+                    if event.record.is_empty() && planted::is(planted::DELETES_NOT_REPLAYED) {
+                        continue;
+                    }
+                    bytes += event.key.len() + event.record.len() + event.previous.len();
+                    events.push(event);
+                }
+            }
+        }
+        Ok((events, through))
+    }
+
+    fn event(
+        &self,
+        revision: u64,
+        (vnode, key): (Vnode, Bytes),
+        with_previous: bool,
+    ) -> Result<Event, Error> {
+        let at = ReadAt::Revision(revision);
+        let record = versions::get(self.reader, self.storage, vnode, &key, at)?;
+        let previous = match with_previous {
+            true => {
+                let past = keys::history(self.storage, vnode.0, &key, revision);
+                self.reader.get(Space::State, &past)?
+            }
+            false => None,
+        };
+        let whole = |stored| {
+            let record =
+                StoredRecord::decode(vnode, stored)?.load(self.reader, self.storage, &key)?;
+            Ok::<Bytes, Error>(record.encode_to_vec().into())
+        };
+        let previous = previous.map(whole).transpose()?;
+        Ok(Event {
+            revision,
+            key,
+            record: record.map_or_else(Bytes::new, |record| record.encode_to_vec().into()),
+            previous: previous.unwrap_or_default(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use caucus_engine::memory::MemoryEngine;
+    use caucus_raft::StateView;
+
+    use super::*;
+
+    #[test]
+    fn import_writes_each_record_once_regardless_of_transaction_size() {
+        for size in [10, 1000] {
+            let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
+            let change = |number: u64| MovedChange {
+                revision: 5 + number / size,
+                key: format!("/key/{number}").into(),
+                replaces: false,
+            };
+            let changes: Vec<MovedChange> = (0..3 * size).map(change).collect();
+            let (first_half, second_half) = changes.split_at(changes.len() / 2);
+            assert_eq!(import(&mut txn, first_half.iter()).unwrap(), 2);
+            assert_eq!(import(&mut txn, second_half.iter()).unwrap(), 2);
+            assert_eq!(import(&mut txn, changes.iter()).unwrap(), 0, "a repetition");
+            for (revision, expected) in (5..).zip(changes.chunks(size as usize)) {
+                let stored = txn.get(&keys::changes(1, revision)).unwrap().unwrap();
+                let stored = changed(stored).unwrap().changes.into_iter();
+                assert!(
+                    stored
+                        .map(|one| one.key)
+                        .eq(expected.iter().map(|one| one.key.clone()))
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The removal of compacted history from one replica's state, in bounded steps.
+
+use std::ops::Range;
+
+use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
+use caucus_ring::Vnode;
+
+use crate::values::StoredRecord;
+use crate::{Scope, changes};
+
+/// The maximum number of changes examined in one step.
+const STEP_RECORDS_MAX: usize = 1000;
+
+/// Records the revision up to which the change index may be incomplete, unless the state already has that marker.
+pub fn note_removed(engine: &dyn Engine, storage: keys::StorageId) -> Result<(), Error> {
+    if changes::is_removal_noted(engine, storage)? {
+        return Ok(());
+    }
+    let through = changes::removed_through(engine, storage)?;
+    let mut batch = WriteBatch::new();
+    changes::note_removed(&mut batch, storage, through);
+    engine.write(batch.essential().unlogged())
+}
+
+/// Removes the next changes in a half-open revision range, with the records they replaced. Returns the number of
+/// replaced records removed and the revision at which to resume.
+pub fn remove(
+    engine: &dyn Engine,
+    scope: &Scope,
+    storage: keys::StorageId,
+    between: Range<u64>,
+) -> Result<(u64, Option<u64>), Error> {
+    let Some(routing) = &scope.routing else {
+        return Ok((0, None));
+    };
+    let start = keys::changes(storage, between.start);
+    let end = keys::changes(storage, between.end);
+    let mut batch = WriteBatch::new();
+    let (mut removed, mut looked, mut through) = (0, 0, 0);
+    let mut next = None;
+    {
+        let mut scan = engine.scan(Space::State, &start, &end, Direction::Forward)?;
+        while let Some((key, stored)) = scan.next()? {
+            let first = changes::first_revision(storage, &key)?;
+            if looked >= STEP_RECORDS_MAX {
+                next = Some(first);
+                break;
+            }
+            let (mut all, bytes) = (true, key.len() + stored.len());
+            for change in changes::changed(stored)?.changes {
+                let revision = first.saturating_add(change.offset);
+                looked += 1;
+                if revision >= between.end {
+                    all = false;
+                    continue;
+                }
+                through = through.max(revision);
+                if change.replaces {
+                    let place = (routing.vnode(&change.key), &change.key[..], revision);
+                    remove_history_record(engine, storage, place, &mut batch)?;
+                    removed += 1;
+                }
+            }
+            if all {
+                batch.delete(Space::State, key);
+                batch.frees(bytes as u64);
+            }
+        }
+    }
+    if looked > 0 {
+        let through = through.max(changes::removed_through(engine, storage)?);
+        changes::note_removed(&mut batch, storage, through);
+        // The batch is essential because deletes free space. It can skip the WAL, like the changes of log entries:
+        // after a crash the state is from either before or after the deletes.
+        engine.write(batch.essential().unlogged())?;
+    }
+    Ok((removed, next))
+}
+
+/// Removes the record that was replaced at `until`, with its separately stored value.
+fn remove_history_record(
+    engine: &dyn Engine,
+    storage: keys::StorageId,
+    (vnode, key, until): (Vnode, &[u8], u64),
+    batch: &mut WriteBatch,
+) -> Result<(), Error> {
+    let at = keys::history(storage, vnode.0, key, until);
+    let Some(stored) = engine.get(Space::State, &at)? else {
+        return Ok(());
+    };
+    batch.frees((at.len() + stored.len()) as u64);
+    batch.delete(Space::State, at);
+    let stored = StoredRecord::decode(vnode, stored)?;
+    if let Some(value) = stored.value_key(storage, key) {
+        batch.frees(stored.packed_bytes().into());
+        batch.delete(Space::State, value);
+    }
+    Ok(())
+}

@@ -1,0 +1,436 @@
+//! Reads the contents of departing vnodes in parts of bounded size.
+//!
+//! ```text
+//!   first pass    current records, history, changes, requests    from a snapshot
+//!   later passes  changes since the previous pass, from the change index
+//!   last pass     the same, plus sessions and leases             the vnodes are frozen
+//! ```
+//!
+//! Parts carry state, not operations, so sending an item twice is harmless. A pass starts with the changes above the
+//! feed's position at the previous pass, because everything applied later lies above that position.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caucus_api::shard::{
+    Content, Lease, MovedChange, MovedKey, MovedLease, MovedRequest, MovedVersion, SessionProgress,
+};
+use caucus_engine::keys::{self, state_kind};
+use caucus_engine::{Direction, Error, Snapshot, Space};
+use caucus_planted as planted;
+use caucus_raft::StateView;
+use caucus_ring::{Vnode, VnodeSet};
+use prost::Message;
+
+use super::ReplicaView;
+use super::changes::{self, ChangedKey};
+use super::record::{self, DedupRecord, IdempotentRecord, SessionRecord, corrupt};
+use super::replica_view::Routing;
+use super::values::{self, StoredRecord};
+
+/// The target size of a part.
+const PART_BYTES: usize = 256 << 10;
+/// A part holds at most this multiple of `PART_BYTES` in unpacked values, which the rate limit counts.
+const COMPRESSION_MAX: usize = 4;
+/// The approximate overhead of an item in addition to its keys and values.
+const ITEM_BYTES: usize = 24;
+
+/// A lease id and its grant revision, because an id may be granted again.
+pub type LeaseGrantId = (u64, u64);
+
+/// The snapshot that a pass reads.
+struct PassSnapshot {
+    /// The snapshot contains all changes up to this revision.
+    through: u64,
+    storage: keys::StorageId,
+    snapshot: Arc<dyn Snapshot>,
+}
+
+impl PassSnapshot {
+    fn now(published: &ReplicaView, view: &StateView) -> PassSnapshot {
+        // Load the position before taking the snapshot.
+        let through = published.feed().position();
+        PassSnapshot {
+            through,
+            storage: view.storage(),
+            snapshot: view.engine().snapshot(),
+        }
+    }
+}
+
+/// Reads the vnodes of one move, pass by pass.
+pub struct Departure {
+    vnodes: VnodeSet,
+    routing: Routing,
+    /// The source and destination groups.
+    groups: (u32, u32),
+    moment: PassSnapshot,
+    /// The revision up to which earlier passes sent changes; `None` in the first pass.
+    after: Option<u64>,
+    /// The next log entry whose requests must be sent. `time` is the timestamp of the last idempotency key read.
+    entry: u64,
+    time: u64,
+    /// The engine ranges that remain to be read.
+    ranges: VecDeque<Range<Bytes>>,
+    changes: VecDeque<(u64, ChangedKey)>,
+    /// The lease of each key that has one.
+    leased: HashMap<Bytes, LeaseGrantId>,
+}
+
+#[derive(Default)]
+struct MovePart {
+    content: Content,
+    bytes: usize,
+}
+
+impl MovePart {
+    fn add(&mut self, bytes: usize) {
+        self.bytes += bytes + ITEM_BYTES;
+    }
+}
+
+impl Departure {
+    /// Starts the first pass.
+    pub fn new(
+        vnodes: VnodeSet,
+        routing: Routing,
+        groups: (u32, u32),
+        published: &ReplicaView,
+        view: &StateView,
+    ) -> Departure {
+        let moment = PassSnapshot::now(published, view);
+        let storage = moment.storage;
+        let of = |kind| {
+            let ranges = vnodes.iter();
+            ranges.map(move |vnode| keys::vnode_range(storage, kind, vnode.0))
+        };
+        let ranges = of(state_kind::CURRENT).chain(of(state_kind::HISTORY));
+        let ranges = ranges.chain([
+            keys::changes(storage, 1)..keys::kind_range(storage, state_kind::CHANGES).end,
+            keys::kind_range(storage, state_kind::DEDUP),
+            keys::kind_range(storage, state_kind::IDEMPOTENT),
+        ]);
+        Departure {
+            ranges: ranges.collect(),
+            vnodes,
+            routing,
+            groups,
+            moment,
+            after: None,
+            entry: 0,
+            time: 0,
+            changes: VecDeque::new(),
+            leased: HashMap::new(),
+        }
+    }
+
+    /// Starts the next pass. Returns `false` if the required changes were compacted, in which case the copy must
+    /// restart.
+    pub fn start_next_pass(
+        &mut self,
+        is_last: bool,
+        published: &ReplicaView,
+        view: &StateView,
+    ) -> Result<bool, Error> {
+        let after = self.moment.through;
+        self.moment = PassSnapshot::now(published, view);
+        self.after = Some(after);
+        let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
+        if changes::removed_through(reader, storage)? > after {
+            return Ok(false);
+        }
+        let first = changes::record_start(reader, storage, after + 1)?.max(1);
+        self.ranges = VecDeque::from([
+            keys::changes(storage, first)..keys::kind_range(storage, state_kind::CHANGES).end,
+            keys::dedup(storage, self.entry)..keys::kind_range(storage, state_kind::DEDUP).end,
+            keys::idempotent(storage, self.time, 0, 0)
+                ..keys::kind_range(storage, state_kind::IDEMPOTENT).end,
+        ]);
+        if is_last {
+            let leases = self.vnodes.iter();
+            let leases = leases.map(|vnode| keys::vnode_range(storage, state_kind::LEASE, vnode.0));
+            self.ranges.extend(leases);
+            self.ranges
+                .push_back(keys::kind_range(storage, state_kind::SESSION));
+        }
+        Ok(true)
+    }
+
+    /// Returns the next part, or `None` at the end of the pass.
+    pub fn read(&mut self) -> Result<Option<Content>, Error> {
+        let mut part = MovePart::default();
+        self.read_changes(&mut part)?;
+        while part.bytes < PART_BYTES
+            && let Some(range) = self.ranges.front().cloned()
+        {
+            let snapshot = self.moment.snapshot.clone();
+            let mut scan =
+                snapshot.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
+            loop {
+                let Some((key, value)) = scan.next()? else {
+                    self.ranges.pop_front();
+                    break;
+                };
+                self.record(&mut part, &key, value)?;
+                self.read_changes(&mut part)?;
+                if part.bytes >= PART_BYTES {
+                    self.ranges[0].start = super::range_scan::successor(&key);
+                    break;
+                }
+            }
+        }
+        Ok((part.bytes > 0).then_some(part.content))
+    }
+
+    /// Returns the final part, which marks the copy as complete.
+    pub fn end(&self) -> Result<Content, Error> {
+        let position = record::position(&*self.moment.snapshot, self.moment.storage)?;
+        Ok(Content {
+            compacted: position.compacted,
+            request_floor: position.floor,
+            complete: true,
+            ..Content::default()
+        })
+    }
+
+    /// Returns the leases that have keys in the moving vnodes but are homed in other vnodes.
+    pub fn leases(&self) -> BTreeSet<LeaseGrantId> {
+        let home = |id| self.routing.ring.lease_vnode(id);
+        let is_elsewhere = |(id, _): &LeaseGrantId| !self.vnodes.contains(home(*id));
+        self.leased.values().copied().filter(is_elsewhere).collect()
+    }
+
+    fn read_changes(&mut self, part: &mut MovePart) -> Result<(), Error> {
+        while part.bytes < PART_BYTES
+            && let Some((revision, change)) = self.changes.pop_front()
+        {
+            self.change(part, revision, change)?;
+        }
+        Ok(())
+    }
+
+    fn change(
+        &mut self,
+        part: &mut MovePart,
+        revision: u64,
+        change: ChangedKey,
+    ) -> Result<(), Error> {
+        let ChangedKey { key, replaces, .. } = change;
+        // The first pass reads the records directly.
+        if self.after.is_some() {
+            let storage = self.moment.storage;
+            let vnode = self.routing.vnode(&key);
+            let snapshot = self.moment.snapshot.clone();
+            let now = snapshot.get(Space::State, &keys::current(storage, vnode.0, &key))?;
+            self.current(part, (vnode, key.clone()), now.unwrap_or_default())?;
+            let past = keys::history(storage, vnode.0, &key, revision);
+            if replaces && let Some(record) = snapshot.get(Space::State, &past)? {
+                self.past(part, (vnode, key.clone(), revision), record)?;
+            }
+        }
+        part.add(key.len());
+        part.content.changes.push(MovedChange {
+            revision,
+            key,
+            replaces,
+        });
+        Ok(())
+    }
+
+    /// Adds a current record in its stored form, which is empty for a deleted key.
+    fn current(
+        &mut self,
+        part: &mut MovePart,
+        (vnode, key): (Vnode, Bytes),
+        record: Bytes,
+    ) -> Result<(), Error> {
+        let stored = StoredRecord::decode(vnode, record.clone())?;
+        match (stored.record.lease, stored.record.lease_grant) {
+            (0, _) => drop(self.leased.remove(&key)),
+            lease => drop(self.leased.insert(key.clone(), lease)),
+        }
+        part.add(key.len() + record.len());
+        let packed_value = self.packed_value(part, &key, &stored)?;
+        part.content.keys.push(MovedKey {
+            key,
+            record,
+            packed_value,
+        });
+        Ok(())
+    }
+
+    fn past(
+        &self,
+        part: &mut MovePart,
+        (vnode, key, until): (Vnode, Bytes, u64),
+        record: Bytes,
+    ) -> Result<(), Error> {
+        part.add(key.len() + record.len());
+        let stored = StoredRecord::decode(vnode, record.clone())?;
+        let packed_value = self.packed_value(part, &key, &stored)?;
+        part.content.past.push(MovedVersion {
+            key,
+            until,
+            record,
+            packed_value,
+        });
+        Ok(())
+    }
+
+    /// Returns a record's separately stored value; empty for an inline record.
+    fn packed_value(
+        &self,
+        part: &mut MovePart,
+        key: &[u8],
+        stored: &StoredRecord,
+    ) -> Result<Bytes, Error> {
+        let packed = stored.packed(&*self.moment.snapshot, self.moment.storage, key)?;
+        if let Some(packed) = &packed {
+            part.bytes += packed.len().max(stored.value_bytes() / COMPRESSION_MAX);
+        }
+        Ok(packed.unwrap_or_default())
+    }
+
+    fn record(&mut self, part: &mut MovePart, key: &Bytes, value: Bytes) -> Result<(), Error> {
+        let storage = self.moment.storage;
+        match key[size_of::<keys::StorageId>()] {
+            state_kind::CURRENT => {
+                let named = keys::parse_current(storage, key);
+                let (vnode, named) = named.ok_or_else(|| corrupt("the key of a record"))?;
+                self.current(part, (Vnode(vnode), key.slice_ref(named)), value)
+            }
+            state_kind::HISTORY => {
+                let named = keys::parse_history(storage, key);
+                let (vnode, named, until) =
+                    named.ok_or_else(|| corrupt("the key of a history record"))?;
+                self.past(part, (Vnode(vnode), named.into(), until), value)
+            }
+            state_kind::CHANGES => self.note_changes(key, value),
+            state_kind::DEDUP => self.requests(part, key, value),
+            state_kind::IDEMPOTENT => self.name(part, key, value),
+            state_kind::LEASE => self.lease(part, key, value),
+            state_kind::SESSION => session(part, storage, key, value),
+            _ => Ok(()),
+        }
+    }
+
+    fn note_changes(&mut self, key: &[u8], value: Bytes) -> Result<(), Error> {
+        let first = changes::first_revision(self.moment.storage, key)?;
+        for change in changes::changed(value)?.changes {
+            let revision = first + change.offset;
+            let is_new = self.after.is_none_or(|after| revision > after);
+            if is_new && self.vnodes.contains(self.routing.vnode(&change.key)) {
+                self.changes.push_back((revision, change));
+            }
+        }
+        Ok(())
+    }
+
+    fn requests(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
+        let index = key[size_of::<keys::StorageId>() + 1..].try_into();
+        let index = index.map_err(|_| corrupt("the key of a request record"))?;
+        self.entry = u64::from_be_bytes(index) + 1;
+        let executed = DedupRecord::decode(value).map_err(|_| corrupt("a request record"))?;
+        for item in executed.items {
+            if self.is_moving(item.vnode) {
+                part.add(0);
+                part.content.requests.push(MovedRequest {
+                    session: item.session,
+                    sequence: item.sequence,
+                    vnode: item.vnode,
+                    outcome: Some(item.outcome),
+                    fingerprint: 0,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn name(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
+        let place = keys::parse_idempotent(self.moment.storage, key);
+        let (time, session, sequence) =
+            place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
+        self.time = time;
+        let record = IdempotentRecord::decode(value).map_err(|_| corrupt("a name"))?;
+        if self.is_moving(record.vnode) {
+            part.add(0);
+            part.content.requests.push(MovedRequest {
+                session,
+                sequence,
+                vnode: record.vnode,
+                outcome: Some(record.outcome),
+                fingerprint: record.fingerprint,
+            });
+        }
+        Ok(())
+    }
+
+    fn is_moving(&self, vnode: u32) -> bool {
+        u16::try_from(vnode).is_ok_and(|vnode| self.vnodes.contains(Vnode(vnode)))
+    }
+
+    /// Adds a lease whose home is moving. Its keys that stay behind are then in a group other than its home.
+    fn lease(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
+        let (own, to) = self.groups;
+        let id = keys::parse_lease(self.moment.storage, key);
+        let (_, id) = id.ok_or_else(|| corrupt("the key of a lease"))?;
+        let mut lease = Lease::decode(value).map_err(|_| corrupt("a lease"))?;
+        lease.groups.retain(|group| *group != to && *group != own);
+        if self.keeps_keys_of(id)? && !planted::is(planted::HOME_LEAVES_KEYS) {
+            lease.groups.push(own);
+        }
+        part.add(4 * lease.groups.len());
+        part.content.leases.push(MovedLease {
+            id,
+            lease: Some(lease),
+        });
+        Ok(())
+    }
+
+    fn keeps_keys_of(&self, id: u64) -> Result<bool, Error> {
+        let storage = self.moment.storage;
+        let range = keys::attached_from(storage, id, b"");
+        let snapshot = &*self.moment.snapshot;
+        let mut scan = snapshot.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
+        while let Some((stored, _)) = scan.next()? {
+            let (_, key) = super::leases::parse_attached(storage, &stored)?;
+            if !self.vnodes.contains(self.routing.vnode(key)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The size of a part with its values unpacked. Rate limits and metrics use it, so they do not depend on compression.
+pub fn unpacked_bytes(content: &Content) -> usize {
+    let keys = content.keys.iter().map(|k| (&k.record, &k.packed_value));
+    let past = content.past.iter().map(|p| (&p.record, &p.packed_value));
+    let separate = keys.chain(past).filter(|(_, packed)| !packed.is_empty());
+    let saved = separate.map(|(head, packed)| {
+        let value_bytes = values::summary(head).unwrap_or_default().value_bytes;
+        (value_bytes as usize).saturating_sub(packed.len())
+    });
+    content.encoded_len() + saved.sum::<usize>()
+}
+
+fn session(
+    part: &mut MovePart,
+    storage: keys::StorageId,
+    key: &[u8],
+    value: Bytes,
+) -> Result<(), Error> {
+    let prefix = keys::kind_range(storage, state_kind::SESSION).start.len();
+    let session = key[prefix..].try_into();
+    let session = session.map_err(|_| corrupt("the key of a session record"))?;
+    let record = SessionRecord::decode(value).map_err(|_| corrupt("a session record"))?;
+    part.add(0);
+    part.content.sessions.push(SessionProgress {
+        session: u64::from_be_bytes(session),
+        finished_below: record.finished_below,
+        stamp: record.stamp,
+    });
+    Ok(())
+}

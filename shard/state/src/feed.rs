@@ -1,0 +1,353 @@
+//! The change feed: a group's changes in revision order, up to its resolved revision (also known as a *closed
+//! timestamp*).
+//!
+//! ```text
+//!  apply, in log order ─▶ held ──(resolved)──▶ ring, by revision ─▶ watchers
+//!                                                     └ older changes: the change index
+//! ```
+//!
+//! A prepared transaction commits later, at a revision that may be lower than revisions applied in the meantime.
+//! Changes above the *resolved revision* are therefore held back. That revision is the highest applied revision, or its
+//! value when the oldest undecided Prepare was applied (protocols.md §7). It follows from the log alone, so any replica
+//! may report it, even a deposed leader. The leader can advance the position further with a confirmation round
+//! (`watch/resolve.rs`).
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use caucus_planted as planted;
+use caucus_ring::Vnode;
+use tokio::sync::watch;
+
+/// One change of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FeedChange {
+    /// The revision of the change.
+    pub revision: u64,
+    /// The changed key.
+    pub key: Bytes,
+    /// The vnode of the key.
+    pub vnode: Vnode,
+    /// The encoded new record; `None` if the key was deleted.
+    pub record: Option<Bytes>,
+    /// The encoded previous record; `None` if there was none.
+    pub previous: Option<Bytes>,
+}
+
+impl FeedChange {
+    /// Returns the approximate memory usage.
+    pub fn size(&self) -> usize {
+        let size = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        128 + self.key.len() + size(&self.record) + size(&self.previous)
+    }
+}
+
+/// The capacity of the ring, in bytes.
+const RING_BYTES_MAX: usize = 1 << 20;
+/// The maximum bytes of changes that wait for the resolved revision.
+const HELD_BYTES_MAX: usize = 4 << 20;
+
+/// The change feed of one replica.
+#[derive(Debug)]
+pub struct Feed {
+    inner: Mutex<Inner>,
+    position: watch::Sender<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    ring: VecDeque<Arc<FeedChange>>,
+    ring_bytes: usize,
+    /// The ring holds all changes above this revision, up to the position.
+    from: u64,
+    /// The changes above the position, in log order.
+    held: Vec<Arc<FeedChange>>,
+    held_bytes: usize,
+    /// Changes up to this revision were dropped. The ring is unusable until the position has passed it.
+    lost: Option<u64>,
+    /// The revision at or below which no change follows.
+    position: u64,
+}
+
+/// The result of a query for the changes after a revision.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Since {
+    /// All changes, up to a position.
+    Changes(Vec<Arc<FeedChange>>, u64),
+    /// Some changes are no longer in memory and must be read from the index.
+    Older,
+}
+
+impl Default for Feed {
+    fn default() -> Feed {
+        Feed {
+            inner: Mutex::default(),
+            position: watch::channel(0).0,
+        }
+    }
+}
+
+impl Feed {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns the revision at or below which no change follows.
+    pub fn position(&self) -> u64 {
+        self.lock().position
+    }
+
+    /// Subscribes to increases of the position.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.position.subscribe()
+    }
+
+    /// Resets the feed after the state was reloaded with everything up to `highest` applied. Changes between the
+    /// resolved revision and `highest` were applied earlier and never pass through the feed.
+    pub fn begin(&self, resolved: u64, highest: u64) {
+        let mut inner = self.lock();
+        let position = inner.position.max(resolved);
+        *inner = Inner {
+            from: position,
+            position,
+            lost: Some(highest).filter(|highest| *highest > position),
+            ..Inner::default()
+        };
+        drop(inner);
+        self.notify(position);
+    }
+
+    /// Adds the changes of an apply round. Must be called after they have reached the engine.
+    pub fn push(&self, changes: impl Iterator<Item = FeedChange>, resolved: u64) {
+        let mut inner = self.lock();
+        for change in changes {
+            // Unit tests apply logs that no leader would produce.
+            debug_assert!(
+                cfg!(test) || planted::any() || change.revision > inner.position,
+                "no change may arrive at or below the resolved revision (protocols.md §7)"
+            );
+            inner.held_bytes += change.size();
+            inner.held.push(Arc::new(change));
+        }
+        if inner.held_bytes > HELD_BYTES_MAX {
+            inner.lose();
+        }
+        let position = inner.advance(resolved);
+        drop(inner);
+        self.notify(position);
+    }
+
+    /// Advances the position to a revision that was resolved by other means than the log.
+    pub fn resolve_up_to(&self, revision: u64) {
+        let position = self.lock().advance(revision);
+        self.notify(position);
+    }
+
+    /// Wakes the position's subscribers without advancing it, because the group has lost keys that they may be waiting
+    /// for.
+    pub(crate) fn nudge(&self) {
+        self.position.send_modify(|_| {});
+    }
+
+    fn notify(&self, position: u64) {
+        self.position.send_if_modified(|published| {
+            let rises = *published < position;
+            *published = position.max(*published);
+            rises
+        });
+    }
+
+    /// Returns the changes above a revision, up to the position.
+    pub fn since(&self, after: u64) -> Since {
+        let inner = self.lock();
+        if after >= inner.position {
+            return Since::Changes(Vec::new(), inner.position);
+        }
+        if inner.lost.is_some() || after < inner.from {
+            return Since::Older;
+        }
+        debug_assert!(
+            inner
+                .ring
+                .back()
+                .is_none_or(|last| last.revision <= inner.position),
+            "the feed must hold back changes above the resolved revision (protocols.md §7)"
+        );
+        let first = inner
+            .ring
+            .partition_point(|change| change.revision <= after);
+        let changes = inner.ring.range(first..).cloned().collect();
+        Since::Changes(changes, inner.position)
+    }
+}
+
+impl Inner {
+    fn lose(&mut self) {
+        let highest = self.held.iter().map(|change| change.revision).max();
+        self.lost = self.lost.max(highest);
+        self.held.clear();
+        self.held_bytes = 0;
+        self.ring.clear();
+        self.ring_bytes = 0;
+    }
+
+    /// Advances the position and releases the held changes that it covers.
+    fn advance(&mut self, to: u64) -> u64 {
+        if to <= self.position {
+            return self.position;
+        }
+        self.position = to;
+        let held = std::mem::take(&mut self.held);
+        let (mut released, held): (Vec<_>, Vec<_>) =
+            held.into_iter().partition(|change| change.revision <= to);
+        self.held_bytes = held.iter().map(|change| change.size()).sum();
+        self.held = held;
+        match self.lost {
+            None => {
+                // The changes are usually sorted already.
+                released.sort_by_key(|change| change.revision);
+                for change in released {
+                    self.ring_bytes += change.size();
+                    self.ring.push_back(change);
+                }
+                self.trim();
+            }
+            Some(lost) if lost <= to => {
+                self.lost = None;
+                self.from = to;
+            }
+            Some(_) => {}
+        }
+        to
+    }
+
+    /// Evicts the oldest changes, in whole revisions.
+    fn trim(&mut self) {
+        while self.ring_bytes > RING_BYTES_MAX
+            && let Some(oldest) = self.ring.pop_front()
+        {
+            self.ring_bytes -= oldest.size();
+            self.from = oldest.revision;
+        }
+        while let Some(oldest) = self.ring.front()
+            && oldest.revision <= self.from
+            && let Some(oldest) = self.ring.pop_front()
+        {
+            self.ring_bytes -= oldest.size();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(revision: u64, size: usize) -> FeedChange {
+        FeedChange {
+            revision,
+            key: Bytes::from_static(b"k"),
+            vnode: Vnode(0),
+            record: Some(vec![0; size].into()),
+            previous: None,
+        }
+    }
+
+    fn push(feed: &Feed, revisions: &[u64], resolved: u64) {
+        feed.push(
+            revisions.iter().map(|revision| change(*revision, 1)),
+            resolved,
+        );
+    }
+
+    fn since(feed: &Feed, after: u64) -> Option<(Vec<u64>, u64)> {
+        match feed.since(after) {
+            Since::Changes(changes, position) => {
+                Some((changes.iter().map(|c| c.revision).collect(), position))
+            }
+            Since::Older => None,
+        }
+    }
+
+    #[test]
+    fn changes_are_released_in_revision_order() {
+        let feed = Feed::default();
+        feed.begin(10, 10);
+        // A transaction was prepared at 12, so later changes are held.
+        push(&feed, &[11], 11);
+        push(&feed, &[15, 16], 11);
+        assert_eq!(since(&feed, 10), Some((vec![11], 11)));
+        // The transaction commits at 14.
+        push(&feed, &[14, 14], 16);
+        assert_eq!(since(&feed, 10), Some((vec![11, 14, 14, 15, 16], 16)));
+        assert_eq!(since(&feed, 14), Some((vec![15, 16], 16)));
+        assert_eq!(since(&feed, 16), Some((vec![], 16)));
+        assert_eq!(since(&feed, 20), Some((vec![], 16)));
+        assert_eq!(since(&feed, 9), None, "memory begins at 10");
+    }
+
+    #[test]
+    fn resolving_raises_the_position_and_nothing_lowers_it() {
+        let feed = Feed::default();
+        let mut seen = feed.watch();
+        feed.begin(10, 10);
+        feed.resolve_up_to(20);
+        assert_eq!(*seen.borrow_and_update(), 20);
+        push(&feed, &[21, 22], 22);
+        feed.resolve_up_to(15);
+        assert_eq!(since(&feed, 10), Some((vec![21, 22], 22)));
+        feed.begin(5, 5);
+        assert_eq!(feed.position(), 22);
+        assert_eq!(since(&feed, 21), None);
+    }
+
+    #[test]
+    fn ring_evicts_the_oldest_changes_and_reports_the_gap() {
+        let feed = Feed::default();
+        feed.begin(0, 0);
+        let size = RING_BYTES_MAX / 4;
+        for revision in 1..=8 {
+            feed.push(
+                [change(revision, size), change(revision, 1)].into_iter(),
+                revision,
+            );
+        }
+        assert_eq!(since(&feed, 4), None);
+        assert_eq!(since(&feed, 5), Some((vec![6, 6, 7, 7, 8, 8], 8)));
+        assert!(feed.lock().ring_bytes <= RING_BYTES_MAX);
+    }
+
+    #[test]
+    fn changes_from_before_the_start_are_left_to_the_index() {
+        let feed = Feed::default();
+        // Before the restart, a transaction was prepared at 5 and revision 8 was applied.
+        feed.begin(5, 8);
+        push(&feed, &[9], 5);
+        // The transaction commits at 7.
+        push(&feed, &[7], 9);
+        assert_eq!(since(&feed, 5), None, "revision 8 is not in the feed");
+        assert_eq!(since(&feed, 9), Some((vec![], 9)));
+        push(&feed, &[10], 10);
+        assert_eq!(since(&feed, 9), Some((vec![10], 10)));
+    }
+
+    #[test]
+    fn held_changes_over_the_limit_are_left_to_the_index() {
+        let feed = Feed::default();
+        feed.begin(0, 0);
+        for revision in 5..=10 {
+            feed.push([change(revision, HELD_BYTES_MAX / 4)].into_iter(), 0);
+        }
+        assert_eq!(feed.lock().lost, Some(8));
+        feed.push([change(3, 1)].into_iter(), 6);
+        assert_eq!(since(&feed, 4), None);
+        push(&feed, &[11], 11);
+        assert_eq!(
+            since(&feed, 10),
+            None,
+            "changes released with the dropped ones are also unavailable"
+        );
+        push(&feed, &[12], 12);
+        assert_eq!(since(&feed, 11), Some((vec![12], 12)));
+    }
+}

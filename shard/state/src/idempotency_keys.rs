@@ -1,0 +1,164 @@
+//! Client-supplied idempotency keys, retained for a time window.
+//!
+//! Unlike a router's request id, an idempotency key is never reported as finished. It is retained until a log entry
+//! expires all keys before some time. Time comes from the log (`write/idempotency_clock.rs`), so every replica expires
+//! a key at the same entry. The leader enforces the size limit on admission: a full table rejects new keys and evicts
+//! none early, because evicting a key within its window would let a retry execute twice.
+//!
+//! ```text
+//!  IDEMPOTENT  time | session | sequence  ▶  home vnode, fingerprint, outcome
+//! ```
+
+use std::collections::{BTreeSet, HashMap};
+
+use caucus_api::shard::{MovedRequest, Outcome, RequestId};
+use caucus_engine::{Error, keys};
+use caucus_planted as planted;
+use caucus_raft::{StateView, Txn};
+use caucus_ring::Vnode;
+use prost::Message;
+
+use super::record::{IdempotentRecord, corrupt};
+
+/// A summary of a replica's idempotency keys. Times are in the group's milliseconds, and are 0 without keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct IdempotencyKeys {
+    /// The number of retained keys.
+    pub count: usize,
+    /// The timestamp of the oldest key.
+    pub oldest: u64,
+    /// The timestamp of the newest key.
+    pub newest: u64,
+}
+
+/// The status of an idempotency key.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum IdempotencyStatus {
+    /// The key is unknown or has expired.
+    Fresh,
+    /// A request with this key and the same body was executed, with this outcome.
+    Done(Outcome),
+    /// A request with this key and a different body was executed.
+    Mismatch,
+}
+
+type IdempotencyId = (u64, u64);
+
+/// The idempotency keys of one group.
+#[derive(Debug, Default)]
+pub(super) struct IdempotencyTable {
+    names: HashMap<IdempotencyId, IdempotencyEntry>,
+    by_time: BTreeSet<(u64, IdempotencyId)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct IdempotencyEntry {
+    fingerprint: u64,
+    outcome: Outcome,
+}
+
+impl IdempotencyTable {
+    /// Loads the table from the state.
+    pub(super) fn load(state: &StateView) -> Result<IdempotencyTable, Error> {
+        let mut table = IdempotencyTable::default();
+        if planted::is(planted::NAMES_FORGOTTEN_ON_RESTART) {
+            return Ok(table);
+        }
+        let range = keys::kind_range(state.storage(), keys::state_kind::IDEMPOTENT);
+        let mut scan = state.scan(&range)?;
+        while let Some((key, value)) = scan.next()? {
+            let place = keys::parse_idempotent(state.storage(), &key);
+            let (time, session, sequence) =
+                place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
+            let record = IdempotentRecord::decode(value).map_err(|_| corrupt("a name"))?;
+            table.insert(
+                time,
+                (session, sequence),
+                record.fingerprint,
+                record.outcome,
+            );
+        }
+        Ok(table)
+    }
+
+    /// Returns the count and time range of the retained keys.
+    pub(super) fn names(&self) -> IdempotencyKeys {
+        let time = |place: Option<&(u64, IdempotencyId)>| place.map_or(0, |(time, _)| *time);
+        IdempotencyKeys {
+            count: self.names.len(),
+            oldest: time(self.by_time.first()),
+            newest: time(self.by_time.last()),
+        }
+    }
+
+    pub(super) fn look_up(&self, id: &RequestId, fingerprint: u64) -> IdempotencyStatus {
+        match self.names.get(&(id.session, id.sequence)) {
+            None => IdempotencyStatus::Fresh,
+            Some(stored) if stored.fingerprint == fingerprint => {
+                IdempotencyStatus::Done(stored.outcome)
+            }
+            Some(_) => IdempotencyStatus::Mismatch,
+        }
+    }
+
+    /// Records the key of an executed request.
+    pub(super) fn record(
+        &mut self,
+        txn: &mut Txn,
+        time: u64,
+        id: &RequestId,
+        fingerprint: u64,
+        (home, outcome): (Vnode, Outcome),
+    ) {
+        let record = IdempotentRecord {
+            vnode: u32::from(home.0),
+            fingerprint,
+            outcome,
+        };
+        let key = keys::idempotent(txn.storage(), time, id.session, id.sequence);
+        txn.put(key, record.encode_to_vec());
+        self.insert(time, (id.session, id.sequence), fingerprint, outcome);
+    }
+
+    /// Records the key of a request that another group executed.
+    pub(super) fn import(
+        &mut self,
+        txn: &mut Txn,
+        time: u64,
+        request: &MovedRequest,
+        did: (Vnode, Outcome),
+    ) {
+        let id = (request.session, request.sequence);
+        if !self.names.contains_key(&id) {
+            let id = RequestId {
+                session: id.0,
+                sequence: id.1,
+                ..RequestId::default()
+            };
+            self.record(txn, time, &id, request.fingerprint, did);
+        }
+    }
+
+    /// Expires all keys older than `before`.
+    pub(super) fn forget(&mut self, txn: &mut Txn, before: u64) {
+        while let Some(oldest) = self.by_time.first().copied()
+            && oldest.0 < before
+        {
+            let (time, (session, sequence)) = oldest;
+            self.by_time.remove(&oldest);
+            self.names.remove(&(session, sequence));
+            txn.delete(keys::idempotent(txn.storage(), time, session, sequence));
+        }
+    }
+
+    fn insert(&mut self, time: u64, id: IdempotencyId, fingerprint: u64, outcome: Outcome) {
+        self.names.insert(
+            id,
+            IdempotencyEntry {
+                fingerprint,
+                outcome,
+            },
+        );
+        self.by_time.insert((time, id));
+    }
+}

@@ -1,0 +1,109 @@
+//! The state machine of a data group: commands in, outcomes out.
+//!
+//! ```text
+//!  Command ──▶ GroupState::apply ──▶ owner? seen? rules? revision? ──▶ put / delete ──▶ Outcome
+//!                                     │                                    │
+//!                                     └ rejected: no state change          ├ record, vnode record
+//!                                                                          └ de-duplication record
+//! ```
+//!
+//! Invariants: a write to a vnode that the group does not own changes nothing; a request id executes at most once;
+//! revisions increase along the log; all changes of a round of entries are written to the engine as one batch.
+//! In-memory state (vnode records, heads, the de-duplication table) is derived from the engine and reloaded when a
+//! snapshot is installed.
+//!
+//! This example applies a put to it without a log:
+//!
+//! ```
+//! # use caucus_api::{CommandBody, WriteAction, shard::{Batch, Bootstrap, Command, Put, RequestId, Write}};
+//! # use caucus_raft::{Position, StateMachine, StateView, Txn};
+//! # use caucus_ring::{Rules, Vnode, VnodeSet, wire};
+//! # use caucus_state::{AppliedBatch, GroupState, WriteVerdict};
+//! # use prost::Message;
+//! let view = StateView::new(std::sync::Arc::new(caucus_engine::memory::MemoryEngine::new()), 1);
+//! let (mut state, _) = GroupState::new();
+//! state.open(&view)?;
+//! let mut txn = Txn::new(view);
+//! let mut apply = |index, command| {
+//!     let command = Command { command: Some(command) }.encode_to_vec();
+//!     state.apply(&mut txn, Position { term: 1, index }, command.into(), true)
+//! };
+//!
+//! let owned: VnodeSet = (0..16).map(Vnode).collect();
+//! apply(1, CommandBody::Bootstrap(Bootstrap {
+//!     group: 1,
+//!     vnodes: 16,
+//!     owned: owned.to_packed().into(),
+//!     rules: wire::Rules::from(&Rules::default()).encode_to_vec().into(),
+//!     ..Bootstrap::default()
+//! }))?;
+//! let put = Write {
+//!     id: Some(RequestId { session: 1, sequence: 1, stamp: 0 }),
+//!     key: "/name".into(),
+//!     action: Some(WriteAction::Put(Put { value: "value".into(), ..Put::default() })),
+//!     ..Write::default()
+//! };
+//! let writes = vec![put.encode_to_vec().into()];
+//! let reply = apply(2, CommandBody::Batch(Batch { first_revision: 7, writes, ..Batch::default() }))?;
+//! let applied: AppliedBatch = reply.take().unwrap();
+//! assert!(matches!(applied.verdicts[0], WriteVerdict::Done(outcome) if outcome.revision == 7));
+//! # Ok::<(), caucus_engine::Error>(())
+//! ```
+
+pub mod budget;
+pub mod changes;
+pub mod compaction;
+mod dedup;
+pub mod departure;
+mod directories;
+pub mod feed;
+mod history_scan;
+mod idempotency_keys;
+pub mod layout;
+pub mod leases;
+pub mod list;
+pub mod load;
+mod machine;
+mod moves;
+mod number;
+mod ownership;
+pub mod packing;
+pub mod paging;
+mod prepared;
+pub mod range_scan;
+pub(crate) mod read_cache;
+pub mod record;
+mod replica_view;
+pub mod rules;
+mod settle;
+#[cfg(test)]
+mod tests;
+mod transact;
+pub mod txn;
+pub mod values;
+pub mod versions;
+mod write;
+mod write_cache;
+
+pub use idempotency_keys::IdempotencyKeys;
+pub use machine::{AppliedBatch, GroupState, WriteRejection, WriteVerdict};
+pub use moves::{MoveStep, last_left};
+pub use prepared::{PreparedTxns, WriteKeys};
+pub use replica_view::{LocalMoves, ReplicaView, Scope};
+pub use txn::Holder;
+
+/// Returns the highest applied revision in the state that a reader sees.
+pub fn highest(
+    reader: &dyn caucus_engine::Reader,
+    storage: caucus_engine::keys::StorageId,
+) -> Result<u64, caucus_engine::Error> {
+    record::position(reader, storage).map(|position| position.highest)
+}
+
+/// Returns the packed size of the separately stored values of a replica's current keys.
+pub fn live_value_bytes(
+    reader: &dyn caucus_engine::Reader,
+    storage: caucus_engine::keys::StorageId,
+) -> Result<u64, caucus_engine::Error> {
+    record::position(reader, storage).map(|position| position.value_bytes)
+}

@@ -1,0 +1,598 @@
+//! The single entry point that applies commands to a group's state.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caucus_api::limits::TXN_BYTES_MAX;
+use caucus_api::shard::{
+    self, Answer, Batch, Bootstrap, Command, Outcome, Part, Problem, RequestId, TxnDone, Write,
+};
+use caucus_api::{CommandBody, ProblemKind, WriteAction};
+use caucus_engine::keys;
+use caucus_planted as planted;
+use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
+use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
+use prost::Message;
+
+use super::changes;
+use super::dedup::{self, Dedup, DedupStatus, Forgotten, ITEMS_MAX};
+use super::idempotency_keys::{IdempotencyStatus, IdempotencyTable};
+use super::leases::LeaseChanges;
+use super::ownership::Ownership;
+use super::packing::PackedValues;
+use super::prepared::TxnTable;
+use super::read_cache::Successors;
+use super::record::{
+    self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
+    corrupt,
+};
+use super::replica_view::{ReplicaView, Routing, Scope};
+use super::txn::Holder;
+use super::write::Effects;
+use super::write_cache::WriteCache;
+use crate::feed::FeedChange;
+
+/// The result of a batch: one verdict per write, in order.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AppliedBatch {
+    /// The verdicts.
+    pub verdicts: Vec<WriteVerdict>,
+    /// The highest revision applied in the group, including this batch.
+    pub highest: u64,
+    /// The log position of the batch.
+    pub at: Position,
+    /// The revision of the batch's first write.
+    pub first: u64,
+}
+
+impl AppliedBatch {
+    /// Returns the log position of a write that was executed at `revision`, or `None` if it was executed before this
+    /// batch.
+    pub fn position(&self, revision: u64) -> Option<shard::Position> {
+        (revision >= self.first).then(|| shard::Position {
+            term: self.at.term,
+            index: self.at.index,
+            ..shard::Position::default()
+        })
+    }
+}
+
+/// The result of one write.
+#[derive(Debug, Clone, PartialEq)]
+pub enum WriteVerdict {
+    /// The write was executed, either now or on an earlier attempt.
+    Done(Outcome),
+    /// A transaction was executed now. A transaction that was executed earlier yields `Done`.
+    Txn(TxnDone),
+    /// A cross-group transaction is prepared in this group.
+    Prepared {
+        /// The attempt id.
+        attempt: u64,
+        /// The revision of the request's first attempt.
+        priority: u64,
+        /// This group's evaluation results.
+        part: Part,
+    },
+    /// A cross-group transaction was committed in this group, now or earlier.
+    Committed {
+        /// The commit revision.
+        revision: u64,
+        /// The branches taken through the transaction tree.
+        path: Vec<bool>,
+        /// This group's share of the responses; `None` if the commit happened earlier or they are unavailable.
+        answers: Option<Vec<Answer>>,
+    },
+    /// A step of a cross-group transaction completed or was a no-op.
+    Stepped,
+    /// The write was rejected and changed nothing.
+    Refused(WriteRejection),
+}
+
+/// The reason a write was rejected without changing the state.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum WriteRejection {
+    /// The group doesn't own the key's vnode.
+    Moved,
+    /// The group no longer knows whether it executed this request id.
+    Expired,
+    /// An equal or higher revision is already applied, so the write needs a new revision.
+    Overtaken,
+    /// The write was sent under different routing rules.
+    Rules,
+    /// The write cannot be decoded.
+    Malformed,
+    /// A prepared transaction holds a conflicting lock. The write needs a new revision after that transaction ends.
+    Locked(Holder),
+    /// The attempt is no longer prepared.
+    Aborted,
+    /// An operation cannot be executed.
+    Problem(Problem),
+    /// Too many transactions are prepared.
+    Full,
+    /// The idempotency key was already used for a different request.
+    NameTaken,
+    /// The entry reached its limit on replaced bytes. The write needs a later entry and a new revision.
+    Later,
+}
+
+/// Once an entry has moved this many bytes into the history, its remaining writes are deferred to another entry. A
+/// small request can replace a lot of data, which all replicas hold in memory at once.
+const REPLACED_MAX: usize = 16 << 20;
+
+/// The state machine of one replica of a data group.
+pub struct GroupState {
+    pub(super) published: Arc<ReplicaView>,
+    pub(super) routing: Option<Routing>,
+    /// The id of this group.
+    pub(super) group: u32,
+    pub(super) vnodes: Ownership,
+    pub(super) cache: WriteCache,
+    pub(super) attempts: TxnTable,
+    pub(super) dedup: Dedup,
+    pub(super) idempotent: IdempotencyTable,
+    /// Incoming vnode moves.
+    pub(super) arrivals: ArrivalsRecord,
+    /// The vnode that a move is clearing, and the engine key below which it is empty. This avoids rescanning
+    /// tombstones.
+    pub(super) cleared: Option<(Vnode, Bytes)>,
+    packed: PackedValues,
+    /// Whether the group took ownership of vnodes in this round.
+    pub(super) retaken: bool,
+    /// The timestamp of the entry that is being applied, in milliseconds.
+    time: u64,
+    pub(super) highest: u64,
+    /// The compacted revision. Records replaced up to it are not retained.
+    pub(super) compacted: u64,
+    /// Whether `compacted` has increased since it was last written.
+    compacts: bool,
+    /// Whether the scope must be published with the next position.
+    pub(super) rescoped: bool,
+    /// The index of the last command of this round.
+    round_end: u64,
+    dedup_items_max: usize,
+    /// The changes of this round, in log order.
+    changes: Vec<FeedChange>,
+    successors: Successors,
+    /// The bytes that the current entry has moved into the history.
+    replaced: usize,
+    /// The maximum bytes that a transaction in the current entry may read and replace.
+    pub(super) room: usize,
+    /// Whether a local caller is waiting for the entry's result.
+    pub(super) needs_response: bool,
+}
+
+impl GroupState {
+    /// Creates an empty state machine and its read side.
+    pub fn new() -> (GroupState, Arc<ReplicaView>) {
+        let published = Arc::new(ReplicaView::default());
+        let state = GroupState {
+            published: published.clone(),
+            routing: None,
+            group: 0,
+            vnodes: Ownership::default(),
+            cache: WriteCache::default(),
+            attempts: TxnTable::default(),
+            dedup: Dedup::new(0, ITEMS_MAX),
+            idempotent: IdempotencyTable::default(),
+            arrivals: ArrivalsRecord::default(),
+            cleared: None,
+            packed: PackedValues::default(),
+            retaken: false,
+            time: 0,
+            highest: 0,
+            compacted: 0,
+            compacts: false,
+            rescoped: false,
+            round_end: 0,
+            dedup_items_max: ITEMS_MAX,
+            changes: Vec::new(),
+            successors: Successors::default(),
+            replaced: 0,
+            room: TXN_BYTES_MAX,
+            needs_response: true,
+        };
+        (state, published)
+    }
+
+    /// Sets the capacity of the de-duplication table, for tests of eviction.
+    #[must_use]
+    pub fn with_dedup_items_max(mut self, items: usize) -> GroupState {
+        self.dedup_items_max = items;
+        self.dedup = Dedup::new(0, items);
+        self
+    }
+
+    fn bootstrap(&mut self, txn: &mut Txn, bootstrap: &Bootstrap) {
+        if self.routing.is_some() {
+            // Two leaders may both have proposed the bootstrap; the first one wins.
+            return;
+        }
+        let Ok(owned) = VnodeSet::from_packed(&bootstrap.owned) else {
+            return;
+        };
+        let Some(routing) = routing(bootstrap.vnodes, &bootstrap.rules) else {
+            return;
+        };
+        self.routing = Some(routing);
+        self.group = bootstrap.group;
+        self.vnodes.begin(&owned);
+        self.rescoped = true;
+        let record = GroupRecord {
+            cluster_id: bootstrap.cluster_id.clone(),
+            group: bootstrap.group,
+            vnodes: bootstrap.vnodes,
+            rules: bootstrap.rules.clone(),
+        };
+        txn.put(
+            keys::meta(txn.storage(), META_GROUP),
+            record.encode_to_vec(),
+        );
+    }
+
+    fn batch(
+        &mut self,
+        txn: &mut Txn,
+        at: Position,
+        batch: &Batch,
+    ) -> Result<AppliedBatch, caucus_engine::Error> {
+        let mut forgotten = Forgotten::default();
+        for progress in &batch.progress {
+            if let Some(record) = self.dedup.progress(progress, &mut forgotten) {
+                let key = keys::session(txn.storage(), progress.session);
+                txn.put(key, record.encode_to_vec());
+            }
+        }
+        // The clock of a leader that had not applied its whole log may lag.
+        self.time = batch.time_ms.max(self.idempotent.names().newest);
+        self.idempotent.forget(txn, batch.forget_before_ms);
+        let changed_before = self.changes.len();
+        self.replaced = 0;
+        self.room = match usize::try_from(batch.replace_max) {
+            Ok(max @ 1..TXN_BYTES_MAX) => max,
+            Ok(_) | Err(_) => TXN_BYTES_MAX,
+        };
+        let mut verdicts = Vec::with_capacity(batch.writes.len());
+        for (offset, bytes) in batch.writes.iter().enumerate() {
+            let revision = batch.first_revision.saturating_add(offset as u64);
+            verdicts.push(self.write(txn, at, bytes, revision)?);
+        }
+        self.packed.clear();
+        let block_end = batch
+            .first_revision
+            .saturating_add(batch.writes.len() as u64);
+        changes::index(
+            txn,
+            batch.first_revision..block_end,
+            &self.changes[changed_before..],
+            !self.arrivals.arrivals.is_empty() || self.arrivals.taken > 0,
+        )?;
+        if let Some(executed) = self.dedup.close(at.index) {
+            txn.create(
+                keys::dedup(txn.storage(), at.index),
+                executed.encode_to_vec(),
+            );
+        }
+        self.dedup.limit(&mut forgotten);
+        forgotten.remove(txn);
+        Ok(AppliedBatch {
+            verdicts,
+            highest: self.highest,
+            at,
+            first: batch.first_revision,
+        })
+    }
+
+    /// Applies one write. The order of the checks follows protocols.md §2.
+    fn write(
+        &mut self,
+        txn: &mut Txn,
+        at: Position,
+        bytes: &Bytes,
+        revision: u64,
+    ) -> Result<WriteVerdict, caucus_engine::Error> {
+        let Some(write) = self.packed.decode(bytes) else {
+            return Ok(WriteVerdict::Refused(WriteRejection::Malformed));
+        };
+        let Some(action) = &write.action else {
+            return Err(unknown(at, "unknown write action"));
+        };
+        if self.routing.is_none() {
+            return Ok(WriteVerdict::Refused(WriteRejection::Moved));
+        }
+        let begins = matches!(
+            action,
+            WriteAction::Put(_)
+                | WriteAction::Delete(_)
+                | WriteAction::Txn(_)
+                | WriteAction::Own(_)
+                | WriteAction::Settle(_)
+        );
+        if begins && self.replaced >= REPLACED_MAX.min(self.room) {
+            return Ok(WriteVerdict::Refused(WriteRejection::Later));
+        }
+        match action {
+            WriteAction::Txn(tree) => self.transact(txn, &write, tree, revision),
+            WriteAction::Own(tree) => self.own(txn, &write, tree, revision),
+            WriteAction::Prepare(prepare) => self.prepare(txn, &write, prepare, revision),
+            WriteAction::Decide(decide) => self.decide(txn, decide, revision),
+            WriteAction::Settle(settle) => self.settle(txn, &write, settle, revision),
+            WriteAction::Commit(commit) => self.commit(txn, commit),
+            WriteAction::Abort(abort) => Ok(self.abort(txn, abort.attempt)),
+            WriteAction::Forget(forget) => Ok(self.forget(txn, forget)),
+            WriteAction::Take(take) => self.take(txn, take.r#move, revision),
+            WriteAction::Put(_) | WriteAction::Delete(_) => self.write_key(txn, &write, revision),
+        }
+    }
+
+    fn write_key(
+        &mut self,
+        txn: &mut Txn,
+        write: &Write,
+        revision: u64,
+    ) -> Result<WriteVerdict, caucus_engine::Error> {
+        let Some(routing) = &self.routing else {
+            return Ok(WriteVerdict::Refused(WriteRejection::Moved));
+        };
+        if write.rules_version != routing.rules.version() {
+            return Ok(WriteVerdict::Refused(WriteRejection::Rules));
+        }
+        let vnode = routing.vnode(&write.key);
+        if !self.vnodes.owns(vnode) {
+            return Ok(WriteVerdict::Refused(WriteRejection::Moved));
+        }
+        if let Some(WriteAction::Put(put)) = &write.action
+            && let Some(refusal) = self.lacks_lease(routing, put)
+        {
+            return Ok(WriteVerdict::Refused(refusal));
+        }
+        let id = write.id.unwrap_or_default();
+        if let Some(verdict) = self.seen(&id, write.fingerprint) {
+            return Ok(verdict);
+        }
+        if revision <= self.highest && !planted::is(planted::OVERTAKEN_IS_APPLIED) {
+            return Ok(WriteVerdict::Refused(WriteRejection::Overtaken));
+        }
+        if let Some(holder) = self.attempts.conflicting_holder_of_key(&write.key) {
+            return Ok(WriteVerdict::Refused(WriteRejection::Locked(holder)));
+        }
+        let lease_grant = match &write.action {
+            Some(WriteAction::Put(put)) => {
+                match LeaseChanges::default().may_attach(self.published.leases(), put) {
+                    Ok(grant) => grant,
+                    Err(kind) => {
+                        let kind = kind as i32;
+                        let problem = Problem { operation: 0, kind };
+                        return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
+                    }
+                }
+            }
+            _ => 0,
+        };
+        if self.effects(txn).is_kept(vnode, write)? {
+            let kind = ProblemKind::Znode as i32;
+            let problem = Problem { operation: 0, kind };
+            return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
+        }
+        let outcome = self
+            .effects(txn)
+            .execute(vnode, write, revision, lease_grant)?;
+        self.highest = revision;
+        self.remember(txn, &id, write.fingerprint, (vnode, outcome));
+        Ok(WriteVerdict::Done(outcome))
+    }
+
+    /// Returns the verdict for a duplicate or expired request id, or `None` for a new one.
+    pub(super) fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<WriteVerdict> {
+        if fingerprint != 0 {
+            return match self.idempotent.look_up(id, fingerprint) {
+                IdempotencyStatus::Fresh => None,
+                IdempotencyStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
+                IdempotencyStatus::Mismatch => {
+                    Some(WriteVerdict::Refused(WriteRejection::NameTaken))
+                }
+            };
+        }
+        match self.dedup.look_up(id) {
+            DedupStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
+            DedupStatus::Expired => Some(WriteVerdict::Refused(WriteRejection::Expired)),
+            DedupStatus::Fresh => None,
+        }
+    }
+
+    /// Records the outcome of a request under its home vnode.
+    pub(super) fn remember(
+        &mut self,
+        txn: &mut Txn,
+        id: &RequestId,
+        fingerprint: u64,
+        done: (Vnode, Outcome),
+    ) {
+        match fingerprint {
+            0 => self.dedup.note(self.round_end, item(id, done.0, done.1)),
+            print => self.idempotent.record(txn, self.time, id, print, done),
+        }
+    }
+
+    pub(super) fn effects<'a>(&'a mut self, txn: &'a mut Txn) -> Effects<'a> {
+        Effects {
+            txn,
+            vnodes: &mut self.vnodes,
+            cache: &mut self.cache,
+            published: &self.published,
+            packed: &self.packed,
+            changes: &mut self.changes,
+            replaced: &mut self.replaced,
+        }
+    }
+}
+
+/// Returns the error for an entry from a newer release, the only kind of undecodable entry that a leader proposes. The
+/// replica must stop, because skipping the entry would make its state diverge.
+fn unknown(at: Position, what: &str) -> caucus_engine::Error {
+    let index = at.index;
+    caucus_engine::Error::Format {
+        context: format!(
+            "log entry {index} was written by a newer release ({what}); start this node with that release"
+        ),
+    }
+}
+
+/// Builds the de-duplication item of an executed request.
+fn item(id: &RequestId, home: Vnode, outcome: Outcome) -> DedupItem {
+    DedupItem {
+        session: id.session,
+        sequence: id.sequence,
+        vnode: u32::from(home.0),
+        outcome,
+    }
+}
+
+pub(super) fn routing(vnodes: u32, rules: &Bytes) -> Option<Routing> {
+    let rules = Rules::try_from(wire::Rules::decode(rules.clone()).ok()?).ok()?;
+    Some(Routing {
+        ring: Ring::shared(vnodes).ok()?,
+        rules: Arc::new(rules),
+    })
+}
+
+impl StateMachine for GroupState {
+    fn open(&mut self, state: &StateView) -> Result<(), caucus_engine::Error> {
+        let storage = state.storage();
+        self.routing = match state.get(&keys::meta(storage, META_GROUP))? {
+            Some(bytes) => {
+                let record = GroupRecord::decode(bytes).map_err(|_| corrupt("the group record"))?;
+                self.group = record.group;
+                let routing = routing(record.vnodes, &record.rules);
+                Some(routing.ok_or_else(|| corrupt("the routing rules"))?)
+            }
+            None => None,
+        };
+        let position = record::position(&**state.engine(), storage)?;
+        self.highest = position.highest;
+        self.compacted = position.compacted;
+        self.published.set_compacted(position.compacted);
+        self.vnodes = Ownership::load(state)?;
+        self.load_layout(state)?;
+        self.cache = WriteCache::default();
+        self.cleared = None;
+        self.attempts = TxnTable::load(state, self.published.prepared())?;
+        let mut occupied = self.vnodes.occupied();
+        occupied.union_with(&Ownership::with_history(state)?);
+        self.published.set_occupied(occupied);
+        self.dedup = dedup::load(state, position.floor, self.dedup_items_max)?;
+        self.published
+            .leases()
+            .load(state, |vnode| self.vnodes.is_here(vnode))?;
+        self.load_arrivals(state)?;
+        self.idempotent = IdempotencyTable::load(state)?;
+        self.published.set_names(self.idempotent.names());
+        self.rescoped = true;
+        self.changes.clear();
+        let resolved = self.attempts.resolved(self.highest);
+        self.published.feed().begin(resolved, self.highest);
+        self.published.set_storage(storage);
+        self.published.records().reset(storage);
+        Ok(())
+    }
+
+    fn apply(
+        &mut self,
+        txn: &mut Txn,
+        at: Position,
+        command: Bytes,
+        wanted: bool,
+    ) -> Result<Reply, caucus_engine::Error> {
+        self.round_end = at.index;
+        self.needs_response = wanted;
+        let command = Command::decode(command).map_err(|error| unknown(at, &error.to_string()))?;
+        if super::moves::skips_unknown(&command, wanted) {
+            return Ok(Reply::none());
+        }
+        if !matches!(
+            command.command,
+            Some(CommandBody::Batch(_) | CommandBody::Compact(_))
+        ) {
+            // The other commands add, remove or rewrite vnodes. They are rare, so drop the whole directory cache.
+            self.cache.forget_directories();
+        }
+        match command.command {
+            Some(CommandBody::Bootstrap(bootstrap)) => {
+                self.bootstrap(txn, &bootstrap);
+                Ok(Reply::none())
+            }
+            Some(CommandBody::Batch(batch)) => {
+                let applied = self.batch(txn, at, &batch)?;
+                Ok(match wanted {
+                    true => Reply::new(applied),
+                    false => Reply::none(),
+                })
+            }
+            Some(CommandBody::Compact(compact)) => {
+                self.compacted = self.compacted.max(compact.revision);
+                self.compacts = true;
+                self.published.set_compacted(self.compacted);
+                Ok(Reply::none())
+            }
+            Some(CommandBody::Adopt(adopt)) => Ok(Reply::new(self.adopt(txn, &adopt)?)),
+            Some(CommandBody::Content(content)) => Ok(Reply::new(self.content(txn, at, &content)?)),
+            Some(CommandBody::Freeze(freeze)) => Ok(Reply::new(self.freeze(&freeze))),
+            Some(CommandBody::Thaw(number)) => Ok(Reply::new(self.thaw(number))),
+            Some(CommandBody::LetGo(number)) => {
+                Ok(Reply::new(self.drop_moved_vnodes(txn, number)?))
+            }
+            Some(CommandBody::Close(close)) => Ok(Reply::new(self.close(&close))),
+            Some(CommandBody::Rules(rules)) => Ok(Reply::new(self.set_rules(txn, &rules)?)),
+            Some(CommandBody::Convert(step)) => self.convert(txn, &step).map(|()| Reply::none()),
+            None => Err(unknown(at, "unknown command type")),
+        }
+    }
+
+    /// Whether followers must write this round promptly. Each replica removes compacted records independently, so its
+    /// state must record the compaction first.
+    fn is_followed(&self) -> bool {
+        self.compacts || self.rescoped
+    }
+
+    fn finish(&mut self, txn: &mut Txn) -> Result<(), caucus_engine::Error> {
+        self.compacts = false;
+        self.vnodes.write(txn, self.round_end);
+        let position = PositionRecord {
+            highest: self.highest,
+            floor: self.dedup.floor(),
+            compacted: self.compacted,
+            value_bytes: self.vnodes.total_value_bytes(),
+        };
+        txn.put(
+            keys::meta(txn.storage(), META_POSITION),
+            position.encode_to_vec(),
+        );
+        self.successors = self.published.records().begin(&self.changes);
+        Ok(())
+    }
+
+    fn published(&mut self, at: Position) {
+        let records = self.published.records();
+        records.end(std::mem::take(&mut self.successors));
+        if std::mem::take(&mut self.rescoped) {
+            // Clear the cache before any reader can see the keys that have arrived.
+            records.reset(self.published.storage());
+            self.published.set_scope(Scope {
+                routing: self.routing.clone(),
+                owned: self.vnodes.owned(),
+            });
+            self.published
+                .set_moves(self.arrivals.taken, self.pending());
+            self.published.feed().nudge();
+        }
+        self.published
+            .set_position(at, self.highest, self.vnodes.total());
+        let resolved = self.attempts.resolved(self.highest);
+        self.published.feed().push(self.changes.drain(..), resolved);
+        if std::mem::take(&mut self.retaken) {
+            self.published.feed().begin(resolved, self.highest);
+        }
+        // Release locks last: a task that waits for a lock may then declare a revision resolved.
+        self.attempts.publish(self.published.prepared());
+        self.published.set_names(self.idempotent.names());
+    }
+}

@@ -1,0 +1,468 @@
+//! State machine steps for vnodes that move to or from another group.
+//!
+//! ```text
+//!   source:       owned ──Freeze──▶ frozen ──LetGo──▶ left          frozen ──Thaw──▶ owned
+//!   destination:  Adopt ──▶ arriving ──Content…──▶ complete ──Take──▶ owned
+//! ```
+//!
+//! Content is accepted in order and only from the sender that adopted last, which fences off delayed parts from earlier
+//! senders. *Take* gets its revision from the oracle like a write. That revision is above every change in the source
+//! group, and revisions granted to this group earlier are rejected from then on.
+
+use bytes::Bytes;
+use caucus_api::shard::{
+    Adopt, Command, Content, Freeze, Lease, MovedRequest, PreparedTxn, Problem, Put, RequestId,
+};
+use caucus_api::{CommandBody, ProblemKind};
+use caucus_engine::{Direction, Error, Reader, Space, keys};
+use caucus_planted as planted;
+use caucus_raft::{Position, Txn};
+use caucus_ring::{Vnode, VnodeSet};
+use prost::Message;
+
+use super::changes;
+use super::dedup::{DedupStatus, Forgotten};
+use super::leases::{self, LeaseChanges};
+use super::machine::{GroupState, WriteRejection, WriteVerdict};
+use super::record::{
+    self, ARRIVING, Arrival, ArrivalsRecord, DedupItem, DedupRecord, FROZEN, LEFT, META_ARRIVALS,
+    OWNED, corrupt,
+};
+use super::replica_view::Routing;
+use super::txn;
+
+/// The maximum number of records that one entry removes.
+const CLEARED_MAX: usize = 2000;
+/// The value of the next part number while the vnodes are still being cleared and no content is accepted.
+const NO_ROOM: u64 = u64::MAX;
+
+/// The result of a move step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MoveStep {
+    /// The step is complete, now or earlier.
+    Done,
+    /// The step is partly done or blocked by a transaction, and must be repeated.
+    More,
+    /// The step does not match the current state.
+    Refused,
+}
+
+impl GroupState {
+    pub(super) fn load_arrivals(&mut self, state: &caucus_raft::StateView) -> Result<(), Error> {
+        self.arrivals = arrivals(&**state.engine(), state.storage())?;
+        self.published
+            .set_moves(self.arrivals.taken, self.pending());
+        Ok(())
+    }
+
+    fn store_arrivals(&mut self, txn: &mut Txn) {
+        let key = keys::meta(txn.storage(), META_ARRIVALS);
+        txn.put(key, self.arrivals.encode_to_vec());
+        self.rescoped = true;
+    }
+
+    /// Returns the moves that this group takes part in.
+    pub(super) fn pending(&self) -> super::LocalMoves {
+        let arrivals = self.arrivals.arrivals.iter();
+        super::LocalMoves {
+            arriving: arrivals.map(|arrival| arrival.number).collect(),
+            frozen: self.vnodes.frozen(),
+        }
+    }
+
+    /// Rejects a put whose lease is leaving or has left this group. The sender then looks up the lease's new home.
+    pub(super) fn lacks_lease(&self, routing: &Routing, put: &Put) -> Option<WriteRejection> {
+        if put.lease == 0 {
+            return None;
+        }
+        let home = routing.ring.lease_vnode(put.lease);
+        // Reject even a put that names an OPEN record from before the lease was homed here. The lease would accept the
+        // key until it has left, and its new home would not know of the key.
+        if self.vnodes.is_frozen(home) {
+            return Some(WriteRejection::Moved);
+        }
+        let has_moves = self.arrivals.taken > 0 || self.arrivals.left > 0;
+        let kind = ProblemKind::LeaseNotOpen as i32;
+        let problem = Problem { operation: 0, kind };
+        let has_left = has_moves && !self.vnodes.owns(home);
+        (has_left && leases::is_at_home_here(put)).then_some(WriteRejection::Problem(problem))
+    }
+
+    /// Clears the vnodes of an incoming move.
+    pub(super) fn adopt(&mut self, txn: &mut Txn, adopt: &Adopt) -> Result<MoveStep, Error> {
+        let Ok(vnodes) = VnodeSet::from_packed(&adopt.vnodes) else {
+            return Ok(MoveStep::Refused);
+        };
+        if self.routing.is_none() || vnodes.iter().any(|vnode| self.vnodes.is_here(vnode)) {
+            return Ok(MoveStep::Refused);
+        }
+        let requested = (adopt.r#move, adopt.sender);
+        let known = self.arrivals.arrivals.iter();
+        let last = known.map(|known| (known.number, known.sender, known.next));
+        let last = last.max().unwrap_or_default();
+        if adopt.r#move <= self.arrivals.taken || (last.0, last.1) > requested {
+            return Ok(MoveStep::Refused);
+        }
+        if (last.0, last.1) == requested && last.2 != NO_ROOM {
+            return Ok(MoveStep::Done);
+        }
+        // Only one incoming move runs at a time, so the leftovers of an earlier one are discarded.
+        let mut gone = vnodes.clone();
+        for known in &self.arrivals.arrivals {
+            gone.union_with(&VnodeSet::from_packed(&known.vnodes).unwrap_or_default());
+        }
+        self.vnodes.set(&gone, LEFT, adopt.r#move);
+        self.vnodes.set(&vnodes, ARRIVING, adopt.r#move);
+        let is_clear = self.clear(txn, &gone)?;
+        let vnodes = match is_clear {
+            true => adopt.vnodes.clone(),
+            false => gone.to_packed().into(),
+        };
+        self.arrivals.arrivals.clear();
+        self.arrivals.arrivals.push(Arrival {
+            number: adopt.r#move,
+            vnodes,
+            sender: adopt.sender,
+            // No content is accepted until the vnodes are clear.
+            next: if is_clear { 0 } else { NO_ROOM },
+            ..Arrival::default()
+        });
+        self.store_arrivals(txn);
+        Ok(if is_clear {
+            MoveStep::Done
+        } else {
+            MoveStep::More
+        })
+    }
+
+    /// Imports one part of the vnodes' contents.
+    pub(super) fn content(
+        &mut self,
+        txn: &mut Txn,
+        at: Position,
+        content: &Content,
+    ) -> Result<MoveStep, Error> {
+        let mut arrivals = self.arrivals.arrivals.iter_mut();
+        let arrival = arrivals.find(|arrival| arrival.number == content.r#move);
+        let of_sender = arrival.filter(|arrival| {
+            let is_its = arrival.sender == content.sender && arrival.next != NO_ROOM;
+            is_its || planted::is(planted::CONTENT_NOT_FENCED)
+        });
+        let Some(arrival) = of_sender.filter(|arrival| arrival.next >= content.number) else {
+            return Ok(MoveStep::Refused);
+        };
+        if arrival.next > content.number {
+            // A duplicate part.
+            return Ok(MoveStep::Done);
+        }
+        arrival.next = content.number + 1;
+        arrival.is_complete = content.complete;
+        arrival.compacted = arrival.compacted.max(content.compacted);
+        let vnodes = VnodeSet::from_packed(&arrival.vnodes).unwrap_or_default();
+        self.store_arrivals(txn);
+        let Some(routing) = self.routing.clone() else {
+            return Ok(MoveStep::Refused);
+        };
+        self.cleared = None;
+        let compacted = self.compacted;
+        let mut effects = self.effects(txn);
+        for moved in &content.keys {
+            let vnode = routing.vnode(&moved.key);
+            if vnodes.contains(vnode) {
+                effects.import(vnode, &moved.key, &moved.record, &moved.packed_value)?;
+            }
+        }
+        for past in &content.past {
+            let vnode = routing.vnode(&past.key);
+            // Include the records that the compacted revision itself replaced, because a watch may start there.
+            if past.until >= compacted && vnodes.contains(vnode) {
+                let place = (vnode, &past.key[..], past.until);
+                effects.import_history(place, &past.record, &past.packed_value)?;
+            }
+        }
+        let moved = content.changes.iter();
+        changes::import(txn, moved.filter(|c| c.revision >= self.compacted))?;
+        for moved in &content.leases {
+            let vnode = routing.ring.lease_vnode(moved.id);
+            let lease = moved.lease.clone().unwrap_or_default();
+            self.import_lease(txn, vnode, moved.id, &lease)?;
+        }
+        self.import_requests(txn, at, content);
+        Ok(MoveStep::Done)
+    }
+
+    /// Stores a lease without activating it: the group does not own the lease yet and must not track its TTL.
+    fn import_lease(
+        &mut self,
+        txn: &mut Txn,
+        vnode: Vnode,
+        id: u64,
+        lease: &Lease,
+    ) -> Result<(), Error> {
+        let at = keys::lease(txn.storage(), vnode.0, id);
+        let stored = Bytes::from(lease.encode_to_vec());
+        let before = txn.get(&at)?;
+        let name = &at[size_of_val(&txn.storage())..];
+        let share = |stored: &Bytes| record::hash(name, stored);
+        let (old, new) = (before.as_ref().map_or(0, share), share(&stored));
+        self.vnodes.changed(vnode, 0, old, new);
+        txn.put(at, stored);
+        Ok(())
+    }
+
+    /// Imports de-duplication state, so that requests executed in the source group do not execute again here.
+    fn import_requests(&mut self, txn: &mut Txn, at: Position, content: &Content) {
+        let mut forgotten = Forgotten::default();
+        for progress in &content.sessions {
+            if let Some(record) = self.dedup.progress(progress, &mut forgotten) {
+                txn.put(
+                    keys::session(txn.storage(), progress.session),
+                    record.encode_to_vec(),
+                );
+            }
+        }
+        self.dedup.raise_floor(content.request_floor);
+        let (named, others): (Vec<&MovedRequest>, Vec<_>) = content
+            .requests
+            .iter()
+            .partition(|request| request.fingerprint != 0);
+        let time = content.time_ms.max(self.idempotent.names().newest);
+        for request in named {
+            let home = Vnode(request.vnode as u16);
+            let did = (home, request.outcome.unwrap_or_default());
+            self.idempotent.import(txn, time, request, did);
+        }
+        let items = others.into_iter().map(|request| DedupItem {
+            session: request.session,
+            sequence: request.sequence,
+            vnode: request.vnode,
+            outcome: request.outcome.unwrap_or_default(),
+        });
+        // Skip finished requests: a restarted replica would evict them, and a running replica would not.
+        let new_items = items.filter(|item| {
+            let id = RequestId {
+                session: item.session,
+                sequence: item.sequence,
+                stamp: u64::MAX,
+            };
+            self.dedup.look_up(&id) == DedupStatus::Fresh
+        });
+        let executed = DedupRecord {
+            items: new_items.collect(),
+        };
+        if !executed.items.is_empty() {
+            let key = keys::dedup(txn.storage(), at.index);
+            txn.put(key, executed.encode_to_vec());
+            self.dedup.record(at.index, &executed);
+        }
+        self.dedup.limit(&mut forgotten);
+        forgotten.remove(txn);
+    }
+
+    /// Takes ownership of the vnodes of a move.
+    pub(super) fn take(
+        &mut self,
+        txn: &mut Txn,
+        number: u64,
+        revision: u64,
+    ) -> Result<WriteVerdict, Error> {
+        if number <= self.arrivals.taken {
+            return Ok(WriteVerdict::Stepped);
+        }
+        let mut arrivals = self.arrivals.arrivals.iter();
+        let complete = arrivals.position(|known| known.number == number && known.is_complete);
+        let Some(place) = complete else {
+            return Ok(WriteVerdict::Refused(WriteRejection::Aborted));
+        };
+        if revision <= self.highest {
+            return Ok(WriteVerdict::Refused(WriteRejection::Overtaken));
+        }
+        let arrival = self.arrivals.arrivals.remove(place);
+        let vnodes = VnodeSet::from_packed(&arrival.vnodes).unwrap_or_default();
+        self.arrivals.taken = number;
+        self.store_arrivals(txn);
+        self.vnodes.set(&vnodes, OWNED, number);
+        if !planted::is(planted::TAKE_WITHOUT_NEW_REVISION) {
+            self.highest = revision;
+        }
+        self.compacted = self.compacted.max(arrival.compacted);
+        self.published.set_compacted(self.compacted);
+        changes::import_removed(txn, self.compacted)?;
+        // The in-memory change feed lacks the changes of the new vnodes.
+        self.retaken = !planted::is(planted::RING_KEPT_AT_TAKE);
+        let mut changes = LeaseChanges::default();
+        for vnode in vnodes.iter() {
+            let range = keys::vnode_range(txn.storage(), keys::state_kind::LEASE, vnode.0);
+            for (key, stored) in some(txn, &range, usize::MAX)? {
+                let id = keys::parse_lease(txn.storage(), &key);
+                let (_, id) = id.ok_or_else(|| corrupt("the key of a lease"))?;
+                let lease = Lease::decode(stored).map_err(|_| corrupt("a lease"))?;
+                self.published.leases().set(id, Some(lease));
+                // The lease is homed here from this point. Drop its OPEN record, which would otherwise allow attaches
+                // after the lease ends.
+                changes.open.insert(id, None);
+            }
+        }
+        if let Some(routing) = self.routing.clone() {
+            self.effects(txn).install_leases(&routing, changes);
+        }
+        Ok(WriteVerdict::Stepped)
+    }
+
+    /// Freezes vnodes. Prepared transactions on them run to completion, and the step returns `More` until then.
+    pub(super) fn freeze(&mut self, freeze: &Freeze) -> MoveStep {
+        match VnodeSet::from_packed(&freeze.vnodes) {
+            Ok(vnodes) => self.stop_serving(&vnodes, FROZEN, freeze.r#move),
+            Err(_) => MoveStep::Refused,
+        }
+    }
+
+    /// Stops serving vnodes by putting them into `state`, for a move or a change of the routing rules.
+    pub(super) fn stop_serving(&mut self, vnodes: &VnodeSet, state: u32, number: u64) -> MoveStep {
+        let Some(routing) = &self.routing else {
+            return MoveStep::Refused;
+        };
+        let is_still = self.vnodes.are(vnodes, state, number);
+        if !is_still && !self.vnodes.owns_all(vnodes) {
+            return MoveStep::Refused;
+        }
+        let touches = |attempt: &PreparedTxn| {
+            let tree = attempt
+                .prepare
+                .as_ref()
+                .and_then(|prepare| prepare.txn.as_ref());
+            let touched = tree.map(|tree| txn::vnodes(tree, routing).unwrap_or_default());
+            // Include puts that were made while the lease was homed elsewhere: the home tracks which groups have its
+            // keys.
+            let puts = tree.into_iter().flat_map(txn::attaching);
+            let mut homes = puts.map(|put| routing.ring.lease_vnode(put.lease));
+            touched.is_some_and(|touched| !touched.intersection(vnodes).is_empty())
+                || homes.any(|home| vnodes.contains(home))
+                || vnodes.contains(routing.home_vnode(&attempt.key))
+        };
+        let is_busy = self.attempts.undecided().any(touches);
+        if !is_still {
+            self.vnodes.set(vnodes, state, number);
+            self.rescoped = true;
+        }
+        match is_busy {
+            true => MoveStep::More,
+            false => MoveStep::Done,
+        }
+    }
+
+    /// Unfreezes the vnodes of a move.
+    pub(super) fn thaw(&mut self, number: u64) -> MoveStep {
+        let frozen = self.vnodes.frozen().remove(&number).unwrap_or_default();
+        self.vnodes.set(&frozen, OWNED, number);
+        self.rescoped = true;
+        MoveStep::Done
+    }
+
+    /// Drops the vnodes of a move, whether outgoing or incoming.
+    pub(super) fn drop_moved_vnodes(
+        &mut self,
+        txn: &mut Txn,
+        number: u64,
+    ) -> Result<MoveStep, Error> {
+        let vnodes = self.vnodes.of_move(number);
+        self.arrivals
+            .arrivals
+            .retain(|arrival| arrival.number != number);
+        self.arrivals.left = self.arrivals.left.max(number);
+        self.store_arrivals(txn);
+        self.vnodes.set(&vnodes, LEFT, number);
+        Ok(match self.clear(txn, &vnodes)? {
+            true => MoveStep::Done,
+            false => MoveStep::More,
+        })
+    }
+
+    /// Removes the contents of vnodes, up to the limit of one entry, and returns whether they are empty. History stays
+    /// until compaction: it is valid wherever the vnodes are, and each replica removes it independently.
+    fn clear(&mut self, txn: &mut Txn, vnodes: &VnodeSet) -> Result<bool, Error> {
+        let Some(routing) = self.routing.clone() else {
+            return Ok(true);
+        };
+        let storage = txn.storage();
+        let mut room = CLEARED_MAX;
+        for vnode in vnodes.iter() {
+            room -= self.clear_keys(txn, vnode, room)?;
+            let range = keys::vnode_range(storage, keys::state_kind::LEASE, vnode.0);
+            let found = some(txn, &range, room)?;
+            room -= found.len();
+            let mut gone = LeaseChanges::default();
+            for (key, stored) in found {
+                let id = keys::parse_lease(storage, &key);
+                let (_, id) = id.ok_or_else(|| corrupt("the key of a lease"))?;
+                // A lease that this group never owned is not in memory.
+                let lease = Lease::decode(stored).map_err(|_| corrupt("a lease"))?;
+                self.published.leases().set(id, Some(lease));
+                gone.home.insert(id, None);
+            }
+            self.effects(txn).install_leases(&routing, gone);
+            if room == 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Removes up to `max` keys of a vnode, and returns their number.
+    fn clear_keys(&mut self, txn: &mut Txn, vnode: Vnode, max: usize) -> Result<usize, Error> {
+        if !self.vnodes.has_keys(vnode) {
+            return Ok(0);
+        }
+        let storage = txn.storage();
+        let mut range = keys::vnode_range(storage, keys::state_kind::CURRENT, vnode.0);
+        if let Some((_, from)) = self.cleared.take().filter(|(of, _)| *of == vnode) {
+            range.start = from;
+        }
+        let found = some(txn, &range, max)?;
+        let mut effects = self.effects(txn);
+        for (at, stored) in &found {
+            let key = keys::parse_current(storage, at);
+            let (_, key) = key.ok_or_else(|| corrupt("the key of a record"))?;
+            effects.import(vnode, &at.slice_ref(key), &Bytes::new(), &Bytes::new())?;
+            effects.txn.frees((at.len() + stored.len()) as u64);
+        }
+        self.cleared = found.last().map(|(at, _)| (vnode, at.clone()));
+        Ok(found.len())
+    }
+}
+
+fn arrivals(reader: &dyn Reader, storage: keys::StorageId) -> Result<ArrivalsRecord, Error> {
+    let stored = reader.get(Space::State, &keys::meta(storage, META_ARRIVALS))?;
+    let record = ArrivalsRecord::decode(stored.unwrap_or_default());
+    record.map_err(|_| corrupt("the arrivals record"))
+}
+
+/// Returns the last move in which the group lost vnodes in the state that a reader sees, or 0 if none.
+pub fn last_left(reader: &dyn Reader, storage: keys::StorageId) -> Result<u64, Error> {
+    arrivals(reader, storage).map(|record| record.left)
+}
+
+/// Returns the first `max` records of a range.
+fn some(
+    txn: &Txn,
+    range: &std::ops::Range<Bytes>,
+    max: usize,
+) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    let mut scan = txn.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
+    let mut found = Vec::new();
+    while found.len() < max
+        && let Some(next) = scan.next()?
+    {
+        found.push(next);
+    }
+    Ok(found)
+}
+
+/// Planted bug: followers skip unknown commands, as a faulty older release would.
+pub(super) fn skips_unknown(command: &Command, is_leader: bool) -> bool {
+    let is_new = matches!(
+        command.command,
+        Some(CommandBody::Adopt(_) | CommandBody::Content(_) | CommandBody::LetGo(_))
+    );
+    planted::is(planted::UNKNOWN_ENTRY_SKIPPED) && is_new && !is_leader
+}

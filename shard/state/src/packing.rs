@@ -1,0 +1,203 @@
+//! Compression of large values (format level 7).
+//!
+//! ```text
+//!  packed   codec u8 | value bytes u32 | data          codec 0: the value itself; 1: an LZ4 block
+//! ```
+//!
+//! The leader packs a value before it proposes the write. The log carries the packed bytes, and every replica stores
+//! them unchanged. Moves and snapshots also copy the packed form.
+
+use bytes::{BufMut, Bytes};
+use caucus_api::limits::REQUEST_BYTES_MAX;
+use caucus_api::shard::{Put, Txn, Write};
+use caucus_api::{TxnOp, WriteAction};
+use lz4_flex::block;
+use prost::Message;
+
+use super::values::SEPARATE_BYTES_MIN;
+
+const RAW: u8 = 0;
+const LZ4: u8 = 1;
+const HEADER_BYTES: usize = 1 + 4;
+
+/// Packs a value. The result is at most one header longer than the value.
+pub(crate) fn pack(value: &[u8]) -> Bytes {
+    let compressed = block::compress(value);
+    let (codec, data) = match compressed.len() < value.len() {
+        true => (LZ4, &compressed[..]),
+        false => (RAW, value),
+    };
+    let mut packed = Vec::with_capacity(HEADER_BYTES + data.len());
+    packed.put_u8(codec);
+    packed.put_u32(value.len() as u32);
+    packed.put_slice(data);
+    packed.into()
+}
+
+/// Unpacks a value. Returns `None` if the bytes are invalid.
+pub(crate) fn unpack(packed: &Bytes) -> Option<Bytes> {
+    let (codec, rest) = packed.split_first()?;
+    let (bytes, data) = rest.split_first_chunk()?;
+    let bytes = u32::from_be_bytes(*bytes) as usize;
+    let value: Bytes = match *codec {
+        RAW => packed.slice(HEADER_BYTES..),
+        LZ4 if bytes <= REQUEST_BYTES_MAX => block::decompress(data, bytes).ok()?.into(),
+        _ => return None,
+    };
+    (value.len() == bytes).then_some(value)
+}
+
+/// Returns an encoded write in its log form, with each large value packed.
+pub fn pack_write(encoded: &Bytes) -> Bytes {
+    if encoded.len() < SEPARATE_BYTES_MIN {
+        return encoded.clone();
+    }
+    let Ok(mut write) = Write::decode(encoded.clone()) else {
+        return encoded.clone();
+    };
+    let mut has_packed = false;
+    for_each_put(&mut write, &mut |put| {
+        if put.value.len() >= SEPARATE_BYTES_MIN {
+            put.packed_value = pack(&std::mem::take(&mut put.value));
+            has_packed = true;
+        }
+    });
+    match has_packed {
+        true => write.encode_to_vec().into(),
+        false => encoded.clone(),
+    }
+}
+
+/// The values of the write that is being applied, each with the packed form that it had in the log.
+#[derive(Default)]
+pub(super) struct PackedValues(Vec<(Bytes, Bytes)>);
+
+impl PackedValues {
+    /// Decodes a write from the log and unpacks its values. Returns `None` if it is malformed.
+    pub(super) fn decode(&mut self, encoded: &Bytes) -> Option<Write> {
+        self.0.clear();
+        let mut write = Write::decode(encoded.clone()).ok()?;
+        let mut is_valid = true;
+        for_each_put(&mut write, &mut |put| {
+            let packed = std::mem::take(&mut put.packed_value);
+            if packed.is_empty() {
+                return;
+            }
+            match unpack(&packed) {
+                Some(value) => {
+                    put.value = value.clone();
+                    self.0.push((value, packed));
+                }
+                None => is_valid = false,
+            }
+        });
+        is_valid.then_some(write)
+    }
+
+    /// Returns the packed form of a value. Execution shares the buffer of a put's value, so the address identifies it.
+    /// A value of any other origin, such as an append or a prepared transaction, is packed here.
+    pub(super) fn packed(&self, value: &Bytes) -> Bytes {
+        let mut known = self.0.iter();
+        match known.find(|(known, _)| std::ptr::eq::<[u8]>(&known[..], &value[..])) {
+            Some((_, packed)) => packed.clone(),
+            None => pack(value),
+        }
+    }
+
+    /// Releases the buffers of the last write.
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+fn for_each_put(write: &mut Write, visit: &mut dyn FnMut(&mut Put)) {
+    let tree = match &mut write.action {
+        Some(WriteAction::Put(put)) => return visit(put),
+        Some(WriteAction::Txn(tree) | WriteAction::Own(tree)) => Some(tree),
+        Some(WriteAction::Prepare(prepare)) => prepare.txn.as_mut(),
+        Some(WriteAction::Settle(settle)) => {
+            let prepare = settle.prepare.as_mut();
+            prepare.and_then(|prepare| prepare.txn.as_mut())
+        }
+        Some(
+            WriteAction::Delete(_)
+            | WriteAction::Decide(_)
+            | WriteAction::Commit(_)
+            | WriteAction::Abort(_)
+            | WriteAction::Forget(_)
+            | WriteAction::Take(_),
+        )
+        | None => None,
+    };
+    if let Some(tree) = tree {
+        for_each_put_of(tree, visit);
+    }
+}
+
+fn for_each_put_of(tree: &mut Txn, visit: &mut dyn FnMut(&mut Put)) {
+    for operation in tree.then.iter_mut().chain(&mut tree.otherwise) {
+        match &mut operation.operation {
+            Some(TxnOp::Place(place)) => place.put.iter_mut().for_each(&mut *visit),
+            Some(TxnOp::Sequence(sequence)) => sequence.put.iter_mut().for_each(&mut *visit),
+            Some(TxnOp::Txn(inner)) => for_each_put_of(inner, visit),
+            Some(
+                TxnOp::Range(_)
+                | TxnOp::Remove(_)
+                | TxnOp::Change(_)
+                | TxnOp::Lease(_)
+                | TxnOp::Znodes(_),
+            )
+            | None => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use xxhash_rust::xxh3::xxh3_64;
+
+    use super::*;
+
+    #[test]
+    fn packed_format_is_stable() {
+        let lz4 = Bytes::from_static(b"\x01\0\0\0\x19\x1fa\x01\0\0\x50aaaaa");
+        assert_eq!(unpack(&lz4).unwrap(), [b'a'; 25][..]);
+        assert_eq!(pack(b"abc"), b"\0\0\0\0\x03abc"[..]);
+    }
+
+    #[test]
+    fn packing_round_trips_and_adds_at_most_a_header() {
+        let noise = (0..500_u64).flat_map(|at| xxh3_64(&at.to_be_bytes()).to_be_bytes());
+        for (value, packed_max) in [(noise.collect(), 4005), (vec![7; 4000], 50)] {
+            let packed = pack(&value);
+            assert!(packed.len() <= packed_max, "{}", packed.len());
+            assert_eq!(unpack(&packed).unwrap(), value);
+            assert_eq!(unpack(&packed.slice(..packed.len() - 1)), None);
+        }
+        for invalid in [&b""[..], b"\x02\0\0\0\0", b"\x01\xff\xff\xff\xff\0"] {
+            assert_eq!(unpack(&Bytes::from_static(invalid)), None);
+        }
+    }
+
+    #[test]
+    fn a_replica_stores_the_bytes_that_the_leader_packed() {
+        let write = Write {
+            action: Some(WriteAction::Put(Put {
+                value: vec![7; 4000].into(),
+                ..Put::default()
+            })),
+            ..Write::default()
+        };
+        let logged = pack_write(&write.encode_to_vec().into());
+        assert!(logged.len() < 100);
+        let mut values = PackedValues::default();
+        let decoded = values.decode(&logged).unwrap();
+        assert_eq!(decoded, write);
+        let Some(WriteAction::Put(put)) = decoded.action else {
+            panic!("a put");
+        };
+        let is_logged = |packed: Bytes| logged.as_ptr_range().contains(&packed.as_ptr());
+        assert!(is_logged(values.packed(&put.value)));
+        assert!(!is_logged(values.packed(&put.value.slice(1..))));
+    }
+}

@@ -1,0 +1,343 @@
+//! The cross-group transactions in the state: prepared ones with their locks and, in the coordinator, decided ones that
+//! not all participants have confirmed.
+//!
+//! Readers see them through [`PreparedTxns`], which errs on the safe side: a lock appears before the entry that takes
+//! it reaches the engine, and disappears only after the entry that releases it does.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use caucus_api::shard::PreparedTxn;
+use caucus_engine::keys;
+use caucus_planted as planted;
+use caucus_raft::{StateView, Txn};
+use prost::Message;
+use tokio::sync::watch;
+
+use super::record::corrupt;
+use super::txn::{self, Holder, Locks, ReadWriteSet};
+
+/// The keys that a write accesses, for reads that arrive while it is in flight.
+pub enum WriteKeys {
+    /// The write accesses one key.
+    Key(Bytes),
+    /// The write is a transaction.
+    Many(ReadWriteSet),
+    /// The write changes no keys, or only keys that it has already locked.
+    Nothing,
+}
+
+/// The state machine's table of prepared transactions.
+#[derive(Default)]
+pub(super) struct TxnTable {
+    all: BTreeMap<u64, Arc<PreparedTxn>>,
+    locks: Locks,
+    /// Ended attempts, to be published to readers with the next position.
+    ended: Vec<(u64, Option<Arc<PreparedTxn>>)>,
+}
+
+impl TxnTable {
+    pub(super) fn load(
+        state: &StateView,
+        prepared: &PreparedTxns,
+    ) -> Result<TxnTable, caucus_engine::Error> {
+        let mut attempts = TxnTable::default();
+        let range = keys::kind_range(state.storage(), keys::state_kind::TXN);
+        let mut scan = state.scan(&range)?;
+        while let Some((_, stored)) = scan.next()? {
+            let attempt = PreparedTxn::decode(stored).map_err(|_| corrupt("a transaction"))?;
+            if attempt.revision == 0 && planted::is(planted::PREPARED_FORGOTTEN_ON_RESTART) {
+                continue;
+            }
+            attempts.take(Arc::new(attempt));
+        }
+        if planted::is(planted::LOCKS_FORGOTTEN_ON_RESTART) {
+            attempts.locks = Locks::default();
+        }
+        prepared.replace(&attempts);
+        Ok(attempts)
+    }
+
+    fn take(&mut self, attempt: Arc<PreparedTxn>) {
+        if attempt.revision == 0 {
+            let set = Arc::new(read_write_set(&attempt));
+            self.lock(&attempt, set);
+        }
+        self.all.insert(attempt.attempt, attempt);
+    }
+
+    fn lock(&mut self, attempt: &PreparedTxn, set: Arc<ReadWriteSet>) {
+        self.locks
+            .lock(attempt.attempt, attempt.priority, attempt.floor, set);
+    }
+
+    pub(super) fn get(&self, attempt: u64) -> Option<&Arc<PreparedTxn>> {
+        self.all.get(&attempt)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Returns the attempts that may still commit.
+    pub(super) fn undecided(&self) -> impl Iterator<Item = &PreparedTxn> {
+        let all = self.all.values().map(|attempt| &**attempt);
+        all.filter(|attempt| attempt.revision == 0)
+    }
+
+    /// Returns the resolved revision, at or below which no change follows: the highest applied revision, or its value
+    /// before the oldest undecided Prepare.
+    pub(super) fn resolved(&self, highest: u64) -> u64 {
+        if planted::is(planted::EVENTS_BEFORE_RESOLVED) {
+            return highest;
+        }
+        let undecided = self.all.values().filter(|attempt| attempt.revision == 0);
+        let floors = undecided.map(|attempt| attempt.floor);
+        floors.min().map_or(highest, |floor| floor.min(highest))
+    }
+
+    pub(super) fn conflicting_holder<S: Borrow<ReadWriteSet>>(
+        &self,
+        set: impl FnOnce() -> S,
+    ) -> Option<Holder> {
+        match self.locks.is_empty() {
+            true => None,
+            false => self.locks.conflicting_holder(set().borrow()),
+        }
+    }
+
+    pub(super) fn conflicting_holder_of_key(&self, key: &[u8]) -> Option<Holder> {
+        self.locks.conflicting_holder_of_key(key)
+    }
+
+    /// Prepares an attempt and takes its locks, which readers see immediately.
+    pub(super) fn prepare(
+        &mut self,
+        txn: &mut Txn,
+        attempt: PreparedTxn,
+        set: ReadWriteSet,
+        prepared: &PreparedTxns,
+    ) {
+        debug_assert!(
+            !self.all.contains_key(&attempt.attempt),
+            "a Prepare must not replace the record of an attempt (protocols.md §6)"
+        );
+        let key = keys::attempt(txn.storage(), attempt.attempt);
+        txn.create(key, attempt.encode_to_vec());
+        let attempt = Arc::new(attempt);
+        // The attempt may have ended in this round and been prepared again by a delayed duplicate.
+        self.ended.retain(|(ended, _)| *ended != attempt.attempt);
+        let set = Arc::new(set);
+        prepared.add(&attempt, set.clone());
+        self.lock(&attempt, set);
+        self.all.insert(attempt.attempt, attempt);
+    }
+
+    /// Records the decision and releases the locks.
+    pub(super) fn decide(&mut self, txn: &mut Txn, attempt: u64, revision: u64, path: Vec<bool>) {
+        if let Some(prepared) = self.all.get(&attempt) {
+            let decided = PreparedTxn {
+                revision,
+                path,
+                ..PreparedTxn::clone(prepared)
+            };
+            self.locks.unlock(attempt);
+            self.record(txn, decided);
+        }
+    }
+
+    /// Records a decision, even for an attempt that was not prepared here.
+    pub(super) fn record(&mut self, txn: &mut Txn, decided: PreparedTxn) {
+        debug_assert!(
+            decided.revision > 0,
+            "a decision must record its commit revision (protocols.md §6)"
+        );
+        let attempt = decided.attempt;
+        let key = keys::attempt(txn.storage(), attempt);
+        let decided = Arc::new(decided);
+        match self.all.insert(attempt, decided.clone()) {
+            Some(_) => txn.put(key, decided.encode_to_vec()),
+            None => txn.create(key, decided.encode_to_vec()),
+        }
+        self.ended.push((attempt, Some(decided)));
+    }
+
+    /// Removes an attempt and releases its locks.
+    pub(super) fn remove(&mut self, txn: &mut Txn, attempt: u64) {
+        if self.all.remove(&attempt).is_some() {
+            txn.delete(keys::attempt(txn.storage(), attempt));
+            self.locks.unlock(attempt);
+            self.ended.push((attempt, None));
+        }
+    }
+
+    /// Unblocks readers once the changes are in the engine.
+    pub(super) fn publish(&mut self, prepared: &PreparedTxns) {
+        if !self.ended.is_empty() {
+            debug_assert!(
+                !self.all.is_empty() || self.locks.is_empty(),
+                "locks must be released with their attempt (protocols.md §6)"
+            );
+            debug_assert!(
+                planted::any() || self.undecided().all(|one| self.locks.holds(one.attempt)),
+                "an undecided attempt must hold its locks (protocols.md §6)"
+            );
+            prepared.end(self.ended.drain(..));
+        }
+    }
+}
+
+/// Returns an attempt's read-write set. Keys of other groups in it are harmless, because no request accesses them here.
+fn read_write_set(attempt: &PreparedTxn) -> ReadWriteSet {
+    let prepare = attempt.prepare.as_ref();
+    let tree = prepare.and_then(|prepare| prepare.txn.as_ref());
+    tree.map_or_else(ReadWriteSet::default, txn::read_write_set)
+}
+
+/// The view of prepared transactions for readers and the leader's tasks.
+#[derive(Debug)]
+pub struct PreparedTxns {
+    table: Mutex<PreparedTxnsInner>,
+    changed: watch::Sender<u64>,
+}
+
+#[derive(Debug, Default)]
+struct PreparedTxnsInner {
+    all: BTreeMap<u64, Arc<PreparedTxn>>,
+    locks: Locks,
+}
+
+impl Default for PreparedTxns {
+    fn default() -> PreparedTxns {
+        PreparedTxns {
+            table: Mutex::default(),
+            changed: watch::channel(0).0,
+        }
+    }
+}
+
+impl PreparedTxns {
+    fn lock(&self) -> MutexGuard<'_, PreparedTxnsInner> {
+        self.table.lock().expect("the mutex is not poisoned")
+    }
+
+    fn notify(&self) {
+        self.changed.send_modify(|turn| *turn += 1);
+    }
+
+    fn replace(&self, attempts: &TxnTable) {
+        let mut table = self.lock();
+        table.all = attempts.all.clone();
+        table.locks = attempts.locks.clone();
+        drop(table);
+        self.notify();
+    }
+
+    fn add(&self, attempt: &Arc<PreparedTxn>, set: Arc<ReadWriteSet>) {
+        let mut table = self.lock();
+        table
+            .locks
+            .lock(attempt.attempt, attempt.priority, attempt.floor, set);
+        table.all.insert(attempt.attempt, attempt.clone());
+        drop(table);
+        self.notify();
+    }
+
+    fn end(&self, ended: impl Iterator<Item = (u64, Option<Arc<PreparedTxn>>)>) {
+        let mut table = self.lock();
+        for (attempt, after) in ended {
+            table.locks.unlock(attempt);
+            match after {
+                Some(after) => _ = table.all.insert(attempt, after),
+                None => _ = table.all.remove(&attempt),
+            }
+        }
+        drop(table);
+        self.notify();
+    }
+
+    /// Returns all prepared or decided attempts.
+    pub fn all(&self) -> Vec<Arc<PreparedTxn>> {
+        self.lock().all.values().cloned().collect()
+    }
+
+    /// Returns one attempt.
+    pub fn get(&self, attempt: u64) -> Option<Arc<PreparedTxn>> {
+        self.lock().all.get(&attempt).cloned()
+    }
+
+    /// Subscribes to additions and removals of attempts.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+
+    /// Whether an attempt still holds locks in this group.
+    #[cfg(test)]
+    pub fn locks(&self, attempt: u64) -> bool {
+        self.lock().locks.holds(attempt)
+    }
+
+    /// Returns the attempt that blocks a read of a key, at a revision or of the current state.
+    pub fn stops_key(&self, key: &[u8], at: Option<u64>) -> Option<u64> {
+        self.lock().locks.stops_key(key, at)
+    }
+
+    /// Like [`stops_key`](Self::stops_key), for a range.
+    pub fn stops_range(&self, start: &[u8], end: &[u8], at: Option<u64>) -> Option<u64> {
+        self.lock().locks.stops_range(start, end, at)
+    }
+
+    /// Like [`stops_key`](Self::stops_key), for the reads of a transaction.
+    pub fn stops(&self, set: &ReadWriteSet, at: Option<u64>) -> Option<u64> {
+        self.lock().locks.stops_all(set, at)
+    }
+
+    /// Whether the group has no prepared or decided cross-group transactions.
+    pub fn is_empty(&self) -> bool {
+        self.lock().all.is_empty()
+    }
+
+    /// Returns the holder of a lock that blocks a write or a transaction.
+    pub fn conflicting_holder(&self, what: &WriteKeys) -> Option<Holder> {
+        let table = self.lock();
+        match what {
+            WriteKeys::Key(key) => table.locks.conflicting_holder_of_key(key),
+            WriteKeys::Many(set) => table.locks.conflicting_holder(set),
+            WriteKeys::Nothing => None,
+        }
+    }
+
+    /// Returns an attempt that locks a key. The attempt counts until its end is applied.
+    pub fn holds_key(&self, key: &[u8]) -> Option<u64> {
+        self.lock().locks.holds_key(key)
+    }
+
+    /// Waits until an attempt holds no locks in this group.
+    pub async fn unlocked(&self, attempt: u64) {
+        self.over(|locks| !locks.holds(attempt)).await;
+    }
+
+    /// Waits until a write may follow an attempt into the log.
+    pub async fn unlocked_for_writes(&self, attempt: u64) {
+        self.over(|locks| !locks.stops_writes(attempt)).await;
+    }
+
+    async fn over(&self, is_over: impl Fn(&Locks) -> bool) {
+        let mut changed = self.watch();
+        while !is_over(&self.lock().locks) {
+            if changed.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Calls [`Locks::ends`]. This is only a hint for the leader; the log decides.
+    pub fn ends(&self, attempt: u64, is_ending: bool) {
+        self.lock().locks.ends(attempt, is_ending);
+        if is_ending {
+            self.notify();
+        }
+    }
+}

@@ -1,0 +1,407 @@
+//! Scans and counts of a key range in a set of vnodes. Both read only heads, never separately stored values.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use caucus_engine::keys::{self, state_kind};
+use caucus_engine::{Direction, Error, Reader, Scan, Space};
+use caucus_ring::{Vnode, VnodeSet};
+
+use super::history_scan::HistoryScan;
+use super::record::corrupt;
+use super::replica_view::Routing;
+use super::values::{self, StoredRecord};
+use super::versions::ReadAt;
+
+/// The maximum read-ahead per vnode, in records.
+const AHEAD_MAX: usize = 256;
+/// The maximum read-ahead of the first read of a vnode, in records.
+const AHEAD_FIRST: usize = 64;
+/// The total read-ahead of all vnodes, in bytes of keys and inline values.
+const AHEAD_BYTES: usize = 256 << 10;
+/// The minimum read-ahead share of one vnode, in bytes.
+const AHEAD_BYTES_MIN: usize = 16 << 10;
+/// A longer key is truncated in [`FirstKeys`]; its prefix is still a lower bound.
+const FIRST_BYTES_MAX: usize = 256;
+
+/// For each vnode, a lower bound of its first key in a range; `None` if it has no key there. Unlisted vnodes are unknown.
+pub type FirstKeys = BTreeMap<Vnode, Option<Bytes>>;
+
+/// A key range of a replica's state at some revision.
+#[derive(Clone, Copy)]
+pub struct KeyRange<'a> {
+    /// The engine or snapshot to read.
+    pub reader: &'a dyn Reader,
+    /// The replica's storage ID.
+    pub storage: keys::StorageId,
+    /// The vnodes to search.
+    pub vnodes: &'a VnodeSet,
+    /// The inclusive start of the range.
+    pub start: &'a [u8],
+    /// The exclusive end; empty means unbounded.
+    pub end: &'a [u8],
+    /// The revision to read at.
+    pub when: ReadAt,
+    /// Enables the use of the change index. `None` during an apply, which indexes its changes only at the end.
+    pub routing: Option<&'a Routing>,
+}
+
+/// The result of a count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The number of keys.
+    pub keys: u64,
+    /// The bytes of keys and values.
+    pub bytes: u64,
+}
+
+/// The limits of one read of a vnode.
+#[derive(Clone, Copy)]
+pub(super) struct Portion {
+    pub(super) records: usize,
+    pub(super) bytes: usize,
+}
+
+impl Portion {
+    /// Charges one stored record. Returns `false` if that exhausts the portion.
+    pub(super) fn take(&mut self, bytes: usize) -> bool {
+        self.records = self.records.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
+        self.records > 0 && self.bytes > 0
+    }
+}
+
+/// Records of one vnode in key order, and the key from which to continue if the read ended early.
+#[derive(Default)]
+pub(super) struct VnodeRecords {
+    pub(super) records: Vec<(Bytes, StoredRecord)>,
+    pub(super) resume: Option<Bytes>,
+}
+
+/// Returns the smallest key above `key`.
+pub fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+impl<'a> KeyRange<'a> {
+    /// Opens a scan in key order. `wanted` is the number of records that the caller expects to read.
+    pub fn scan(self, wanted: usize, known: &FirstKeys) -> Result<RangeScan<'a>, Error> {
+        let starts = self.starts(known);
+        let count = (wanted / self.vnodes.len().max(1)).saturating_add(2);
+        let mut heads = Vec::with_capacity(starts.len());
+        let mut parts = Vec::with_capacity(starts.len());
+        for (vnode, from) in starts {
+            heads.extend(from.clone().map(|from| Reverse((from, parts.len()))));
+            parts.push(VnodeCursor {
+                vnode,
+                ahead: VecDeque::new(),
+                first: from.clone(),
+                from,
+                is_opened: false,
+                count: count.min(AHEAD_FIRST),
+            });
+        }
+        Ok(RangeScan {
+            range: self,
+            current: Cursor::new(self.open_current()?),
+            history: HistoryScan::open(self)?,
+            parts,
+            heads: heads.into(),
+        })
+    }
+
+    /// Counts the keys. `spend` receives the stored size of each record, and can interrupt the count.
+    pub fn count<E: From<Error>>(
+        self,
+        known: &FirstKeys,
+        spend: &mut dyn FnMut(usize) -> Result<(), E>,
+    ) -> Result<Totals, E> {
+        let mut totals = Totals::default();
+        let (mut current, mut history) = (self.open_current()?, HistoryScan::open(self)?);
+        let portion = Portion {
+            records: AHEAD_MAX,
+            bytes: AHEAD_BYTES,
+        };
+        for (vnode, mut from) in self.starts(known) {
+            if let Some(from) = &from {
+                current.seek(&keys::current(self.storage, vnode.0, from));
+                self.count_current(&mut *current, vnode, &mut totals, spend)?;
+            }
+            while let (Some(history), Some(start)) = (&mut history, from) {
+                let found = history.read(vnode, (&start, self.end), portion)?;
+                for (key, stored) in found.records {
+                    spend(key.len() + stored.record.value.len())?;
+                    totals.keys += 1;
+                    totals.bytes += (key.len() + stored.value_bytes()) as u64;
+                }
+                from = found.resume;
+            }
+        }
+        Ok(totals)
+    }
+
+    fn count_current<E: From<Error>>(
+        &self,
+        scan: &mut dyn Scan,
+        vnode: Vnode,
+        totals: &mut Totals,
+        spend: &mut dyn FnMut(usize) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let end = self.current_end(vnode);
+        let prefix_bytes = keys::current(self.storage, vnode.0, b"").len();
+        let mut add = |key: &[u8], stored: &[u8]| {
+            let summary = values::summary(stored)?;
+            if self.when.shows(summary.mod_revision) {
+                totals.keys += 1;
+                totals.bytes += (key.len() - prefix_bytes) as u64 + summary.value_bytes;
+            }
+            spend(key.len() + stored.len())
+        };
+        let mut result = Ok(());
+        scan.visit(&mut |key, stored| {
+            if key >= &end[..] {
+                return ControlFlow::Break(());
+            }
+            result = add(key, stored);
+            match result {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        })?;
+        result
+    }
+
+    /// Returns the key from which each vnode must be read, or `None` if it is known to have no key in the range.
+    fn starts(&self, known: &FirstKeys) -> Vec<(Vnode, Option<Bytes>)> {
+        let start = Bytes::copy_from_slice(self.start);
+        let starts = self.vnodes.iter().map(|vnode| {
+            let from = match known.get(&vnode) {
+                Some(first) => first.as_ref().map(|first| first.max(&start)),
+                None => Some(&start),
+            };
+            (
+                vnode,
+                from.filter(|from| is_before(from, self.end)).cloned(),
+            )
+        });
+        starts.collect()
+    }
+
+    /// Returns the first and the last vnode.
+    pub(super) fn vnode_bounds(&self) -> (Vnode, Vnode) {
+        let first = self.vnodes.iter().next().unwrap_or(Vnode(0));
+        (first, self.vnodes.iter().last().unwrap_or(first))
+    }
+
+    /// Opens one scan for all vnodes, because opening a scan costs more than seeking. The scan ends with the range,
+    /// because a step beyond it could traverse many tombstones.
+    fn open_current(&self) -> Result<Box<dyn Scan + Send + 'a>, Error> {
+        let (first, last) = self.vnode_bounds();
+        let from = keys::current(self.storage, first.0, self.start);
+        let until = self.current_end(last);
+        self.reader
+            .scan(Space::State, &from, &until, Direction::Forward)
+    }
+
+    fn current_end(&self, vnode: Vnode) -> Bytes {
+        match self.end.is_empty() {
+            true => keys::vnode_range(self.storage, state_kind::CURRENT, vnode.0).end,
+            false => keys::current(self.storage, vnode.0, self.end),
+        }
+    }
+}
+
+/// Whether a key is before `end`; an empty `end` is unbounded.
+pub(super) fn is_before(key: &[u8], end: &[u8]) -> bool {
+    end.is_empty() || key < end
+}
+
+/// A scan that skips seeks to its current position, such as the start of the next vnode after the end of one.
+pub(super) struct Cursor<'a> {
+    scan: Box<dyn Scan + Send + 'a>,
+    /// The scan has passed everything up to this key.
+    passed: Bytes,
+    /// The result of a step that the caller has not consumed.
+    peeked: Option<Option<(Bytes, Bytes)>>,
+}
+
+impl<'a> Cursor<'a> {
+    pub(super) fn new(scan: Box<dyn Scan + Send + 'a>) -> Cursor<'a> {
+        Cursor {
+            scan,
+            passed: Bytes::new(),
+            peeked: None,
+        }
+    }
+
+    pub(super) fn seek(&mut self, key: Bytes) {
+        let precedes = |next: &Option<(Bytes, Bytes)>| next.as_ref().is_none_or(|n| key <= n.0);
+        if !(self.passed < key && self.peeked.as_ref().is_some_and(precedes)) {
+            self.scan.seek(&key);
+            self.peeked = None;
+        }
+        self.passed = key;
+    }
+
+    /// Returns the next pair if its key is before `end`.
+    pub(super) fn next_before(&mut self, end: &[u8]) -> Result<Option<(Bytes, Bytes)>, Error> {
+        let next = match self.peeked.take() {
+            Some(peeked) => peeked,
+            None => self.scan.next()?,
+        };
+        match next {
+            Some((key, value)) if key < end => {
+                self.passed = key.clone();
+                Ok(Some((key, value)))
+            }
+            other => {
+                self.peeked = Some(other);
+                Ok(None)
+            }
+        }
+    }
+}
+
+/// The records of a range in ascending key order: a merge of its vnodes, each of which is read only when the merge reaches it.
+pub struct RangeScan<'a> {
+    range: KeyRange<'a>,
+    current: Cursor<'a>,
+    history: Option<HistoryScan<'a>>,
+    parts: Vec<VnodeCursor>,
+    /// The next key of each vnode that may have one, or a lower bound of it if nothing is read ahead.
+    heads: BinaryHeap<Reverse<(Bytes, usize)>>,
+}
+
+/// The state of one vnode in a merge.
+struct VnodeCursor {
+    vnode: Vnode,
+    ahead: VecDeque<(Bytes, StoredRecord)>,
+    /// The key from which to read next; `None` at the end.
+    from: Option<Bytes>,
+    /// The entry for [`FirstKeys`].
+    first: Option<Bytes>,
+    is_opened: bool,
+    /// The number of records that are read at a time.
+    count: usize,
+}
+
+impl RangeScan<'_> {
+    /// Returns the next key and its record.
+    pub fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
+        while let Some(Reverse((_, part))) = self.heads.pop() {
+            let next = self.parts[part].ahead.pop_front();
+            if next.is_none() {
+                self.read_ahead(part)?;
+            }
+            self.enqueue(part);
+            if next.is_some() {
+                return Ok(next);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Continues after all keys that begin with `prefix`.
+    pub(crate) fn skip_past(&mut self, prefix: &[u8]) {
+        let end = keys::prefix_end(prefix);
+        if end.is_empty() {
+            return self.heads.clear();
+        }
+        while let Some(Reverse((head, index))) = self.heads.peek()
+            && *head < end
+        {
+            let index = *index;
+            self.heads.pop();
+            let part = &mut self.parts[index];
+            while part.ahead.front().is_some_and(|(key, _)| *key < end) {
+                part.ahead.pop_front();
+            }
+            part.is_opened = true;
+            let from = part.from.take().map(|from| from.max(end.clone()));
+            part.from = from.filter(|from| is_before(from, self.range.end));
+            self.enqueue(index);
+        }
+    }
+
+    /// Returns the first keys that the scan found. They are valid for any scan of the same revision that starts at the
+    /// same key or a later one.
+    pub(crate) fn into_first_keys(self) -> FirstKeys {
+        let parts = self.parts.into_iter();
+        parts.map(|part| (part.vnode, part.first)).collect()
+    }
+
+    fn enqueue(&mut self, index: usize) {
+        let part = &self.parts[index];
+        let head = part.ahead.front().map(|(key, _)| key);
+        if let Some(head) = head.or(part.from.as_ref()) {
+            self.heads.push(Reverse((head.clone(), index)));
+        }
+    }
+
+    fn read_ahead(&mut self, index: usize) -> Result<(), Error> {
+        let portion = Portion {
+            records: self.parts[index].count,
+            bytes: (AHEAD_BYTES / self.parts.len()).max(AHEAD_BYTES_MIN),
+        };
+        let vnode = self.parts[index].vnode;
+        let Some(from) = self.parts[index].from.take() else {
+            return Ok(());
+        };
+        let mut found = self.read_current(vnode, &from, portion)?;
+        if let Some(history) = &mut self.history {
+            // History is read only as far as the current records were.
+            let until = found.resume.as_deref().unwrap_or(self.range.end);
+            let replaced = history.read(vnode, (&from, until), portion)?;
+            if let Some(resume) = replaced.resume {
+                found.records.retain(|(key, _)| *key < resume);
+                found.resume = Some(resume);
+            }
+            found.records.extend(replaced.records);
+            found.records.sort_by(|one, other| one.0.cmp(&other.0));
+        }
+        let part = &mut self.parts[index];
+        part.ahead = found.records.into();
+        part.from = found.resume.filter(|from| is_before(from, self.range.end));
+        part.count = (2 * part.count).min(AHEAD_MAX);
+        if !std::mem::replace(&mut part.is_opened, true) {
+            let first = part
+                .ahead
+                .front()
+                .map(|(key, _)| key)
+                .or(part.from.as_ref());
+            // Copy, because the key is a slice of a larger buffer.
+            let prefix =
+                |key: &Bytes| Bytes::copy_from_slice(&key[..key.len().min(FIRST_BYTES_MAX)]);
+            part.first = first.map(prefix);
+        }
+        Ok(())
+    }
+
+    fn read_current(
+        &mut self,
+        vnode: Vnode,
+        from: &[u8],
+        mut portion: Portion,
+    ) -> Result<VnodeRecords, Error> {
+        let KeyRange { storage, when, .. } = self.range;
+        let end = self.range.current_end(vnode);
+        let mut found = VnodeRecords::default();
+        self.current.seek(keys::current(storage, vnode.0, from));
+        while let Some((at, stored)) = self.current.next_before(&end)? {
+            let parsed = keys::parse_current(storage, &at);
+            let (_, key) = parsed.ok_or_else(|| corrupt("the key of a record"))?;
+            let has_room = portion.take(key.len() + stored.len());
+            let stored = StoredRecord::decode(vnode, stored)?;
+            if when.shows(stored.record.mod_revision) {
+                found.records.push((at.slice_ref(key), stored));
+            }
+            if !has_room {
+                found.resume = Some(successor(key));
+                break;
+            }
+        }
+        Ok(found)
+    }
+}

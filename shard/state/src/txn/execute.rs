@@ -1,0 +1,346 @@
+//! The operations of a transaction.
+
+use bytes::Bytes;
+use caucus_api::arrange::{enough, part};
+use caucus_api::limits::{NUMBER_TYPE, VALUE_BYTES_MAX};
+use caucus_api::shard::change::By;
+use caucus_api::shard::range_read::Target;
+use caucus_api::shard::{
+    Answer, Change, Changed, Item, Place, Placed, Problem, Put, RangeRead, Ranged, Record, Remove,
+    Removed, Span, Txn,
+};
+use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+
+use super::sequence;
+use super::tree::{self, NumberedOp};
+use super::view::{ExecError, View};
+use super::znode;
+use crate::versions::Needs;
+use crate::{number, record};
+
+/// Returns the problems of a tree's operations, checking each independently against the view.
+pub fn problems(txn: &Txn, view: &View<'_>) -> Result<Vec<Problem>, caucus_engine::Error> {
+    let mut problems = Vec::new();
+    for step in tree::steps(txn) {
+        match check(&step, view).map_err(|failure| failure.of(step.number)) {
+            Ok(()) => {}
+            Err(ExecError::Engine(error)) => return Err(error),
+            Err(ExecError::Problem(problem)) => problems.push(problem),
+        }
+    }
+    Ok(problems)
+}
+
+/// Selects the problem to report. As in etcd, writes on the path are checked before reads.
+pub fn first_problem<'p>(
+    txn: &Txn,
+    path: &[bool],
+    problems: impl IntoIterator<Item = &'p Problem>,
+) -> Option<Problem> {
+    let chosen = tree::chosen(txn, path);
+    let place = |problem: &Problem| {
+        let at = chosen
+            .iter()
+            .position(|step| step.number == problem.operation)?;
+        let operation = &chosen[at].operation.operation;
+        Some((
+            matches!(operation, Some(TxnOp::Range(_) | TxnOp::Remove(_))),
+            at,
+        ))
+    };
+    let placed = problems.into_iter();
+    let placed = placed.filter_map(|problem| Some((place(problem)?, *problem)));
+    placed
+        .min_by_key(|(place, _)| *place)
+        .map(|(_, problem)| problem)
+}
+
+fn check(step: &NumberedOp<'_>, view: &View<'_>) -> Result<(), ExecError> {
+    match &step.operation.operation {
+        Some(TxnOp::Range(range)) if range.aside => {}
+        Some(TxnOp::Range(range)) => {
+            let at = Some(range.revision).filter(|revision| *revision != 0);
+            if let Some(span) = &range.span {
+                view.collect(span, at, enough(range), Needs::Head)?;
+            }
+        }
+        Some(TxnOp::Remove(remove)) => {
+            if let Some(span) = &remove.span {
+                view.collect(span, None, None, Needs::Head)?;
+            }
+        }
+        Some(TxnOp::Place(place)) => {
+            if let Some(vnode) = view.mine(&place.key) {
+                let old = view.get_needed(vnode, &place.key, Needs::Head)?;
+                may_put(place, old.as_ref(), view)?;
+            }
+        }
+        Some(TxnOp::Change(change)) => {
+            if let Some(vnode) = view.mine(&change.key) {
+                let old = view.get(vnode, &change.key)?;
+                let lease = old.as_ref().map_or(0, |old| old.lease);
+                znode::may_put(&change.key, old.as_ref(), lease, view)?;
+                changed_value(change, old.as_ref()).map_err(ExecError::problem)?;
+            }
+        }
+        Some(TxnOp::Sequence(sequence)) => sequence::check(sequence, view)?,
+        // These operations involve a single group, which checks them during execution.
+        Some(TxnOp::Lease(_) | TxnOp::Znodes(_) | TxnOp::Txn(_)) | None => {}
+    }
+    Ok(())
+}
+
+/// Checks a put and returns the grant revision of the lease that the key will be attached to.
+fn may_put(place: &Place, old: Option<&Record>, view: &View<'_>) -> Result<u64, ExecError> {
+    if old.is_none() && (place.keep_value || place.keep_lease) {
+        return Err(ExecError::problem(ProblemKind::KeyNotFound));
+    }
+    let lease = match (&place.put, old) {
+        (_, Some(old)) if place.keep_lease => old.lease,
+        (put, _) => put.as_ref().map_or(0, |put| put.lease),
+    };
+    znode::may_put(&place.key, old, lease, view)?;
+    match (&place.put, old) {
+        (_, Some(old)) if place.keep_lease => Ok(old.lease_grant),
+        (Some(put), _) => view.may_attach(put),
+        (None, _) => Ok(0),
+    }
+}
+
+/// Executes this group's share of the operations on a path. Returns one response per operation, empty for those of
+/// other groups. Writes are buffered in the view.
+pub fn answer(txn: &Txn, path: &[bool], view: &mut View<'_>) -> Result<Vec<Answer>, ExecError> {
+    let steps = tree::chosen(txn, path).into_iter();
+    steps
+        .map(|step| execute(&step, view).map_err(|failure| failure.of(step.number)))
+        .collect()
+}
+
+/// Like `answer`, for a decided transaction. Prepare found no problem on this path and the locks keep it so, except
+/// that history to be read may have been compacted since. All other operations still execute in that case, and the
+/// result is `None` because the responses are unavailable.
+pub(crate) fn answer_decided(
+    txn: &Txn,
+    path: &[bool],
+    view: &mut View<'_>,
+) -> Result<Option<Vec<Answer>>, caucus_engine::Error> {
+    let mut answers = Some(Vec::new());
+    for step in tree::chosen(txn, path) {
+        match execute(&step, view) {
+            Ok(answer) => {
+                if let Some(answers) = &mut answers {
+                    answers.push(answer);
+                }
+            }
+            Err(ExecError::Engine(error)) => return Err(error),
+            Err(ExecError::Problem(_)) => answers = None,
+        }
+    }
+    Ok(answers)
+}
+
+pub(super) fn execute(step: &NumberedOp<'_>, view: &mut View<'_>) -> Result<Answer, ExecError> {
+    let others = |span: &Option<Span>| {
+        let key = span.as_ref().filter(|span| !span.range);
+        key.is_some_and(|span| view.mine(&span.start).is_none())
+    };
+    let answer = match &step.operation.operation {
+        Some(TxnOp::Range(range)) if others(&range.span) => None,
+        Some(TxnOp::Remove(remove)) if others(&remove.span) => None,
+        Some(TxnOp::Range(range)) if range.aside => {
+            Some(TxnOpAnswer::Ranged(read_aside(range, view)?))
+        }
+        Some(TxnOp::Range(range)) => Some(TxnOpAnswer::Ranged(read(range, view)?)),
+        Some(TxnOp::Place(place)) => put(place, view)?.map(TxnOpAnswer::Placed),
+        Some(TxnOp::Remove(remove)) => Some(TxnOpAnswer::Removed(delete(remove, view)?)),
+        Some(TxnOp::Change(change)) => compute(change, view)?.map(TxnOpAnswer::Changed),
+        Some(TxnOp::Lease(step)) => view.lease(step)?.map(TxnOpAnswer::Lease),
+        Some(TxnOp::Sequence(sequence)) => {
+            sequence::place(sequence, view)?.map(TxnOpAnswer::Sequenced)
+        }
+        Some(TxnOp::Znodes(znodes)) => znode::execute(znodes, view)?.map(TxnOpAnswer::Znodes),
+        Some(TxnOp::Txn(_)) | None => None,
+    };
+    Ok(Answer { answer })
+}
+
+/// Whether the operations on a path would change the state.
+pub fn would_write(txn: &Txn, path: &[bool], view: &View<'_>) -> Result<bool, ExecError> {
+    for step in tree::chosen(txn, path) {
+        match &step.operation.operation {
+            Some(TxnOp::Range(_)) => {}
+            Some(TxnOp::Remove(remove)) => {
+                if let Some(span) = &remove.span
+                    && !view.collect(span, None, Some(1), Needs::Head)?.is_empty()
+                {
+                    return Ok(true);
+                }
+            }
+            _ => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
+    let Some(span) = &range.span else {
+        return Ok(Ranged::default());
+    };
+    let at = Some(range.revision).filter(|revision| *revision != 0);
+    let (found, mut unread) = view.collect_heads(span, at, enough(range))?;
+    let count = found.len() as u64;
+    let items = found.into_iter().map(|(key, record)| Item {
+        key,
+        record: Some(record),
+    });
+    let mut items: Vec<Item> = items.collect();
+    let mut add_values = |items: &mut [Item]| {
+        let mut records = items
+            .iter_mut()
+            .filter_map(|i| Some((&i.key, i.record.as_mut()?)));
+        records.try_for_each(|(key, record)| view.add_value(&mut unread, key, record))
+    };
+    // Values are read after the filter and the limit, unless they decide the order. Followers discard the response.
+    let is_wanted = view.store.needs_response && !range.count_only;
+    let sorts_by_value = range.target() == Target::Value;
+    if is_wanted && sorts_by_value {
+        add_values(&mut items)?;
+    }
+    let mut ranged = part(range, items, count);
+    if range.keys_only && !sorts_by_value {
+        let records = ranged.items.iter_mut().flat_map(|item| &mut item.record);
+        records.for_each(|record| record.value.clear());
+    } else if is_wanted {
+        add_values(&mut ranged.items)?;
+    }
+    Ok(ranged)
+}
+
+/// Executes a [`RangeRead::aside`] read: neither its result nor its failure affects the transaction.
+fn read_aside(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
+    if !view.store.needs_response {
+        return Ok(Ranged::default());
+    }
+    match view.aside(|| read(range, view)) {
+        Err(ExecError::Problem(_)) => Ok(Ranged {
+            more: true,
+            ..Ranged::default()
+        }),
+        read => read,
+    }
+}
+
+fn put(place: &Place, view: &mut View<'_>) -> Result<Option<Placed>, ExecError> {
+    let Some(vnode) = view.mine(&place.key) else {
+        return Ok(None);
+    };
+    let needs = Needs::value_if(place.keep_value || place.previous);
+    let old = view.get_needed(vnode, &place.key, needs)?;
+    let grant = may_put(place, old.as_ref(), view)?;
+    let mut put = place.put.clone().unwrap_or_default();
+    put.lease_grant = grant;
+    if let Some(old) = &old {
+        if place.keep_value {
+            put.value = old.value.clone();
+            put.content_type = old.content_type.clone();
+        }
+        if place.keep_lease {
+            put.lease = old.lease;
+        }
+    }
+    let new = record::successor(put, old.as_ref(), view.revision);
+    view.written.insert(place.key.clone(), Some(new));
+    Ok(Some(Placed {
+        previous: old.filter(|_| place.previous),
+    }))
+}
+
+fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, ExecError> {
+    let Some(span) = &remove.span else {
+        return Ok(Removed::default());
+    };
+    let mut found = view.collect(span, None, None, Needs::value_if(remove.previous))?;
+    if remove.lease != 0 {
+        found.retain(|_, record| {
+            record.lease == remove.lease && record.lease_grant == remove.lease_grant
+        });
+    }
+    if remove.lease == 0 && found.iter().any(|item| znode::is_torn(item, span)) {
+        return Err(ExecError::problem(ProblemKind::Znode));
+    }
+    let count = found.len() as u64;
+    for (key, record) in &found {
+        view.written.insert(key.clone(), None);
+        // Only an ephemeral znode updates its parent's count. Otherwise the whole tree is being deleted.
+        if record.znode.is_some() && remove.lease != 0 {
+            znode::leave(key, view)?;
+        }
+    }
+    let items = found.into_iter().map(|(key, record)| Item {
+        key,
+        record: Some(record),
+    });
+    Ok(Removed {
+        count,
+        previous: match remove.previous {
+            true => items.collect(),
+            false => Vec::new(),
+        },
+    })
+}
+
+fn compute(change: &Change, view: &mut View<'_>) -> Result<Option<Changed>, ExecError> {
+    let Some(vnode) = view.mine(&change.key) else {
+        return Ok(None);
+    };
+    let old = view.get(vnode, &change.key)?;
+    let lease = old.as_ref().map_or(0, |old| old.lease);
+    znode::may_put(&change.key, old.as_ref(), lease, view)?;
+    let value = changed_value(change, old.as_ref()).map_err(ExecError::problem)?;
+    let content_type = match (&change.by, &old) {
+        (Some(By::Append(_)), Some(old)) => old.content_type.clone(),
+        (Some(By::Append(_)) | None, _) => String::new(),
+        (Some(By::Add(_) | By::Min(_) | By::Max(_)), _) => NUMBER_TYPE.to_owned(),
+    };
+    let put = Put {
+        value,
+        content_type,
+        lease,
+        lease_grant: old.as_ref().map_or(0, |old| old.lease_grant),
+        ..Put::default()
+    };
+    let new = record::successor(put, old.as_ref(), view.revision);
+    view.written.insert(change.key.clone(), Some(new.clone()));
+    Ok(Some(Changed {
+        record: Some(new),
+        previous: old.filter(|_| change.previous),
+    }))
+}
+
+fn changed_value(change: &Change, old: Option<&Record>) -> Result<Bytes, ProblemKind> {
+    let number = || match old {
+        Some(old) => number::parse(&old.value).ok_or(ProblemKind::NotAnInteger),
+        None => Ok(0),
+    };
+    // Unlike a sum, a minimum or maximum does not start from 0.
+    let extreme = |of: fn(i64, i64) -> i64, new: i64| match old {
+        Some(_) => number().map(|old| number::format(of(old, new))),
+        None => Ok(number::format(new)),
+    };
+    match &change.by {
+        Some(By::Add(add)) => {
+            let sum = number()?.checked_add(*add);
+            sum.map(number::format).ok_or(ProblemKind::Overflow)
+        }
+        Some(By::Min(new)) => extreme(i64::min, *new),
+        Some(By::Max(new)) => extreme(i64::max, *new),
+        Some(By::Append(tail)) => {
+            let old = old.map_or(&b""[..], |old| &old.value);
+            match old.len() + tail.len() > VALUE_BYTES_MAX {
+                true => Err(ProblemKind::TooLarge),
+                false => Ok([old, tail].concat().into()),
+            }
+        }
+        None => Err(ProblemKind::NotAnInteger),
+    }
+}

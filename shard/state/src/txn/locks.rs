@@ -1,0 +1,403 @@
+//! The locks of prepared transactions, with wait-die deadlock prevention.
+//!
+//! Keys that a transaction compares or reads are locked *shared*: others may read but not write them. Keys that it
+//! writes in either branch are locked *exclusive*: readers wait too. A transaction that conflicts with a lock is
+//! rejected, and the leader then lets it wait if it is the older of the two and aborts it otherwise (Rosenkrantz,
+//! Stearns and Lewis, System Level Concurrency Control for Distributed Database Systems, 1978).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caucus_planted as planted;
+use foldhash::{HashMap, HashMapExt};
+
+/// The keys and ranges that one operation accesses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReadWriteSet {
+    /// The keys, each with whether it is written.
+    keys: HashMap<Bytes, bool>,
+    ranges: Vec<LockedRange>,
+}
+
+/// A key range. An empty `end` means unbounded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct LockedRange {
+    start: Bytes,
+    end: Bytes,
+    writes: bool,
+}
+
+impl LockedRange {
+    fn holds(&self, key: &[u8]) -> bool {
+        key >= &self.start[..] && (self.end.is_empty() || key < &self.end[..])
+    }
+
+    fn meets(&self, start: &[u8], end: &[u8]) -> bool {
+        (end.is_empty() || &self.start[..] < end) && (self.end.is_empty() || start < &self.end[..])
+    }
+}
+
+impl ReadWriteSet {
+    /// Whether the transaction reads or deletes a range of keys.
+    pub fn has_ranges(&self) -> bool {
+        !self.ranges.is_empty()
+    }
+
+    /// Creates an empty set with room for this many keys.
+    pub fn with_capacity(keys: usize) -> ReadWriteSet {
+        ReadWriteSet {
+            keys: HashMap::with_capacity(keys),
+            ranges: Vec::new(),
+        }
+    }
+
+    /// Adds a key that is read or written.
+    pub fn key(&mut self, key: &Bytes, writes: bool) {
+        *self.keys.entry(key.clone()).or_default() |= writes;
+    }
+
+    /// Adds a half-open range that is read or written.
+    pub fn range(&mut self, start: &Bytes, end: &Bytes, writes: bool) {
+        self.ranges.push(LockedRange {
+            start: start.clone(),
+            end: end.clone(),
+            writes,
+        });
+    }
+
+    /// Adds all keys and ranges of another set.
+    pub fn extend(&mut self, other: &ReadWriteSet) {
+        for (key, writes) in &other.keys {
+            self.key(key, *writes);
+        }
+        self.ranges.extend_from_slice(&other.ranges);
+    }
+
+    /// Whether this set may write anything that `reads` accesses.
+    pub fn conflicts_with_reads(&self, reads: &ReadWriteSet) -> bool {
+        reads.keys.keys().any(|key| self.writes_key(key))
+            || reads
+                .ranges
+                .iter()
+                .any(|range| self.writes_in(&range.start, &range.end))
+    }
+
+    /// Whether a key is written.
+    pub fn writes_key(&self, key: &[u8]) -> bool {
+        self.keys.get(key).copied().unwrap_or(false)
+            || self
+                .ranges
+                .iter()
+                .any(|range| range.writes && range.holds(key))
+    }
+
+    /// Whether a key of a range may be written.
+    pub fn writes_in(&self, start: &[u8], end: &[u8]) -> bool {
+        let inside = |key: &Bytes| &key[..] >= start && (end.is_empty() || &key[..] < end);
+        self.keys.iter().any(|(key, writes)| *writes && inside(key))
+            || self
+                .ranges
+                .iter()
+                .any(|range| range.writes && range.meets(start, end))
+    }
+
+    /// Whether two sets conflict: one writes what the other accesses.
+    pub fn conflicts_with(&self, other: &ReadWriteSet) -> bool {
+        let key_with = |key: &Bytes, writes: bool| {
+            other.keys.get(key).is_some_and(|theirs| writes || *theirs)
+                || other
+                    .ranges
+                    .iter()
+                    .any(|range| (writes || range.writes) && range.holds(key))
+        };
+        let range_with = |range: &LockedRange| {
+            let inside =
+                |(key, writes): (&Bytes, &bool)| (range.writes || *writes) && range.holds(key);
+            other.keys.iter().any(inside)
+                || other.ranges.iter().any(|theirs| {
+                    (range.writes || theirs.writes) && range.meets(&theirs.start, &theirs.end)
+                })
+        };
+        self.keys.iter().any(|(key, writes)| key_with(key, *writes))
+            || self.ranges.iter().any(range_with)
+    }
+}
+
+/// The locks of one group, by attempt.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Locks {
+    held: BTreeMap<u64, HeldLocks>,
+    /// The attempts that lock each key. Most operations access only unlocked keys.
+    keys: HashMap<Bytes, Vec<u64>>,
+    /// The number of attempts that lock ranges.
+    ranged: usize,
+}
+
+#[derive(Debug, Clone)]
+struct HeldLocks {
+    priority: u64,
+    floor: u64,
+    set: Arc<ReadWriteSet>,
+    /// Whether the attempt's commit or abort is queued; see [`Locks::ends`].
+    is_ending: bool,
+}
+
+/// The holder of a conflicting lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Holder {
+    /// The attempt that holds the lock.
+    pub attempt: u64,
+    /// The revision of the request's first attempt.
+    pub priority: u64,
+}
+
+impl Locks {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    pub(crate) fn lock(
+        &mut self,
+        attempt: u64,
+        priority: u64,
+        floor: u64,
+        set: impl Into<Arc<ReadWriteSet>>,
+    ) {
+        let set = set.into();
+        // An attempt may be prepared again before its end was published to readers.
+        self.unlock(attempt);
+        for key in set.keys.keys() {
+            self.keys.entry(key.clone()).or_default().push(attempt);
+        }
+        self.ranged += usize::from(!set.ranges.is_empty());
+        let held = HeldLocks {
+            priority,
+            floor,
+            set,
+            is_ending: false,
+        };
+        self.held.insert(attempt, held);
+    }
+
+    /// Sets whether an attempt's commit or abort is queued for the log. Writes that follow it in the log do not
+    /// conflict with its locks; reads do until it is applied.
+    pub(crate) fn ends(&mut self, attempt: u64, is_ending: bool) {
+        if let Some(held) = self.held.get_mut(&attempt) {
+            held.is_ending = is_ending;
+        }
+    }
+
+    /// Whether an attempt blocks writes from entering the log.
+    pub(crate) fn stops_writes(&self, attempt: u64) -> bool {
+        self.held.get(&attempt).is_some_and(|held| !held.is_ending)
+    }
+
+    pub(crate) fn unlock(&mut self, attempt: u64) {
+        let Some(held) = self.held.remove(&attempt) else {
+            return;
+        };
+        self.ranged -= usize::from(!held.set.ranges.is_empty());
+        for key in held.set.keys.keys() {
+            if let Some(attempts) = self.keys.get_mut(key) {
+                attempts.retain(|holder| *holder != attempt);
+                if attempts.is_empty() {
+                    self.keys.remove(key);
+                }
+            }
+        }
+    }
+
+    /// Returns the first lock holder that blocks an operation.
+    pub(crate) fn conflicting_holder(&self, set: &ReadWriteSet) -> Option<Holder> {
+        if self.held.is_empty() {
+            return None;
+        }
+        if self.ranged > 0 || !set.ranges.is_empty() {
+            let mut held = self.held.iter();
+            let clash = held.find(|(_, held)| !held.is_ending && held.set.conflicts_with(set));
+            return clash.map(|(attempt, held)| held.holder(*attempt));
+        }
+        let holders = set.keys.iter().filter_map(|(key, writes)| {
+            let holders = self.keys.get(key)?.iter();
+            let conflicting_holder = holders.filter(|holder| {
+                let held = self.held.get(holder).filter(|held| !held.is_ending);
+                held.is_some_and(|held| *writes || held.set.writes_key(key))
+            });
+            conflicting_holder.min()
+        });
+        // Take the lowest attempt, as above: every replica must report the same holder.
+        let attempt = holders.min()?;
+        Some(self.held.get(attempt)?.holder(*attempt))
+    }
+
+    /// Like [`conflicting_holder`](Self::conflicting_holder), for a write of one key.
+    pub(crate) fn conflicting_holder_of_key(&self, key: &[u8]) -> Option<Holder> {
+        if self.held.is_empty() || planted::is(planted::LOCKS_IGNORED) {
+            return None;
+        }
+        let attempt = self.first_on_key(key, |held| !held.is_ending)?;
+        Some(self.held.get(&attempt)?.holder(attempt))
+    }
+
+    /// Returns the first attempt that locks a key in any mode, including one that is ending.
+    pub(crate) fn holds_key(&self, key: &[u8]) -> Option<u64> {
+        self.first_on_key(key, |_| true)
+    }
+
+    /// Returns the lowest matching attempt, regardless of locking order: every replica must report the same one, also
+    /// after a restart.
+    fn first_on_key(&self, key: &[u8], counts: impl Fn(&HeldLocks) -> bool) -> Option<u64> {
+        let by_key = self.keys.get(key).into_iter().flatten();
+        let by_key = by_key.filter(|attempt| self.held.get(attempt).is_some_and(&counts));
+        let mut held = self.held.iter().filter(|_| self.ranged > 0);
+        let by_range = held
+            .find(|(_, held)| counts(held) && held.set.ranges.iter().any(|range| range.holds(key)));
+        by_key
+            .chain(by_range.map(|(attempt, _)| attempt))
+            .min()
+            .copied()
+    }
+
+    /// Returns the first attempt that blocks a read of a key, at a revision or of the current state.
+    pub(crate) fn stops_key(&self, key: &[u8], at: Option<u64>) -> Option<u64> {
+        self.stops(at, |set| set.writes_key(key))
+    }
+
+    /// Like [`stops_key`](Self::stops_key), for a range.
+    pub(crate) fn stops_range(&self, start: &[u8], end: &[u8], at: Option<u64>) -> Option<u64> {
+        self.stops(at, |set| set.writes_in(start, end))
+    }
+
+    /// Like [`stops_key`](Self::stops_key), for everything that a transaction accesses.
+    pub(crate) fn stops_all(&self, reads: &ReadWriteSet, at: Option<u64>) -> Option<u64> {
+        self.stops(at, |set| set.conflicts_with_reads(reads))
+    }
+
+    /// Returns the first blocking attempt. A transaction commits above the revision that was applied when it was
+    /// prepared, so it does not block reads at or below that revision.
+    fn stops(&self, at: Option<u64>, writes: impl Fn(&ReadWriteSet) -> bool) -> Option<u64> {
+        let mut held = self.held.iter();
+        let stops = |held: &HeldLocks| at.is_none_or(|at| at > held.floor) && writes(&held.set);
+        held.find(|(_, held)| stops(held))
+            .map(|(attempt, _)| *attempt)
+    }
+
+    pub(crate) fn holds(&self, attempt: u64) -> bool {
+        self.held.contains_key(&attempt)
+    }
+}
+
+impl HeldLocks {
+    fn holder(&self, attempt: u64) -> Holder {
+        Holder {
+            attempt,
+            priority: self.priority,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses a set: `a` reads a key, `a!` writes it, `a-c` and `a-c!` are ranges, and `a-` is unbounded.
+    fn read_write_set(text: &str) -> ReadWriteSet {
+        let mut set = ReadWriteSet::default();
+        let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
+        for word in text.split_whitespace() {
+            let (what, writes) = match word.strip_suffix('!') {
+                Some(what) => (what, true),
+                None => (word, false),
+            };
+            match what.split_once('-') {
+                Some((start, end)) => set.range(&bytes(start), &bytes(end), writes),
+                None => set.key(&bytes(what), writes),
+            }
+        }
+        set
+    }
+
+    #[test]
+    fn sets_conflict_if_one_writes_what_the_other_accesses() {
+        for (one, other, clash) in [
+            ("a", "a", false),
+            ("a", "a!", true),
+            ("a!", "a!", true),
+            ("a!", "b!", false),
+            ("a-c", "b", false),
+            ("a-c", "b!", true),
+            ("a-c!", "b", true),
+            ("a-c!", "c!", false),
+            ("a-", "z!", true),
+            ("a-c!", "b-d", true),
+            ("a-c", "b-d", false),
+            ("a-c!", "c-d!", false),
+            ("a- x!", "b! x", true),
+            ("", "a-!", false),
+        ] {
+            let mut locks = Locks::default();
+            locks.lock(7, 3, 0, read_write_set(one));
+            let holder = Holder {
+                attempt: 7,
+                priority: 3,
+            };
+            let expected = clash.then_some(holder);
+            assert_eq!(
+                locks.conflicting_holder(&read_write_set(other)),
+                expected,
+                "{one} | {other}"
+            );
+            let mut locks = Locks::default();
+            locks.lock(7, 3, 0, read_write_set(other));
+            assert_eq!(
+                locks.conflicting_holder(&read_write_set(one)),
+                expected,
+                "{other} | {one}"
+            );
+            if let Some(key) = one
+                .strip_suffix('!')
+                .filter(|key| !key.contains(['-', ' ']))
+            {
+                assert_eq!(
+                    locks.conflicting_holder_of_key(key.as_bytes()),
+                    expected,
+                    "{other} | {one}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn ending_attempt_blocks_reads_but_not_writes() {
+        for held in ["a!", "a-c!"] {
+            let mut locks = Locks::default();
+            locks.lock(7, 3, 0, read_write_set(held));
+            locks.ends(7, true);
+            assert_eq!(locks.conflicting_holder_of_key(b"a"), None);
+            assert_eq!(locks.conflicting_holder(&read_write_set("a!")), None);
+            assert_eq!(locks.conflicting_holder(&read_write_set("a-b")), None);
+            assert_eq!(locks.stops_key(b"a", None), Some(7));
+            assert_eq!(locks.holds_key(b"a"), Some(7));
+            assert!(locks.holds(7) && !locks.stops_writes(7));
+            locks.ends(7, false);
+            assert!(locks.conflicting_holder_of_key(b"a").is_some() && locks.stops_writes(7));
+        }
+    }
+
+    #[test]
+    fn readers_wait_for_writes_above_the_floor() {
+        let mut locks = Locks::default();
+        locks.lock(7, 3, 10, read_write_set("a! b m-o!"));
+        assert_eq!(locks.stops_key(b"a", None), Some(7));
+        assert_eq!(locks.stops_key(b"a", Some(11)), Some(7));
+        assert_eq!(locks.stops_key(b"a", Some(10)), None);
+        assert_eq!(locks.stops_key(b"b", None), None, "the key is only read");
+        assert_eq!(locks.stops_key(b"n", None), Some(7));
+        assert_eq!(locks.stops_range(b"b", b"m", None), None);
+        assert_eq!(locks.stops_range(b"b", b"", None), Some(7));
+        locks.unlock(7);
+        assert_eq!(locks.stops_key(b"a", None), None);
+        assert!(locks.is_empty() && locks.keys.is_empty());
+    }
+}

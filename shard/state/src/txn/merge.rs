@@ -1,0 +1,111 @@
+//! Merges the results of several groups into one response.
+
+use bytes::Bytes;
+use caucus_api::arrange::arrange;
+use caucus_api::shard::{Answer, Compared, Part, Placed, Removed, Txn};
+use caucus_api::{TxnOp, TxnOpAnswer};
+
+use super::tree;
+
+/// Merges the results of all groups for each compare.
+pub fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> Vec<Compared> {
+    let mut all: Vec<Compared> = Vec::new();
+    for part in parts {
+        all.resize(all.len().max(part.compared.len()), Compared::default());
+        for (sum, found) in all.iter_mut().zip(&part.compared) {
+            sum.keys += found.keys;
+            sum.failed |= found.failed;
+        }
+    }
+    all
+}
+
+/// Merges the responses of all groups into one response per operation on a path.
+pub fn merge_answers(txn: &Txn, path: &[bool], parts: Vec<Vec<Answer>>) -> Vec<Answer> {
+    let steps = tree::chosen(txn, path);
+    let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
+    let answers = steps.into_iter().map(|step| {
+        let answers = parts.iter_mut().filter_map(Iterator::next);
+        let kinds: Vec<TxnOpAnswer> = answers.filter_map(|answer| answer.answer).collect();
+        Answer {
+            answer: merge(step.operation.operation.as_ref(), kinds),
+        }
+    });
+    answers.collect()
+}
+
+/// Returns all responses if one group's responses determine them. An operation that runs only in other groups must then
+/// have a constant response.
+pub fn known(txn: &Txn, path: &[bool], own: &[Answer]) -> Option<Vec<Answer>> {
+    let steps = tree::chosen(txn, path);
+    let answers = steps.iter().zip(own).map(|(step, own)| {
+        let is_whole = match &step.operation.operation {
+            Some(TxnOp::Place(place)) if own.answer.is_none() => {
+                let answer = Some(TxnOpAnswer::Placed(Placed::default()));
+                return (!place.previous).then_some(Answer { answer });
+            }
+            Some(
+                TxnOp::Place(_)
+                | TxnOp::Change(_)
+                | TxnOp::Lease(_)
+                | TxnOp::Sequence(_)
+                | TxnOp::Znodes(_),
+            ) => true,
+            Some(TxnOp::Remove(remove)) => remove.span.as_ref().is_some_and(|span| !span.range),
+            Some(TxnOp::Range(range)) => range.span.as_ref().is_some_and(|span| !span.range),
+            Some(TxnOp::Txn(_)) | None => false,
+        };
+        let parts = own.answer.iter().cloned().collect();
+        let answer = merge(step.operation.operation.as_ref(), parts);
+        (is_whole && own.answer.is_some()).then_some(Answer { answer })
+    });
+    let answers: Option<Vec<Answer>> = answers.collect();
+    answers.filter(|answers| answers.len() == steps.len())
+}
+
+fn merge(op: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> {
+    match op {
+        Some(TxnOp::Range(range)) => {
+            let (mut items, mut count, mut more) = (Vec::new(), 0, false);
+            for kind in kinds {
+                if let TxnOpAnswer::Ranged(ranged) = kind {
+                    items.extend(ranged.items);
+                    count += ranged.count;
+                    more |= ranged.more;
+                }
+            }
+            let mut ranged = arrange(range, items, count);
+            ranged.more |= more;
+            if range.keys_only {
+                // Clear the values last, because the items may be sorted by value.
+                let records = ranged
+                    .items
+                    .iter_mut()
+                    .filter_map(|item| item.record.as_mut());
+                records.for_each(|record| record.value = Bytes::new());
+            }
+            Some(TxnOpAnswer::Ranged(ranged))
+        }
+        Some(TxnOp::Remove(_)) => {
+            let mut all = Removed::default();
+            for kind in kinds {
+                if let TxnOpAnswer::Removed(removed) = kind {
+                    all.count += removed.count;
+                    all.previous.extend(removed.previous);
+                }
+            }
+            all.previous.sort_by(|a, b| a.key.cmp(&b.key));
+            Some(TxnOpAnswer::Removed(all))
+        }
+        // These operations access one key, and so one group.
+        Some(
+            TxnOp::Place(_)
+            | TxnOp::Change(_)
+            | TxnOp::Lease(_)
+            | TxnOp::Sequence(_)
+            | TxnOp::Znodes(_)
+            | TxnOp::Txn(_),
+        )
+        | None => kinds.into_iter().next(),
+    }
+}

@@ -1,0 +1,39 @@
+//! Transactions: a tree of compares that each select one of two lists of operations (a minitransaction: Aguilera et
+//! al., Sinfonia, SOSP 2007).
+//!
+//! `tree` numbers the operations of a tree and finds the path through it. `compare` and `execute` run a group's share
+//! on a [`View`]. `merge` combines the results of several groups into one response. `locks` determines which operations
+//! must wait for a prepared transaction.
+//!
+//! ```text
+//!  tree ─▶ compare in each group ─▶ Compared ┐
+//!                                            ├─▶ path ─▶ execute in each group ─▶ answers ─▶ merge
+//!  tree ─▶ compare in each group ─▶ Compared ┘
+//! ```
+//!
+//! The same code runs single-group transactions, cross-group transactions, and the reconstruction of a response from
+//! the history below the transaction's revision. A decided cross-group transaction can no longer be rejected, so each
+//! group tries all paths before it votes yes; see `trial`.
+
+mod compare;
+mod execute;
+mod locks;
+mod merge;
+mod sequence;
+mod share;
+mod tree;
+mod trial;
+mod view;
+pub(super) mod znode;
+
+pub use compare::{fails, holds, survey};
+pub(crate) use execute::answer_decided;
+pub use execute::{answer, first_problem, problems, would_write};
+pub(crate) use locks::Locks;
+pub use locks::{Holder, ReadWriteSet};
+pub use merge::{known, merge_answers, merge_parts};
+pub use share::{for_owner, share, without_tree};
+pub(crate) use tree::attaching;
+pub use tree::{check, chosen, has_compares, path, read_write_set, vnodes};
+pub(crate) use trial::trial_problems;
+pub use view::{ExecError, LocalStore, View};

@@ -1,0 +1,512 @@
+//! A transaction's view of one group: the state at some point, overlaid with the transaction's own writes.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, btree_map};
+
+use bytes::Bytes;
+use caucus_api::limits::{TXN_BYTES_MAX, TXN_KEYS_MAX};
+use caucus_api::shard::{LeaseStep, LeaseStepped, Problem, Put, Record, Span};
+use caucus_api::{ProblemKind, ZnodeRefusal};
+use caucus_engine::{Error, Reader, keys};
+use caucus_ring::{Vnode, VnodeSet};
+
+use crate::directories;
+use crate::leases::{self, LeaseChanges, LeaseTable};
+use crate::range_scan::{FirstKeys, KeyRange, RangeScan};
+use crate::read_cache::ReadCache;
+use crate::replica_view::Routing;
+use crate::values::StoredRecord;
+use crate::versions::{self, Needs, ReadAt};
+use crate::write_cache::WriteCache;
+
+/// The memory overhead of a record in addition to its contents.
+const RECORD_BYTES: usize = 128;
+/// The charge for each written key in a fork. Copying takes time, and a small request can cause many forks.
+const FORK_BYTES: usize = 1024;
+
+/// The reason an operation was not executed.
+#[derive(Debug)]
+pub enum ExecError {
+    /// The engine failed, which stops the replica.
+    Engine(Error),
+    /// The operation is invalid in the current state.
+    Problem(Problem),
+}
+
+impl ExecError {
+    /// Creates a problem without an operation number.
+    pub(super) fn problem(kind: ProblemKind) -> ExecError {
+        ExecError::Problem(Problem {
+            operation: 0,
+            kind: kind as i32,
+        })
+    }
+
+    /// Sets the operation number of a problem.
+    pub(super) fn of(self, operation: u32) -> ExecError {
+        match self {
+            ExecError::Problem(problem) => ExecError::Problem(Problem {
+                operation,
+                ..problem
+            }),
+            ExecError::Engine(_) => self,
+        }
+    }
+}
+
+impl From<Error> for ExecError {
+    fn from(error: Error) -> ExecError {
+        ExecError::Engine(error)
+    }
+}
+
+/// The local keys of a transaction and the means to read them.
+#[derive(Clone, Copy)]
+pub struct LocalStore<'a> {
+    /// The engine or snapshot to read.
+    pub reader: &'a dyn Reader,
+    /// The replica's storage ID.
+    pub storage: keys::StorageId,
+    /// The mapping from keys to vnodes.
+    pub routing: &'a Routing,
+    /// The vnodes of the transaction in this group.
+    pub vnodes: &'a VnodeSet,
+    /// The vnodes that may hold data.
+    pub occupied: &'a VnodeSet,
+    /// The compacted revision. Records replaced up to it are not retained.
+    pub compacted: u64,
+    /// The write cache, consistent with `reader`; `None` outside the state machine.
+    pub cache: Option<&'a WriteCache>,
+    /// The read cache, for callers that read the live engine rather than a snapshot.
+    pub records: Option<&'a ReadCache>,
+    /// Whether a caller is waiting for the responses. If not, reads that only serve the responses are skipped.
+    pub needs_response: bool,
+    /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
+    pub leases: Option<&'a LeaseTable>,
+}
+
+impl LocalStore<'_> {
+    fn find(&self, vnode: Vnode, key: &[u8], when: ReadAt) -> Result<Option<StoredRecord>, Error> {
+        let known = match when {
+            ReadAt::Now => self.cache.and_then(|cache| cache.peek(key)),
+            ReadAt::Revision(_) => None,
+        };
+        match known.map(|known| known.as_ref().map(|known| known.stored.as_ref())) {
+            Some(None) => return Ok(None),
+            Some(Some(Some(stored))) => {
+                return StoredRecord::decode(vnode, stored.clone()).map(Some);
+            }
+            // The cache omits the bytes of a large inline record.
+            Some(Some(None)) | None => {}
+        }
+        let read = || versions::find(self.reader, self.storage, vnode, key, when);
+        match self.records.filter(|_| when == ReadAt::Now) {
+            Some(records) => records.get(self.storage, key, read),
+            None => read(),
+        }
+    }
+
+    fn load(&self, key: &[u8], stored: StoredRecord, needs: Needs) -> Result<Record, Error> {
+        match needs {
+            Needs::Head => Ok(stored.record),
+            Needs::Value => stored.load(self.reader, self.storage, key),
+        }
+    }
+}
+
+/// The source of a range's records, in key order.
+enum RecordSource<'a> {
+    Cached(btree_map::IntoIter<Bytes, Record>),
+    Engine(Box<RangeScan<'a>>),
+}
+
+impl RecordSource<'_> {
+    fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
+        match self {
+            RecordSource::Cached(known) => {
+                Ok(known.next().map(|(key, record)| (key, record.into())))
+            }
+            RecordSource::Engine(scan) => scan.next(),
+        }
+    }
+}
+
+/// The heads whose values have not been read.
+pub(super) type Unread = BTreeMap<Bytes, StoredRecord>;
+
+/// Returns the record without its separately stored value, and adds it to `unread`.
+fn defer(unread: &mut Unread, key: &Bytes, stored: StoredRecord) -> Record {
+    if stored.is_separate() {
+        unread.insert(key.clone(), stored.clone());
+    }
+    stored.record
+}
+
+/// The store as the transaction sees it.
+pub struct View<'a> {
+    /// The underlying state.
+    pub store: LocalStore<'a>,
+    /// The revision to read at.
+    pub when: ReadAt,
+    /// The revision of the transaction's writes.
+    pub revision: u64,
+    /// The transaction's writes: the new record of each key.
+    pub written: BTreeMap<Bytes, Option<Record>>,
+    /// The transaction's lease changes.
+    pub leases: LeaseChanges,
+    /// The remaining read budget, in bytes of keys and values.
+    room: Cell<usize>,
+}
+
+impl<'a> View<'a> {
+    /// Creates a view that reads at `when` and writes at `revision`.
+    pub fn new(store: LocalStore<'a>, when: ReadAt, revision: u64) -> View<'a> {
+        View {
+            store,
+            when,
+            revision,
+            written: BTreeMap::new(),
+            leases: LeaseChanges::default(),
+            room: Cell::new(TXN_BYTES_MAX),
+        }
+    }
+
+    /// Sets a smaller read budget.
+    #[must_use]
+    pub fn within(self, bytes: usize) -> View<'a> {
+        self.room.set(bytes);
+        self
+    }
+
+    /// Creates an unlimited view for a decided transaction, whose limit was enforced at Prepare.
+    pub fn decided(store: LocalStore<'a>, revision: u64) -> View<'a> {
+        View {
+            room: Cell::new(usize::MAX),
+            ..View::new(store, ReadAt::Now, revision)
+        }
+    }
+
+    /// Forks the view for a branch that may not be taken. Returns `None` if the budget does not cover the copy.
+    pub(super) fn fork(&self) -> Option<View<'a>> {
+        let room = self
+            .room
+            .get()
+            .checked_sub(FORK_BYTES * self.written.len())?;
+        Some(View {
+            written: self.written.clone(),
+            leases: self.leases.clone(),
+            room: Cell::new(room),
+            ..*self
+        })
+    }
+
+    /// Charges a fork's reads to this view.
+    pub(super) fn join(&self, fork: &View<'_>) {
+        self.room.set(fork.room.get());
+    }
+
+    /// Runs a read that is not charged to the budget.
+    pub(super) fn aside<T>(&self, read: impl FnOnce() -> T) -> T {
+        let room = self.room.replace(TXN_BYTES_MAX);
+        let read = read();
+        self.room.set(room);
+        read
+    }
+
+    /// Charges a record to the transaction's budget. The value counts even if it is not read: the limit is part of the
+    /// replicated behaviour, so it must not depend on the layout.
+    fn take(&self, key: &[u8], stored: &StoredRecord) -> Result<(), ExecError> {
+        let content_type = &stored.record.content_type;
+        let bytes = RECORD_BYTES + key.len() + stored.value_bytes() + content_type.len();
+        let rest = self.room.get().checked_sub(bytes);
+        self.room.set(rest.unwrap_or(0));
+        match rest {
+            Some(_) => Ok(()),
+            None => Err(ExecError::problem(ProblemKind::TooManyBytes)),
+        }
+    }
+
+    /// Returns the vnode of a key if it is in this group's share.
+    pub fn mine(&self, key: &[u8]) -> Option<Vnode> {
+        let vnode = self.store.routing.vnode(key);
+        self.store.vnodes.contains(vnode).then_some(vnode)
+    }
+
+    /// Returns the record of a local key, as the transaction sees it.
+    pub fn get(&self, vnode: Vnode, key: &[u8]) -> Result<Option<Record>, ExecError> {
+        self.get_needed(vnode, key, Needs::Value)
+    }
+
+    /// Like [`get`](Self::get), for an operation that may not need the value.
+    pub(super) fn get_needed(
+        &self,
+        vnode: Vnode,
+        key: &[u8],
+        needs: Needs,
+    ) -> Result<Option<Record>, ExecError> {
+        let found = self.find(vnode, key, None)?;
+        let found = found.map(|found| self.store.load(key, found, needs));
+        Ok(found.transpose()?)
+    }
+
+    /// Finds and charges a record, either as the transaction sees it or at an earlier revision.
+    fn find(
+        &self,
+        vnode: Vnode,
+        key: &[u8],
+        was: Option<ReadAt>,
+    ) -> Result<Option<StoredRecord>, ExecError> {
+        let found = match (was, self.written.get(key)) {
+            (None, Some(written)) => written.clone().map(StoredRecord::from),
+            (was, _) => self.store.find(vnode, key, was.unwrap_or(self.when))?,
+        };
+        if let Some(found) = &found {
+            self.take(key, found)?;
+        }
+        Ok(found)
+    }
+
+    /// Returns a record for the response only. No decision may depend on it, not even on its size.
+    pub(super) fn get_for_response(&self, key: &[u8]) -> Result<Option<Record>, Error> {
+        let vnode = self.mine(key).filter(|_| self.store.needs_response);
+        match (vnode, self.written.get(key)) {
+            (None, _) => Ok(None),
+            (_, Some(written)) => Ok(written.clone()),
+            (Some(vnode), None) => {
+                let found = self.store.find(vnode, key, self.when)?;
+                let found = found.map(|found| self.store.load(key, found, Needs::Value));
+                found.transpose()
+            }
+        }
+    }
+
+    /// Resolves the optional revision of a read to a point in time.
+    fn moment(&self, at: Option<i64>) -> Result<(Option<u64>, ReadAt), ExecError> {
+        let at = match at.map(u64::try_from) {
+            Some(Ok(at)) => Some(at),
+            Some(Err(_)) if self.store.compacted > 0 => {
+                return Err(ExecError::problem(ProblemKind::Compacted));
+            }
+            Some(Err(_)) | None => None,
+        };
+        match at {
+            Some(at) if at < self.store.compacted => {
+                Err(ExecError::problem(ProblemKind::Compacted))
+            }
+            Some(at) if at >= self.revision => Err(ExecError::problem(ProblemKind::FutureRevision)),
+            Some(at) => Ok((Some(at), ReadAt::Revision(at))),
+            None => Ok((None, self.when)),
+        }
+    }
+
+    /// Returns at most the first `enough` local records of a span, as the transaction sees them or at a revision.
+    pub fn collect(
+        &self,
+        span: &Span,
+        at: Option<i64>,
+        enough: Option<usize>,
+        needs: Needs,
+    ) -> Result<BTreeMap<Bytes, Record>, ExecError> {
+        let (mut found, mut unread) = self.collect_heads(span, at, enough)?;
+        if needs == Needs::Value {
+            for (key, record) in &mut found {
+                self.add_value(&mut unread, key, record)?;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Loads the value of a record from [`collect_heads`](Self::collect_heads).
+    pub(super) fn add_value(
+        &self,
+        unread: &mut Unread,
+        key: &[u8],
+        record: &mut Record,
+    ) -> Result<(), Error> {
+        if let Some(stored) = unread.remove(key) {
+            *record = self.store.load(key, stored, Needs::Value)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`collect`](Self::collect), but separately stored values are left empty.
+    pub(super) fn collect_heads(
+        &self,
+        span: &Span,
+        at: Option<i64>,
+        enough: Option<usize>,
+    ) -> Result<(BTreeMap<Bytes, Record>, Unread), ExecError> {
+        let (at, when) = self.moment(at)?;
+        if span.range {
+            return self.collect_range(span, (at, when), enough);
+        }
+        let (mut found, mut unread) = (BTreeMap::new(), Unread::new());
+        if let Some(vnode) = self.mine(&span.start)
+            && let Some(stored) = self.find(vnode, &span.start, at.map(|_| when))?
+        {
+            found.insert(span.start.clone(), defer(&mut unread, &span.start, stored));
+        }
+        Ok((found, unread))
+    }
+
+    fn collect_range(
+        &self,
+        span: &Span,
+        (at, when): (Option<u64>, ReadAt),
+        enough: Option<usize>,
+    ) -> Result<(BTreeMap<Bytes, Record>, Unread), ExecError> {
+        let (mut found, mut unread) = (BTreeMap::new(), Unread::new());
+        let named = VnodeSet::from_packed(&span.vnodes).unwrap_or_default();
+        let vnodes = named
+            .intersection(self.store.vnodes)
+            .intersection(self.store.occupied);
+        // Read extra records, because each buffered write may delete one of them.
+        let enough = enough.unwrap_or(usize::MAX);
+        let wanted = enough.saturating_add(self.written.len());
+        let directory = self.directory(span, at, &named);
+        let known = directory.and_then(|(cache, name)| cache.directory(name));
+        let is_known = known.is_some();
+        let mut source = match known {
+            Some(known) => RecordSource::Cached(known.into_iter()),
+            None => {
+                let range = self.range(span, &vnodes, when);
+                RecordSource::Engine(range.scan(wanted, &FirstKeys::new())?.into())
+            }
+        };
+        let mut last = None;
+        while let Some((key, stored)) = source.next()? {
+            if found.len() >= TXN_KEYS_MAX {
+                return Err(ExecError::problem(ProblemKind::TooManyKeys));
+            }
+            self.take(&key, &stored)?;
+            let record = defer(&mut unread, &key, stored);
+            let cut = found.len() + 1 == wanted;
+            last = cut.then(|| key.clone());
+            found.insert(key, record);
+            if cut {
+                break;
+            }
+        }
+        let is_whole = last.is_none() && unread.is_empty();
+        if let Some((cache, name)) = directory.filter(|_| !is_known && is_whole) {
+            cache.keep_directory(name, &found);
+        }
+        if at.is_none() {
+            self.overlay(span, &mut found)?;
+            unread.retain(|key, _| !self.written.contains_key(key));
+        }
+        if let Some(last) = last {
+            // Beyond the last key read, unread records may precede the buffered writes.
+            found.retain(|key, _| *key <= last);
+        }
+        while found.len() > enough {
+            found.pop_last();
+        }
+        Ok((found, unread))
+    }
+
+    fn range<'r>(&'r self, span: &'r Span, vnodes: &'r VnodeSet, when: ReadAt) -> KeyRange<'r> {
+        let is_apply = self.store.cache.is_some();
+        KeyRange {
+            reader: self.store.reader,
+            storage: self.store.storage,
+            vnodes,
+            start: &span.start,
+            end: &span.end,
+            when,
+            routing: (!is_apply).then_some(self.store.routing),
+        }
+    }
+
+    /// Returns the cache and directory name if the state machine is reading one whole directory in the current state.
+    fn directory<'s>(
+        &self,
+        span: &'s Span,
+        at: Option<u64>,
+        named: &VnodeSet,
+    ) -> Option<(&'a WriteCache, &'s Bytes)> {
+        let is_now = at.is_none() && matches!(self.when, ReadAt::Now);
+        // The span is in one local vnode, so all its keys are here.
+        let is_here = named.len() == 1 && named.is_subset(self.store.vnodes);
+        let cache = self.store.cache.filter(|_| is_now && is_here)?;
+        Some((cache, directories::directory(span)?))
+    }
+
+    /// Checks that a put may attach its key, and returns the grant revision of its lease.
+    pub(super) fn may_attach(&self, put: &Put) -> Result<u64, ExecError> {
+        match self.store.leases {
+            Some(table) => self
+                .leases
+                .may_attach(table, put)
+                .map_err(ExecError::problem),
+            None => Ok(put.lease_grant),
+        }
+    }
+
+    /// Returns the grant revision of a session's lease, if `attach` identifies its current connection.
+    pub(super) fn session(&self, id: u64, attach: u64) -> Result<u64, ZnodeRefusal> {
+        match self.store.leases {
+            Some(table) if id != 0 => self.leases.session(table, id, attach),
+            Some(_) | None => Ok(0),
+        }
+    }
+
+    /// Executes a lease step. Returns `None` if it belongs to another group.
+    pub(super) fn lease(&mut self, step: &LeaseStep) -> Result<Option<LeaseStepped>, ExecError> {
+        let mine = |vnode| self.store.vnodes.contains(vnode);
+        if leases::is_at_home(step) && !mine(self.store.routing.ring.lease_vnode(step.id)) {
+            return Ok(None);
+        }
+        let Some(table) = self.store.leases else {
+            return Ok(Some(leases::answered_before(step, self.revision)));
+        };
+        let (store, written) = (&self.store, &self.written);
+        let has_keys = || has_keys(store, written, step.id, table.keys(step.id));
+        let stepped = self.leases.step(table, step, self.revision, has_keys)?;
+        let (lease, open) = stepped.map_err(ExecError::problem)?;
+        Ok(Some(LeaseStepped {
+            grant: lease.grant,
+            ttl_s: lease.ttl_s,
+            open,
+        }))
+    }
+
+    fn overlay(&self, span: &Span, found: &mut BTreeMap<Bytes, Record>) -> Result<(), ExecError> {
+        for (key, record) in self.written.range(span.start.clone()..) {
+            if !span.end.is_empty() && key >= &span.end {
+                break;
+            }
+            match record {
+                Some(record) => {
+                    let stored = StoredRecord::from(record.clone());
+                    self.take(key, &stored)?;
+                    found.insert(key.clone(), stored.record);
+                }
+                None => _ = found.remove(key),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether any local key is attached to a lease after the buffered writes. `attached` is the count before them.
+fn has_keys(
+    store: &LocalStore<'_>,
+    written: &BTreeMap<Bytes, Option<Record>>,
+    lease: u64,
+    attached: u64,
+) -> Result<bool, Error> {
+    let names = |record: &Option<Record>| record.as_ref().is_some_and(|r| r.lease == lease);
+    if written.values().any(names) {
+        return Ok(true);
+    }
+    let mut left = 0;
+    for key in written.keys() {
+        if left == attached {
+            break;
+        }
+        let before = store.find(store.routing.vnode(key), key, ReadAt::Now)?;
+        left += u64::from(before.is_some_and(|before| before.record.lease == lease));
+    }
+    Ok(left < attached)
+}
