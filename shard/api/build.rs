@@ -8,7 +8,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     prost_build::Config::new()
         .bytes(["."])
         // These fields are large and rarely set.
-        .boxed("caucus.placement.Response.body.operated")
+        .boxed("caucus.placement.Response.body.operation_result")
         .boxed("caucus.placement.Response.body.reported")
         .boxed("caucus.shard.Record.znode")
         .boxed("caucus.shard.Record.directory")

@@ -289,7 +289,7 @@ struct VnodeCursor {
 
 impl RangeScan<'_> {
     /// Returns the next key and its record.
-    pub fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
         while let Some(Reverse((_, part))) = self.heads.pop() {
             let next = self.parts[part].ahead.pop_front();
             if next.is_none() {
