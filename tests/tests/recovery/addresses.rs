@@ -1,0 +1,1 @@
+//! All addresses change at once.

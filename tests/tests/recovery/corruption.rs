@@ -1,0 +1,1 @@
+//! A corrupt replica is rebuilt.

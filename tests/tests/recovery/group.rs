@@ -1,0 +1,1 @@
+//! A group without a quorum continues from a surviving replica.

@@ -1,0 +1,1 @@
+//! A node restarts with an empty disk.

@@ -1,0 +1,1 @@
+//! The data directory of one surviving node becomes a backup.

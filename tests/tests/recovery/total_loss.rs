@@ -1,0 +1,1 @@
+//! A new cluster restores the backups of a lost one.

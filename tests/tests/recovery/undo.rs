@@ -1,0 +1,1 @@
+//! A mistaken write or delete is reverted.
