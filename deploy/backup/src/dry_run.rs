@@ -35,7 +35,8 @@ impl DryRun {
             match entry.kind {
                 Some(Kind::Key(item)) => _ = keys.insert(self.hasher.hash_one(item.key)),
                 Some(Kind::Deleted(gone)) => _ = keys.remove(&self.hasher.hash_one(gone.key)),
-                Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_)) | None => {}
+                Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_))
+                | None => {}
             }
         }
         Ok(())

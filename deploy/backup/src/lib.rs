@@ -45,6 +45,7 @@ mod pipeline;
 mod restore;
 mod s3;
 mod seal;
+mod splitter;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -56,7 +57,7 @@ pub use create::{
 pub use destination::Destination;
 pub use dry_run::DryRun;
 pub use inventory::{Inventory, Unreadable, expired};
-pub use manifest::{Kind, Manifest};
+pub use manifest::{Kind, Manifest, MetadataSummary};
 pub use name::BackupName;
 pub use restore::{KeySelection, RestoreTarget, Restored, exceeded_limit, restore, write};
 pub use seal::{Key, Keyring};

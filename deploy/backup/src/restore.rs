@@ -183,7 +183,7 @@ impl Writing<'_> {
                         .insert(deleted.key.clone(), Kind::Deleted(deleted));
                 }
             }
-            Some(Kind::End(_) | Kind::Failed(_)) | None => {}
+            Some(Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_)) | None => {}
         }
         Ok(())
     }

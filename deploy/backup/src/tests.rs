@@ -77,7 +77,11 @@ impl BackupSource for FakeStore {
         if request.after.unwrap_or(revision) < self.compacted {
             return async { Err(SourceError::Compacted) }.boxed();
         }
-        let mut entries = vec![Entry::from(EntryKind::Lease(Lease { id: 1, ttl_s: 10 }))];
+        let mut entries = vec![Entry::from(EntryKind::Lease(Lease {
+            id: 1,
+            ttl_s: 10,
+            owner: String::new(),
+        }))];
         match request.after {
             None => {
                 let keys = self.at(revision);

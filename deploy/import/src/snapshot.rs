@@ -142,6 +142,7 @@ fn of(
         let lease = Lease {
             id: lease.id as u64,
             ttl_s: lease.ttl.max(1) as u64,
+            owner: String::new(),
         };
         Ok((0, Entry::from(Kind::Lease(lease))))
     });

@@ -154,7 +154,7 @@ impl Spool {
                     self.leases.push((key, record.encode_to_vec()));
                 }
                 Some(Kind::Failed(why)) => return Err(bad(&why)),
-                Some(Kind::Deleted(_) | Kind::End(_)) | None => {}
+                Some(Kind::Deleted(_) | Kind::End(_) | Kind::Metadata(_)) | None => {}
             }
         }
         Ok(())

@@ -224,7 +224,7 @@ async fn put_all(
                 action: Some(WriteAction::Delete(Delete {})),
                 ..Write::default()
             },
-            Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_)) | None => {
+            Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_)) | None => {
                 return Err(invalid("this route restores only keys"));
             }
         };

@@ -33,7 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-metrics", ""),
     ("caucus-model", ""),
     ("caucus-power", ""),
-    ("caucus-api", "ring"),
+    ("caucus-api", "accounts ring"),
     ("caucus-raft", "engine metrics peer planted"),
     ("caucus-client", "accounts api peer ring"),
     ("caucus-state", "api engine planted raft ring"),

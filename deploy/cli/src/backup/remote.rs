@@ -5,6 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use caucus_api::backup::{FORMAT, FORMAT_HEADER};
 use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
@@ -53,6 +54,8 @@ impl Remote {
             path += &format!("from64={}", encoded(&BASE64_STANDARD.encode(&wanted.from)));
         }
         let request = Ask::new(Method::GET, path);
+        let request = request.header(HeaderName::from_static(FORMAT_HEADER), &FORMAT.to_string());
+        let request = request.expect("a number is a valid header value");
         let mut left = self.endpoints.len();
         let response = loop {
             left -= 1;

@@ -352,6 +352,7 @@ impl BackupSource for LocalCluster {
                 revision: request.revision.map(Revision),
                 after: request.after.map(Revision),
                 from: request.from,
+                format: caucus_api::backup::FORMAT,
             };
             let deadline = Instant::now() + self.0.options().timeout;
             let refused = |problem: ContentsError| match problem.is_compacted() {
