@@ -170,13 +170,7 @@ pub(super) async fn handle(
         (_, ["auth", "token"]) => "POST",
         (_, ["auth", "session"]) => "POST, DELETE",
         (_, ["users" | "roles"]) => "GET",
-        _ => {
-            let path: String = parts.uri.path().chars().take(128).collect();
-            return Err(Problem::new(
-                Code::NotFound,
-                format!("there is no route `{path}`"),
-            ));
-        }
+        _ => return Err(Problem::no_route(parts.uri.path())),
     };
     Err(Problem::method_not_allowed(allowed))
 }

@@ -75,6 +75,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let list = "Lists the cluster's scheduled backups";
     vec![
         openapi::get("list_backups", "/v1/backups", list)
+            .served_by(self::list)
             .gives(200, saved)
             .fails(&[Code::Unavailable]),
         openapi::get("backup", "/v1/backup", entries)

@@ -98,8 +98,7 @@ impl<'a> RecipeCall<'a> {
     }
 
     pub(crate) fn no_route(&self) -> Problem {
-        let path: String = self.parts.uri.path().chars().take(128).collect();
-        Problem::new(Code::NotFound, format!("there is no route `{path}`"))
+        Problem::no_route(self.parts.uri.path())
     }
 }
 

@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::routing::get;
 use caucus_access::{AuthAction, Frontend, Peer};
 use caucus_accounts::ClusterPrivilege;
 use futures::future::{BoxFuture, FutureExt};
@@ -27,7 +26,7 @@ use super::reply::{Answer, Body, streamed, whole};
 use super::traces::RequestTracer;
 use super::{
     Backups, Hooks, MetricsText, Mounts, ServerOptions, backup, batch, compact, kv, listing,
-    openapi, operator, probes, quotas, stream, txn, watch,
+    openapi, operator, quotas, stream, txn, watch,
 };
 use crate::metrics::HttpMetrics;
 use crate::recipes::Recipe;
@@ -200,7 +199,7 @@ impl Dispatcher {
             Route::Quotas => quotas::handle(frontend, &parts, &mut payload).await,
             // This future is by far the largest. Boxing it keeps the common one small.
             Route::Restore => Box::pin(backup::restore(frontend, &parts, &mut payload)).await,
-            _ if operator::change::is_requested(&parts) && context.route.is_operated() => {
+            _ if context.route.is_operated() && operator::change::is_requested(&parts) => {
                 operator::change::handle(frontend, &parts, &mut payload).await
             }
             Route::Watch
@@ -403,29 +402,9 @@ fn is_stream(route: Route, parts: &Parts) -> bool {
     }
 }
 
+/// Returns the router of the read-only routes, which register their handlers with `Operation::served_by`.
 fn cold_routes(cold: ColdState) -> axum::Router {
-    axum::Router::new()
-        .route("/v1/cluster", get(operator::cluster))
-        .route("/v1/ring", get(operator::ring))
-        .route("/v1/top", get(operator::top))
-        .route("/v1/rebalance", get(operator::rebalance))
-        .route("/v1/rebalance/plan", get(operator::plan))
-        .route("/v1/rebalance/explain", get(operator::explain))
-        .route("/v1/nodes", get(operator::nodes))
-        .route("/v1/nodes/{node}", get(operator::node))
-        .route("/v1/nodes/{node}/safe-to-stop", get(operator::safe_to_stop))
-        .route("/v1/groups", get(operator::groups))
-        .route("/v1/groups/{group}", get(operator::group))
-        .route("/v1/routes", get(operator::routes))
-        .route("/v1/vnodes", get(operator::vnodes))
-        .route("/v1/vnodes/{vnode}", get(operator::vnode))
-        .route("/v1/backups", get(backup::list))
-        .route("/healthz", get(probes::healthz))
-        .route("/readyz", get(probes::readyz))
-        .route("/metrics", get(probes::metrics))
-        .route("/v1/openapi.json", get(openapi::document))
-        .route("/v1/docs", get(openapi::page))
-        .route("/v1/docs/{file}", get(openapi::file))
+    openapi::axum_routes()
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(not_found)
         .with_state(cold)
@@ -436,8 +415,7 @@ async fn method_not_allowed() -> Answer {
 }
 
 async fn not_found(uri: http::Uri) -> Answer {
-    let path: String = uri.path().chars().take(128).collect();
-    Problem::new(Code::NotFound, format!("there is no route `{path}`")).into_response()
+    Problem::no_route(uri.path()).into_response()
 }
 
 #[cfg(test)]
@@ -446,7 +424,7 @@ mod tests {
 
     use super::*;
 
-    /// Every route under `/v1/` is in the OpenAPI document, and every documented operation has a handler.
+    /// Every route under `/v1/` is in the OpenAPI document, and every documented path has a route.
     #[test]
     fn every_route_is_described() {
         let mut described = BTreeSet::new();

@@ -21,6 +21,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let why = ready().texts("reason").list("groups", number());
     vec![
         get("healthz", "/healthz", "Checks that the node is alive")
+            .served_by(healthz)
             .plain()
             .answers_with(200, PLAIN, text()),
         get(
@@ -28,6 +29,7 @@ pub(super) fn operations() -> Vec<Operation> {
             "/readyz",
             "Checks that this node has caught up and can serve requests",
         )
+        .served_by(readyz)
         .plain()
         .gives(200, ready())
         .gives(503, why),
@@ -36,6 +38,7 @@ pub(super) fn operations() -> Vec<Operation> {
             "/metrics",
             "Returns metrics in the Prometheus text format",
         )
+        .served_by(metrics)
         .plain()
         .answers_with(200, PLAIN, text()),
     ]

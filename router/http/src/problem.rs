@@ -248,6 +248,12 @@ impl Problem {
         }
     }
 
+    /// The 404 error for a path that no handler serves.
+    pub(crate) fn no_route(path: &str) -> Problem {
+        let path: String = path.chars().take(128).collect();
+        Problem::new(Code::NotFound, format!("there is no route `{path}`"))
+    }
+
     /// A 405 error; `allow` is the value of its `Allow` header.
     pub fn method_not_allowed(allow: &'static str) -> Problem {
         Problem {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use caucus_api::Failure;
+
 use crate::support::FrontendServer;
 
 /// Fills each parameter of a path template with a value.
@@ -59,6 +61,51 @@ async fn each_path_allows_the_described_methods() {
         assert!(allowed.is_subset(&methods), "{path}: {allowed:?}");
         assert!(meant.len() > 1 || allowed == methods, "{path}: {allowed:?}");
     }
+}
+
+/// Sends each common method to each path. A handler must accept exactly the described methods.
+#[tokio::test]
+async fn exactly_the_described_operations_have_handlers() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    let described = client.get("/v1/openapi.json").await.json();
+    let paths = described["paths"]
+        .as_object()
+        .expect("the document has paths");
+    // Every request to a group fails immediately, so no handler waits or changes anything.
+    let failure = Failure::Invalid("a test".to_owned());
+    server.groups.fail(vec![Some(failure); 10_000]);
+    let mut mismatches = Vec::new();
+    for (path, operations) in paths {
+        let requested = filled(path);
+        for method in ["get", "put", "post", "delete"] {
+            // A literal segment can also match another route's name parameter.
+            let is_described = paths
+                .iter()
+                .any(|(known, all)| is_one(known, &requested) && all.get(method).is_some());
+            let stream = &operations[method]["responses"]["200"]["content"]["text/event-stream"];
+            let query = match path.starts_with("/v1/") {
+                // A stream never ends, so its handler must reject the request.
+                true if !stream.is_null() => "?unknown",
+                true => "?timeout=0.05",
+                false => "",
+            };
+            let target = format!("{requested}{query}");
+            let answer = client.send(&method.to_uppercase(), &target, &[], "").await;
+            let is_rejected = answer.status == 405
+                || answer.status == 404 && answer.json()["code"] == "not_found";
+            // A path below a key is also a key, and `/v1/kv?key64=` has the methods of a key.
+            let is_key = path.contains("{key}/") || path == "/v1/kv";
+            let is_wrong = match operations.get(method) {
+                Some(_) => is_rejected,
+                None => !is_rejected && !is_described && !is_key,
+            };
+            if is_wrong {
+                mismatches.push(format!("{method} {path}: {}", answer.status));
+            }
+        }
+    }
+    assert_eq!(mismatches, Vec::<String>::new());
 }
 
 #[tokio::test]

@@ -1,14 +1,16 @@
 //! The OpenAPI document at `/v1/openapi.json`, and an interactive documentation page at `/v1/docs`.
 //!
-//! The document stays in sync with the server. Each operation is declared next to its handler, with the handler's body
-//! types, parameter list and error codes, and a path that is not described never reaches a recipe ([`is_described`]).
+//! The operations are also the server's list of paths and methods. Each operation is declared next to its handler, with
+//! the handler's body types, parameter list and error codes. A path that is not described never reaches a recipe
+//! ([`is_described`]), the axum router is built from the operations ([`axum_routes`]), and the operator endpoints accept
+//! the described methods ([`endpoint`]).
 
 mod descriptions;
 mod operation;
 mod page;
+mod paths;
 mod schema;
 
-use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -20,7 +22,7 @@ use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::operation::{Operation, delete, get, post, put};
-pub(super) use self::page::{file, page};
+pub(crate) use self::paths::{endpoint, is_described};
 pub(crate) use self::schema::{
     ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer,
     text, word,
@@ -30,6 +32,7 @@ use super::{
     accounts, backup, batch, change, compact, history, kv, listing, operator, probes, problem,
     quotas, txn, watch,
 };
+use crate::dispatcher::ColdState;
 use crate::recipes::Recipe;
 
 const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
@@ -45,7 +48,7 @@ struct OpenapiDocument {
 }
 
 /// Handles `GET /v1/openapi.json`.
-pub(super) async fn document(headers: HeaderMap) -> Answer {
+async fn document(headers: HeaderMap) -> Answer {
     static DESCRIBED: OnceLock<OpenapiDocument> = OnceLock::new();
     let OpenapiDocument { json, etag } = DESCRIBED.get_or_init(|| {
         let json = describe().to_string();
@@ -112,6 +115,17 @@ fn operations() -> Vec<(&'static str, Vec<Operation>)> {
     all
 }
 
+/// Returns a router for the operations that have an axum handler.
+pub(super) fn axum_routes() -> axum::Router<ColdState> {
+    let mut router = axum::Router::new();
+    for operation in operations().into_iter().flat_map(|(_, all)| all) {
+        if let Some(handler) = operation.handler {
+            router = router.route(operation.path, handler);
+        }
+    }
+    router
+}
+
 /// Returns the method and path of each operation.
 #[cfg(test)]
 pub(super) fn places() -> Vec<(&'static str, &'static str)> {
@@ -128,6 +142,7 @@ fn own_operations() -> Vec<Operation> {
             "/v1/openapi.json",
             "Returns this OpenAPI document",
         )
+        .served_by(document)
         .plain()
         .gives(200, json!({ "type": "object" })),
         get(
@@ -135,6 +150,7 @@ fn own_operations() -> Vec<Operation> {
             "/v1/docs",
             "Returns the interactive documentation page",
         )
+        .served_by(page::page)
         .plain()
         .answers_with(200, html, text()),
         get(
@@ -142,6 +158,7 @@ fn own_operations() -> Vec<Operation> {
             "/v1/docs/{file}",
             "Returns an asset of the documentation page",
         )
+        .served_by(page::file)
         .plain()
         .answers_with(200, "text/css", text())
         .answers_with(200, "text/javascript", text())
@@ -244,38 +261,6 @@ fn simplify(value: &mut Value) {
         }
         _ => {}
     }
-}
-
-/// Whether a path under `/v1/` is in the document. A trailing `/` is ignored.
-pub(super) fn is_described(path: &str) -> bool {
-    /// The segments of each path, keyed by the first segment after `/v1/`.
-    type Paths = BTreeMap<&'static str, Vec<Vec<&'static str>>>;
-    static PATHS: OnceLock<Paths> = OnceLock::new();
-    let paths = PATHS.get_or_init(|| {
-        let mut paths = Paths::new();
-        for operation in operations().into_iter().flat_map(|(_, all)| all) {
-            let mut segments = operation.path.split('/').skip(2);
-            if let Some(first) = segments.next() {
-                paths.entry(first).or_default().push(segments.collect());
-            }
-        }
-        paths
-    });
-    let mut segments = path.strip_suffix('/').unwrap_or(path).split('/').skip(2);
-    let known = segments.next().and_then(|first| paths.get(first));
-    known.is_some_and(|known| known.iter().any(|known| fits(known, segments.clone())))
-}
-
-fn fits<'a>(described: &[&str], mut given: impl Iterator<Item = &'a str>) -> bool {
-    for segment in described {
-        match given.next() {
-            // `{path}` matches any number of segments, literal or percent-encoded.
-            Some(_) if *segment == "{path}" => return true,
-            Some(found) if segment.starts_with('{') || found == *segment => {}
-            Some(_) | None => return false,
-        }
-    }
-    given.next().is_none()
 }
 
 #[cfg(test)]

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use axum::handler::Handler;
+use axum::routing::MethodRouter;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::descriptions;
 use super::schema::{either, fields, refer, text};
+use crate::dispatcher::ColdState;
 use crate::media;
 use crate::problem::Code;
 use crate::stream::NDJSON;
@@ -46,6 +49,8 @@ pub(crate) struct Operation {
     answers: BTreeMap<String, Value>,
     codes: Vec<Code>,
     pub(super) named: Vec<Value>,
+    /// The axum handler, or `None` if the dispatcher calls a handler directly.
+    pub(super) handler: Option<MethodRouter<ColdState>>,
 }
 
 /// Starts a `GET` operation. `id` is its name in generated clients.
@@ -84,6 +89,7 @@ impl Operation {
             answers: BTreeMap::new(),
             codes: OF_ALL.to_vec(),
             named: Vec::new(),
+            handler: None,
         };
         for name in path.split('{').skip(1) {
             let name = name.split('}').next().unwrap_or_default();
@@ -103,6 +109,17 @@ impl Operation {
             });
         }
         operation
+    }
+
+    /// Registers the axum handler of a `GET` operation. Unless the route is public, the dispatcher requires the `status`
+    /// privilege before it calls the handler.
+    pub(crate) fn served_by<T: 'static>(
+        mut self,
+        handler: impl Handler<T, ColdState>,
+    ) -> Operation {
+        assert_eq!(self.method, "get", "axum serves only reads: {}", self.id);
+        self.handler = Some(axum::routing::get(handler));
+        self
     }
 
     /// Sets the long description.

@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 
@@ -97,5 +97,20 @@ fn only_described_paths_match() {
         ("/", false),
     ] {
         assert_eq!(is_described(path), known, "{path}");
+    }
+}
+
+#[test]
+fn an_endpoint_has_the_methods_of_its_most_specific_path() {
+    for (path, allow) in [
+        ("/v1/groups", Some("GET, POST")),
+        ("/v1/nodes/1", Some("GET, DELETE")),
+        ("/v1/routes", Some("GET, PUT, DELETE")),
+        ("/v1/vnodes/1", Some("GET")),
+        ("/v1/vnodes/move", Some("POST")),
+        ("/v1/nodes/1/drain/", None),
+        ("/v1/nodes/1/explode", None),
+    ] {
+        assert_eq!(endpoint(path).map(|found| found.allow()), allow, "{path}");
     }
 }

@@ -242,25 +242,19 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
     ]
 }
 
-/// Returns the route's mutating method, and all methods that it allows.
-fn methods(segments: &[&str]) -> Option<(Method, &'static str)> {
-    Some(match segments {
-        ["groups"] => (Method::POST, "GET, POST"),
-        ["nodes" | "groups", _] => (Method::DELETE, "GET, DELETE"),
-        ["cluster", "upgrade"]
-        | ["groups", _, "transfer-leader" | "move-replica"]
-        | ["nodes", _, "drain" | "add" | "replace"]
-        | ["vnodes", "move"]
-        | ["rebalance", "pause" | "resume" | "abort" | "apply"] => (Method::POST, "POST"),
-        _ => return None,
-    })
+/// Whether this module handles the request: it is not a read, or it is a read of a path without a `GET` operation.
+pub(crate) fn is_requested(parts: &Parts) -> bool {
+    let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
+    !is_read || openapi::endpoint(parts.uri.path()).is_some_and(|it| !it.accepts(&Method::GET))
 }
 
-/// Whether this module handles the request: it is not a read, or it is a read of a `POST`-only route.
-pub(crate) fn is_requested(parts: &Parts) -> bool {
-    let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
-    let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
-    !is_read || matches!(methods(&segments), Some((_, "POST")))
+/// Rejects a method that the path's OpenAPI operations do not include.
+fn check_method(parts: &Parts) -> Result<(), Problem> {
+    match openapi::endpoint(parts.uri.path()) {
+        Some(endpoint) if endpoint.accepts(&parts.method) => Ok(()),
+        Some(endpoint) => Err(Problem::method_not_allowed(endpoint.allow())),
+        None => Err(Problem::method_not_allowed("GET")),
+    }
 }
 
 /// Responds when the operation has completed (200) or started (202).
@@ -272,13 +266,10 @@ pub(crate) async fn handle(
     let until = Instant::now() + frontend.options().timeout;
     let auth_action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
     frontend.allow(auth_action, until).await?;
+    check_method(parts)?;
     let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     if segments == ["routes"] {
         return routes::change(frontend, parts, payload).await;
-    }
-    let (method, allowed) = methods(&segments).ok_or_else(|| Problem::method_not_allowed("GET"))?;
-    if parts.method != method {
-        return Err(Problem::method_not_allowed(allowed));
     }
     let known: &[&str] = match segments[..] {
         ["nodes", _] => NODE_PARAMS,
@@ -363,8 +354,10 @@ async fn operation(
             let body = payload.read().await?;
             Operation::Plan(body::parse_any::<Planned>(&body)?.plan()?)
         }
-        ["rebalance", verb] => Operation::Pause(*verb == "pause"),
-        _ => Operation::Upgrade(Upgrade {}),
+        ["rebalance", "pause"] => Operation::Pause(true),
+        ["rebalance", "resume"] => Operation::Pause(false),
+        ["cluster", "upgrade"] => Operation::Upgrade(Upgrade {}),
+        _ => return Err(Problem::no_route(&format!("/v1/{}", segments.join("/")))),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{RING_PARAMS, VNODES_PARAMS, change, routes, top};
+use super::{RING_PARAMS, VNODES_PARAMS, change, health, routes, top};
 use crate::openapi::{
     ObjectSchema, Operation, decimal, either, fields, get, list, number, or_null, range, text, word,
 };
@@ -24,13 +24,17 @@ fn views() -> Vec<Operation> {
             "/v1/cluster",
             "Returns the cluster's state and health problems",
         )
+        .served_by(super::cluster)
         .gives(200, cluster()),
-        get("list_nodes", "/v1/nodes", "Lists nodes").gives(200, list(of_node().named("Node"))),
+        get("list_nodes", "/v1/nodes", "Lists nodes")
+            .served_by(super::nodes)
+            .gives(200, list(of_node().named("Node"))),
         get(
             "get_node",
             "/v1/nodes/{node}",
             "Returns a node with its replicas",
         )
+        .served_by(super::node)
         .gives(200, node_with_groups())
         .fails(node),
         get(
@@ -38,6 +42,7 @@ fn views() -> Vec<Operation> {
             "/v1/nodes/{node}/safe-to-stop",
             "Checks whether every group keeps a quorum without a node",
         )
+        .served_by(health::safe_to_stop)
         .gives(
             200,
             fields()
@@ -47,19 +52,24 @@ fn views() -> Vec<Operation> {
                 .named("SafeToStop"),
         )
         .fails(node),
-        get("list_groups", "/v1/groups", "Lists data groups").gives(200, list(of_group())),
+        get("list_groups", "/v1/groups", "Lists data groups")
+            .served_by(super::groups)
+            .gives(200, list(of_group())),
         get(
             "get_group",
             "/v1/groups/{group}",
             "Returns a group; 0 is the placement group",
         )
+        .served_by(super::group)
         .gives(200, of_group())
         .fails(group),
         get("list_vnodes", "/v1/vnodes", "Lists vnodes")
+            .served_by(super::vnodes)
             .query(VNODES_PARAMS)
             .gives(200, list(of_vnode()))
             .fails(group),
         get("get_vnode", "/v1/vnodes/{vnode}", "Returns a vnode")
+            .served_by(super::vnode)
             .gives(200, of_vnode())
             .fails(&[Code::VnodeNotFound]),
         get(
@@ -67,6 +77,7 @@ fn views() -> Vec<Operation> {
             "/v1/ring",
             "Returns each group's share of the ring, or the location of a key",
         )
+        .served_by(super::ring)
         .query(RING_PARAMS)
         .gives(200, either([ring(), home()]))
         .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
@@ -203,8 +214,10 @@ fn of_rebalancing() -> Vec<Operation> {
             "/v1/rebalance",
             "Returns the vnode moves in progress",
         )
+        .served_by(super::rebalance)
         .gives(200, rebalance.named("Rebalance")),
         get("get_plan", plan, "Returns the planned moves")
+            .served_by(super::plan)
             .gives(200, planned.named("RebalancePlan"))
             .fails(codes),
         get(
@@ -212,6 +225,7 @@ fn of_rebalancing() -> Vec<Operation> {
             explain,
             "Explains deviations from the desired placement",
         )
+        .served_by(super::explain)
         .gives(200, list(held.named("Held")))
         .fails(codes),
     ]
@@ -223,6 +237,7 @@ fn top_view() -> Operation {
         "/v1/top",
         "Lists the busiest groups, vnodes, directories or keys",
     )
+    .served_by(top::top)
     .query(top::PARAMS)
     .param(
         "by",

@@ -26,11 +26,8 @@ mod seen;
 mod top;
 
 pub(super) use self::described::operations;
-pub(super) use self::health::safe_to_stop;
 pub(super) use self::key::named;
-pub(super) use self::routes::routes;
 pub(super) use self::seen::no_map;
-pub(super) use self::top::top;
 
 use axum::extract::{Path, State};
 use caucus_api::placement::operate::Operation;

@@ -56,7 +56,9 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
     let list = "Lists the routing rules";
     let set = "Sets the routing rule for a prefix";
     [
-        openapi::get("list_routes", ROUTES, list).gives(200, rules.clone()),
+        openapi::get("list_routes", ROUTES, list)
+            .served_by(routes)
+            .gives(200, rules.clone()),
         openapi::put("set_route", ROUTES, set)
             .query(PARAMS)
             .takes::<Wanted>()
@@ -123,9 +125,6 @@ pub(super) async fn change(
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
-    if ![Method::PUT, Method::DELETE].contains(&parts.method) {
-        return Err(Problem::method_not_allowed("GET, PUT, DELETE"));
-    }
     let params = Params::parse(parts.uri.query(), PARAMS)?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
     let prefix = key::named(&params, "prefix", "prefix64")?;
