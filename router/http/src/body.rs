@@ -11,7 +11,7 @@ const BOM: &[u8] = b"\xef\xbb\xbf";
 /// Parses a body, borrowing strings and raw values from it.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
     let text = text(body).map_err(|why| malformed(format!("the body is {why}")))?;
-    serde_json::from_str(text).map_err(|error| malformed(explain(text, &error)))
+    serde_json::from_str(text).map_err(|error| malformed(explain::<T>(text, &error)))
 }
 
 /// Parses a body whose fields all have defaults. An empty body or `null` counts as `{}`.

@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
+use serde::Deserialize;
 use serde_json::error::Category;
+use serde_path_to_error::{Path, Segment};
 
 /// The fields that hold a duration in seconds, in any request body.
 const SECONDS: &[&str] = &[
@@ -18,29 +20,32 @@ const SECONDS: &[&str] = &[
 /// Limits the input echoed in an error, which is truncated at three times this many characters.
 const FOUND_MAX: usize = 100;
 
-/// An enclosing object or array, with the parser's position in it.
-#[derive(Clone, Copy)]
-enum Level<'a> {
-    Object(Option<&'a str>),
-    List(usize),
+/// Describes the error that deserializing `text` as `T` has returned, with the path of the field and the expected type.
+pub(super) fn explain<'a, T: Deserialize<'a>>(text: &'a str, error: &serde_json::Error) -> String {
+    // Tracking the path allocates for every field, so only a rejected body is parsed this way.
+    let mut deserializer = serde_json::Deserializer::from_str(text);
+    match serde_path_to_error::deserialize::<_, T>(&mut deserializer) {
+        Err(tracked) => describe(error, tracked.path()),
+        // The error is in the characters after the value.
+        Ok(_) => error.to_string(),
+    }
 }
 
-/// Describes a deserialization error in `text`, with the path of the field and the expected type.
-pub(super) fn explain(text: &str, error: &serde_json::Error) -> String {
+fn describe(error: &serde_json::Error, path: &Path) -> String {
     let whole = error.to_string();
     let (line, column) = (error.line(), error.column());
     let message = whole.strip_suffix(&format!(" at line {line} column {column}"));
     let Some(message) = message.filter(|_| error.classify() == Category::Data) else {
         return whole;
     };
-    let (mut levels, ended) = reached(text.get(..offset(text, line, column)).unwrap_or_default());
-    if message.starts_with("unknown variant") {
-        // serde reports this error after the closing brace if the field was the object's last.
-        levels.extend(ended);
+    let mut segments: Vec<&Segment> = path.iter().collect();
+    if message.starts_with("unknown field") {
+        // The message already names the field.
+        segments.pop();
     }
-    let field = levels.iter().rev().find_map(|level| match level {
-        Level::Object(name) => *name,
-        Level::List(_) => None,
+    let field = segments.iter().rev().find_map(|segment| match segment {
+        Segment::Map { key } => Some(key.as_str()),
+        Segment::Seq { .. } | Segment::Enum { .. } | Segment::Unknown => None,
     });
     let wrong = message
         .strip_prefix("invalid type: ")
@@ -53,9 +58,9 @@ pub(super) fn explain(text: &str, error: &serde_json::Error) -> String {
         }
         None => shortened(message).into_owned(),
     };
-    match path(&levels) {
+    match joined(&segments) {
         path if path.is_empty() => message,
-        path => format!("`{path}`: {message}"),
+        path => format!("`{}`: {message}", shortened(&path)),
     }
 }
 
@@ -66,64 +71,14 @@ fn shortened(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Converts a line and column to a byte offset.
-fn offset(text: &str, line: usize, column: usize) -> usize {
-    let mut breaks = text.match_indices('\n');
-    let start = match line {
-        0 | 1 => 0,
-        line => breaks.nth(line - 2).map_or(0, |(at, _)| at + 1),
-    };
-    start + column
-}
-
-/// Returns the nesting at the end of the JSON prefix `read`, and the object or array that has just closed, if any.
-fn reached(read: &str) -> (Vec<Level<'_>>, Option<Level<'_>>) {
-    let (mut levels, mut ended, mut text) = (Vec::new(), None, "");
-    let mut rest = read;
-    while let Some(next) = rest.chars().next() {
-        rest = &rest[next.len_utf8()..];
-        if !next.is_ascii_whitespace() {
-            ended = None;
-        }
-        match next {
-            '"' => (text, rest) = string(rest),
-            '{' => levels.push(Level::Object(None)),
-            '[' => levels.push(Level::List(0)),
-            '}' | ']' => ended = levels.pop(),
-            ':' | ',' => match levels.last_mut() {
-                Some(Level::Object(name)) => *name = (next == ':').then_some(text),
-                Some(Level::List(at)) => *at += 1,
-                None => {}
-            },
-            _ => {}
-        }
-    }
-    (levels, ended)
-}
-
-/// Splits at the closing quote into the still escaped string and the remaining input.
-fn string(rest: &str) -> (&str, &str) {
-    let mut escaped = false;
-    let end = rest.find(|letter| {
-        let ends = letter == '"' && !escaped;
-        escaped = letter == '\\' && !escaped;
-        ends
-    });
-    match end {
-        Some(end) => (&rest[..end], &rest[end + 1..]),
-        None => (rest, ""),
-    }
-}
-
-fn path(levels: &[Level<'_>]) -> String {
+/// Formats a path, as in `operations[1].put.key`.
+fn joined(segments: &[&Segment]) -> String {
     let mut path = String::new();
-    for level in levels {
-        match level {
-            Level::Object(Some(name)) if path.is_empty() => path.push_str(name),
-            Level::Object(Some(name)) => path.push_str(&format!(".{name}")),
-            Level::Object(None) => {}
-            Level::List(at) => path.push_str(&format!("[{at}]")),
+    for segment in segments {
+        if !path.is_empty() && !matches!(segment, Segment::Seq { .. }) {
+            path.push('.');
         }
+        path.push_str(&segment.to_string());
     }
     path
 }
@@ -162,13 +117,17 @@ mod tests {
         kind: Option<Kind>,
         #[serde(default)]
         more: Vec<SampleBody>,
+        #[serde(default)]
+        value: Option<Box<serde_json::value::RawValue>>,
     }
 
     #[derive(Debug, serde::Deserialize)]
     #[serde(rename_all = "lowercase")]
+    #[expect(dead_code, reason = "the tests only check errors")]
     enum Kind {
         Read,
         Write,
+        Nested(Box<SampleBody>),
     }
 
     #[test]
@@ -194,15 +153,26 @@ mod tests {
                 r#"{"ttl": 1, "more": [{}]}"#,
                 "`more[0]`: missing field `ttl`",
             ),
+            (
+                r#"{"value": {"a": [1]}, "kind": {"nested": {"ttl": true}}}"#,
+                "`kind.nested.ttl`: a whole number of seconds, not boolean `true`",
+            ),
+            (
+                r#"{"kind": {"other": {}}}"#,
+                "`kind`: unknown variant `other`",
+            ),
+            (r#"{"tll": 1}"#, "unknown field `tll`"),
+            (r#"{"ttl": 1, "ttl": 2}"#, "duplicate field `ttl`"),
+            (r#"{"ttl": 1} 2"#, "trailing characters at line 1 column 12"),
             ("{}", "missing field `ttl`"),
             ("1", "an object, not integer `1`"),
             (
                 r#"{"ttl": 1, "kind": "a\",{"}"#,
-                "`kind`: unknown variant `a\",{`, expected `read` or `write`",
+                "`kind`: unknown variant `a\",{`, expected one of `read`, `write`, `nested`",
             ),
             (
                 r#"{"kind": "both", "ttl": 1}"#,
-                "`kind`: unknown variant `both`, expected `read` or `write`",
+                "`kind`: unknown variant `both`, expected one of `read`, `write`, `nested`",
             ),
             (
                 r#"{"ttl": 1, "more": [{"tll": 1}]}"#,
@@ -214,7 +184,7 @@ mod tests {
             ),
         ] {
             let error = serde_json::from_str::<SampleBody>(text).expect_err(text);
-            let explained = explain(text, &error);
+            let explained = explain::<SampleBody>(text, &error);
             assert!(explained.starts_with(expected), "{text}: {explained}");
         }
     }
@@ -223,6 +193,6 @@ mod tests {
     fn long_input_is_truncated_in_errors() {
         let text = format!(r#"{{"ttl": "{}"}}"#, "é".repeat(100_000));
         let error = serde_json::from_str::<SampleBody>(&text).expect_err("`ttl` is not a number");
-        assert!(explain(&text, &error).len() < 1000);
+        assert!(explain::<SampleBody>(&text, &error).len() < 1000);
     }
 }

@@ -1,7 +1,7 @@
 //! Values in JSON bodies: `value` or `value64`, with a `content_type`.
 
 use bytes::Bytes;
-use serde::de::{Deserialize, Deserializer, Error as _};
+use serde::de::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::batch::Text;
@@ -12,9 +12,7 @@ use super::{key, media};
 pub(crate) fn given<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(deserializer)
-        .map(Some)
-        .map_err(D::Error::custom)
+    <&RawValue>::deserialize(deserializer).map(Some)
 }
 
 /// Returns the value in a body and its media type. A string is text unless its type is JSON. Any other value is JSON
