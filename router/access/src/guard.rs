@@ -8,6 +8,7 @@ use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{HealthSummary, Load, OperationResult, Reported};
 use caucus_api::shard::{self, NoOpMode, Reply, Span, Txn, Write};
+use caucus_api::znode;
 use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
@@ -87,7 +88,8 @@ impl Frontend {
         read.await
     }
 
-    /// Reads `key`, and `beside` from the same vnode at the same revision. Only `key` requires read permission.
+    /// Reads `key`, and `beside` from the same vnode at the same revision. Both keys require read permission, unless
+    /// `beside` is the directory record of the znode `key`.
     pub async fn get_with_sibling(
         &self,
         key: Bytes,
@@ -97,11 +99,25 @@ impl Frontend {
     ) -> Result<(Read, Option<shard::Record>), Error> {
         self.enter(AuthAction::Key(Access::Read, &key), deadline)
             .await?;
+        if !is_same_znode(&key, &beside) {
+            self.allow_sibling(&beside, deadline).await?;
+        }
         let read = self
             .shared
             .router
             .get_with_sibling(key, beside, at_least, deadline);
         read.await
+    }
+
+    /// Checks read permission on the additional key of a read. An empty key means that there is none.
+    async fn allow_sibling(&self, sibling: &[u8], deadline: Instant) -> Result<(), Error> {
+        match sibling.is_empty() {
+            true => Ok(()),
+            false => {
+                self.allow(AuthAction::Key(Access::Read, sibling), deadline)
+                    .await
+            }
+        }
     }
 
     /// Reads one key from a nearby replica. The read requires read permission.
@@ -131,7 +147,8 @@ impl Frontend {
         history.await
     }
 
-    /// Reads one page of a range. The read requires read permission on the range.
+    /// Reads one page of a range. The read requires read permission on the range, and on `listing.beside` unless that
+    /// key is the znode whose children are listed.
     pub async fn list(
         &self,
         listing: &Listing,
@@ -140,6 +157,9 @@ impl Frontend {
     ) -> Result<Page, Error> {
         let auth_action = AuthAction::Range(Access::Read, &listing.start, &listing.end);
         self.enter(auth_action, deadline).await?;
+        if !is_same_znode(&listing.beside, &listing.start) {
+            self.allow_sibling(&listing.beside, deadline).await?;
+        }
         self.shared.router.list(listing, at_least, deadline).await
     }
 
@@ -418,5 +438,40 @@ impl Frontend {
     #[inline]
     pub fn is_leaving(&self) -> bool {
         self.shared.router.is_leaving()
+    }
+}
+
+/// Whether `key` is a znode and `directory` is its directory record. A znode's stat is stored in both records, so read
+/// permission on either one covers it.
+fn is_same_znode(key: &[u8], directory: &[u8]) -> bool {
+    znode::root_of(key).is_some_and(|root| match directory == root {
+        true => key == znode::key(root, b"/"),
+        false => directory.strip_suffix(b"/") == Some(key),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_two_records_of_one_znode_share_a_permission() {
+        let (root, other) = (znode::root("tree"), znode::root("other"));
+        let paths: [&[u8]; 4] = [b"/", b"/a", b"/a/b", b"/ab"];
+        for path in paths {
+            let key = znode::key(&root, path);
+            for of in paths {
+                let directory = znode::directory(&root, of);
+                assert_eq!(
+                    is_same_znode(&key, &directory),
+                    path == of,
+                    "{key:?} {directory:?}"
+                );
+                assert!(!is_same_znode(&key, &znode::directory(&other, of)));
+                assert!(!is_same_znode(&key, &znode::key(&root, of)));
+            }
+        }
+        assert!(!is_same_znode(b"/a", b"/a/"));
+        assert!(!is_same_znode(b"", b"/"));
     }
 }
