@@ -24,7 +24,7 @@ use std::process::ExitCode;
 
 use caucus_cli::fatal::Fatal;
 use caucus_cli::run;
-use caucus_server::{cert, server};
+use caucus_server::{cert, rejoin, server};
 use clap::{CommandFactory, Parser};
 
 use cli::{Cli, Command, Config};
@@ -76,6 +76,7 @@ fn execute(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Server(args) => server::run(args),
         Command::Join(args) => server::join(args),
+        Command::Rejoin(args) => rejoin::run(args),
         Command::Dev(args) => caucus_server::run_dev(args),
         Command::Kv(command) => run::kv(command),
         Command::Txn(args) => run::txn(args),

@@ -4,6 +4,7 @@
 //! controller can therefore stop and resume at any point, and concurrent controllers are harmless, because the catalog
 //! rejects stale commands. A step runs when the catalog or the leadership changes, and once per second.
 
+mod rebuild;
 mod takeover;
 
 use std::sync::Arc;
@@ -127,6 +128,7 @@ impl Controller {
         match propose(&self.group, term, &command).await {
             Ok(answer) => {
                 tracing::info!(?answer, "controller step applied");
+                rebuild::record(&command);
                 ControllerStepResult::Done
             }
             Err(ProposalError::Refused(refusal)) => {
@@ -182,6 +184,7 @@ pub(crate) fn decide(
         let even = || limits.is_auto.then(|| planner::even(catalog, &usable))?;
         return takeover::next(catalog, health)
             .or_else(|| planner::repair(catalog, &usable, &dead, limits))
+            .or_else(|| rebuild::next(catalog, health, limits))
             .or_else(even)
             .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due));
     }

@@ -17,6 +17,13 @@ caucus_metrics::table! {
     QUEUED = describe_gauge "caucus_oracle_queued_requests" in Count;
     /// Data groups with a membership change in progress, as seen by this node's placement replica
     CHANGES = describe_gauge "caucus_placement_changing_groups" in Count;
+    /// Automatic rebuilds of corrupt replicas that this node has started as the placement leader
+    REBUILDS = describe_counter "caucus_placement_replica_rebuilds_total" in Count;
+}
+
+/// Counts an automatic rebuild.
+pub(crate) fn count_rebuild() {
+    metrics::counter!(REBUILDS).increment(1);
 }
 
 /// Records the number of groups with a membership change in progress.

@@ -52,6 +52,7 @@ impl Placement {
             parts.view.clone(),
             parts.clock.clone(),
             parts.liveness,
+            parts.limits.auto_rebuild,
         ));
         let oracle = Oracle::start(&parts, &tasks);
         let controller = Controller::new(&parts, reports.clone(), is_paused);

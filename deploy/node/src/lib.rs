@@ -23,5 +23,5 @@ mod remote_groups;
 mod reports;
 mod running;
 
-pub use parts::{Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
+pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
 pub use running::{RunningNode, Serving};

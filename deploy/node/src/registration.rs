@@ -63,6 +63,12 @@ impl Registration {
         }
     }
 
+    /// Whether the placement group may have a member on another node.
+    pub(crate) fn knows_other_nodes(&self) -> bool {
+        let addrs = self.client.addrs();
+        addrs.iter().any(|addr| *addr != self.request.peer_addr)
+    }
+
     /// Retries until the placement group responds; see [`crate::RunningNode::register`].
     pub(crate) async fn register(&self) -> Result<(NodeId, Bytes), Error> {
         loop {

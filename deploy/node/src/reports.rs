@@ -112,7 +112,7 @@ impl Reporter {
                 }),
             }
         };
-        NodeStatus {
+        let mut about = NodeStatus {
             release: RELEASE.to_owned(),
             disk_bytes: stats.disk_bytes + stats.wal_bytes,
             free_bytes: stats.free_bytes,
@@ -123,6 +123,33 @@ impl Reporter {
             corruption: stats.corruption.clone().unwrap_or_default(),
             backup_failure: (self.hooks.backup_failure)().unwrap_or_default(),
             catching_up: self.is_catching_up.load(Ordering::Relaxed),
+            corrupt_replicas: Vec::new(),
+            rejoin_obstacle: self.rejoin_obstacle(stats).unwrap_or_default(),
+        };
+        self.add_corrupt_replicas(&mut about);
+        about
+    }
+
+    /// Lists the corrupt replicas, including those that could not start.
+    fn add_corrupt_replicas(&self, about: &mut NodeStatus) {
+        for corrupt in self.host.corrupt_replicas() {
+            about.corrupt_replicas.push(corrupt.replica);
+            if !about.replicas.iter().any(|r| r.replica == corrupt.replica) {
+                about.replicas.push(ReplicaReport {
+                    group: corrupt.group,
+                    replica: corrupt.replica,
+                    stopped: corrupt.reason,
+                    ..ReplicaReport::default()
+                });
+            }
+        }
+    }
+
+    fn rejoin_obstacle(&self, stats: &Stats) -> Option<String> {
+        stats.corruption.as_ref()?;
+        match &self.hooks.rejoin {
+            Some(rejoin) => rejoin.obstacle(stats),
+            None => Some("the node cannot restart itself".to_owned()),
         }
     }
 
@@ -157,6 +184,9 @@ impl Reporter {
 
     async fn follow(&self, reported: Reported) {
         self.auth_cache.observe(reported.accounts);
+        if let (true, Some(rejoin)) = (reported.rejoin, &self.hooks.rejoin) {
+            rejoin.begin(&self.client.addrs());
+        }
         // A leader of an earlier release sends no summary.
         (self.hooks.on_health)(&reported.health.unwrap_or_default());
         if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {

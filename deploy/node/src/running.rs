@@ -360,8 +360,8 @@ async fn start_placement_replica(
     }
     let started = placement::start(settings, hooks, replica, host, shutdown);
     match started.await {
-        // The other members continue without this replica, and the local data groups keep running.
-        Err(Error::Host(error @ HostError::Quarantined { .. })) if settings.voters.len() > 1 => {
+        // The other members continue without a corrupt replica and rebuild it, and the local data groups keep running.
+        Err(error) if !host.corrupt_replicas().is_empty() && registration.knows_other_nodes() => {
             tracing::error!(%error, "failed to start the placement replica");
             Ok(None)
         }

@@ -7,7 +7,7 @@ use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{
     Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Effect, Refusal, ceiling,
-    groups, init, leaving, level, moves, nodes, plan, replicas, rules,
+    groups, init, leaving, level, moves, nodes, plan, rebuilds, replicas, rules,
 };
 
 impl Catalog {
@@ -25,7 +25,8 @@ impl Catalog {
             Command::RaiseLevel(to) => self.on_cluster(|c| level::raise(c, to)),
             Command::ChangeReplicas(change) => self.on_cluster(|c| replicas::change(c, change)),
             Command::UndoReplicas(id) => self.on_cluster(|c| replicas::undo(c, id)),
-            Command::EndReplicas(id) => self.on_cluster(|c| replicas::end(c, id)),
+            Command::EndReplicas(id) => self.on_cluster(|c| rebuilds::end_change(c, id)),
+            Command::Rebuild(rebuild) => self.on_cluster(|c| rebuilds::begin(c, rebuild)),
             Command::BeginMove(begin) => self.on_cluster(|c| moves::begin(c, begin)),
             Command::StepMove(number, step) => self.on_cluster(|c| moves::step(c, number, step)),
             Command::EmptyGroup(id, emptied) => self.on_cluster(|c| moves::empty(c, id, emptied)),

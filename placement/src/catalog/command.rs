@@ -3,7 +3,7 @@
 use caucus_accounts::Change as AccountsChange;
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Replica, Revision, Roles, RuleEntry};
 
-use super::{ClusterSettings, GroupRecord, StorageUuid};
+use super::{ClusterSettings, GroupRecord, Rebuild, StorageUuid};
 
 /// One entry of the placement group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub enum Command {
     UndoReplicas(ChangeId),
     /// Records that a group has completed a membership change.
     EndReplicas(ChangeId),
+    /// Starts replacing a replica with a new one on the same node.
+    Rebuild(Rebuild),
     /// Starts moving vnodes from one group to another.
     BeginMove(PlannedMove),
     /// Replaces the planned moves.
@@ -124,6 +126,8 @@ pub enum NodeChange {
     Drain,
     /// Like `Drain`, with the given node as the preferred destination.
     Replace(NodeId),
+    /// Reverses the node's replacement: the node is undrained, and replaces its successor.
+    Reinstate,
     /// Undrains the node, so that it accepts replicas again.
     Add,
     /// Removes a node that has no replicas. The node cannot rejoin under the same id.

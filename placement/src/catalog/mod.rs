@@ -26,6 +26,7 @@ mod moves;
 mod nodes;
 mod outcome;
 mod plan;
+mod rebuilds;
 mod records;
 mod replicas;
 mod rules;
@@ -43,6 +44,7 @@ pub use nodes::{ADDRESS_BYTES_MAX, NODE_ID_MAX, NODES_MAX, ZONE_BYTES_MAX};
 pub use outcome::{
     CatalogOutcome, ChangedRecords, CommandOutput, Effect, GroupFault, MoveState, Refusal,
 };
+pub use rebuilds::{AUTOMATIC_REBUILDS_MAX, Rebuild};
 pub use records::{ClusterSettings, GroupRecord, NodeRecord, StorageUuid};
 pub use state::Catalog;
 pub use wire::DecodeError;

@@ -82,7 +82,7 @@ pub use confirm::{Backing, Confirmed};
 pub use contact::Contact;
 pub use error::{ConfirmError, HostError, ProposeError, TransferError};
 pub use group::{Group, Leadership, Progress};
-pub use host::{Host, HostParts};
+pub use host::{CorruptReplica, Host, HostParts};
 pub use members::Members;
 pub use metrics::describe as describe_metrics;
 pub use net::{Directory, Inbox};

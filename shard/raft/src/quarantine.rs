@@ -32,6 +32,10 @@ impl Quarantine {
         self.lock().get(&(group, replica)).copied().flatten()
     }
 
+    pub(crate) fn contains(&self, group: u32, replica: u64) -> bool {
+        self.lock().contains_key(&(group, replica))
+    }
+
     pub(crate) fn forget(&self, group: u32, replica: u64) {
         self.lock().remove(&(group, replica));
     }

@@ -57,8 +57,10 @@ struct PersistedNodeIdentity {
 /// Permanent disk damage, after which the node may exit or stop some of its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SimDiskDamage {
-    /// The disk is empty.
+    /// The disk is empty, and the node claims its old ID.
     Wiped,
+    /// The disk is empty, and the node requests a new ID.
+    Replaced,
     /// Some data on the disk is corrupt.
     Corrupt,
 }
@@ -149,7 +151,7 @@ impl Host {
         let had_to = |error: &&Error| match self.damage {
             Some(SimDiskDamage::Wiped) => matches!(error, Error::Refused(_)),
             Some(SimDiskDamage::Corrupt) => matches!(error, Error::Host(_)),
-            None => false,
+            Some(SimDiskDamage::Replaced) | None => false,
         };
         let ended = ended.as_ref().filter(|error| !had_to(error));
         ended.map(ToString::to_string)
@@ -159,17 +161,22 @@ impl Host {
         self.damage
     }
 
-    /// Replaces the disk with an empty one, which also erases the node's identity.
+    /// Replaces the disk with an empty one, which also erases the node's identity. The node then claims its configured
+    /// ID, or rejoins as after `caucus rejoin`.
     pub(crate) fn wipe(&mut self) {
         self.crash(true, 0);
+        let node = self.settings.node.filter(|_| self.random.bool());
         self.engine = self.engine.wipe();
         self.engine.hold_syncs();
         *self.identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
-            node: self.settings.node,
+            node,
             cluster_id: None,
         };
         self.storage_id = Bytes::from(format!("another of {:>5}", self.id));
-        self.damage = Some(SimDiskDamage::Wiped);
+        self.damage = Some(match node {
+            Some(_) => SimDiskDamage::Wiped,
+            None => SimDiskDamage::Replaced,
+        });
     }
 
     /// Corrupts one of the last records in a random subset of the logs.
@@ -349,6 +356,7 @@ fn hooks() -> NodeHooks {
         }),
         on_stats: Arc::new(|_| ()),
         on_health: Arc::new(|_| ()),
+        rejoin: None,
         backup_failure: Arc::new(|| None),
     }
 }

@@ -23,6 +23,7 @@ mod many;
 mod nemesis;
 mod plain;
 mod plan;
+mod repairs;
 mod rules;
 mod run;
 mod scene;

@@ -3,6 +3,7 @@
 mod health;
 mod progress;
 pub mod rebalance;
+mod rebuild;
 pub(crate) mod ring;
 pub mod route;
 mod table;
@@ -166,6 +167,8 @@ pub enum GroupCommand {
         #[command(flatten)]
         target: ClientArgs,
     },
+    /// Rebuild a corrupt replica on its node from the other replicas.
+    Rebuild(rebuild::RebuildArgs),
     /// Add a replica to a group.
     AddReplica(ReplicaArgs),
     /// Remove a surplus replica from a group.
@@ -356,6 +359,7 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
                 false => Ok(()),
             }
         }
+        GroupCommand::Rebuild(args) => rebuild::run(args).await,
         GroupCommand::AddReplica(request) => request.change("to").await,
         GroupCommand::RemoveReplica(request) => request.change("from").await,
     }

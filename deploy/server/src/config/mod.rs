@@ -276,6 +276,8 @@ pub(crate) struct Balance {
     pub(crate) dead_after_seconds: u64,
     /// Whether replicas and vnodes are rebalanced automatically.
     pub(crate) auto: bool,
+    /// Whether corrupt replicas and stores are rebuilt automatically.
+    pub(crate) auto_rebuild: bool,
     /// The maximum number of concurrent vnode moves.
     pub(crate) moves: usize,
     /// The maximum number of groups that change their replicas concurrently.
@@ -289,6 +291,7 @@ impl Balance {
     pub(crate) fn limits(&self) -> PlannerLimits {
         PlannerLimits {
             is_auto: self.auto,
+            auto_rebuild: self.auto_rebuild,
             moves: self.moves,
             replica_changes: self.replica_changes,
         }

@@ -29,7 +29,7 @@ use caucus_frontend::access::{Audit, AuthCache};
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, MetricsText, ServingNode, serve};
 use caucus_frontend::recipes::services;
-use caucus_node::{NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
+use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
 use caucus_raft::Host;
@@ -52,6 +52,7 @@ use self::telemetry::{MetricSources, Telemetry};
 use crate::config::{NodeRole, PeerTls, ValidatedConfig};
 use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
+use crate::rejoin::Rejoiner;
 
 /// The interval between checks for a storage failure.
 const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,7 +117,11 @@ impl NodeError {
 }
 
 /// Runs the node until a stop is requested.
-pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeError> {
+pub(crate) async fn run(
+    config: ValidatedConfig,
+    stop: Stop,
+    rejoiner: Arc<Rejoiner>,
+) -> Result<(), NodeError> {
     let shutdown = stop.now.clone();
     // A node that is not serving yet has no leaderships to transfer.
     let unserved = stop.clone().stop_when_left();
@@ -137,14 +142,14 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
     let engine = storage::open(&config, &data_dir)?;
     let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
     let node = RunningNode::start(NodeParts {
-        settings: settings(&config, data_dir.node().or_else(|| config.node_id())),
+        settings: settings(&config, &data_dir),
         engine: engine.clone(),
         marks: storage::marks(&config),
         cluster_id: data_dir.cluster_id().map(Into::into),
         storage_id: data_dir.storage_id().into(),
         net: peer_tls::net(&config.tls, TcpNet { bind })?,
         listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
-        hooks: hooks(schedule.as_ref()),
+        hooks: hooks(schedule.as_ref(), rejoiner.hook(&engine)),
         shutdown: shutdown.clone(),
     })
     .await?;
@@ -413,7 +418,7 @@ async fn serve_clients(
     }
 }
 
-fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings {
+fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
     let members = config.cluster.initial_placement.iter();
     let voter = |member: &crate::config::PlacementMember| Voter {
         replica: u64::from(member.id),
@@ -422,7 +427,7 @@ fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings 
     };
     NodeSettings {
         cluster_name: config.cluster.name.clone(),
-        node,
+        node: data_dir.node(),
         rejoin_after_data_loss: config.cluster.rejoin_after_data_loss,
         roles: Roles {
             shard: config.has(NodeRole::Shard),
@@ -433,7 +438,7 @@ fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings 
         client_addr: config.advertise_client(),
         zone: config.node.zone.clone(),
         voters: members.map(voter).collect(),
-        seeds: config.placement_addresses(),
+        seeds: [&config.placement_addresses(), data_dir.seeds()].concat(),
         bootstrap: Bootstrap {
             vnodes: config.cluster.vnodes,
             groups: config.groups(),
@@ -463,12 +468,13 @@ fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings 
     }
 }
 
-fn hooks(schedule: Option<&BackupSchedule>) -> NodeHooks {
+fn hooks(schedule: Option<&BackupSchedule>, rejoin: Arc<dyn AutoRejoin>) -> NodeHooks {
     let failure = schedule.map(BackupSchedule::failure);
     NodeHooks {
         random: Arc::new(fill_random),
         on_stats: Arc::new(telemetry::gauge),
         on_health: Arc::new(telemetry::health::record),
+        rejoin: Some(rejoin),
         backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
     }
 }

@@ -4,6 +4,7 @@ mod bytes;
 mod moves;
 mod privileges;
 mod random;
+mod rebuilds;
 mod replicas;
 mod verbs;
 

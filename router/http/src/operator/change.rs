@@ -5,6 +5,7 @@
 //! | `POST /v1/cluster/upgrade` | raises the format level |
 //! | `POST /v1/groups/{g}/transfer-leader` | transfers leadership to another node |
 //! | `POST /v1/groups/{g}/move-replica` | moves a replica to another node |
+//! | `POST /v1/groups/{g}/rebuild` | replaces a replica with a new one on the same node |
 //! | `POST /v1/nodes/{n}/drain`, `/add` | moves all replicas off a node; allows replicas on it again |
 //! | `POST /v1/nodes/{n}/replace` | moves all replicas of a node to a given node |
 //! | `DELETE /v1/nodes/{n}?dead` | removes a node |
@@ -30,7 +31,7 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{any_group, lead, missing, number_of, ring, routes, seen};
+use super::{any_group, lead, missing, number_of, rebuild, ring, routes, seen};
 use crate::body;
 use crate::call::TIMEOUT;
 use crate::openapi::{self, decimal, fields, list, number};
@@ -165,6 +166,7 @@ pub(super) fn step() -> serde_json::Value {
 
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
+    let operations = operations.chain([rebuild::operation()]);
     let done = || fields().numbers("level change?").named("OperationResult");
     let operations = operations
         .chain(of_rebalancing())
@@ -283,7 +285,10 @@ pub(crate) async fn handle(
         let group = any_group(&map, group)?;
         return lead::transfer(frontend, group, payload, deadline).await;
     }
-    let operation = operation(&segments, &map, &params, payload).await?;
+    let operation = match segments[..] {
+        ["groups", group, "rebuild"] => rebuild::parse(any_group(&map, group)?, payload).await?,
+        _ => operation(&segments, &map, &params, payload).await?,
+    };
     let is_plan = matches!(operation, Operation::Plan(_));
     let operated = frontend.operate(operation, deadline).await;
     match is_plan {

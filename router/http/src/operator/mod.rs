@@ -20,6 +20,7 @@ mod described;
 mod health;
 mod key;
 mod lead;
+mod rebuild;
 mod ring;
 mod routes;
 mod seen;

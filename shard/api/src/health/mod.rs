@@ -9,6 +9,7 @@
 //! that a leadership transfer does not look like an outage.
 
 mod problems;
+mod repair;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ mod view;
 
 use caucus_ring::GroupId;
 
+pub use self::repair::Repair;
 pub use self::view::{Liveness, View};
 use crate::placement::HealthSummary;
 
@@ -87,7 +89,7 @@ kinds! {
     NodeCatchingUp "node_catching_up",
     /// A replica does not run.
     ReplicaStopped "replica_stopped",
-    /// A replica lags far behind its leader.
+    /// A replica lags far behind its leader, or is being rebuilt.
     ReplicaBehind "replica_behind",
     /// The last scheduled backup failed.
     BackupFailing "backup_failing",

@@ -1,5 +1,7 @@
 //! Tests of the health model, on reports that differ from a healthy cluster's in one respect.
 
+mod repair;
+
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
     ReplicaId, ReplicaRole, Roles, Rules,
@@ -71,6 +73,7 @@ impl Reports {
             node,
             silent_ms: 300,
             unheard: false,
+            rebuilds: None,
             about: Some(NodeStatus {
                 release: "1.0.0".to_owned(),
                 replicas: vec![replica(GroupId::PLACEMENT, node), replica(GROUP, node)],

@@ -90,6 +90,9 @@ impl ReplicaReceiver {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
         }
+        if let Err(error) = self.log.mark_lost(missing).await {
+            tracing::warn!(group, replica, %error, "failed to persist the quarantine; retrying every second");
+        }
     }
 }
 
