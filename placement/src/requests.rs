@@ -33,7 +33,7 @@ pub(crate) enum ClassifiedRequest {
 pub(crate) enum TaskRequest {
     FollowMap(FollowMap),
     Register(RegisterNode),
-    Report(Report),
+    Report(Box<Report>),
     Activate(GroupId),
     Retire(RetireGroup),
     Operate(Operate),
@@ -70,7 +70,7 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
         Some(PlacementRequestBody::Register(register)) => {
             TaskRequest::Register(registration(register)?)
         }
-        Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(report),
+        Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(Box::new(report)),
         Some(PlacementRequestBody::Activate(Activate { group })) => {
             TaskRequest::Activate(GroupId(group))
         }
