@@ -8,13 +8,16 @@
 //! ```
 //!
 //! The startup order is: placement replica (if the node has one and has not lost an earlier one, see `registration`),
-//! registration, cluster map, data groups, router. Shutdown runs in reverse order.
+//! registration, cluster map, data groups, router. Shutdown runs in reverse order. A known node that cannot register
+//! continues with its stored cluster map (`running::provisional`).
 //!
 //! Files, the client port, metrics and signals belong to the process and are not handled here.
 
 mod catch_up;
 mod directory;
 mod dispatch;
+mod greeting;
+mod last_known;
 mod own_placement;
 mod parts;
 mod placement;

@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::last_known::LastKnown;
 use crate::own_placement::OwnPlacement;
 use crate::{Error, NodeHooks, NodeSettings};
 
@@ -110,10 +111,13 @@ pub(crate) fn auth_cache(
     node: NodeId,
     own: Arc<OwnPlacement>,
     client: PlacementClient,
+    last_known: Arc<LastKnown>,
 ) -> AuthCache {
     AuthCache::new(Arc::new(move |version, wait| {
-        let (own, client) = (own.clone(), client.clone());
+        let (own, client, last_known) = (own.clone(), client.clone(), last_known.clone());
         Box::pin(async move {
+            // The request acknowledges `version`.
+            last_known.await_durable(version).await;
             let question = PlacementRequestBody::AccountsSince(AccountsSince {
                 version,
                 node: node.0,

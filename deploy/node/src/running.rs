@@ -1,5 +1,7 @@
 //! The lifecycle of a node: startup, serving and shutdown.
 
+mod provisional;
+
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,7 +14,7 @@ use caucus_client::{
     PlacementOptions,
 };
 use caucus_engine::Engine;
-use caucus_peer::{Hello, Peers, PeersOptions, ServerOptions};
+use caucus_peer::{Hello, Listener, Net, Peers, PeersOptions, ServerOptions};
 use caucus_placement::Placement;
 use caucus_raft::{Host, HostError, HostParts};
 use caucus_ring::{ClusterMap, FormatLevel, NodeId};
@@ -24,9 +26,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::provisional::Provisional;
 use crate::catch_up::CatchUp;
 use crate::directory::AddressBook;
 use crate::dispatch::Dispatch;
+use crate::greeting::Greeter;
+use crate::last_known::LastKnown;
 use crate::own_placement::{OwnPlacement, PlacementLifecycle, first_replica};
 use crate::placement::{self, PlacementProxy};
 use crate::registration::Registration;
@@ -41,7 +46,9 @@ const PEER_LINKS_MAX: usize = 4096;
 pub struct RunningNode {
     settings: NodeSettings,
     hooks: NodeHooks,
-    registration: Registration,
+    registration: Arc<Registration>,
+    last_known: Arc<LastKnown>,
+    provisional: Provisional,
     shutdown: CancellationToken,
     /// Cancelled when the node begins to transfer its leaderships before a stop.
     leaving: CancellationToken,
@@ -105,14 +112,7 @@ impl RunningNode {
             engine,
             ..
         } = parts;
-        let hello = Hello::new(
-            &settings.cluster_name,
-            settings.node.map_or(0, NonZeroU32::get),
-        );
-        let peers = Peers::new(parts.net, hello, PeersOptions::default());
-        if let Some(id) = parts.cluster_id {
-            peers.set_cluster_id(id);
-        }
+        let peers = open_peers(&settings, parts.net, parts.cluster_id);
         let book = AddressBook::open(&settings, engine.clone());
         let book = Arc::new(book.map_err(HostError::from)?);
         let host = Host::open(HostParts {
@@ -124,39 +124,30 @@ impl RunningNode {
         })?;
         let seeds = settings.seeds.clone();
         let client = PlacementClient::new(peers.clone(), PlacementOptions::default(), seeds);
-        client.learn(book.placement().iter().map(String::as_str));
+        book.teach(&client);
         let placement = Arc::<OwnPlacement>::default();
         placement.back(&client);
-        let dispatch = Dispatch::new(
+        let last_known = LastKnown::open(engine.clone());
+        let greeter = Greeter::new(&settings, (&peers, &client), &book, &last_known);
+        let registration =
+            Registration::new(&settings, parts.storage_id, client.clone(), peers.clone());
+        let registration = Arc::new(registration);
+        let dispatch = Arc::new(Dispatch::new(
             host.inbox(),
             peers.clone(),
             client.clone(),
             placement.clone(),
-            book.clone(),
-        );
-        let dispatch = Arc::new(dispatch);
-        let tasks = TaskTracker::new();
-        let options = ServerOptions {
-            cluster_name: settings.cluster_name.clone(),
-            links_max: PEER_LINKS_MAX,
-        };
-        tasks.spawn(caucus_peer::serve(
-            parts.listener,
-            options,
-            dispatch.clone(),
-            shutdown.clone(),
+            (greeter.clone(), registration.clone()),
         ));
-        let registration =
-            Registration::new(&settings, parts.storage_id, client.clone(), peers.clone());
-        let place = (&host, &registration);
-        placement.set(start_placement_replica(&settings, &hooks, place, &shutdown).await?);
-        Ok(RunningNode {
+        let node = RunningNode {
             settings,
             hooks,
             registration,
+            last_known,
+            provisional: Provisional::default(),
             shutdown,
             leaving: CancellationToken::new(),
-            tasks,
+            tasks: TaskTracker::new(),
             engine,
             peers,
             book,
@@ -164,7 +155,31 @@ impl RunningNode {
             dispatch,
             placement,
             client,
-        })
+        };
+        node.open_port(parts.listener, greeter).await?;
+        let place = (&node.host, &*node.registration);
+        let own = start_placement_replica(&node.settings, &node.hooks, place, &node.shutdown);
+        node.placement.set(own.await?);
+        Ok(node)
+    }
+
+    /// Serves the peer port, and announces this node's address.
+    async fn open_port(
+        &self,
+        listener: Box<dyn Listener>,
+        greeter: Arc<Greeter>,
+    ) -> Result<(), Error> {
+        let options = ServerOptions {
+            cluster_name: self.settings.cluster_name.clone(),
+            links_max: PEER_LINKS_MAX,
+        };
+        let (dispatch, shutdown) = (self.dispatch.clone(), self.shutdown.clone());
+        self.tasks
+            .spawn(caucus_peer::serve(listener, options, dispatch, shutdown));
+        greeter.check_not_a_copy().await?;
+        let registration = self.registration.clone();
+        self.spawn(async move { greeter.run(&registration).await });
+        Ok(())
     }
 
     /// Registers this node with the cluster, and retries until the placement group responds. Returns the node ID and
@@ -184,12 +199,15 @@ impl RunningNode {
     /// The system provides no random bytes.
     pub fn serve(&self, node: NodeId) -> Result<Serving, Error> {
         let maps = Maps::default();
+        let (own, last_known) = (self.placement.clone(), self.last_known.clone());
+        let auth_cache = placement::auth_cache(node, own, self.client.clone(), last_known);
+        self.connect_last_known(&maps, &auth_cache);
         let options = MapFollowerOptions::default();
         let follower = MapFollower::new(self.client.clone(), options, maps.clone());
         self.tasks.spawn(follower.run(self.shutdown.clone()));
-        let book = self.book.clone();
+        let (book, client) = (self.book.clone(), self.client.clone());
         self.tasks
-            .spawn(book.follow(maps.subscribe(), self.shutdown.clone()));
+            .spawn(book.follow(maps.subscribe(), client, self.shutdown.clone()));
         let others = Arc::new(RemoteGroups::default());
         let with_shard = self.settings.roles.shard;
         let oracle = Arc::new(PlacementProxy {
@@ -199,7 +217,6 @@ impl RunningNode {
         let shard =
             with_shard.then(|| self.start_shard(node, &maps, others.clone(), oracle.clone()));
         self.follow_placement(node, &maps, oracle);
-        let auth_cache = placement::auth_cache(node, self.placement.clone(), self.client.clone());
         self.tasks
             .spawn(auth_cache.clone().run(self.shutdown.clone()));
         let followed = maps.subscribe();
@@ -218,7 +235,8 @@ impl RunningNode {
             leaving: self.leaving.clone(),
             is_catching_up: AtomicBool::new(true),
         };
-        let catch_up = CatchUp::new(node, self.host.clone(), followed.clone());
+        let registration = self.registration.clone();
+        let catch_up = CatchUp::new(node, registration, self.host.clone(), followed.clone());
         self.tasks
             .spawn(reporter.run(catch_up, self.shutdown.clone()));
         others.set(Some(router.clone()));
@@ -317,6 +335,8 @@ impl RunningNode {
         });
         self.dispatch
             .set_shard(Server::new(Arc::new(shard.clone())));
+        let (resolving, engine) = (shard.clone(), self.engine.clone());
+        self.spawn(async move { resolving.persist_resolved(engine.as_ref()).await });
         shard
     }
 
@@ -338,6 +358,16 @@ impl RunningNode {
         let options = self.settings.router.clone();
         Ok(Router::new(options, links, self.client.clone(), maps))
     }
+}
+
+fn open_peers(settings: &NodeSettings, net: Arc<dyn Net>, cluster_id: Option<Bytes>) -> Arc<Peers> {
+    let node = settings.node.map_or(0, NonZeroU32::get);
+    let hello = Hello::new(&settings.cluster_name, node);
+    let peers = Peers::new(net, hello, PeersOptions::default());
+    if let Some(id) = cluster_id {
+        peers.set_cluster_id(id);
+    }
+    peers
 }
 
 /// Starts the node's placement replica if it has one and is admitted. Returns `None` otherwise, or if shutdown comes

@@ -1,6 +1,7 @@
 //! Management of users and roles, and login.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::rand;
 use caucus_accounts::{AccountRefusal, Change, ChangeEnvelope, ClusterPrivilege};
@@ -13,6 +14,9 @@ use tokio::time::Instant;
 use super::AuthAction;
 use super::passwords::PASSWORD_BYTES_MAX;
 use crate::Frontend;
+
+/// The time for which a sign-in waits for the placement group before it uses the cached accounts.
+const REFRESH_WAIT: Duration = Duration::from_millis(500);
 
 /// The accounts that a caller wants to read.
 #[derive(Debug, Clone, Copy)]
@@ -78,6 +82,19 @@ impl Frontend {
             ),
             outcome: Outcome::Read,
         })
+    }
+
+    /// Like [`newest_accounts`](Self::newest_accounts), but returns the accounts that this node enforces if the
+    /// placement group does not respond promptly.
+    pub async fn enforced_accounts(&self, deadline: Instant) -> Result<Arc<AuthSnapshot>, Error> {
+        let cache = &self.shared.auth_cache;
+        let soon = deadline.min(Instant::now() + REFRESH_WAIT);
+        cache.refresh(soon).await;
+        let known = cache.now().clone();
+        match known {
+            Some(known) => Ok(known),
+            None => self.newest_accounts(deadline).await,
+        }
     }
 
     /// Changes users or roles and returns the new accounts version, once all live nodes enforce it.
@@ -161,7 +178,7 @@ impl Frontend {
         password: &str,
         deadline: Instant,
     ) -> Result<Option<(String, u64)>, Error> {
-        let known = self.newest_accounts(deadline).await?;
+        let known = self.enforced_accounts(deadline).await?;
         let accounts = known.accounts();
         if !accounts.is_on() {
             return Ok(None);

@@ -19,7 +19,7 @@ use super::params::Params;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
-use super::{change, history, idempotency, key, media};
+use super::{change, history, idempotency, key, media, serializable};
 
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE";
 const READ_PARAMS: &[&str] = &["raw", "consistency", "revision", "timeout", "key64"];
@@ -176,9 +176,14 @@ async fn get(
         Revision(0)
     };
     let at = params.revision()?;
-    let read = frontend
-        .get_at(key.clone(), head, at, at_least, deadline)
-        .await?;
+    let read = match params.wants_serializable() {
+        true => Box::pin(serializable::get(frontend, key.clone(), head, at, deadline)).await?,
+        false => {
+            frontend
+                .get_at(key.clone(), head, at, at_least, deadline)
+                .await?
+        }
+    };
     let found = read.record.as_ref().map(|record| record.mod_revision);
     let mut answer = match (condition.judge(found), read.record) {
         (PreconditionResult::Failed, _) => {

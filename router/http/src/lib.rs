@@ -45,6 +45,7 @@ mod quotas;
 mod recipes;
 pub mod reply;
 mod route;
+mod serializable;
 mod stream;
 pub mod traces;
 mod txn;

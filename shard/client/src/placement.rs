@@ -239,10 +239,11 @@ impl PlacementClient {
                 self.known().leader = None;
             }
             // A single address may point into another cluster. If most addresses or all seeds do, this node is the one
-            // in the wrong cluster.
-            let mut seeds = self.shared.seeds.iter();
-            let all_seeds = seeds.len() > 0 && seeds.all(|seed| foreign.contains(seed));
-            if all_seeds || 2 * foreign.len() > addrs.len() {
+            // in the wrong cluster. Addresses from an old map alone prove nothing: another cluster may have taken them.
+            let seeds = &self.shared.seeds;
+            let foreign_seeds = seeds.iter().filter(|seed| foreign.contains(*seed)).count();
+            let all_seeds = !seeds.is_empty() && foreign_seeds == seeds.len();
+            if all_seeds || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len()) {
                 return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
             }
             sleep(options.pause).await;

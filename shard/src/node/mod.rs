@@ -6,6 +6,7 @@ mod lead;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod requests;
+mod resolved;
 pub(crate) mod server;
 pub(crate) mod shard;
 mod space;

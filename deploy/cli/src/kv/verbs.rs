@@ -88,6 +88,10 @@ pub struct GetArgs {
     #[arg(long)]
     revision: Option<u64>,
 
+    /// Read without a quorum. The result may be stale.
+    #[arg(long)]
+    serializable: bool,
+
     #[command(flatten)]
     cluster: Cluster,
 
@@ -100,7 +104,10 @@ pub struct GetArgs {
 pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let then = args.revision.map(|revision| format!("revision={revision}"));
-    let then = then.unwrap_or_default();
+    let stale = args
+        .serializable
+        .then(|| "consistency=serializable".to_owned());
+    let then = then.into_iter().chain(stale).collect::<Vec<_>>().join("&");
     if let Some(form) = args.output {
         let request = Ask::new(Method::GET, format!("{}?{then}", key_path(&args.key)));
         return form.print(&endpoints.send_for_text(&request).await?);
@@ -241,6 +248,10 @@ pub struct ListArgs {
     #[arg(long)]
     global: bool,
 
+    /// Read all groups at one revision, without a quorum. The result may be stale.
+    #[arg(long, conflicts_with = "global")]
+    serializable: bool,
+
     /// A delimiter. Keys that contain it after the prefix are collapsed into their common prefix.
     #[arg(long)]
     delimiter: Option<String>,
@@ -264,6 +275,9 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
     }
     if args.global {
         base.push_str("&consistency=global");
+    }
+    if args.serializable {
+        base.push_str("&consistency=serializable");
     }
     let mut whole = MergedPages::default();
     let mut pages = super::export::Pages::new(base, args.limit);

@@ -155,7 +155,7 @@ pub(crate) async fn run(
     .await?;
     let failure = watch_for_failure(node.host().clone(), engine.clone(), shutdown.clone());
     let joined = tokio::select! {
-        joined = node.register() => Some(joined?),
+        joined = node.join() => Some(joined?),
         () = shutdown.cancelled() => None,
     };
     let mut serving = None;
@@ -165,7 +165,7 @@ pub(crate) async fn run(
         let number = NodeId(number.get());
         #[cfg(feature = "planted")]
         caucus_planted::arm_from_environment(number.0).map_err(NodeError::System)?;
-        let roles = node.serve(number)?;
+        let roles = node.start_serving(number).await?;
         let watched = MetricSources {
             host: node.host().clone(),
             engine,
@@ -188,7 +188,8 @@ pub(crate) async fn run(
         serving = Some(roles);
     }
     shutdown.cancel();
-    wait_for_stop(node.stop(serving), failure).await
+    let refusal = node.take_refusal().map_err(NodeError::from);
+    refusal.and(wait_for_stop(node.stop(serving), failure).await)
 }
 
 /// A failure that caused the stop takes precedence over a stop that hangs.

@@ -28,7 +28,7 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     (
         "consistency",
         consistency,
-        "with `global`, the result is at least as new as anything that any client has observed",
+        "with `global`, the result is at least as new as anything that any client has observed; with `serializable`, it may be stale and needs no quorum",
     ),
     ("cursor", text, "the `cursor` value of the previous page"),
     ("dead", flag, "the node is permanently lost"),
@@ -139,7 +139,7 @@ fn not_empty() -> Value {
 }
 
 fn consistency() -> Value {
-    word("default global")
+    word("default global serializable")
 }
 
 /// Returns the schema, description and an example of a path parameter.
