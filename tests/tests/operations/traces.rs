@@ -55,9 +55,8 @@ fn request_joins_the_trace_of_its_client() {
             .filter(|some| *some == part)
             .count()
     };
-    let id: Vec<u8> = (0..16)
-        .map(|at| u8::from_str_radix(&TRACE[2 * at..2 * at + 2], 16).expect("hexadecimal"))
-        .collect();
+    let id = u128::from_str_radix(TRACE, 16).expect("hexadecimal");
+    let id = id.to_be_bytes();
     // There are spans for the request, its group and the leader's steps, and more if the request to the group was
     // retried.
     assert!(has(&id) >= 5, "{}", has(&id));
