@@ -335,8 +335,8 @@ fn one_holder_at_a_time_while_nodes_are_killed() {
             let mut client = cluster.client(n % 3 + 1);
             std::thread::spawn(move || {
                 while !over.load(Ordering::Acquire) {
-                    if let Some(token) = count_once(&mut client) {
-                        _ = sender.send(token);
+                    if let Some(increment) = count_once(&mut client) {
+                        _ = sender.send(increment);
                     }
                 }
             })
@@ -369,13 +369,20 @@ fn one_holder_at_a_time_while_nodes_are_killed() {
     // The counter also includes writes whose response was lost.
     assert!(counted >= seen.len() as u64, "{counted} of {}", seen.len());
     seen.sort_unstable();
-    seen.dedup();
-    assert!(counted >= seen.len() as u64 && seen.len() >= 100);
+    // The counter orders the holders independently of their tokens.
+    for (earlier, later) in seen.iter().zip(&seen[1..]) {
+        assert!(earlier.0 < later.0, "lost update: {earlier:?} {later:?}");
+        assert!(
+            earlier.1 < later.1,
+            "the token did not increase: {earlier:?} {later:?}"
+        );
+    }
+    assert!(seen.len() >= 100, "{}", seen.len());
 }
 
-/// Acquires the lock and increments the counter. Returns the token if the increment definitely succeeded. The write is
-/// fenced by the token, so a stale holder fails instead of corrupting the counter.
-fn count_once(client: &mut Client) -> Option<u64> {
+/// Acquires the lock and increments the counter. Returns the new count and the token if the increment definitely
+/// succeeded. The write is fenced by the token, so a stale holder fails instead of corrupting the counter.
+fn count_once(client: &mut Client) -> Option<(u64, u64)> {
     let target = "/v1/locks/counted/acquire";
     let body = br#"{"ttl": 2, "wait": 5}"#;
     let held = client.request("POST", target, &[], body).ok()?;
@@ -409,5 +416,5 @@ fn count_once(client: &mut Client) -> Option<u64> {
         found["revision"], read["revision"],
         "two holders: {done} {read}"
     );
-    held["token"].as_u64()
+    Some((value + 1, held["token"].as_u64().expect("a token")))
 }
