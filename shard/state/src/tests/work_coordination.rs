@@ -11,6 +11,7 @@ use caucus_api::{LeaseStepKind, TxnOp, TxnOpAnswer, WriteAction, ZnodeStepKind, 
 use super::super::{WriteVerdict, leases};
 use super::pods::{PodStore, VALUE_BYTES, key, put, span, value};
 use super::work::{PACKED_BYTES_MAX, SIZES, constant, only};
+use super::znodes::step;
 
 /// The group of [`PodStore::with`].
 const THIS_GROUP: u32 = 1;
@@ -163,15 +164,6 @@ fn appending_to_a_sequence_ignores_its_length() {
     assert_eq!((work.values_read, work.values_written), (0, 1));
 }
 
-fn znode_step(kind: ZnodeStepKind, path: &str) -> ZnodeStep {
-    ZnodeStep {
-        kind: kind as i32,
-        path: Bytes::copy_from_slice(path.as_bytes()),
-        version: -1,
-        ..ZnodeStep::default()
-    }
-}
-
 fn with_data(step: ZnodeStep) -> ZnodeStep {
     let data = value(1);
     ZnodeStep { data, ..step }
@@ -193,10 +185,10 @@ fn execute(pods: &mut PodStore, step: ZnodeStep) {
 
 #[test]
 fn a_znode_write_ignores_the_number_of_its_siblings() {
-    let create = |path: &str| with_data(znode_step(ZnodeStepKind::Create, path));
+    let create = |path: &str| with_data(step(ZnodeStepKind::Create, path));
     let mut stores = SIZES.map(|size| {
         let mut pods = PodStore::with(0);
-        execute(&mut pods, znode_step(ZnodeStepKind::Found, "/"));
+        execute(&mut pods, step(ZnodeStepKind::Found, "/"));
         execute(&mut pods, create("/parent"));
         (0..size).for_each(|number| execute(&mut pods, create(&format!("/parent/{number}"))));
         pods.side.rig = pods.side.rig.restart();
@@ -209,8 +201,8 @@ fn a_znode_write_ignores_the_number_of_its_siblings() {
     for (step, values_written) in [
         (create("/parent/new"), 1),
         (sequential, 1),
-        (with_data(znode_step(ZnodeStepKind::Set, "/parent/1")), 1),
-        (znode_step(ZnodeStepKind::Delete, "/parent/2"), 0),
+        (with_data(step(ZnodeStepKind::Set, "/parent/1")), 1),
+        (step(ZnodeStepKind::Delete, "/parent/2"), 0),
     ] {
         let work = constant(&mut stores, |pods| execute(pods, step.clone()));
         // The parent's data is not written again.

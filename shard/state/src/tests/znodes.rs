@@ -30,7 +30,7 @@ struct ZnodeFixture {
     ids: Vec<ZnodeId>,
 }
 
-fn step(kind: ZnodeStepKind, path: &str) -> ZnodeStep {
+pub(super) fn step(kind: ZnodeStepKind, path: &str) -> ZnodeStep {
     ZnodeStep {
         kind: kind as i32,
         path: Bytes::copy_from_slice(path.as_bytes()),
