@@ -3,12 +3,12 @@
 use caucus_api::shard::{Evaluate, Part, Txn, TxnDone};
 use caucus_api::{Failure, ReplyBody};
 use caucus_engine::{Reader, keys};
-use caucus_state::budget::{Budget, Interrupted};
+use caucus_state::budget::Budget;
 use caucus_state::txn::{self, ExecError, View};
 use caucus_state::versions::ReadAt;
 
 use super::metered::MeteredReader;
-use super::{Reads, engine_failure, unconfirmed};
+use super::{Reads, engine_failure, scan_failure, unconfirmed};
 
 impl Reads {
     /// Returns the response and the highest revision in it, or `None` if the transaction exceeds an inline `budget`.
@@ -26,12 +26,10 @@ impl Reads {
             None => snapshot.as_ref(),
         };
         let response = self.evaluate_on(reader, request, rules_version, storage);
-        Some(match metered.and_then(MeteredReader::interruption) {
-            None => response.map(|body| (body, 0)),
-            Some(Interrupted::TooLong) => return None,
-            Some(Interrupted::Deadline) => Err(Failure::Deadline { unknown: false }),
-            Some(Interrupted::Engine(error)) => Err(engine_failure(error)),
-        })
+        match metered.and_then(MeteredReader::interruption) {
+            None => Some(response.map(|body| (body, 0))),
+            Some(interrupted) => scan_failure(interrupted).map(Err),
+        }
     }
 
     fn evaluate_on(

@@ -13,7 +13,7 @@ use caucus_state::range_scan::{FirstKeys, KeyRange};
 use caucus_state::versions::{self, ReadAt};
 
 use super::scans::Class;
-use super::{ReadJob, Reads, engine_failure};
+use super::{ReadJob, Reads, scan_failure};
 
 impl Reads {
     /// Returns the response and the highest revision in it, or `None` if the listing is long and must wait for the scan
@@ -49,9 +49,7 @@ impl Reads {
             &mut budget,
         ) {
             Ok(listed) => listed,
-            Err(Interrupted::TooLong) => return None,
-            Err(Interrupted::Deadline) => return Some(Err(Failure::Deadline { unknown: false })),
-            Err(Interrupted::Engine(error)) => return Some(Err(engine_failure(error))),
+            Err(interrupted) => return scan_failure(interrupted).map(Err),
         };
         if is_long && listed.more && list.revision > 0 {
             scans.note_paged(paged);

@@ -24,6 +24,7 @@ use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, run_blocking};
 use caucus_state::Scope;
+use caucus_state::budget::Interrupted;
 use caucus_state::paging::Pages;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, Needs, ReadAt};
@@ -497,6 +498,15 @@ pub(crate) fn failure(error: ConfirmError) -> Failure {
             reason,
             unknown: false,
         },
+    }
+}
+
+/// Converts an interrupted scan into a failure. Returns `None` if the scan is long and must wait for the scan budget.
+fn scan_failure(interrupted: Interrupted) -> Option<Failure> {
+    match interrupted {
+        Interrupted::TooLong => None,
+        Interrupted::Deadline => Some(Failure::Deadline { unknown: false }),
+        Interrupted::Engine(error) => Some(engine_failure(error)),
     }
 }
 
