@@ -95,6 +95,9 @@ pub(crate) enum NodeError {
     /// The storage has failed. A restart may help.
     #[error("the node has failed and must be restarted: {0}")]
     Failed(String),
+    /// The node was still stopping when the shutdown timeout expired.
+    #[error("the node did not stop within the shutdown timeout of {} s", STOP_MAX.as_secs())]
+    ShutdownTimeout,
     /// A system error, such as a failure to install the metrics recorder or an unknown fail point.
     #[error("cannot start: {0}")]
     System(String),
@@ -111,7 +114,10 @@ impl NodeError {
             | NodeError::Backup(_)
             | NodeError::RunningNode(caucus_node::Error::Refused(_)) => true,
             NodeError::Storage(error) => matches!(error, caucus_engine::Error::Format { .. }),
-            NodeError::RunningNode(_) | NodeError::Failed(_) | NodeError::System(_) => false,
+            NodeError::RunningNode(_)
+            | NodeError::Failed(_)
+            | NodeError::ShutdownTimeout
+            | NodeError::System(_) => false,
         }
     }
 }
@@ -200,9 +206,7 @@ async fn wait_for_stop(
     let stopped = tokio::time::timeout(STOP_MAX, stop).await;
     match failure.await {
         Ok(Some(why)) => Err(NodeError::Failed(why)),
-        Ok(None) | Err(_) => stopped.map_err(|_| {
-            NodeError::System("the node did not stop within the shutdown timeout".to_owned())
-        }),
+        Ok(None) | Err(_) => stopped.map_err(|_| NodeError::ShutdownTimeout),
     }
 }
 
@@ -487,5 +491,20 @@ fn fill_random(bytes: &mut [u8]) -> Result<(), String> {
         Ok(drawn) if drawn == bytes.len() => Ok(()),
         Ok(_) => Err("the system returned too few random bytes".to_owned()),
         Err(error) => Err(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shutdown_timeout_is_not_reported_as_a_startup_failure() {
+        let no_failure = tokio::spawn(async { None });
+        let stopped = wait_for_stop(std::future::pending(), no_failure).await;
+        let error = stopped.expect_err("the node never stops");
+        let expected = "the node did not stop within the shutdown timeout of 60 s";
+        assert_eq!(error.to_string(), expected);
+        assert!(!error.is_setup());
     }
 }
