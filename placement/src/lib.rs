@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   requests ──▶ Placement ──┬── oracle      grants revisions from memory, after a quorum round
+//!                            ├── times       maps revisions to wall-clock seconds
 //!                            ├── reports     node liveness, in the leader's memory
 //!                            ├── proposals ──▶ Group (Raft) ──▶ machine ──▶ catalog
 //!                            └── map waits ◀──────────────────── CatalogView
@@ -34,6 +35,7 @@ mod propose;
 mod reports;
 mod requests;
 mod service;
+mod times;
 mod view;
 mod work;
 

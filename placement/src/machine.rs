@@ -12,12 +12,15 @@ use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
 use caucus_ring::Revision;
 
 use crate::catalog::{Catalog, ChangedRecords, Command, CommandOutput, Refusal};
+use crate::times;
 use crate::view::CatalogView;
 
 /// The [`keys::meta`] record of the catalog without its ceiling. The number must never change.
 const META_CATALOG: u8 = 16;
 /// The [`keys::meta`] record of the ceiling, a big-endian u64. The number must never change.
 const META_CEILING: u8 = 17;
+/// The [`keys::meta`] prefix of the time marks. The number must never change.
+pub(crate) const META_TIMES: u8 = 27;
 /// The first [`keys::meta`] record for [`Accounts::records`]. The number must never change.
 const META_ACCOUNTS: u8 = 32;
 
@@ -71,20 +74,29 @@ impl StateMachine for CatalogMachine {
         self.catalog = Catalog::decode(&catalog.unwrap_or_default(), Revision(ceiling))
             .map_err(|error| corrupt(&error.to_string()))?
             .with_accounts(accounts);
+        *self.view.times() = times::load(state)?;
         self.changed = ChangedRecords::default();
         Ok(())
     }
 
     fn apply(
         &mut self,
-        _txn: &mut Txn,
+        txn: &mut Txn,
         _at: Position,
         command: Bytes,
         wanted: bool,
     ) -> Result<Reply, Error> {
         // An unknown command comes from a later release. Skipping it would make this replica diverge from the others.
         let command = Command::decode(&command).map_err(|error| corrupt(&error.to_string()))?;
+        let marks = if let Command::MarkTimes(marks) = &command {
+            marks.clone()
+        } else {
+            Vec::new()
+        };
         let outcome = self.catalog.apply(command);
+        if outcome.answer.is_ok() && !marks.is_empty() {
+            times::store(txn, &mut self.view.times(), marks);
+        }
         self.changed |= outcome.changed;
         Ok(match wanted {
             true => Reply::new::<ApplyResult>(outcome.answer),
@@ -127,7 +139,7 @@ impl StateMachine for CatalogMachine {
     }
 }
 
-fn corrupt(reason: &str) -> Error {
+pub(crate) fn corrupt(reason: &str) -> Error {
     Error::Corruption {
         context: format!("catalog: {reason}"),
     }

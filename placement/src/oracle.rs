@@ -29,6 +29,7 @@ use crate::grants::{Block, Grants, Raise};
 use crate::metrics;
 use crate::parts::{PlacementClock, PlacementParts};
 use crate::propose::propose;
+use crate::times::PendingMarks;
 use crate::view::CatalogView;
 
 /// The maximum number of revisions in one grant.
@@ -71,12 +72,26 @@ struct QueuedOracleRequest {
 /// The state shared by the quorum rounds and the fast path.
 struct OracleShared {
     grants: Mutex<Grants>,
+    /// Updated under the lock of `grants`, so that the marks are in revision order.
+    marks: Arc<PendingMarks>,
     meters: metrics::Oracle,
 }
 
 impl OracleShared {
     fn grants(&self) -> MutexGuard<'_, Grants> {
         self.grants.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Calls [`Grants::confirmed`]. A new term marks its starting revision, which bounds the time of the grants that
+    /// the previous leader did not log.
+    fn confirmed(&self, term: u64, view: &CatalogView) -> bool {
+        let mut grants = self.grants();
+        let is_new = grants.term() != Some(term);
+        let may_grant = grants.confirmed(term, || view.applied());
+        if let Some(start) = grants.last_granted().filter(|_| is_new) {
+            self.marks.granted(start);
+        }
+        may_grant
     }
 
     /// Serves a request that has been queued for `waited`. Returns `None` if the limit is too low.
@@ -89,6 +104,7 @@ impl OracleShared {
         let granted = match wanted {
             OracleRequest::Block(count) => {
                 let block = grants.grant(count)?;
+                self.marks.granted(block.first + u64::from(count) - 1);
                 self.meters.granted.increment(count.into());
                 self.meters.grants.increment(1);
                 Granted::Block(block)
@@ -111,10 +127,15 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
-    pub(crate) fn start(parts: &PlacementParts, tasks: &TaskTracker) -> Oracle {
+    pub(crate) fn start(
+        parts: &PlacementParts,
+        marks: Arc<PendingMarks>,
+        tasks: &TaskTracker,
+    ) -> Oracle {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
         let stock = Arc::new(OracleShared {
             grants: Mutex::default(),
+            marks,
             meters: metrics::Oracle::new(),
         });
         let rounds = Rounds {
@@ -251,12 +272,7 @@ impl Rounds {
             let late = std::iter::from_fn(|| self.queue.try_recv().ok());
             self.waiting.extend(late);
         }
-        let view = &self.view;
-        if !self
-            .stock
-            .grants()
-            .confirmed(confirmed.term, || view.applied())
-        {
+        if !self.stock.confirmed(confirmed.term, &self.view) {
             return self.deny(&OracleError::NotLeader { leader: None });
         }
         self.answer();

@@ -34,6 +34,7 @@ pub(crate) enum TaskRequest {
     FollowMap(FollowMap),
     Register(RegisterNode),
     Report(Box<Report>),
+    Times(placement::TimesQuery),
     Activate(GroupId),
     Retire(RetireGroup),
     Operate(Operate),
@@ -71,6 +72,7 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
             TaskRequest::Register(registration(register)?)
         }
         Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(Box::new(report)),
+        Some(PlacementRequestBody::Times(query)) => TaskRequest::Times(query),
         Some(PlacementRequestBody::Activate(Activate { group })) => {
             TaskRequest::Activate(GroupId(group))
         }
@@ -161,6 +163,7 @@ impl Placement {
         let response = match task {
             TaskRequest::FollowMap(follow) => self.follow_map(follow).await,
             TaskRequest::Register(register) => self.register(register).await,
+            TaskRequest::Times(query) => self.query_times(query).await,
             TaskRequest::Report(report) => self.report(&report),
             TaskRequest::Activate(group) => self.activate(group).await,
             TaskRequest::Retire(retire) => self.retire(retire).await,

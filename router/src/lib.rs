@@ -59,6 +59,7 @@ mod router;
 mod session;
 mod slow;
 mod timeline;
+mod times;
 mod trace;
 mod txn;
 pub mod watch;

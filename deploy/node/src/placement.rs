@@ -62,6 +62,7 @@ pub(crate) async fn start(
         liveness: settings.liveness,
         limits: settings.limits,
         clock: monotonic(),
+        unix_ms: settings.router.unix_ms,
         // A child token, because the replica may be removed before the node stops.
         shutdown: shutdown.child_token(),
     }))

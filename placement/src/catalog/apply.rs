@@ -23,6 +23,7 @@ impl Catalog {
             Command::StepRules(version, step) => self.on_cluster(|c| rules::step(c, version, step)),
             Command::RaiseCeiling(to) => ceiling::raise(&mut self.ceiling, to),
             Command::RaiseLevel(to) => self.on_cluster(|c| level::raise(c, to)),
+            Command::MarkTimes(_) => self.on_cluster(level::admit_times),
             Command::ChangeReplicas(change) => self.on_cluster(|c| replicas::change(c, change)),
             Command::UndoReplicas(id) => self.on_cluster(|c| replicas::undo(c, id)),
             Command::EndReplicas(id) => self.on_cluster(|c| rebuilds::end_change(c, id)),

@@ -1,6 +1,7 @@
 //! Catalog commands. `wire/command.rs` defines their encoding.
 
 use caucus_accounts::Change as AccountsChange;
+use caucus_api::placement::TimeMark;
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Replica, Revision, Roles, RuleEntry};
 
 use super::{ClusterSettings, GroupRecord, Rebuild, StorageUuid};
@@ -24,6 +25,8 @@ pub enum Command {
     RaiseCeiling(Revision),
     /// Raises the cluster to this format level, which all nodes support.
     RaiseLevel(u32),
+    /// Records when revisions were granted. The catalog only checks the format level; the state machine stores the marks.
+    MarkTimes(Vec<TimeMark>),
     /// Starts a membership change of a group.
     ChangeReplicas(ChangeReplicas),
     /// Rolls back a membership change at any stage.

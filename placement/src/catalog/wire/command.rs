@@ -1,6 +1,7 @@
 //! The encoding of commands.
 
 use caucus_accounts::ChangeEnvelope;
+use caucus_api::placement::TimeMark;
 use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
 
@@ -16,7 +17,7 @@ use super::{ClusterSettings, DecodeError, all, storage};
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 65"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -52,6 +53,8 @@ enum Verb {
     /// The level.
     #[prost(uint32, tag = "18")]
     RaiseLevel(u32),
+    #[prost(message, tag = "60")]
+    MarkTimes(MarkTimesArgs),
     #[prost(message, tag = "19")]
     UndoReplicas(ChangeIdArgs),
     #[prost(message, tag = "20")]
@@ -76,6 +79,19 @@ struct Moves {
     epoch: u64,
     #[prost(message, repeated, tag = "2")]
     moves: Vec<wire::Move>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MarkTimesArgs {
+    #[prost(message, repeated, tag = "1")]
+    marks: Vec<TimeMark>,
+}
+
+impl From<&[TimeMark]> for MarkTimesArgs {
+    fn from(marks: &[TimeMark]) -> MarkTimesArgs {
+        let marks = marks.to_vec();
+        MarkTimesArgs { marks }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -220,6 +236,7 @@ impl Command {
             }),
             Command::RaiseCeiling(to) => Verb::RaiseCeiling(to.0),
             Command::RaiseLevel(to) => Verb::RaiseLevel(*to),
+            Command::MarkTimes(marks) => Verb::MarkTimes(marks[..].into()),
             Command::ChangeReplicas(change) => Verb::ChangeReplicas(ChangeReplicasArgs {
                 group: change.group.0,
                 to: change.to.map_or(0, |node| node.0),
@@ -313,6 +330,7 @@ impl Command {
             Verb::EmptyGroup(Empty { group, is_emptied }) => {
                 Command::EmptyGroup(GroupId(group), is_emptied)
             }
+            Verb::MarkTimes(args) => Command::MarkTimes(args.marks),
             Verb::Pause(is_paused) => Command::Pause(is_paused),
             Verb::RetireGroup(Retire { group, epoch }) => Command::RetireGroup(RetireGroup {
                 group: GroupId(group),
