@@ -192,6 +192,8 @@ impl Dispatcher {
             Route::Batch => batch::handle(frontend, &parts, &mut payload).await,
             Route::Compact => compact::handle(frontend, &parts, &mut payload).await,
             Route::Txn => txn::handle(frontend, &parts, &mut payload).await,
+            Route::Undo => Box::pin(crate::undo::handle(frontend, &parts, &mut payload)).await,
+            Route::Times => Box::pin(crate::times::handle(frontend, &parts)).await,
             Route::Console => self.mounts.console(&parts),
             Route::Auth | Route::Users | Route::Roles => {
                 accounts::handle(frontend, &parts, &mut payload).await

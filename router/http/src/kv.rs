@@ -26,13 +26,13 @@ const READ_PARAMS: &[&str] = &["raw", "consistency", "revision", "timeout", "key
 const DELETE_PARAMS: &[&str] = &["timeout", "key64"];
 const PUT_PARAMS: &[&str] = &["timeout", "lease", "key64"];
 
-/// Returns the schema of the output of [`write_record`].
+/// Returns the schema of the output of [`write_record`]. Only a history adds the times.
 pub(super) fn record() -> serde_json::Value {
     fields()
         .key()
         .value()
         .revisions()
-        .texts("lease?")
+        .texts("lease? time? earliest_time?")
         .named("Record")
 }
 
