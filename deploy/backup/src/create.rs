@@ -7,13 +7,16 @@ use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use caucus_api::placement::TimeMark;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
 use crate::claim::{Claim, Interrupted, PartialBackup};
 use crate::manifest::{self, FORMAT, Manifest, sha256};
 use crate::splitter::PartSplitter;
-use crate::{BackupName, Chain, Destination, Error, Inventory, Key, Kind, RestorePoint};
+use crate::{
+    BackupName, BackupTimes, Chain, Destination, Error, Inventory, Key, Kind, RestorePoint,
+};
 
 /// Higher than any revision: no change follows it, so a read returns little but the cluster's ID.
 const LAST_REVISION: u64 = u64::MAX >> 1;
@@ -52,6 +55,11 @@ pub enum SourceError {
 pub trait BackupSource: Send + Sync {
     /// Starts a read.
     fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>>;
+
+    /// Returns one page of the time marks above a revision. The page is empty if the source records no times.
+    fn time_marks(&self, _after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }
 
 /// The options for creating a backup.
@@ -319,6 +327,7 @@ impl BackupWriter<'_> {
         self.begun = (parts.begun.manifest.parts.len() > before).then(|| parts.begun.clone());
         written?;
         let mut manifest = parts.begun.manifest;
+        manifest.times = BackupTimes::read(self.source, &manifest).await?;
         let name = format!("{}/{}", manifest.id, manifest::FILE);
         let file = manifest.finish(self.backup_options.key.as_deref());
         self.place
@@ -382,6 +391,7 @@ fn begin(
         bytes: 0,
         key: backup_options.key.as_ref().map(|key| key.mark().to_owned()),
         metadata: None,
+        times: None,
         parts: Vec::new(),
         mac: None,
     }
@@ -424,6 +434,7 @@ pub async fn write_tar(
         parts.written(file);
     }
     let mut manifest = parts.begun.manifest;
+    manifest.times = BackupTimes::read(source, &manifest).await?;
     let file = manifest.finish(backup_options.key.as_deref());
     let name = format!("{}/{}", manifest.id, manifest::FILE);
     append(name, manifest.time_ms, &file.map_err(Error::internal)?).map_err(output)?;

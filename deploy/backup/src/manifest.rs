@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::{BackupName, Error, Key};
+use crate::{BackupName, BackupTimes, Error, Key};
 
 /// The file name of the manifest. No part has this name.
 pub(crate) const FILE: &str = "manifest.json";
@@ -65,6 +65,9 @@ pub struct Manifest {
     /// Describes the cluster metadata in the parts. Absent if the backup has none, as in format 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<MetadataSummary>,
+    /// The times of the revisions. Absent if the cluster recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub times: Option<BackupTimes>,
     /// The parts, in read order.
     pub parts: Vec<BackupPart>,
     /// Absent from unencrypted backups, and from encrypted ones of earlier releases.

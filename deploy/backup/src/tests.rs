@@ -4,6 +4,7 @@ mod destinations;
 mod keys;
 mod selection;
 mod throughput;
+mod times;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use caucus_api::backup::{FORMAT, FORMAT_HEADER};
+use caucus_api::placement::TimeMark;
 use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
@@ -137,6 +138,33 @@ impl BackupSource for Remote {
             _ => SourceError::Other(error.to_string()),
         };
         async move { opened.await.map_err(refused) }.boxed()
+    }
+
+    fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
+        let request = Ask::new(Method::GET, format!("/v1/times?after={after}"));
+        let mark = |mark: &Value| {
+            Some(TimeMark {
+                revision: mark["revision"].as_u64()?,
+                since_s: mark["since_s"].as_u64()?,
+                until_s: mark["until_s"].as_u64()?,
+            })
+        };
+        async move {
+            match self.send_with_retry(&request).await {
+                Ok(page) => {
+                    let marks = page["marks"]
+                        .as_array()
+                        .and_then(|marks| marks.iter().map(mark).collect());
+                    marks.ok_or_else(|| "the response is not a list of time marks".to_owned())
+                }
+                // The node or the cluster's format level predates revision times.
+                Err(error) if matches!(error.code(), Some("not_found" | "mixed_versions")) => {
+                    Ok(Vec::new())
+                }
+                Err(error) => Err(error.to_string()),
+            }
+        }
+        .boxed()
     }
 }
 

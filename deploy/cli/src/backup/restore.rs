@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use caucus_backup::{Chain, Inventory, KeySelection, RestorePoint};
+use caucus_backup::{Chain, Inventory, KeySelection, PointInTime, RestorePoint};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -36,7 +36,7 @@ pub struct RestoreArgs {
     /// Restore the state just after this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "to_time")]
     to_revision: Option<u64>,
-    /// Restore the last backup made at or before this time, such as 2026-12-21T09:30:00Z.
+    /// Restore the state at the end of this second, such as 2026-12-21T09:30:00Z.
     #[arg(long, value_name = "TIME")]
     to_time: Option<String>,
     /// Restore only keys with this prefix.
@@ -100,6 +100,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let name = args.backup.as_deref().or(backup.as_deref());
     let inventory = place.list().await?;
     let chain = args.chain(&inventory, name, when)?;
+    warn_of_shortfall(&chain);
     let (keys, last) = (args.keys.read()?, chain.last());
     let source = format!("the backup {}", last.id);
     let is_whole = args.prefix.is_empty() && args.to_prefix.is_none();
@@ -138,5 +139,25 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     done["backups"] = chain.links().iter().map(|link| link.id.clone()).collect();
     done["cluster"] = last.cluster.clone().into();
     done["time"] = last.time().into();
+    if let Some(point) = chain.point_in_time() {
+        done["to_time"] = time_of(point).into();
+    }
     args.target.output.print(&done)
+}
+
+fn warn_of_shortfall(chain: &Chain) {
+    if let Some(point) = chain.point_in_time()
+        && let Some(shortfall) = point.shortfall
+    {
+        let time = time_of(point);
+        eprintln!(
+            "warning: the last known state before the requested time is that of {time}: {shortfall}"
+        );
+    }
+}
+
+fn time_of(point: PointInTime) -> String {
+    let time = OffsetDateTime::from_unix_timestamp(point.second as i64).ok();
+    time.and_then(|time| time.format(&Rfc3339).ok())
+        .unwrap_or_default()
 }

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::placement::{TimeMark, TimesQuery};
 use caucus_backup::{
     BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind, SourceError,
     SourceRequest,
@@ -346,6 +347,23 @@ impl LocalCluster {
 }
 
 impl BackupSource for LocalCluster {
+    fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
+        let query = TimesQuery {
+            after,
+            limit: caucus_api::limits::TIME_MARKS_MAX as u32,
+            ..TimesQuery::default()
+        };
+        let deadline = Instant::now() + self.0.options().timeout;
+        async move {
+            let times = self.0.time_marks(query, deadline).await;
+            Ok(times
+                .map_err(|error| error.to_string())?
+                .unwrap_or_default()
+                .marks)
+        }
+        .boxed()
+    }
+
     fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
         async move {
             let wanted = BackupSelection {
