@@ -6,5 +6,6 @@ mod corruption;
 mod group;
 mod lost_disk;
 mod majority;
+mod survivor;
 mod total_loss;
 mod undo;
