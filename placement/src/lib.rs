@@ -39,7 +39,7 @@ mod times;
 mod view;
 mod work;
 
-pub use machine::{ApplyResult, CatalogMachine, machine};
+pub use machine::{ApplyResult, CatalogMachine, canonical_state, machine};
 pub use metrics::describe as describe_metrics;
 pub use oracle::BLOCK_REVISIONS_MAX;
 pub use parts::{Bootstrap, PlacementClock, PlacementParts, Voter};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_accounts::Accounts;
-use caucus_engine::{Error, keys};
+use caucus_engine::{Error, Reader, Space, keys};
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
 use caucus_ring::Revision;
 
@@ -137,6 +137,27 @@ impl StateMachine for CatalogMachine {
     fn published(&mut self, at: Position) {
         self.view.publish(&self.catalog, at);
     }
+}
+
+/// Returns the stored state in an encoding that is equal on all correct replicas at the same log index. The catalog is
+/// encoded again, because replicas may have run different releases when they wrote it.
+pub fn canonical_state(reader: &dyn Reader, storage: keys::StorageId) -> Result<Vec<u8>, Error> {
+    let accounts = META_ACCOUNTS..META_ACCOUNTS + Accounts::RECORDS;
+    let mut state = Vec::new();
+    for number in [META_CATALOG, META_CEILING].into_iter().chain(accounts) {
+        let Some(stored) = reader.get(Space::State, &keys::meta(storage, number))? else {
+            continue;
+        };
+        let catalog = (number == META_CATALOG).then(|| Catalog::decode(&stored, Revision(0)));
+        let record = match catalog {
+            Some(Ok(catalog)) => Bytes::copy_from_slice(&catalog.encode()),
+            Some(Err(_)) | None => stored,
+        };
+        state.push(number);
+        state.extend((record.len() as u64).to_be_bytes());
+        state.extend(record);
+    }
+    Ok(state)
 }
 
 pub(crate) fn corrupt(reason: &str) -> Error {

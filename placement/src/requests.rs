@@ -88,7 +88,10 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
         Some(PlacementRequestBody::RulesReport(report)) => TaskRequest::RulesReport(report),
         Some(PlacementRequestBody::AccountsSince(since)) => TaskRequest::AccountsSince(since),
         Some(PlacementRequestBody::FindMember(task)) => TaskRequest::FindMember(task.replica),
-        None => return Err(invalid("unknown request type".to_owned())),
+        // The node serves consistency checks itself.
+        Some(PlacementRequestBody::Consistency(_)) | None => {
+            return Err(invalid("unknown request type".to_owned()));
+        }
     };
     Ok(ClassifiedRequest::Other(task))
 }

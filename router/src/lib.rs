@@ -40,6 +40,7 @@
 mod attempt;
 mod batch;
 mod compact;
+mod consistency;
 mod cross_group;
 mod error;
 mod get;

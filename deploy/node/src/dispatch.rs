@@ -1,11 +1,11 @@
 //! Dispatches frames from the peer port to the node's components.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::error::Code;
-use caucus_api::placement::{Error, Register, Response};
+use caucus_api::placement::{ConsistencyRequest, Error, Register, Response};
 use caucus_client::PlacementClient;
 use caucus_peer::{Frame, Handler, Link, Peers, Service};
 use caucus_raft::Inbox;
@@ -13,18 +13,23 @@ use caucus_shard::Server;
 use prost::Message;
 use tokio::sync::Semaphore;
 
+use crate::consistency::Checker;
 use crate::greeting::{Greeter, Greeting};
 use crate::own_placement::OwnPlacement;
 use crate::registration::Registration;
 
 /// The maximum number of address changes that are verified at once.
 const VERIFICATIONS_MAX: usize = 64;
+/// The maximum number of requests of consistency checks that are served at once.
+const CHECK_REQUESTS_MAX: usize = 1024;
 
-/// A request to the placement group, decoded only if it names the sender's address.
+/// A request to the placement group, decoded only if it names the sender's address or is for the node itself.
 #[derive(Clone, PartialEq, Message)]
-struct AddressClaim {
+struct NodeRequest {
     #[prost(message, optional, tag = "1")]
     register: Option<Register>,
+    #[prost(message, optional, tag = "70")]
+    consistency: Option<ConsistencyRequest>,
     #[prost(message, optional, tag = "71")]
     greeting: Option<Greeting>,
 }
@@ -39,6 +44,8 @@ pub(crate) struct Dispatch {
     greeter: Arc<Greeter>,
     registration: Arc<Registration>,
     verifications: Arc<Semaphore>,
+    checker: OnceLock<Weak<Checker>>,
+    check_requests: Arc<Semaphore>,
 }
 
 impl Dispatch {
@@ -57,7 +64,13 @@ impl Dispatch {
             greeter,
             registration,
             verifications: Arc::new(Semaphore::new(VERIFICATIONS_MAX)),
+            checker: OnceLock::new(),
+            check_requests: Arc::new(Semaphore::new(CHECK_REQUESTS_MAX)),
         }
+    }
+
+    pub(crate) fn set_checker(&self, checker: &Arc<Checker>) {
+        self.checker.get_or_init(|| Arc::downgrade(checker));
     }
 
     pub(crate) fn set_shard(&self, shard: Arc<Server>) {
@@ -69,9 +82,12 @@ impl Dispatch {
 }
 
 impl Dispatch {
-    /// Handles a frame of the placement service, which also carries greetings.
+    /// Handles a frame of the placement service, which also carries greetings and consistency checks.
     fn placement_frame(&self, link: &Arc<Link>, frame: Frame) {
-        let request = AddressClaim::decode(&frame.body[..]).unwrap_or_default();
+        let request = NodeRequest::decode(&frame.body[..]).unwrap_or_default();
+        if let Some(step) = request.consistency {
+            return self.check_frame(link.clone(), frame, step);
+        }
         // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it
         // claims to be.
         let is_member = || {
@@ -99,6 +115,25 @@ impl Dispatch {
             }
             _ => proxy.frame(link, frame),
         }
+    }
+
+    fn check_frame(&self, link: Arc<Link>, frame: Frame, step: ConsistencyRequest) {
+        let checker = self.checker.get().and_then(Weak::upgrade);
+        let permit = self.check_requests.clone().try_acquire_owned().ok();
+        let Some((checker, permit)) = checker.zip(permit) else {
+            let message = "this node is starting or busy".to_owned();
+            return fail(&link, &frame, Code::Unavailable, message, String::new());
+        };
+        tokio::spawn(async move {
+            let answer = Box::new(checker.handle(step).await);
+            let response = Response {
+                body: Some(PlacementResponseBody::Consistency(answer)),
+                ..Response::default()
+            };
+            // A send fails only if the requester has already closed the link.
+            let _ = link.send_now(frame.reply(response.encode_to_vec().into()));
+            drop(permit);
+        });
     }
 
     /// Learns the address that a member claims, and passes the verdict to `then`. When a majority has moved, the placement

@@ -14,6 +14,7 @@
 //! Files, the client port, metrics and signals belong to the process and are not handled here.
 
 mod catch_up;
+mod consistency;
 mod directory;
 mod dispatch;
 mod greeting;
@@ -26,5 +27,6 @@ mod remote_groups;
 mod reports;
 mod running;
 
+pub use consistency::{ConsistencyOptions, describe as describe_metrics};
 pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
 pub use running::{RunningNode, Serving};

@@ -72,6 +72,8 @@ pub struct NodeSettings {
     pub keeps: Retention,
     /// The heartbeat timeouts after which a node receives no new replicas, and after which its replicas are replaced.
     pub liveness: liveness::Options,
+    /// The schedule and the rate limit of consistency checks.
+    pub consistency: crate::ConsistencyOptions,
     /// The limits on concurrent moves.
     pub limits: PlannerLimits,
 }

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::NodeHooks;
 use crate::catch_up::CatchUp;
+use crate::consistency::Checker;
 use crate::own_placement::OwnPlacement;
 use crate::placement::call_placement;
 
@@ -40,6 +41,7 @@ pub(crate) struct Reporter {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) host: Arc<Host>,
     pub(crate) hooks: NodeHooks,
+    pub(crate) checker: Arc<Checker>,
     pub(crate) router: Router,
     /// Cancelled when the node begins to shut down.
     pub(crate) leaving: CancellationToken,
@@ -122,6 +124,7 @@ impl Reporter {
             low_space: stats.low_space,
             corruption: stats.corruption.clone().unwrap_or_default(),
             backup_failure: (self.hooks.backup_failure)().unwrap_or_default(),
+            mismatches: self.checker.mismatches(),
             catching_up: self.is_catching_up.load(Ordering::Relaxed),
             corrupt_replicas: Vec::new(),
             rejoin_obstacle: self.rejoin_obstacle(stats).unwrap_or_default(),

@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use self::provisional::Provisional;
 use crate::catch_up::CatchUp;
+use crate::consistency::{Checker, CheckerParts};
 use crate::directory::AddressBook;
 use crate::dispatch::Dispatch;
 use crate::greeting::Greeter;
@@ -220,6 +221,7 @@ impl RunningNode {
         self.tasks
             .spawn(auth_cache.clone().run(self.shutdown.clone()));
         let followed = maps.subscribe();
+        let checker = self.start_checker(&maps, shard.clone());
         let router = self.start_router(node, maps, shard.clone())?;
         router.set_catching_up(true);
         let reporter = Reporter {
@@ -231,6 +233,7 @@ impl RunningNode {
             engine: self.engine.clone(),
             host: self.host.clone(),
             hooks: self.hooks.clone(),
+            checker,
             router: router.clone(),
             leaving: self.leaving.clone(),
             is_catching_up: AtomicBool::new(true),
@@ -283,6 +286,23 @@ impl RunningNode {
     /// Returns the host of the local replicas.
     pub fn host(&self) -> &Arc<Host> {
         &self.host
+    }
+
+    /// Starts coordinating consistency checks and taking part in them.
+    fn start_checker(&self, maps: &Maps, shard: Option<Shard>) -> Arc<Checker> {
+        let checker = Checker::new(CheckerParts {
+            options: self.settings.consistency,
+            engine: self.engine.clone(),
+            host: self.host.clone(),
+            shard,
+            maps: maps.clone(),
+            client: self.client.clone(),
+            unix_ms: self.settings.router.unix_ms,
+        });
+        self.dispatch.set_checker(&checker);
+        let running = checker.clone();
+        self.spawn(async move { running.run().await });
+        checker
     }
 
     /// Starts auto-compaction if the settings enable it.

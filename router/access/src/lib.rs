@@ -17,6 +17,7 @@
 mod accounts;
 mod audit;
 mod auth_action;
+mod consistency;
 mod contents;
 mod entry;
 mod execute;

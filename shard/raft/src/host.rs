@@ -267,6 +267,17 @@ impl Host {
         }
     }
 
+    /// Durably quarantines a replica whose state at `index` differs from that of a quorum.
+    pub fn quarantine_diverged<'a>(&'a self, group: &'a Group, index: u64) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            // Stop first, because a running replica may lower its mark.
+            group.stop_diverged(index).await;
+            let missing = Some(crate::quarantine::DIVERGED);
+            self.quarantined.note(group.id(), group.replica(), missing);
+            self.write_marks(vec![group.clone()]).await;
+        })
+    }
+
     /// Stops a replica and keeps its data.
     pub fn stop(&self, group: u32, replica: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {

@@ -56,6 +56,7 @@
 //! hibernation, and no quorum reads on followers.
 
 mod campaign;
+mod checkpoint;
 mod confirm;
 mod contact;
 mod error;
@@ -78,6 +79,7 @@ mod transfer;
 mod types;
 mod wire;
 
+pub use checkpoint::{Checkpoint, CheckpointSink};
 pub use confirm::{Backing, Confirmed};
 pub use contact::Contact;
 pub use error::{ConfirmError, HostError, ProposeError, TransferError};

@@ -1,6 +1,7 @@
 //! The node: starts the replicas that the cluster map assigns to it, and dispatches requests to them.
 
 pub(crate) mod begin;
+mod digest;
 pub(crate) mod handle;
 mod lead;
 pub(crate) mod replicas;

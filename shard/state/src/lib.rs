@@ -55,6 +55,7 @@ pub mod changes;
 pub mod compaction;
 mod dedup;
 pub mod departure;
+pub mod digest;
 mod directories;
 pub mod feed;
 mod history_scan;

@@ -198,6 +198,7 @@ fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
     let number = NonZeroU32::new(id as u32 + 1).filter(|_| id < plan.voters);
     NodeSettings {
         cluster_name: "sim".to_owned(),
+        consistency: caucus_node::ConsistencyOptions::default(),
         node: number,
         rejoin_after_data_loss: false,
         roles: Roles {

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod corruption;
+mod divergence;
 mod group;
 mod lost_disk;
 mod majority;

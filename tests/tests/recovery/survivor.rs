@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use caucus_tests::process::{self, Finished};
 use caucus_tests::site::Site;
-use caucus_tests::wait::{LIMIT, wait_until};
+use caucus_tests::wait::{LIMIT, Stopwatch, wait_until};
 use serde_json::{Value, json};
 
 /// The number of directories, enough to span all groups.
@@ -106,7 +106,7 @@ fn restarted_nodes_serve_serializable_reads_with_the_last_known_accounts() {
             .succeeds();
     }
     // The snapshot may lack the last seconds, so the cluster runs until the keys are older than that.
-    let written = std::time::Instant::now();
+    let written = Stopwatch::start();
     wait_until("the writes to age", LIMIT, || {
         written.elapsed().as_secs() >= 4
     });

@@ -77,7 +77,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-backup", "api"),
     (
         "caucus-node",
-        "accounts api client engine peer placement planted raft ring router shard",
+        "accounts api client engine metrics peer placement planted raft ring router shard",
     ),
     (
         "caucus-sim",

@@ -7,6 +7,7 @@ mod rebuild;
 pub(crate) mod ring;
 pub mod route;
 mod table;
+mod verify;
 
 use std::time::Duration;
 
@@ -169,6 +170,9 @@ pub enum GroupCommand {
     },
     /// Rebuild a corrupt replica on its node from the other replicas.
     Rebuild(rebuild::RebuildArgs),
+    /// Compare the stored data of a group's replicas, and quarantine those that differ from a quorum; exit with 1 unless
+    /// all agree.
+    Verify(verify::VerifyArgs),
     /// Add a replica to a group.
     AddReplica(ReplicaArgs),
     /// Remove a surplus replica from a group.
@@ -360,6 +364,7 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
             }
         }
         GroupCommand::Rebuild(args) => rebuild::run(args).await,
+        GroupCommand::Verify(args) => verify::run(args).await,
         GroupCommand::AddReplica(request) => request.change("to").await,
         GroupCommand::RemoveReplica(request) => request.change("from").await,
     }

@@ -225,6 +225,10 @@ pub(crate) struct Storage {
     pub(crate) write_buffers_bytes: usize,
     /// The free space reserved for essential writes.
     pub(crate) free_space_reserve_bytes: u64,
+    /// The time between consistency checks of a group; 0 disables them.
+    pub(crate) check_interval_seconds: u64,
+    /// The rate limit of consistency checks; 0 means none.
+    pub(crate) check_bytes_per_second: u64,
 }
 
 /// Implementations of the storage engine.

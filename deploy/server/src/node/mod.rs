@@ -468,6 +468,10 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
             revisions: config.history.keep_revisions,
             age: Duration::from_secs(config.history.keep_seconds),
         },
+        consistency: caucus_node::ConsistencyOptions {
+            interval: Duration::from_secs(config.storage.check_interval_seconds),
+            bytes_per_second: config.storage.check_bytes_per_second,
+        },
         liveness: config.balance.liveness(),
         limits: config.balance.limits(),
     }

@@ -3,6 +3,7 @@
 //! | route | |
 //! |---|---|
 //! | `POST /v1/cluster/upgrade` | raises the format level |
+//! | `POST /v1/groups/{g}/verify` | starts a consistency check |
 //! | `POST /v1/groups/{g}/transfer-leader` | transfers leadership to another node |
 //! | `POST /v1/groups/{g}/move-replica` | moves a replica to another node |
 //! | `POST /v1/groups/{g}/rebuild` | replaces a replica with a new one on the same node |
@@ -186,6 +187,12 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
         )
         .takes::<lead::Transfer>()
         .gives(200, fields().numbers("group leader")),
+        openapi::post(
+            "verify_group",
+            "/v1/groups/{group}/verify",
+            "Starts a consistency check of a group",
+        )
+        .gives(202, super::verify::schema()),
     ]);
     operations
         .map(|it| it.query(TIMEOUT).fails(REFUSALS))
@@ -284,6 +291,9 @@ pub(crate) async fn handle(
     if let ["groups", group, "transfer-leader"] = segments[..] {
         let group = any_group(&map, group)?;
         return lead::transfer(frontend, group, payload, deadline).await;
+    }
+    if let ["groups", group, "verify"] = segments[..] {
+        return super::verify::start(frontend, any_group(&map, group)?, deadline).await;
     }
     let operation = match segments[..] {
         ["groups", group, "rebuild"] => rebuild::parse(any_group(&map, group)?, payload).await?,
