@@ -49,6 +49,8 @@ pub(crate) enum Command {
     Backup(backup::Command),
     /// Restore a backup created by `caucus backup`.
     Restore(backup::RestoreArgs),
+    /// Write a backup from the data directories of stopped nodes, after the loss of a majority.
+    Recover(caucus_recover::RecoverArgs),
     /// Import data from another store.
     #[command(subcommand)]
     Import(caucus_import::Command),

@@ -62,7 +62,7 @@ fn simulated_seeds_pass() {
 #[test]
 fn simulated_seeds_pass_with_splits_new_rules_and_backups() {
     let seeds = ["--from", FIRST, "--seeds", "20", "--length", LENGTH];
-    for faults in ["split", "set-rule,slow-disk", "back-up"] {
+    for faults in ["split", "set-rule,slow-disk", "back-up", "offline-recover"] {
         let (holds, output) = sim(&[&seeds[..], &["--with", faults]].concat());
         let has_happened = faults.split(',').all(|fault| output.contains(fault));
         assert!(holds && has_happened, "{faults}: {output}");

@@ -85,6 +85,7 @@ pub use contact::Contact;
 pub use error::{ConfirmError, HostError, ProposeError, TransferError};
 pub use group::{Group, Leadership, Progress};
 pub use host::{CorruptReplica, Host, HostParts};
+pub use log::{LogExtent, StoredCommands, StoredReplica};
 pub use members::Members;
 pub use metrics::describe as describe_metrics;
 pub use net::{Directory, Inbox};

@@ -16,6 +16,7 @@ use caucus_raft::{StateView, Txn};
 use prost::Message;
 use tokio::sync::watch;
 
+use super::changes::CrossGroupCommit;
 use super::record::corrupt;
 use super::txn::{self, Holder, Locks, ReadWriteSet};
 
@@ -36,6 +37,8 @@ pub(super) struct TxnTable {
     locks: Locks,
     /// Ended attempts, to be published to readers with the next position.
     ended: Vec<(u64, Option<Arc<PreparedTxn>>)>,
+    /// The transactions that the current entry has committed, for the change index.
+    pub(super) commits: Vec<CrossGroupCommit>,
 }
 
 impl TxnTable {
@@ -75,6 +78,10 @@ impl TxnTable {
 
     pub(super) fn get(&self, attempt: u64) -> Option<&Arc<PreparedTxn>> {
         self.all.get(&attempt)
+    }
+
+    pub(super) fn take_commits(&mut self) -> Vec<CrossGroupCommit> {
+        std::mem::take(&mut self.commits)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -20,6 +20,7 @@ use caucus_planted as planted;
 use caucus_raft::Txn;
 use caucus_ring::VnodeSet;
 
+use super::changes::CrossGroupCommit;
 use super::leases::LeaseChanges;
 use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::replica_view::Routing;
@@ -463,6 +464,8 @@ impl GroupState {
         let mut effects = self.effects(txn);
         effects.install_all(&routing, written, revision)?;
         effects.install_leases(&routing, leases);
+        let commit = |prepare| CrossGroupCommit::new(prepare, attempt.attempt, revision, path);
+        self.attempts.commits.extend(prepare.map(commit));
         Ok(answers)
     }
 

@@ -8,6 +8,10 @@ use crate::plan::SimFaultKind;
 const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::RECORD_NOT_CHECKED, SimFaultKind::Rot),
     (
+        planted::HALF_TRANSACTION_RECOVERED,
+        SimFaultKind::OfflineRecover,
+    ),
+    (
         planted::TRANSFER_TO_ONE_BEHIND,
         SimFaultKind::TransferLeadership,
     ),

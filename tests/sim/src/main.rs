@@ -21,6 +21,7 @@ mod lessees;
 mod lockers;
 mod many;
 mod nemesis;
+mod offline;
 mod plain;
 mod plan;
 mod repairs;

@@ -210,7 +210,7 @@ impl Nemesis {
         let random = &mut self.random;
         match kind {
             Kill | RouterKill => world.hosts[host].crash(false, u64::MAX),
-            PowerLoss => lose_power(world, host, random),
+            PowerLoss | OfflineRecover => lose_power(world, host, random),
             Blackout => {
                 hosts = nodes.filter(|host| world.hosts[*host].is_up()).collect();
                 for host in &hosts {
@@ -299,6 +299,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             SimFaultKind::Kill
             | SimFaultKind::RouterKill
             | SimFaultKind::PowerLoss
+            | SimFaultKind::OfflineRecover
             | SimFaultKind::Blackout
             | SimFaultKind::Wipe
             | SimFaultKind::Rot => {

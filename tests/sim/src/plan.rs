@@ -76,6 +76,8 @@ pub(crate) enum SimFaultKind {
     SetRule,
     /// An incremental backup is taken and compared with the store.
     BackUp,
+    /// A machine loses power, and states are recovered offline from copies of disks. No seed draws this fault.
+    OfflineRecover,
 }
 
 impl SimFaultKind {
@@ -135,9 +137,9 @@ impl SimFaultKind {
 
     /// Parses a fault name. The error lists the valid names.
     pub(crate) fn named(name: &str) -> Result<SimFaultKind, String> {
-        let mut all = SimFaultKind::all();
-        all.find(|kind| kind.name() == name).ok_or_else(|| {
-            let names: Vec<&str> = SimFaultKind::all().map(SimFaultKind::name).collect();
+        let all = || SimFaultKind::all().chain([SimFaultKind::OfflineRecover]);
+        all().find(|kind| kind.name() == name).ok_or_else(|| {
+            let names: Vec<&str> = all().map(SimFaultKind::name).collect();
             format!("expected one of: {}", names.join(", "))
         })
     }
@@ -172,6 +174,7 @@ impl SimFaultKind {
             SimFaultKind::MoveVnodes => "move-vnodes",
             SimFaultKind::SetRule => "set-rule",
             SimFaultKind::BackUp => "back-up",
+            SimFaultKind::OfflineRecover => "offline-recover",
         }
     }
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::entropy;
 use crate::judge;
 use crate::nemesis::Nemesis;
+use crate::offline::OfflineRecoveries;
 use crate::plan::{SimFaultKind, SimPlan};
 use crate::trace::Trace;
 use crate::world::SimWorld;
@@ -95,8 +96,10 @@ fn simulate(order: &RunOptions) -> SeedReport {
         world.fail("the cluster did not start serving");
     }
     let mut nemesis = Nemesis::new(order.seed);
+    let mut recoveries = OfflineRecoveries::new(order.seed);
     while world.now < world.plan.length && world.wrong.is_empty() {
         nemesis.act(&mut world);
+        recoveries.act(&mut world);
         world.step();
         look(&mut world);
     }
@@ -114,6 +117,7 @@ fn simulate(order: &RunOptions) -> SeedReport {
     }
     if world.wrong.is_empty() {
         judge::end(&mut world);
+        recoveries.check(&mut world);
         look(&mut world);
     }
     verdict(world, order)

@@ -24,6 +24,7 @@ mod leases;
 mod lockers;
 mod nemesis;
 mod nodes;
+mod offline_recovery;
 mod registers;
 mod replacement;
 mod runs;

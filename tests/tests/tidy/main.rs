@@ -81,7 +81,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-sim",
-        "access api backup engine history node peer placement planted raft recipes ring router shard",
+        "access api backup engine history node peer placement planted raft recipes recover ring router shard",
     ),
     // The tools do not depend on the server, so a change in the server does not rebuild them.
     ("caucus-cli", "api backup sdk"),
@@ -91,10 +91,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "api backup cli engine etcd sdk tls zookeeper",
     ),
     (
+        "caucus-recover",
+        "api backup cli engine placement planted raft ring state",
+    ),
+    (
         "caucus-server",
         "api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
     ),
-    ("caucus", "bench cli import planted server"),
+    ("caucus", "bench cli import planted recover server"),
     (
         "caucus-tests",
         "api client engine etcd history peer placement power planted raft ring router sdk shard tls zookeeper",
