@@ -44,6 +44,8 @@ pub(crate) enum OracleRequest {
     Block(u32),
     /// The last revision granted.
     Last,
+    /// The last revision granted, after discarding all revisions up to this one.
+    SkipTo(u64),
 }
 
 /// A response from the oracle.
@@ -108,6 +110,11 @@ impl OracleShared {
                 self.meters.granted.increment(count.into());
                 self.meters.grants.increment(1);
                 Granted::Block(block)
+            }
+            OracleRequest::SkipTo(revision) => {
+                let (revision, term) = (grants.skip_to(revision)?, grants.term()?);
+                self.marks.granted(revision);
+                Granted::Last { revision, term }
             }
             OracleRequest::Last => Granted::Last {
                 revision: grants.last_granted()?,
@@ -295,11 +302,13 @@ impl Rounds {
     }
 
     fn raise(&mut self) {
+        let last = self.stock.grants().last_granted().unwrap_or(0);
         let wanted = self.waiting.iter().map(|question| match question.wanted {
             OracleRequest::Block(count) => u64::from(count),
+            OracleRequest::SkipTo(revision) => revision.saturating_sub(last),
             OracleRequest::Last => 0,
         });
-        let wanted = wanted.sum();
+        let wanted = wanted.fold(0, u64::saturating_add);
         let Some(raise) = self.stock.grants().raise(wanted) else {
             if self.raising.is_none() {
                 // The revision space above the limit is exhausted.

@@ -62,10 +62,11 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
             ));
         }
         Some(PlacementRequestBody::LastGranted(outgoing)) => {
-            return Ok(ClassifiedRequest::Oracle(
-                OracleRequest::Last,
-                outgoing.backing,
-            ));
+            let wanted = match outgoing.skip_to {
+                0 => OracleRequest::Last,
+                revision => OracleRequest::SkipTo(revision),
+            };
+            return Ok(ClassifiedRequest::Oracle(wanted, outgoing.backing));
         }
         Some(PlacementRequestBody::FollowMap(follow)) => TaskRequest::FollowMap(follow),
         Some(PlacementRequestBody::Register(register)) => {

@@ -48,7 +48,7 @@ impl RestoreTarget for DryRun {
         ready(self.count(entries).map_err(|error| error.to_string())).boxed()
     }
 
-    fn grant(&self, id: u64, _: u64) -> BoxFuture<'_, Result<u64, String>> {
+    fn grant(&self, backup::Lease { id, .. }: backup::Lease) -> BoxFuture<'_, Result<u64, String>> {
         ready(Ok(id)).boxed()
     }
 

@@ -37,6 +37,7 @@ mod create;
 mod destination;
 mod dry_run;
 mod folder;
+mod gaps;
 mod inventory;
 mod manifest;
 mod name;
@@ -58,6 +59,7 @@ pub use create::{
 };
 pub use destination::Destination;
 pub use dry_run::DryRun;
+pub use gaps::{BackupAge, revision_floor};
 pub use inventory::{Inventory, Unreadable, expired};
 pub use manifest::{Kind, Manifest, MetadataSummary};
 pub use name::BackupName;

@@ -2,6 +2,7 @@
 
 mod destinations;
 mod keys;
+mod metadata;
 mod selection;
 mod throughput;
 mod times;
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{Deleted, End, Entry, Kind as EntryKind, Lease};
+use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind as EntryKind, Lease};
 use caucus_api::shard::{Item, Record};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -27,6 +28,8 @@ struct FakeStore {
     cluster: &'static str,
     changes: Vec<(Bytes, Option<Bytes>)>,
     compacted: u64,
+    /// `None`: the store is of a release whose backups have no metadata.
+    metadata: Option<ClusterMetadata>,
     /// The number of bytes after which the stream is truncated.
     cut: Option<usize>,
 }
@@ -83,6 +86,7 @@ impl BackupSource for FakeStore {
             ttl_s: 10,
             owner: String::new(),
         }))];
+        entries.splice(..0, self.metadata.iter().flat_map(ClusterMetadata::entries));
         match request.after {
             None => {
                 let keys = self.at(revision);
@@ -145,7 +149,7 @@ impl RestoreTarget for Restoring {
         async { Ok(()) }.boxed()
     }
 
-    fn grant(&self, id: u64, ttl_s: u64) -> BoxFuture<'_, Result<u64, String>> {
+    fn grant(&self, Lease { id, ttl_s, .. }: Lease) -> BoxFuture<'_, Result<u64, String>> {
         assert_eq!(ttl_s, if id == 1 { 10 } else { 60 });
         async move { Ok(id * 10) }.boxed()
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::rand;
+use bytes::Bytes;
 use caucus_accounts::{AccountRefusal, Change, ChangeEnvelope, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
 use caucus_client::AuthSnapshot;
@@ -44,6 +45,18 @@ impl From<Error> for AccountChangeError {
     fn from(error: Error) -> AccountChangeError {
         AccountChangeError::Failed(error)
     }
+}
+
+/// Generates the secret that signs tokens.
+pub(crate) fn new_secret() -> Result<Bytes, Error> {
+    let mut secret = [0; 32];
+    rand::fill(&mut secret).map_err(|_| Error {
+        reason: Reason::Unavailable(
+            "failed to get random bytes from the operating system".to_owned(),
+        ),
+        outcome: Outcome::NotApplied,
+    })?;
+    Ok(secret.to_vec().into())
 }
 
 impl Frontend {
@@ -144,15 +157,7 @@ impl Frontend {
 
     /// Enables authentication.
     pub async fn guard(&self, deadline: Instant) -> Result<u64, AccountChangeError> {
-        let mut secret = [0; 32];
-        rand::fill(&mut secret).map_err(|_| Error {
-            reason: Reason::Unavailable(
-                "failed to get random bytes from the operating system".to_owned(),
-            ),
-            outcome: Outcome::NotApplied,
-        })?;
-        let secret = secret.to_vec().into();
-        self.change_accounts(Change::EnableAuth(secret), deadline)
+        self.change_accounts(Change::EnableAuth(new_secret()?), deadline)
             .await
     }
 

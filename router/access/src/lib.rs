@@ -31,6 +31,7 @@ mod metrics;
 mod passwords;
 mod principal;
 mod progress;
+mod restore;
 mod tokens;
 mod watches;
 
@@ -53,6 +54,7 @@ pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
 pub(crate) use self::principal::{CallerIdentity, Principal};
 pub use self::progress::PendingProgress;
+pub use self::restore::RestoredMetadata;
 pub use self::watches::Watches;
 
 impl Frontend {
@@ -87,7 +89,7 @@ impl Frontend {
 
     #[inline]
     fn is_system(&self) -> bool {
-        matches!(self.principal(), Principal::System)
+        matches!(self.principal(), Principal::System | Principal::Restore)
     }
 
     /// Whether the cluster's format level records lease owners and the compaction privilege.

@@ -136,7 +136,7 @@ pub enum BadEntry {
     #[error("an entry is malformed: {0}")]
     Malformed(#[from] DecodeError),
     /// A metadata chunk does not continue the previous chunk.
-    #[error("a chunk of the cluster metadata is out of sequence")]
+    #[error("a chunk of the cluster metadata is missing or out of sequence")]
     MisplacedChunk,
 }
 

@@ -116,7 +116,7 @@ impl PlacementClient {
         deadline: Instant,
     ) -> Result<PlacementResponseBody, PlacementError> {
         if let PlacementRequestBody::GrantRequest(GrantRequest { backing, .. })
-        | PlacementRequestBody::LastGranted(LastGranted { backing }) = &mut body
+        | PlacementRequestBody::LastGranted(LastGranted { backing, .. }) = &mut body
         {
             *backing = self.shared.backer.get().and_then(|backer| backer());
         }

@@ -88,7 +88,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-bench", "cli etcd sdk tls zookeeper"),
     (
         "caucus-import",
-        "api backup cli engine etcd sdk tls zookeeper",
+        "accounts api backup cli engine etcd ring sdk tls zookeeper",
     ),
     (
         "caucus-recover",

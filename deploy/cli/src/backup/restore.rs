@@ -15,7 +15,8 @@ use crate::fatal::Fatal;
 /// `caucus restore`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "The whole backup and the target are checked before anything is written. Leases restart, and revisions \
+    after_help = "The whole backup and the target are checked before anything is written. A full restore writes routing rules, quotas,\nroles and users \
+ first, and enables authentication if the source required it. Leases restart, and revisions \
  continue far above the old ones,\nso no client sees a watch revision or fencing token decrease. Keep \
  clients disconnected until the restore is complete.\n\nExamples:\n  caucus restore /backups/caucus                                             \
  the newest backup, into an empty cluster of any size\n  caucus restore /backups/caucus \
@@ -48,6 +49,12 @@ pub struct RestoreArgs {
     /// Write at most this many bytes per second, to protect the clients of a running cluster [default: unlimited].
     #[arg(long, value_name = "BYTES")]
     bytes_per_second: Option<NonZeroU64>,
+    /// Do not restore users, roles and the authentication setting. A restore with a prefix never restores them.
+    #[arg(long)]
+    skip_users: bool,
+    /// Continue sequences without a gap. They then repeat the numbers that were issued after the backup.
+    #[arg(long)]
+    keep_sequences: bool,
     /// Check the backup and the target, and report what would be restored.
     #[arg(long)]
     dry_run: bool,
@@ -109,12 +116,16 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
         wanted: KeySelection {
             prefix: args.prefix.clone().into(),
             to: args.to_prefix.clone().map(Into::into),
+            znode_gap: 0,
         },
         known: is_whole.then(|| chain.highest()),
         revision: chain.until(),
+        backup_ms: Some(last.time_ms),
+        skip_users: args.skip_users,
+        keep_sequences: args.keep_sequences,
         if_empty: (name.is_none() && args.to_revision.is_none())
             .then_some("see `caucus backup list`, and name the backup to restore"),
-        if_occupied: "restore into an empty cluster, or next to these keys with --to-prefix",
+        if_occupied: "restore into an empty cluster, or next to these keys with --to-prefix; after an interrupted restore, delete its keys or start a new cluster",
         bytes_per_second: args.bytes_per_second,
         dry_run: args.dry_run,
     };
@@ -128,11 +139,6 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
         let id = &link.id;
         eprintln!(
             "warning: the manifest of {id} is not authenticated: an earlier release wrote it"
-        );
-    }
-    if is_whole {
-        eprintln!(
-            "note: a backup contains no users, roles, quotas or routing rules; configure them and enable authentication again"
         );
     }
     done["backup"] = last.id.clone().into();

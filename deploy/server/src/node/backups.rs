@@ -21,7 +21,7 @@ use caucus_frontend::Frontend;
 use caucus_frontend::access::ContentsError;
 use caucus_frontend::http::{BackupSelection, Backups};
 use caucus_ring::{NodeId, Revision};
-use caucus_router::{Listing, Router};
+use caucus_router::Router;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use metrics::{counter, gauge};
@@ -335,14 +335,9 @@ struct LocalCluster(Frontend, Router);
 
 impl LocalCluster {
     async fn is_empty(&self) -> Result<bool, String> {
-        let first = Listing {
-            limit: 1,
-            keys_only: true,
-            ..Listing::default()
-        };
         let deadline = Instant::now() + self.0.options().timeout;
-        let page = self.1.list(&first, Revision(0), deadline).await;
-        Ok(page.map_err(|error| error.to_string())?.items.is_empty())
+        let first = self.0.first_client_key(b"", deadline).await;
+        Ok(first.map_err(|error| error.to_string())?.0.is_none())
     }
 }
 

@@ -9,7 +9,7 @@ use caucus_accounts::{Accounts, NewRole, Quota, Role, UserSpec};
 use caucus_ring::{Rules, wire};
 use prost::Message;
 
-use super::{BadEntry, Entry, Kind};
+use super::{BadEntry, Entry, Kind, take};
 
 /// The size of all chunks but the last.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -108,17 +108,37 @@ impl ClusterMetadata {
         }
     }
 
-    /// Appends the metadata to a backup stream, as one or more entries. They belong at the start of the stream.
-    pub fn append(&self, out: &mut BytesMut) {
+    /// Returns the metadata as one or more entries. They belong at the start of a backup stream.
+    pub fn entries(&self) -> impl Iterator<Item = Entry> + use<> {
         let encoded = Bytes::from(self.encode_to_vec());
-        for offset in (0..encoded.len().max(1)).step_by(CHUNK_BYTES) {
-            let chunk = MetadataChunk {
+        let offsets = (0..encoded.len().max(1)).step_by(CHUNK_BYTES);
+        offsets.map(move |offset| {
+            Entry::from(Kind::Metadata(MetadataChunk {
                 offset: offset as u64,
                 total_bytes: encoded.len() as u64,
                 bytes: encoded.slice(offset..encoded.len().min(offset + CHUNK_BYTES)),
-            };
-            Entry::from(Kind::Metadata(chunk)).append(out);
+            }))
+        })
+    }
+
+    /// Appends the [`entries`](Self::entries) to a backup stream.
+    pub fn append(&self, out: &mut BytesMut) {
+        self.entries().for_each(|entry| entry.append(out));
+    }
+
+    /// Decodes a stream that contains only the metadata.
+    ///
+    /// # Errors
+    ///
+    /// The stream is malformed or incomplete, or has other entries.
+    pub fn from_stream(stream: Bytes) -> Result<ClusterMetadata, BadEntry> {
+        let (mut stream, mut reader) = (BytesMut::from(stream), MetadataReader::default());
+        while let Some(Kind::Metadata(chunk)) = take(&mut stream)?.and_then(|entry| entry.kind) {
+            if let Some(metadata) = reader.push(&chunk)?.filter(|_| stream.is_empty()) {
+                return Ok(metadata);
+            }
         }
+        Err(BadEntry::MisplacedChunk)
     }
 }
 
@@ -162,7 +182,6 @@ mod tests {
     use data_encoding::HEXLOWER;
 
     use super::*;
-    use crate::backup::take;
 
     fn cluster() -> (Accounts, Rules) {
         let mut accounts = Accounts::default();
