@@ -38,17 +38,27 @@ fn lose_synced_writes(site: &mut Site) {
     std::fs::rename(copy, dir.join("store")).expect("failed to move the copy");
 }
 
-/// Restarts the victim with a corrupt block in a table. `round` selects values that no earlier call has written.
-fn corrupt_table(site: &mut Site, round: u64) {
-    let value = incompressible(round + 1);
-    site.run(&format!("kv put /rot/a/{round} {value}"))
+/// Restarts the victim with a corrupt block that holds only values, which a starting node does not read. `first` is the
+/// number of the first value, and must be unused.
+fn corrupt_table(site: &mut Site, first: u64) {
+    for number in first..first + 20 {
+        site.run(&format!(
+            "kv put /rot/a/{number} {}",
+            incompressible(number)
+        ))
         .succeeds();
-    // A restart proves that the node has applied the write, and the stop after it flushes the write.
+    }
+    // A restart proves that the node has applied the writes, and the stop after it flushes them.
     site.stop(VICTIM);
     restart(site);
     site.stop(VICTIM);
-    corrupt_value(&site.data_dir(VICTIM), &value);
+    corrupt_value(&site.data_dir(VICTIM), &incompressible(first + 10));
     site.spawn(VICTIM);
+    wait_until("the node to find the corruption", LIMIT, || {
+        let log = site.log_output(VICTIM);
+        assert_eq!(site.process(VICTIM).ended(), None, "{log}");
+        log.contains("the store is corrupt")
+    });
 }
 
 /// Returns the ID of the victim's replica of a group, if it is a voter.
@@ -75,19 +85,19 @@ fn three_nodes_repair_quarantined_replicas_and_one_corrupt_store_automatically()
     });
     await_nodes(&site, &[1, 2, 3]);
 
-    corrupt_table(&mut site, 0);
+    corrupt_table(&mut site, 100);
     await_nodes(&site, &[1, 2, 4]);
     assert_eq!(site.process(VICTIM).ended(), None);
     let record = site.data_dir(VICTIM).join("set-aside-1/store/CORRUPTION");
     assert!(record.exists());
     site.kill(1);
     await_value(&site, "/rot/a/key", "kept");
-    await_value(&site, "/rot/a/0", &incompressible(1));
+    await_value(&site, "/rot/a/110", &incompressible(110));
     site.spawn(1);
     site.await_ready(1);
 
     // The disk fails again, and the node leaves the second repair to an operator.
-    corrupt_table(&mut site, 1);
+    corrupt_table(&mut site, 200);
     await_status(&site, "an earlier store is still in");
 }
 
@@ -126,7 +136,7 @@ fn an_operator_rebuilds_replicas_and_replaces_a_store() {
     site.run("group rebuild 0 --node 3 --wait").succeeds();
     await_nodes(&site, &[1, 2, 3]);
 
-    corrupt_table(&mut site, 0);
+    corrupt_table(&mut site, 100);
     await_status(&site, "the store of node 3 is corrupt");
     site.run("group rebuild 1 --node 3")
         .fails(1, &["all its replicas share it"]);
