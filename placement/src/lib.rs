@@ -32,6 +32,7 @@ mod oracle;
 mod parts;
 pub mod planner;
 mod propose;
+mod recovery;
 mod reports;
 mod requests;
 mod service;

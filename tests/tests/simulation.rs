@@ -70,6 +70,13 @@ fn simulated_seeds_pass_with_splits_new_rules_and_backups() {
 }
 
 #[test]
+fn simulated_seeds_pass_with_a_group_recovery() {
+    let seeds = ["--from", FIRST, "--seeds", "12", "--length", "20"];
+    let (holds, output) = sim(&[&seeds[..], &["--with", "recover-group"]].concat());
+    assert!(holds && output.contains("recover-group"), "{output}");
+}
+
+#[test]
 fn unknown_planted_bug_is_not_reported_as_found() {
     let (is_found, output) = sim(&["--planted", "no-such-bug", "--seeds", "2"]);
     assert!(!is_found, "{output}");

@@ -7,7 +7,7 @@ use caucus_api::PlacementResponseBody;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{ConsistencyRequest, Error, Register, Response};
 use caucus_client::PlacementClient;
-use caucus_peer::{Frame, Handler, Link, Peers, Service};
+use caucus_peer::{Fence, Frame, Handler, Link, Peers, Service};
 use caucus_raft::Inbox;
 use caucus_shard::Server;
 use prost::Message;
@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use crate::consistency::Checker;
 use crate::greeting::{Greeter, Greeting};
 use crate::own_placement::OwnPlacement;
+use crate::recovery::RecoveryService;
 use crate::registration::Registration;
 
 /// The maximum number of address changes that are verified at once.
@@ -46,6 +47,7 @@ pub(crate) struct Dispatch {
     verifications: Arc<Semaphore>,
     checker: OnceLock<Weak<Checker>>,
     check_requests: Arc<Semaphore>,
+    pub(crate) recovery: Arc<RecoveryService>,
 }
 
 impl Dispatch {
@@ -55,6 +57,7 @@ impl Dispatch {
         client: PlacementClient,
         own: Arc<OwnPlacement>,
         (greeter, registration): (Arc<Greeter>, Arc<Registration>),
+        recovery: Arc<RecoveryService>,
     ) -> Dispatch {
         Dispatch {
             raft,
@@ -66,6 +69,7 @@ impl Dispatch {
             verifications: Arc::new(Semaphore::new(VERIFICATIONS_MAX)),
             checker: OnceLock::new(),
             check_requests: Arc::new(Semaphore::new(CHECK_REQUESTS_MAX)),
+            recovery,
         }
     }
 
@@ -212,6 +216,10 @@ impl Handler for Dispatch {
         self.peers.cluster_id()
     }
 
+    fn fence(&self) -> Option<&Fence> {
+        Some(self.peers.fence())
+    }
+
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         match Service::from_number(frame.service) {
             // A registered node proves that the placement group has committed entries, even if it does not hold the
@@ -234,6 +242,7 @@ impl Handler for Dispatch {
                 None => link.close(),
             },
             Some(Service::Placement) => self.placement_frame(link, frame),
+            Some(Service::Recovery) => self.recovery.frame(link, frame),
             Some(Service::Hello) | None => {
                 tracing::warn!(
                     service = frame.service,

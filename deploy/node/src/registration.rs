@@ -107,6 +107,7 @@ impl Registration {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }
             Ok(PlacementResponseBody::Registered(registered)) => {
+                self.peers.fence().set_member(registered.node);
                 self.peers.set_cluster_id(registered.cluster_id.clone());
                 self.accepted.send_replace(Some(registered.node));
                 Ok(Some((NodeId(registered.node), registered.cluster_id)))

@@ -31,10 +31,12 @@ use crate::catch_up::CatchUp;
 use crate::consistency::{Checker, CheckerParts};
 use crate::directory::AddressBook;
 use crate::dispatch::Dispatch;
+use crate::fencing::StoredFence;
 use crate::greeting::Greeter;
 use crate::last_known::LastKnown;
 use crate::own_placement::{OwnPlacement, PlacementLifecycle, first_replica};
 use crate::placement::{self, PlacementProxy};
+use crate::recovery::{RecoveryService, ServingParts};
 use crate::registration::Registration;
 use crate::remote_groups::RemoteGroups;
 use crate::reports::Reporter;
@@ -113,7 +115,7 @@ impl RunningNode {
             engine,
             ..
         } = parts;
-        let peers = open_peers(&settings, parts.net, parts.cluster_id);
+        let (peers, fence) = open_peers(&settings, parts.net, parts.cluster_id, &engine)?;
         let book = AddressBook::open(&settings, engine.clone());
         let book = Arc::new(book.map_err(HostError::from)?);
         let host = Host::open(HostParts {
@@ -128,6 +130,8 @@ impl RunningNode {
         book.teach(&client);
         let placement = Arc::<OwnPlacement>::default();
         placement.back(&client);
+        let (id, own) = (parts.storage_id.clone(), placement.clone());
+        let recovery = RecoveryService::new(id, peers.clone(), host.clone(), own, fence);
         let last_known = LastKnown::open(engine.clone());
         let greeter = Greeter::new(&settings, (&peers, &client), &book, &last_known);
         let registration =
@@ -139,6 +143,7 @@ impl RunningNode {
             client.clone(),
             placement.clone(),
             (greeter.clone(), registration.clone()),
+            recovery,
         ));
         let node = RunningNode {
             settings,
@@ -177,6 +182,7 @@ impl RunningNode {
         let (dispatch, shutdown) = (self.dispatch.clone(), self.shutdown.clone());
         self.tasks
             .spawn(caucus_peer::serve(listener, options, dispatch, shutdown));
+        self.spawn(self.dispatch.recovery.fence.clone().run());
         greeter.check_not_a_copy().await?;
         let registration = self.registration.clone();
         self.spawn(async move { greeter.run(&registration).await });
@@ -190,7 +196,24 @@ impl RunningNode {
     ///
     /// [`Error::Refused`], for example if the node ID is registered with a different storage ID.
     pub fn register(&self) -> BoxFuture<'_, Result<(NodeId, Bytes), Error>> {
-        Box::pin(self.registration.register())
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                refusal = self.fenced() => Err(refusal),
+                registered = self.registration.register() => registered,
+            }
+        })
+    }
+
+    /// Subscribes to the nodes that group recoveries have declared lost.
+    pub fn lost_nodes(&self) -> watch::Receiver<std::collections::BTreeSet<u32>> {
+        self.peers.fence().subscribe()
+    }
+
+    /// Completes once a group recovery has declared this node lost. The caller must then stop the node.
+    pub fn fenced(&self) -> BoxFuture<'static, Error> {
+        let fence = self.dispatch.recovery.fence.clone();
+        Box::pin(async move { fence.fenced().await })
     }
 
     /// Starts the roles of the node.
@@ -243,6 +266,11 @@ impl RunningNode {
         self.tasks
             .spawn(reporter.run(catch_up, self.shutdown.clone()));
         others.set(Some(router.clone()));
+        *self.dispatch.recovery.serving() = Some(ServingParts {
+            router: router.clone(),
+            auth_cache: auth_cache.clone(),
+            shard: shard.clone(),
+        });
         self.start_auto_compaction(node, &router);
         Ok(Serving {
             router,
@@ -268,6 +296,7 @@ impl RunningNode {
     async fn stop_all(self, serving: Option<Serving>) {
         if let Some(serving) = serving {
             serving.others.set(None);
+            *self.dispatch.recovery.serving() = None;
             if let Some(shard) = serving.shard {
                 shard.ended().await;
             }
@@ -380,16 +409,6 @@ impl RunningNode {
     }
 }
 
-fn open_peers(settings: &NodeSettings, net: Arc<dyn Net>, cluster_id: Option<Bytes>) -> Arc<Peers> {
-    let node = settings.node.map_or(0, NonZeroU32::get);
-    let hello = Hello::new(&settings.cluster_name, node);
-    let peers = Peers::new(net, hello, PeersOptions::default());
-    if let Some(id) = cluster_id {
-        peers.set_cluster_id(id);
-    }
-    peers
-}
-
 /// Starts the node's placement replica if it has one and is admitted. Returns `None` otherwise, or if shutdown comes
 /// first.
 async fn start_placement_replica(
@@ -417,4 +436,22 @@ async fn start_placement_replica(
         }
         started => started.map(Some),
     }
+}
+
+/// Creates the links to other nodes, without those that a group recovery has fenced.
+fn open_peers(
+    settings: &NodeSettings,
+    net: Arc<dyn Net>,
+    cluster_id: Option<Bytes>,
+    engine: &Arc<dyn Engine>,
+) -> Result<(Arc<Peers>, Arc<StoredFence>), Error> {
+    let node = settings.node.map(NonZeroU32::get);
+    let hello = Hello::new(&settings.cluster_name, node.unwrap_or(0));
+    let peers = Peers::new(net, hello, PeersOptions::default());
+    let member = node.filter(|_| cluster_id.is_some());
+    if let Some(id) = cluster_id {
+        peers.set_cluster_id(id);
+    }
+    let fence = StoredFence::open(engine.clone(), peers.clone(), member)?;
+    Ok((peers, fence))
 }

@@ -18,7 +18,11 @@ use crate::node::{NodeError, Stop};
 use crate::server::ConfigArgs;
 
 /// Parts of the cluster's refusals of a node ID. Refusals are plain text, also from a leader of an earlier release.
-const ID_REFUSALS: [&str; 2] = ["is registered with storage", "was removed from the cluster"];
+const ID_REFUSALS: [&str; 3] = [
+    "was declared lost",
+    "is registered with storage",
+    "was removed from the cluster",
+];
 
 /// Options of `caucus rejoin`.
 #[derive(Debug, clap::Args)]

@@ -44,6 +44,7 @@ impl Catalog {
                 self.on_cluster(|c| leaving::change(c, node, change))
             }
             Command::ChangeAccounts(change) => self.change_accounts(change),
+            Command::Recover(recovery) => self.recover(&recovery),
         };
         let outcome = match verdict {
             Ok((answer, change)) => self.record(answer, change),
@@ -73,10 +74,12 @@ impl Catalog {
     fn record(&mut self, answer: CommandOutput, change: Change) -> CatalogOutcome {
         let (changed, effects) = match change {
             Change::Nothing => (ChangedRecords::default(), Vec::new()),
-            Change::Map => {
+            Change::Map | Change::MapAndAccounts => {
                 self.epoch = self.epoch.next();
                 let effect = Effect::MapChanged { epoch: self.epoch };
-                (ChangedRecords::CATALOG, vec![effect])
+                let mut changed = ChangedRecords::CATALOG;
+                changed.accounts = change == Change::MapAndAccounts;
+                (changed, vec![effect])
             }
             Change::Hidden => (ChangedRecords::CATALOG, Vec::new()),
             Change::Ceiling => {

@@ -51,6 +51,8 @@ pub enum Command {
     ChangeNode(NodeId, NodeChange),
     /// Changes users and roles.
     ChangeAccounts(AccountsChange),
+    /// Declares nodes lost, and reduces groups without a quorum to their surviving replicas.
+    Recover(caucus_api::recovery::CatalogRecovery),
 }
 
 /// The arguments of [`Command::ChangeReplicas`].

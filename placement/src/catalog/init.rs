@@ -66,6 +66,7 @@ fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
         next_change: 1,
         rebuilds: BTreeMap::new(),
         removed: BTreeSet::new(),
+        lost: BTreeSet::new(),
     })
 }
 

@@ -42,6 +42,7 @@ pub(super) fn change(
             cluster.pending.heirs.retain(is_other);
             cluster.pending.draining.remove(&node);
             cluster.nodes.remove(&node);
+            cluster.lost.remove(&node);
             cluster.removed.insert(node)
         }
     };

@@ -28,6 +28,7 @@ mod outcome;
 mod plan;
 mod rebuilds;
 mod records;
+mod recovery;
 mod replicas;
 mod rules;
 mod state;

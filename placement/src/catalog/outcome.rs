@@ -254,6 +254,9 @@ pub enum Refusal {
     /// The node was removed.
     #[error("node {0} was removed from the cluster, and can return only under a new id")]
     Removed(NodeId),
+    /// A group recovery does not fit the catalog.
+    #[error("invalid group recovery: {0}")]
+    Recovery(String),
     /// Too few nodes would remain for the node's replicas.
     #[error(
         "without node {node}, only {rest} nodes remain for {} of {needed} replicas: add a node first",

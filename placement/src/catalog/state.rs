@@ -52,6 +52,8 @@ pub(super) struct CatalogCluster {
     pub(super) rebuilds: BTreeMap<(GroupId, NodeId), RebuildRecord>,
     /// The nodes that were removed from the cluster. They may still be running, unaware of their removal.
     pub(super) removed: BTreeSet<NodeId>,
+    /// The nodes that a group recovery has fenced, until their replicas are replaced and they are removed.
+    pub(super) lost: BTreeSet<NodeId>,
 }
 
 impl CatalogCluster {

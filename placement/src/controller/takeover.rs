@@ -105,7 +105,7 @@ fn takeovers<'a>(catalog: &'a Catalog, health: &'a Health) -> impl Iterator<Item
     })
 }
 
-fn has_replicas(catalog: &Catalog, node: NodeId) -> bool {
+pub(super) fn has_replicas(catalog: &Catalog, node: NodeId) -> bool {
     let placement = catalog.placement();
     let mut groups = catalog.groups().chain(&placement);
     groups.any(|group| group.replica_on(node).is_some())

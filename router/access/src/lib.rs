@@ -31,6 +31,7 @@ mod metrics;
 mod passwords;
 mod principal;
 mod progress;
+mod recovery;
 mod restore;
 mod tokens;
 mod watches;

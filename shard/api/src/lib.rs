@@ -40,6 +40,7 @@ pub mod health;
 pub mod interests;
 pub mod limits;
 pub mod range;
+pub mod recovery;
 pub mod txn;
 pub mod znode;
 

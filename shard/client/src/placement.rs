@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{Backing, GrantRequest, LastGranted, Request, Response};
+use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
 use prost::Message;
@@ -168,6 +169,19 @@ impl PlacementClient {
                 Err(PlacementError::Unavailable { last })
             }
         }
+    }
+
+    /// Sends one step of a group recovery to a node, without retries.
+    pub async fn call_recovery(
+        &self,
+        addr: &str,
+        request: &RecoveryRequest,
+        limit: Duration,
+    ) -> Result<RecoveryResponse, String> {
+        let peer = self.shared.peers.peer(addr);
+        let called = peer.call(Service::Recovery, request.encode_to_vec().into(), limit);
+        let response = called.await.map_err(|error| error.to_string())?;
+        RecoveryResponse::decode(response).map_err(|error| error.to_string())
     }
 
     /// Returns the latest leader that a replica has reported or that was passed to [`observe`](Self::observe).

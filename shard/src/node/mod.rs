@@ -11,3 +11,4 @@ mod resolved;
 pub(crate) mod server;
 pub(crate) mod shard;
 mod space;
+mod survey;

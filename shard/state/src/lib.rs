@@ -74,6 +74,7 @@ pub mod paging;
 mod prepared;
 pub mod range_scan;
 pub(crate) mod read_cache;
+mod recent_commits;
 pub mod record;
 mod replica_view;
 pub mod rules;
@@ -92,6 +93,7 @@ pub use machine::{AppliedBatch, GroupState, WriteRejection, WriteVerdict};
 pub use moves::{MoveStep, last_left};
 pub use offline::VnodeHolding;
 pub use prepared::{PreparedTxns, WriteKeys};
+pub use recent_commits::RecentCommits;
 pub use replica_view::{LocalMoves, ReplicaView, Scope};
 pub use txn::Holder;
 

@@ -60,6 +60,8 @@ impl TxnTable {
             attempts.locks = Locks::default();
         }
         prepared.replace(&attempts);
+        let highest = crate::highest(&**state.engine(), state.storage())?;
+        prepared.recent.skip_to(highest);
         Ok(attempts)
     }
 
@@ -208,6 +210,7 @@ fn read_write_set(attempt: &PreparedTxn) -> ReadWriteSet {
 pub struct PreparedTxns {
     table: Mutex<PreparedTxnsInner>,
     changed: watch::Sender<u64>,
+    recent: crate::RecentCommits,
 }
 
 #[derive(Debug, Default)]
@@ -221,6 +224,7 @@ impl Default for PreparedTxns {
         PreparedTxns {
             table: Mutex::default(),
             changed: watch::channel(0).0,
+            recent: crate::RecentCommits::default(),
         }
     }
 }
@@ -268,6 +272,11 @@ impl PreparedTxns {
     /// Returns all prepared or decided attempts.
     pub fn all(&self) -> Vec<Arc<PreparedTxn>> {
         self.lock().all.values().cloned().collect()
+    }
+
+    /// Returns the transactions that have committed recently.
+    pub fn recent(&self) -> &crate::RecentCommits {
+        &self.recent
     }
 
     /// Returns one attempt.

@@ -68,6 +68,8 @@ impl GroupState {
             fingerprint: write.fingerprint,
         };
         self.attempts.record(txn, decided);
+        let recent = self.published.prepared().recent();
+        recent.note(self.group, prepare, revision, &path);
         self.highest = revision;
         Ok(WriteVerdict::Committed {
             revision,

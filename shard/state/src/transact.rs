@@ -431,6 +431,10 @@ impl GroupState {
         let answers = self.execute(txn, &attempt, &commit.path, commit.revision)?;
         self.attempts.remove(txn, commit.attempt);
         self.highest = self.highest.max(commit.revision);
+        if let Some(prepare) = &attempt.prepare {
+            let recent = self.published.prepared().recent();
+            recent.note(self.group, prepare, commit.revision, &commit.path);
+        }
         Ok(WriteVerdict::Committed {
             revision: commit.revision,
             path: commit.path.clone(),

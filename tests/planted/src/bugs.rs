@@ -76,6 +76,12 @@ bugs! {
     /// A replica skips a log entry that its release does not recognize.
     UNKNOWN_ENTRY_SKIPPED = "unknown-entry-skipped", breaks [11], seen by ["hash"];
 
+    // ---- Group recovery (node, placement) ----
+    /// A group recovery does not fence the lost nodes, so they return as a second quorum.
+    NO_FENCING = "no-fencing", breaks [1, 3], seen by ["recovery"];
+    /// A recovered placement group continues from its survivor's ceiling, below revisions that the lost quorum granted.
+    REVISIONS_REPEAT = "revisions-repeat", breaks [1], seen by ["recovery"];
+
     // ---- Vnode moves (shard) ----
 
     /// The target of a move also accepts content from a deposed leader of the source.

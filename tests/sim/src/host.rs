@@ -45,6 +45,14 @@ pub(crate) fn unix_ms() -> u64 {
 pub(crate) struct ProcessHandles {
     pub(crate) router: Router,
     pub(crate) replicas: Arc<caucus_raft::Host>,
+    lost_nodes: tokio::sync::watch::Receiver<std::collections::BTreeSet<u32>>,
+}
+
+impl ProcessHandles {
+    /// Whether the process has fenced any node.
+    pub(crate) fn has_fenced(&self) -> bool {
+        !self.lost_nodes.borrow().is_empty()
+    }
 }
 
 /// The node identity that a machine persists outside the engine.
@@ -63,6 +71,8 @@ pub(crate) enum SimDiskDamage {
     Replaced,
     /// Some data on the disk is corrupt.
     Corrupt,
+    /// A group recovery has continued without the disk.
+    Lost,
 }
 
 /// A workload that starts as soon as the process is serving.
@@ -149,7 +159,7 @@ impl Host {
     pub(crate) fn ended(&self) -> Option<String> {
         let ended = self.ended.lock().expect("the mutex is not poisoned");
         let had_to = |error: &&Error| match self.damage {
-            Some(SimDiskDamage::Wiped) => matches!(error, Error::Refused(_)),
+            Some(SimDiskDamage::Wiped | SimDiskDamage::Lost) => matches!(error, Error::Refused(_)),
             Some(SimDiskDamage::Corrupt) => matches!(error, Error::Host(_)),
             Some(SimDiskDamage::Replaced) | None => false,
         };
@@ -159,6 +169,17 @@ impl Host {
 
     pub(crate) fn damage(&self) -> Option<SimDiskDamage> {
         self.damage
+    }
+
+    /// Sets whether a group recovery treats the node as lost.
+    pub(crate) fn declare_lost(&mut self, is_lost: bool) {
+        self.damage = is_lost.then_some(SimDiskDamage::Lost);
+    }
+
+    /// Whether the process has exited because the cluster refuses it.
+    pub(crate) fn is_refused(&self) -> bool {
+        let ended = self.ended.lock().expect("the mutex is not poisoned");
+        matches!(*ended, Some(Error::Refused(_)))
     }
 
     /// Replaces the disk with an empty one, which also erases the node's identity. The node then claims its configured
@@ -330,6 +351,7 @@ async fn live(
     alive: &Mutex<Option<ProcessHandles>>,
     program: &Program,
 ) -> Result<(), Error> {
+    let shutdown = parts.shutdown.clone();
     let node = RunningNode::start(parts).await?;
     let (number, cluster_id) = node.register().await?;
     *identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
@@ -341,11 +363,14 @@ async fn live(
     *alive.lock().expect("the mutex is not poisoned") = Some(ProcessHandles {
         router: serving.router.clone(),
         replicas: node.host().clone(),
+        lost_nodes: node.lost_nodes(),
     });
-    // The process runs until it crashes.
-    std::future::pending::<()>().await;
+    // The process runs until it crashes or is fenced.
+    let refusal = node.fenced().await;
+    *alive.lock().expect("the mutex is not poisoned") = None;
+    shutdown.cancel();
     node.stop(Some(serving)).await;
-    Ok(())
+    Err(refusal)
 }
 
 fn hooks() -> NodeHooks {

@@ -19,6 +19,8 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::WIPED_BY_OLD_MAP, SimFaultKind::MoveReplica),
     (planted::REPLICA_BORN_TWICE, SimFaultKind::MoveReplica),
     (planted::PLACEMENT_ID_IS_NODE_ID, SimFaultKind::MoveReplica),
+    (planted::NO_FENCING, SimFaultKind::RecoverGroup),
+    (planted::REVISIONS_REPEAT, SimFaultKind::RecoverGroup),
     (planted::LEFT_NOT_TOLD, SimFaultKind::MoveVnodes),
     (planted::RING_KEPT_AT_TAKE, SimFaultKind::MoveVnodes),
     (planted::HOME_LEAVES_KEYS, SimFaultKind::MoveVnodes),

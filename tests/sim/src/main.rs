@@ -13,10 +13,12 @@
 mod backups;
 mod clients;
 mod entropy;
+mod group_recovery;
 mod host;
 mod hunts;
 mod judge;
 mod leaders;
+mod ledger;
 mod lessees;
 mod lockers;
 mod many;

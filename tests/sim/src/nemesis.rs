@@ -190,6 +190,8 @@ impl Nemesis {
             SimFaultKind::NoMajority => self.sever(world),
             SimFaultKind::DelayedStepDown => self.delay_leader_and_transfer(world),
             SimFaultKind::Split => self.split(world),
+            // `group_recovery` runs this fault alone.
+            SimFaultKind::RecoverGroup => None,
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
             SimFaultKind::Rot => self.force_lag(world),
             _ => self.strike(kind, world),
@@ -253,7 +255,8 @@ impl Nemesis {
             SetRule => set_rule(world, host, random.fork()),
             BackUp => back_up(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
-            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | DelayedStepDown => {
+            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | DelayedStepDown
+            | RecoverGroup => {
                 unreachable!("targeted faults are started by `begin`")
             }
         }
@@ -348,6 +351,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             | SimFaultKind::MoveReplica
             | SimFaultKind::MoveVnodes
             | SimFaultKind::SetRule
+            | SimFaultKind::RecoverGroup
             | SimFaultKind::BackUp => {}
         }
     }

@@ -78,6 +78,8 @@ pub(crate) enum SimFaultKind {
     BackUp,
     /// A machine loses power, and states are recovered offline from copies of disks. No seed draws this fault.
     OfflineRecover,
+    /// A group loses a majority of its nodes and is recovered, once per run. No seed draws this fault.
+    RecoverGroup,
 }
 
 impl SimFaultKind {
@@ -120,6 +122,7 @@ impl SimFaultKind {
             SimFaultKind::MoveVnodes,
             SimFaultKind::SetRule,
             SimFaultKind::BackUp,
+            SimFaultKind::RecoverGroup,
         ])
     }
 
@@ -175,6 +178,7 @@ impl SimFaultKind {
             SimFaultKind::SetRule => "set-rule",
             SimFaultKind::BackUp => "back-up",
             SimFaultKind::OfflineRecover => "offline-recover",
+            SimFaultKind::RecoverGroup => "recover-group",
         }
     }
 }
@@ -320,7 +324,19 @@ impl SimPlan {
         self.large_enough()
     }
 
+    /// Whether the run includes a group recovery.
+    pub(crate) fn recovers_groups(&self) -> bool {
+        self.kinds.contains(&SimFaultKind::RecoverGroup)
+    }
+
     fn large_enough(mut self) -> SimPlan {
+        if self.recovers_groups() {
+            // A damaged disk would be a third lost node, and a chain of backups does not span lost writes.
+            let excluded = [SimFaultKind::Wipe, SimFaultKind::Rot, SimFaultKind::BackUp];
+            self.kinds.retain(|kind| !excluded.contains(kind));
+            self.nodes = self.nodes.max(5);
+            self.rates.resize(self.nodes, 1000);
+        }
         if self.kinds.contains(&SimFaultKind::Split) {
             // With fewer voters, two nodes would not be a minority.
             self.voters = 5;

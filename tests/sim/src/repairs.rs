@@ -14,7 +14,7 @@ pub(crate) fn missing(world: &SimWorld) -> Option<String> {
         let alive = world.hosts[host].alive()?;
         let map = alive.router.map()?;
         let missing = match damage {
-            SimDiskDamage::Wiped => None,
+            SimDiskDamage::Wiped | SimDiskDamage::Lost => None,
             SimDiskDamage::Replaced => predecessor(&map, &address(host)),
             SimDiskDamage::Corrupt => corrupt_replica(&map, &alive),
         };

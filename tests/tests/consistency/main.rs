@@ -20,6 +20,7 @@ mod client;
 mod counters;
 mod ending;
 mod faults;
+mod group_recovery;
 mod leases;
 mod lockers;
 mod nemesis;

@@ -4,6 +4,7 @@ mod health;
 mod progress;
 pub mod rebalance;
 mod rebuild;
+mod recover;
 pub(crate) mod ring;
 pub mod route;
 mod table;
@@ -177,6 +178,8 @@ pub enum GroupCommand {
     AddReplica(ReplicaArgs),
     /// Remove a surplus replica from a group.
     RemoveReplica(ReplicaArgs),
+    /// Continue groups that have permanently lost their quorum from their best surviving replicas. Writes may be lost.
+    Recover(recover::GroupRecoverArgs),
     /// Add data groups. They receive their share of the ring from the existing groups.
     Add {
         /// The number of groups to add.
@@ -365,6 +368,7 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
         }
         GroupCommand::Rebuild(args) => rebuild::run(args).await,
         GroupCommand::Verify(args) => verify::run(args).await,
+        GroupCommand::Recover(args) => recover::run(args).await,
         GroupCommand::AddReplica(request) => request.change("to").await,
         GroupCommand::RemoveReplica(request) => request.change("from").await,
     }

@@ -32,7 +32,6 @@ use caucus_frontend::recipes::services;
 use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
-use caucus_raft::Host;
 use caucus_ring::NodeId;
 use caucus_router::{Retention, RouterOptions};
 use caucus_tls::{Acceptor, ClientAcceptor};
@@ -159,7 +158,7 @@ pub(crate) async fn run(
         shutdown: shutdown.clone(),
     })
     .await?;
-    let failure = watch_for_failure(node.host().clone(), engine.clone(), shutdown.clone());
+    let failure = watch_for_failure(&node, engine.clone(), shutdown.clone());
     let joined = tokio::select! {
         joined = node.join() => Some(joined?),
         () = shutdown.cancelled() => None,
@@ -201,11 +200,11 @@ pub(crate) async fn run(
 /// A failure that caused the stop takes precedence over a stop that hangs.
 async fn wait_for_stop(
     stop: impl Future<Output = ()>,
-    failure: JoinHandle<Option<String>>,
+    failure: JoinHandle<Option<NodeError>>,
 ) -> Result<(), NodeError> {
     let stopped = tokio::time::timeout(STOP_MAX, stop).await;
     match failure.await {
-        Ok(Some(why)) => Err(NodeError::Failed(why)),
+        Ok(Some(error)) => Err(error),
         Ok(None) | Err(_) => stopped.map_err(|_| NodeError::ShutdownTimeout),
     }
 }
@@ -301,24 +300,29 @@ async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &Cancella
 }
 
 /// Stops the node if its storage fails. The process cannot recover from that, so its supervisor must restart it. The
-/// task returns the cause, or `None` if the node stopped for another reason.
+/// task returns the cause, or `None` if the node stopped for another reason. A fenced node is stopped too.
 fn watch_for_failure(
-    host: Arc<Host>,
+    node: &RunningNode,
     engine: Arc<dyn Engine>,
     shutdown: CancellationToken,
-) -> JoinHandle<Option<String>> {
+) -> JoinHandle<Option<NodeError>> {
+    let (host, mut fenced) = (node.host().clone(), node.fenced());
     tokio::spawn(async move {
         let mut tick = tokio::time::interval(FAILURE_CHECK_INTERVAL);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return None,
+                refusal = &mut fenced => {
+                    shutdown.cancel();
+                    return Some(refusal.into());
+                }
                 _ = tick.tick() => {}
             }
             let poisoned = engine.stats().poisoned.map(|error| error.to_string());
             if let Some(why) = poisoned.or_else(|| host.failure()) {
                 tracing::error!(why, "stopping the node after a failure");
                 shutdown.cancel();
-                return Some(why);
+                return Some(NodeError::Failed(why));
             }
         }
     })

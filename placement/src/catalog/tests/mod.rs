@@ -5,6 +5,7 @@ mod moves;
 mod privileges;
 mod random;
 mod rebuilds;
+mod recovery;
 mod replicas;
 mod verbs;
 

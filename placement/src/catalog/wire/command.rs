@@ -17,7 +17,7 @@ use super::{ClusterSettings, DecodeError, all, storage};
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 60, 65"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 50, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -71,6 +71,8 @@ enum Verb {
     Plan(Moves),
     #[prost(message, tag = "25")]
     ChangeAccounts(ChangeEnvelope),
+    #[prost(message, tag = "50")]
+    Recover(caucus_api::recovery::CatalogRecovery),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -267,6 +269,7 @@ impl Command {
                 group: group.0,
                 is_emptied: *is_emptied,
             }),
+            Command::Recover(recovery) => Verb::Recover(recovery.clone()),
             Command::Pause(is_paused) => Verb::Pause(*is_paused),
             Command::RetireGroup(RetireGroup { group, epoch }) => Verb::RetireGroup(Retire {
                 group: group.0,
@@ -331,6 +334,7 @@ impl Command {
                 Command::EmptyGroup(GroupId(group), is_emptied)
             }
             Verb::MarkTimes(args) => Command::MarkTimes(args.marks),
+            Verb::Recover(recovery) => Command::Recover(recovery),
             Verb::Pause(is_paused) => Command::Pause(is_paused),
             Verb::RetireGroup(Retire { group, epoch }) => Command::RetireGroup(RetireGroup {
                 group: GroupId(group),

@@ -49,6 +49,8 @@ struct State {
     rebuilds: Vec<rebuilds::StoredRebuild>,
     #[prost(uint32, repeated, packed = "true", tag = "19")]
     removed: Vec<u32>,
+    #[prost(uint32, repeated, packed = "true", tag = "50")]
+    lost: Vec<u32>,
     #[prost(message, repeated, tag = "22")]
     heirs: Vec<wire::NodeReplacement>,
     #[prost(uint32, repeated, packed = "true", tag = "20")]
@@ -114,6 +116,7 @@ impl From<&CatalogCluster> for State {
             last_change: cluster.next_change.saturating_sub(1),
             rebuilds: rebuilds::encode(&cluster.rebuilds),
             removed: cluster.removed.iter().map(|node| node.0).collect(),
+            lost: cluster.lost.iter().map(|node| node.0).collect(),
             heirs: wire::heirs(&cluster.pending),
             moves: wire::moves(&cluster.pending),
             emptying: wire::emptying(&cluster.pending),
@@ -158,6 +161,7 @@ impl TryFrom<State> for CatalogCluster {
             rebuilds: rebuilds::decode(state.rebuilds),
             next_change: state.last_change.saturating_add(1),
             removed: state.removed.into_iter().map(NodeId).collect(),
+            lost: state.lost.into_iter().map(NodeId).collect(),
         })
     }
 }

@@ -3,6 +3,7 @@
 //! | route | |
 //! |---|---|
 //! | `POST /v1/cluster/upgrade` | raises the format level |
+//! | `POST /v1/cluster/recover` | see `recover` |
 //! | `POST /v1/groups/{g}/verify` | starts a consistency check |
 //! | `POST /v1/groups/{g}/transfer-leader` | transfers leadership to another node |
 //! | `POST /v1/groups/{g}/move-replica` | moves a replica to another node |
@@ -32,7 +33,7 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{any_group, lead, missing, number_of, rebuild, ring, routes, seen};
+use super::{any_group, lead, missing, number_of, rebuild, recover, ring, routes, seen};
 use crate::body;
 use crate::call::TIMEOUT;
 use crate::openapi::{self, decimal, fields, list, number};
@@ -196,6 +197,7 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
     ]);
     operations
         .map(|it| it.query(TIMEOUT).fails(REFUSALS))
+        .chain([recover::operation().query(TIMEOUT)])
         .collect()
 }
 
@@ -287,6 +289,9 @@ pub(crate) async fn handle(
     };
     let params = Params::parse(parts.uri.query(), known)?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    if segments == ["cluster", "recover"] {
+        return recover::handle(frontend, payload, deadline).await;
+    }
     let map = frontend.map().ok_or_else(seen::no_map)?;
     if let ["groups", group, "transfer-leader"] = segments[..] {
         let group = any_group(&map, group)?;

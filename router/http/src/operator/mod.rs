@@ -22,6 +22,7 @@ mod health;
 mod key;
 mod lead;
 mod rebuild;
+mod recover;
 mod ring;
 mod routes;
 mod seen;

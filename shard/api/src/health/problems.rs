@@ -238,7 +238,7 @@ fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<HealthProbl
             kind: Kind::NoQuorum,
             problem: format!("{subject} no leader with a quorum: {effect} fail"),
             advice: format!(
-                "start a majority of {nodes} and check the network between them; if their disks are lost, restore a backup"
+                "start a majority of {nodes} and check the network between them; if they are lost for good, run `caucus group recover --all`, or restore a backup"
             ),
         }
     });
