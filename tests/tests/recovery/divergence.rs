@@ -113,7 +113,7 @@ fn periodic_checks_report_a_mismatch_without_a_quorum_and_stop_nothing() {
     falsify(&mut site, 2, b"forged");
     falsify(&mut site, 3, b"broken");
     let restart = |site: &mut Site, interval: u32| {
-        (1..=3).for_each(|node| site.stop(node));
+        (1..=3).for_each(|node| site.kill(node));
         site.settings = format!("{SETTINGS}\nstorage.check_interval_seconds = {interval}");
         site.start_all();
     };

@@ -85,7 +85,8 @@ fn serves_reads_to_permitted_users(site: &Site, node: u32) {
 
 #[test]
 fn restarted_nodes_serve_serializable_reads_with_the_last_known_accounts() {
-    let settings = "cluster.groups = 3\nbalance.auto = false\nhttp.request_timeout_ms = 2500";
+    let settings = "cluster.groups = 3\nbalance.auto = false\nhttp.request_timeout_ms = 2500\n\
+                    balance.suspect_after_seconds = 3";
     let mut site = Site::start(3, settings);
     site.configure(4);
     site.spawn(4);
@@ -111,8 +112,11 @@ fn restarted_nodes_serve_serializable_reads_with_the_last_known_accounts() {
         written.elapsed().as_secs() >= 4
     });
     site.kill(4);
-    site.run("user set bob --roles reader --new-password two")
-        .succeeds();
+    // The change waits for the acknowledgement of node 4, so the command may time out although the change is applied.
+    wait_until("node 3 to enforce the new user", 2 * LIMIT, || {
+        site.run("user set bob --roles reader --new-password two");
+        run_at(&site, 3, "bob:two", "kv get /app/0/key").stdout == "0"
+    });
     (1..=3).for_each(|node| site.kill(node));
 
     site.spawn(4);
