@@ -109,7 +109,9 @@ fn grown() -> Catalog {
     }
     let three = Health {
         usable: [1, 2, 3].map(NodeId).into(),
-        levels: [1, 2, 3].map(|id| (NodeId(id), 7)).into(),
+        levels: [1, 2, 3]
+            .map(|id| (NodeId(id), FormatLevel::LATEST.number()))
+            .into(),
         ..Health::default()
     };
     let raise = decide(&catalog, &three, &beginning()).unwrap();
