@@ -10,7 +10,7 @@ use caucus_router::{Error, LeaseError, Op, OpAnswer, Outcome, Reason};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::compare::Difference;
+use super::compare::ChangedKey;
 use super::plan::{LiveLeases, UndoAction, UndoStep, is_same};
 
 /// The maximum number of concurrent requests that cannot be batched.
@@ -19,7 +19,7 @@ const CONCURRENT_MAX: usize = 32;
 /// Looks up the leases of the records to restore.
 pub(super) async fn live_leases(
     frontend: &Frontend,
-    differences: &[Difference],
+    differences: &[ChangedKey],
     deadline: Instant,
 ) -> Result<LiveLeases, Error> {
     let targets = differences

@@ -15,7 +15,7 @@ use crate::problem::{Code, Problem, invalid};
 
 /// A key that was written between the two revisions, with its record at each.
 #[derive(Debug, Default)]
-pub(super) struct Difference {
+pub(super) struct ChangedKey {
     pub(super) key: Bytes,
     pub(super) target: Option<Record>,
     pub(super) base: Option<Record>,
@@ -72,7 +72,7 @@ impl Comparison {
         frontend: &Frontend,
         cursor: UndoCursor,
         deadline: Instant,
-    ) -> Result<(Vec<Difference>, Option<UndoCursor>), Problem> {
+    ) -> Result<(Vec<ChangedKey>, Option<UndoCursor>), Problem> {
         if self.target > self.base {
             frontend.check_granted(self.target, deadline).await?;
             return Err(invalid(
@@ -142,7 +142,7 @@ impl Comparison {
     }
 }
 
-fn differences(target: Vec<Item>, base: Vec<Item>) -> Vec<Difference> {
+fn differences(target: Vec<Item>, base: Vec<Item>) -> Vec<ChangedKey> {
     let mut records: BTreeMap<Bytes, (Option<Record>, Option<Record>)> = BTreeMap::new();
     for item in target {
         records.entry(item.key).or_default().0 = item.record;
@@ -155,7 +155,7 @@ fn differences(target: Vec<Item>, base: Vec<Item>) -> Vec<Difference> {
         .into_iter()
         .filter(|(_, (target, base))| revision(target) != revision(base));
     written
-        .map(|(key, (target, base))| Difference { key, target, base })
+        .map(|(key, (target, base))| ChangedKey { key, target, base })
         .collect()
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use caucus_api::shard::Record;
 
-use super::compare::Difference;
+use super::compare::ChangedKey;
 
 /// The prefix of the keys of recipes and ZooKeeper trees.
 pub(super) const RESERVED_PREFIX: &str = "/@";
@@ -63,7 +63,7 @@ pub(super) struct UndoStep {
 
 /// Plans the steps for keys that are not in their target state. `detach` restores keys without their ended leases.
 pub(super) fn steps(
-    differences: Vec<Difference>,
+    differences: Vec<ChangedKey>,
     leases: &LiveLeases,
     detach: bool,
 ) -> Vec<UndoStep> {
@@ -73,8 +73,8 @@ pub(super) fn steps(
     steps.collect()
 }
 
-fn step(difference: Difference, leases: &LiveLeases, detach: bool) -> Option<UndoStep> {
-    let Difference {
+fn step(difference: ChangedKey, leases: &LiveLeases, detach: bool) -> Option<UndoStep> {
+    let ChangedKey {
         key,
         mut target,
         base,
@@ -192,7 +192,7 @@ mod tests {
                 Some((SkipReserved, 0)),
             ),
         ] {
-            let difference = Difference {
+            let difference = ChangedKey {
                 key: key.into(),
                 target,
                 base,
