@@ -112,8 +112,11 @@ impl OracleShared {
                 Granted::Block(block)
             }
             OracleRequest::SkipTo(revision) => {
+                let before = grants.last_granted()?;
                 let (revision, term) = (grants.skip_to(revision)?, grants.term()?);
-                self.marks.granted(revision);
+                if revision > before {
+                    self.marks.granted(revision);
+                }
                 Granted::Last { revision, term }
             }
             OracleRequest::Last => Granted::Last {
