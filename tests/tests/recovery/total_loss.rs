@@ -11,9 +11,12 @@ use serde_json::{Value, json};
 /// The key of the backups in `deploy/backup/testdata`.
 const BACKUP_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-fn replace_cluster(site: &mut Site, nodes: u32) {
+const SINGLE_NODE: &str = "cluster.replication = 1";
+
+/// Destroys all nodes, and starts an empty cluster of one node.
+fn replace_cluster(site: &mut Site) {
     (1..=site.nodes).for_each(|node| site.destroy(node));
-    site.nodes = nodes;
+    (site.nodes, site.settings) = (1, SINGLE_NODE.to_owned());
     site.start_all();
 }
 
@@ -47,17 +50,14 @@ fn runbook_restores_keys_and_access_control() {
     };
     let before = describe(&site);
     assert_eq!(before.0[0]["prefix"], "/app/jobs/");
-    replace_cluster(&mut site, 1);
+    replace_cluster(&mut site);
 
     let mut runbook = Runbook::section("Total loss");
     runbook.replace("s3://backups/caucus", &folder);
     runbook.replace("/etc/caucus/backup.key", &key);
     runbook.run_next(&site).succeeds();
     // The dry run has changed nothing.
-    assert_eq!(
-        site.run_anonymously("user list -o json").json()["users"],
-        json!([])
-    );
+    assert_eq!(site.run_anonymously("user list -o json").json(), json!([]));
     runbook.run_next(&site).succeeds();
     runbook.run_next(&site).succeeds();
 
@@ -72,7 +72,7 @@ fn runbook_restores_keys_and_access_control() {
 
 #[test]
 fn interrupted_restore_leaves_no_key_unprotected() {
-    let mut site = Site::start(1, "");
+    let mut site = Site::start(1, SINGLE_NODE);
     let (complete, partial) = (site.path("complete"), site.path("partial"));
     site.run("role set backup --read *").succeeds();
     site.run("user set saver --roles backup --new-password saver")
@@ -86,7 +86,7 @@ fn interrupted_restore_leaves_no_key_unprotected() {
     let create = format!("backup create {partial} --user saver:saver");
     site.run_anonymously(&create)
         .assert_stderr(0, &["no users or roles", "`admin`"]);
-    replace_cluster(&mut site, 1);
+    replace_cluster(&mut site);
 
     let restore = |options: &str| site.run_anonymously(&format!("restore {partial} {options}"));
     restore("").fails(2, &["no users or roles", "--skip-users"]);
@@ -179,23 +179,30 @@ fn holders_keep_their_locks_and_no_number_repeats() {
 
 #[test]
 fn restored_lease_keeps_its_owner() {
-    let mut site = Site::start(1, "");
+    let mut site = Site::start(1, SINGLE_NODE);
     let folder = site.path("backups");
-    site.run("role set app --readwrite /app/").succeeds();
+    site.run("role set app --readwrite /@lock/").succeeds();
     site.run("user set ann --roles app --new-password ann")
         .succeeds();
-    let as_ann =
-        |site: &Site, command: &str| site.run_anonymously(&format!("{command} --user ann:ann"));
-    let granted = as_ann(&site, "lease grant 600 -o json").json();
-    let lease = granted["lease"].as_str().expect("a lease ID");
-    as_ann(&site, &format!("kv put /app/a 1 --lease {lease}")).succeeds();
+    let mut lock = process::command("lock job --ttl 600 --user ann:ann");
+    site.connect(&mut lock);
+    let holder = ChildProcess::start(lock, site.dir(), "holder");
+    wait_until("the lock", LIMIT, || {
+        site.run("kv list /@lock/")
+            .succeeds()
+            .contains("/@lock/job/")
+    });
     site.run(&format!("backup create {folder}")).succeeds();
-    replace_cluster(&mut site, 1);
+    drop(holder);
+    replace_cluster(&mut site);
     // The client has no credentials when the restore enables authentication.
     site.run_anonymously(&format!("restore {folder}"))
         .succeeds();
-    // A user sees only the leases that it owns.
-    assert!(as_ann(&site, "lease list").succeeds().contains(lease));
+    // A user does not see the leases of other owners.
+    let own = site
+        .run_anonymously("lease list -o json --user ann:ann")
+        .json();
+    assert_eq!(own["leases"].as_array().map(Vec::len), Some(1), "{own}");
 }
 
 #[test]
