@@ -167,9 +167,13 @@ async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
     let path = format!("/v1/txn?timeout={}", PREFIX_TIMEOUT.as_secs());
     let request = Ask::new(Method::POST, path).body(txn.to_string());
     let endpoints = target.cluster.connect()?;
-    let done = endpoints
-        .send_for_json(&request.wait(PREFIX_TIMEOUT))
-        .await?;
+    let done = endpoints.send_for_json(&request.wait(PREFIX_TIMEOUT)).await;
+    let done = done.map_err(|error| match error.is_retryable() {
+        true => Fatal::failed(format!(
+            "{error}; keys may have been deleted, and running the command again deletes the rest"
+        )),
+        false => Fatal::from(error),
+    })?;
     let deleted = &done["results"][0]["delete"]["deleted"];
     target
         .output
