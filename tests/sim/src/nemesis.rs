@@ -321,13 +321,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
                 }
             }
             SimFaultKind::FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
-            SimFaultKind::FailedSync => {
-                // After a failed sync, any part of the unsynced data may be on disk.
-                let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
-                if is_up {
-                    world.hosts[host].restart(false, keep);
-                }
-            }
+            SimFaultKind::FailedSync => restart_after_failed_sync(world, host, random),
             SimFaultKind::WallJump => world.hosts[host].wall_ahead = 0,
             SimFaultKind::YoungLeader => {
                 world.hosts[host].sync_max = world.plan.sync_max;
@@ -359,6 +353,14 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
         world.wire.set_link_conditions(world.plan.link_conditions);
     }
     record_event(world, fault.kind, "end", &fault.hosts);
+}
+
+/// After a failed sync, any part of the unsynced data may be on disk.
+fn restart_after_failed_sync(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
+    let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
+    if world.hosts[host].is_up() {
+        world.hosts[host].restart(false, keep);
+    }
 }
 
 fn power_cycle(world: &mut SimWorld, host: HostId) {

@@ -331,7 +331,7 @@ impl SimPlan {
 
     fn large_enough(mut self) -> SimPlan {
         if self.recovers_groups() {
-            // A damaged disk would be a third lost node, and a chain of backups does not span lost writes.
+            // A corrupt disk would be a third lost node, and a chain of backups does not span lost writes.
             let excluded = [SimFaultKind::Wipe, SimFaultKind::Rot, SimFaultKind::BackUp];
             self.kinds.retain(|kind| !excluded.contains(kind));
             self.nodes = self.nodes.max(5);

@@ -58,6 +58,75 @@ impl LostFlip {
     }
 }
 
+/// The steps of the vnode move itself.
+fn move_steps(s: &LostFlipState, out: &mut Vec<(&'static str, LostFlipState)>) {
+    let mut step = |is_enabled: bool, action, next: LostFlipState| {
+        out.extend((is_enabled && !s.is_refused).then_some((action, next)));
+    };
+    let (is_frozen, is_flipped) = (s.source == FROZEN, s.catalog == FLIPPED);
+    step(
+        s.catalog == UNKNOWN && !s.is_recovered,
+        "begin",
+        LostFlipState {
+            catalog: BEGUN,
+            ..*s
+        },
+    );
+    step(
+        s.map < s.catalog,
+        "publish the map",
+        LostFlipState {
+            map: s.catalog,
+            ..*s
+        },
+    );
+    step(
+        s.source == SERVES && s.map == BEGUN && !is_flipped,
+        "freeze",
+        LostFlipState {
+            source: FROZEN,
+            ..*s
+        },
+    );
+    step(
+        is_frozen && !s.is_told && s.catalog == BEGUN,
+        "flip",
+        LostFlipState {
+            catalog: FLIPPED,
+            ..*s
+        },
+    );
+    step(
+        is_frozen && is_flipped && !s.is_told,
+        "respond",
+        LostFlipState {
+            is_told: true,
+            ..*s
+        },
+    );
+    step(
+        is_frozen && !s.is_told && s.catalog == UNKNOWN,
+        "thaw",
+        LostFlipState {
+            source: SERVES,
+            ..*s
+        },
+    );
+    step(
+        s.is_told && !s.is_taken,
+        "take",
+        LostFlipState {
+            is_taken: true,
+            ..*s
+        },
+    );
+    step(
+        is_frozen && s.is_told && s.is_taken,
+        "let go",
+        LostFlipState { source: LEFT, ..*s },
+    );
+}
+
 impl TransitionSystem for LostFlip {
     type State = LostFlipState;
     type Action = &'static str;
@@ -67,71 +136,11 @@ impl TransitionSystem for LostFlip {
     }
 
     fn next(&self, s: &LostFlipState, out: &mut Vec<(&'static str, LostFlipState)>) {
+        move_steps(s, out);
         let mut step = |is_enabled: bool, action, next: LostFlipState| {
             out.extend((is_enabled && !s.is_refused).then_some((action, next)));
         };
-        let (is_frozen, is_flipped) = (s.source == FROZEN, s.catalog == FLIPPED);
-        step(
-            s.catalog == UNKNOWN && !s.is_recovered,
-            "begin",
-            LostFlipState {
-                catalog: BEGUN,
-                ..*s
-            },
-        );
-        step(
-            s.map < s.catalog,
-            "publish the map",
-            LostFlipState {
-                map: s.catalog,
-                ..*s
-            },
-        );
-        step(
-            s.source == SERVES && s.map == BEGUN && !is_flipped,
-            "freeze",
-            LostFlipState {
-                source: FROZEN,
-                ..*s
-            },
-        );
-        step(
-            is_frozen && !s.is_told && s.catalog == BEGUN,
-            "flip",
-            LostFlipState {
-                catalog: FLIPPED,
-                ..*s
-            },
-        );
-        step(
-            is_frozen && is_flipped && !s.is_told,
-            "respond",
-            LostFlipState {
-                is_told: true,
-                ..*s
-            },
-        );
-        step(
-            is_frozen && !s.is_told && s.catalog == UNKNOWN,
-            "thaw",
-            LostFlipState {
-                source: SERVES,
-                ..*s
-            },
-        );
-        step(
-            s.is_told && !s.is_taken,
-            "take",
-            LostFlipState {
-                is_taken: true,
-                ..*s
-            },
-        );
-        step(
-            is_frozen && s.is_told && s.is_taken,
-            "let go",
-            LostFlipState { source: LEFT, ..*s },
-        );
+        let is_flipped = s.catalog == FLIPPED;
         for survivor in UNKNOWN..=s.catalog {
             step(
                 !s.is_recovered,
