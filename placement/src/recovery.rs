@@ -34,6 +34,12 @@ impl Placement {
     pub async fn resume_alone(&self, node: u32, forced: ForcedReplica) -> Result<(), String> {
         let recovery = forced.catalog.ok_or("the catalog change is missing")?;
         let recover = Command::Recover(recovery);
+        if self.view.map().is_none() {
+            // A power loss has discarded the applied state, and only a commit restores it from the log.
+            let (term, index) = (forced.term_min, forced.membership_index);
+            let committed = self.group.force_commit(term, index).await;
+            committed.map_err(|error| error.to_string())?;
+        }
         let trial = (*self.view.catalog()).clone().apply(recover.clone());
         trial.answer.map_err(|refusal| refusal.to_string())?;
         let ceiling = planted::unless(planted::REVISIONS_REPEAT, forced.ceiling, 0);

@@ -130,7 +130,8 @@ fn survivor<'a>(
 ) -> Result<&'a ReplicaSurvey, RecoveryError> {
     let id = group.id;
     let has_state = |best: &&ReplicaSurvey| match id {
-        GroupId::PLACEMENT => best.applied > 0,
+        // After a power loss, the replica may have applied nothing of its log.
+        GroupId::PLACEMENT => best.last_index > 0,
         _ => best.data.is_some() || !group.state.can_serve(),
     };
     let Some(best) = survey.best(id).filter(has_state) else {
