@@ -157,7 +157,7 @@ fn read(client: &mut http::Client, key: &str, revision: Option<u64>) -> Value {
     let target = kv::path(key) + &query;
     wait_for("an account", LIMIT, || {
         let response = client.get(&target);
-        (response.status == 200).then(|| response.json())
+        (response.status == 200).then(|| response.json()["value"].clone())
     })
 }
 
