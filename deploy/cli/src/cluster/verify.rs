@@ -22,6 +22,15 @@ pub struct VerifyArgs {
     target: ClientArgs,
 }
 
+/// A row of the output.
+#[derive(serde::Serialize)]
+struct VerifiedGroup {
+    group: u64,
+    result: Value,
+    index: Value,
+    detail: Value,
+}
+
 /// Prints one result for each group, and fails unless all are consistent.
 pub(super) async fn run(args: VerifyArgs) -> Result<(), Fatal> {
     let groups: Vec<u64> = match args.group {
@@ -38,17 +47,17 @@ pub(super) async fn run(args: VerifyArgs) -> Result<(), Fatal> {
     for &group in &groups {
         progress.show((groups.len() - results.len()) as u64);
         let check = verify(&args.target, group).await?;
-        results.push(json!({
-            "group": group,
-            "result": check["result"],
-            "index": check["index"],
-            "detail": check["detail"],
-        }));
+        results.push(VerifiedGroup {
+            group,
+            result: check["result"].clone(),
+            index: check["index"].clone(),
+            detail: check["detail"].clone(),
+        });
     }
     drop(progress);
-    let failed = results.iter().filter(|it| it["result"] != "consistent");
+    let failed = results.iter().filter(|it| it.result != "consistent");
     let failed = failed.count();
-    args.target.output.print(&Value::from(results))?;
+    args.target.output.print(&results)?;
     match failed {
         0 => Ok(()),
         _ => Err(Fatal::failed(format!(
