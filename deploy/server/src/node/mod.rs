@@ -138,12 +138,8 @@ pub(crate) async fn run(
     let telemetry = telemetry::install(unix_ms(), acceptors).map_err(NodeError::System)?;
     let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
     let has_started = shutdown.child_token();
-    let client_port = tokio::spawn(hold_port(
-        client_port,
-        telemetry.text(None),
-        acceptor.clone(),
-        has_started.clone(),
-    ));
+    let (text, until) = (telemetry.text(None), has_started.clone());
+    let client_port = tokio::spawn(hold_port(client_port, text, acceptor.clone(), until));
     let engine = storage::open(&config, &data_dir)?;
     let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
     let node = RunningNode::start(NodeParts {
