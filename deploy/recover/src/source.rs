@@ -31,6 +31,8 @@ impl RecoveredSource {
         // The writer requests changes only to learn the cluster's ID.
         if request.after.is_none() {
             let (recovery, bar) = (self.recovery.clone(), self.bar.clone());
+            // The wait for the destination must not count towards the estimated time.
+            bar.reset();
             tokio::task::spawn_blocking(move || {
                 let exported = recovery.export(&mut |chunk, keys| {
                     bar.set_position(keys);
