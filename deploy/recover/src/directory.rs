@@ -1,7 +1,8 @@
 //! Checks and locks the data directories of stopped nodes, without writing to them.
 
 use std::fs::{self, File, TryLockError};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ struct IdentityFile {
 pub(crate) struct StoppedNode {
     name: String,
     path: PathBuf,
+    inode: (u64, u64),
     pub(crate) cluster: String,
     storage_id: String,
     _lock: Option<File>,
@@ -77,9 +79,9 @@ impl StoppedNode {
                 "data directory {name} has no data: its node never joined a cluster, or kept its data in memory"
             ));
         };
-        let path = path.canonicalize();
         Ok(StoppedNode {
-            path: path.map_err(|error| format!("{name}: {error}"))?,
+            path: path.to_owned(),
+            inode: inode(path).map_err(|error| format!("{name}: {error}"))?,
             name,
             cluster,
             storage_id: identity.storage_id,
@@ -89,7 +91,7 @@ impl StoppedNode {
 
     fn check_against(&self, other: &StoppedNode) -> Result<(), String> {
         let (name, first) = (&self.name, &other.name);
-        if self.path == other.path {
+        if self.inode == other.inode {
             Err(format!(
                 "the same data directory is given twice: {first} and {name}"
             ))
@@ -110,8 +112,10 @@ impl StoppedNode {
     /// Refuses an output path inside this directory. The path need not exist yet.
     pub(crate) fn check_outside(&self, option: &str, path: &Path) -> Result<(), String> {
         let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let existing = absolute.ancestors().find_map(|one| one.canonicalize().ok());
-        match existing.is_some_and(|existing| existing.starts_with(&self.path)) {
+        let resolved = absolute.ancestors().find_map(|one| one.canonicalize().ok());
+        let resolved = resolved.unwrap_or_default();
+        let mut parents = absolute.ancestors().chain(resolved.ancestors());
+        match parents.any(|parent| inode(parent).is_ok_and(|inode| inode == self.inode)) {
             true => Err(format!(
                 "{option}: {} is inside the data directory {}, which must stay unchanged",
                 path.display(),
@@ -137,6 +141,11 @@ impl StoppedNode {
             marks: Some(self.path.join("SYNCED")),
         })
     }
+}
+
+/// Identifies a directory. A canonical path cannot, because a path under `/proc/PID/root` has none.
+fn inode(path: &Path) -> io::Result<(u64, u64)> {
+    path.metadata().map(|found| (found.dev(), found.ino()))
 }
 
 /// Takes a shared lock, which needs only read access and conflicts with the exclusive lock of a running node.

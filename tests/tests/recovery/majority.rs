@@ -9,6 +9,7 @@ use caucus_tests::process;
 use caucus_tests::runbook::Runbook;
 use caucus_tests::site::Site;
 use caucus_tests::wait::{LIMIT, wait_until};
+use serde_json::json;
 
 /// The content and the modification time of every file and directory.
 fn fingerprint(path: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
@@ -40,8 +41,10 @@ fn populated() -> (Site, String) {
     });
     let lease = site.run("lease grant 600 -o json").json();
     let lease = lease["lease"].as_str().expect("an ID").to_owned();
-    site.run(&["kv", "put", "/app/leased", "held", "--lease", &lease])
-        .succeeds();
+    let put = json!({"key": "/app/leased", "value": "held", "lease": lease});
+    let file = site.path("txn.json");
+    fs::write(&file, json!({"then": [{"put": put}]}).to_string()).expect("a file");
+    site.run(&["txn", &file]).succeeds();
     (site, lease)
 }
 

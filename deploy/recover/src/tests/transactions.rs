@@ -16,6 +16,7 @@ const KEEP_ALL: RecoveryOptions = RecoveryOptions {
 };
 
 fn compact(disk: &mut TestDisk, revision: u64) {
+    compaction::note_removed(&disk.engine, STATE).unwrap();
     disk.append(CommandBody::Compact(Compact { revision }))
         .purge();
     compaction::remove(&disk.engine, &disk.published.scope(), STATE, 1..revision).unwrap();

@@ -4,7 +4,7 @@
 //! *mirror* in another directory instead, in RocksDB's read-only mode. The mirror links to the tables and blob files,
 //! and has copies of all other files, so the WAL repair never touches the original.
 
-use super::store::{Access, RocksStore};
+use super::store::{OpenMode, RocksStore};
 use super::{Options, blobs, format};
 use crate::error::{Error, Result};
 use crate::{Direction, Reader, Scan, Snapshot, Space};
@@ -20,14 +20,14 @@ impl StoppedStore {
     /// Opens the store in `path`, which may be read-only and is never modified. `mirror` is a new directory that
     /// receives a copy of the WAL; the caller deletes it after dropping the store. The WAL is replayed into memory.
     pub fn open(path: &Path, mirror: &Path, options: &Options) -> Result<StoppedStore> {
-        let path = path.canonicalize()?;
+        let path = std::path::absolute(path)?;
         if !format::is_sealed(&path) {
             let context = format!("{} has no format file", path.display());
             return Err(Error::Format { context });
         }
         mirror_files(&path, mirror)?;
         mirror_files(&format::database(&path), &format::database(mirror))?;
-        RocksStore::open_for(Access::ReadOnly, mirror, options).map(StoppedStore)
+        RocksStore::open_for(OpenMode::ReadOnly, mirror, options).map(StoppedStore)
     }
 }
 

@@ -60,17 +60,17 @@ pub(super) struct RocksStore {
 
 /// The mode in which RocksDB opens a database.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum OpenMode {
     ReadWrite,
     ReadOnly,
 }
 
 impl RocksStore {
     pub(super) fn open(path: &Path, options: &Options) -> Result<Self> {
-        Self::open_for(Access::ReadWrite, path, options)
+        Self::open_for(OpenMode::ReadWrite, path, options)
     }
 
-    pub(super) fn open_for(access: Access, path: &Path, options: &Options) -> Result<Self> {
+    pub(super) fn open_for(mode: OpenMode, path: &Path, options: &Options) -> Result<Self> {
         let opening = format::prepare(path)?;
         let (_, total) = file_system(path)?;
         let options = &options.fitted(total);
@@ -88,9 +88,9 @@ impl RocksStore {
             manifest::check(path, &directory)?;
         }
         wal::repair(&directory)?;
-        let db = match access {
-            Access::ReadWrite => DB::open_cf_descriptors(&database, &directory, families),
-            Access::ReadOnly => {
+        let db = match mode {
+            OpenMode::ReadWrite => DB::open_cf_descriptors(&database, &directory, families),
+            OpenMode::ReadOnly => {
                 DB::open_cf_descriptors_read_only(&database, &directory, families, false)
             }
         };
@@ -113,7 +113,7 @@ impl RocksStore {
             directory,
             manifest: Mutex::default(),
         };
-        if access == Access::ReadOnly {
+        if mode == OpenMode::ReadOnly {
             // A missing blob file fails only the reads that need it.
             return Ok(store);
         }
