@@ -52,9 +52,6 @@ pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result
         revision = entry.map_err(|error| named(&error))?.0.max(revision);
     }
     let metadata = accounts::of_database(&database).map_err(|error| named(&error))?;
-    if !wanted.prefix.is_empty() && !metadata.users.is_empty() {
-        accounts::warn_of_omission("--prefix imports only keys");
-    }
     let restoration = Restoration {
         source: &wanted.file.display().to_string(),
         wanted: KeySelection {
@@ -83,7 +80,11 @@ pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result
         });
         caucus_backup::write((futures::stream::iter(some), u64::MAX), into, target).await
     });
-    done.await
+    let done = done.await?;
+    if !wanted.prefix.is_empty() && !metadata.users.is_empty() {
+        accounts::warn_of_omission("--prefix imports only keys");
+    }
+    Ok(done)
 }
 
 fn open(path: &Path) -> Result<Database, String> {

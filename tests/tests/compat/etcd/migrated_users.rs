@@ -29,8 +29,8 @@ fn assert_protected(address: &str) {
         "get /app/a --print-value-only --user ann:ann-password",
     );
     assert_eq!(value.succeeds().trim(), "1");
-    etcdctl(address, "get /other --user ann:ann-password").fails(1, &["permission denied"]);
-    etcdctl(address, "get /app/a").fails(1, &["user name is empty"]);
+    etcdctl(address, "get /other --user ann:ann-password").assert_stderr(1, &["permission denied"]);
+    etcdctl(address, "get /app/a").assert_stderr(1, &["user name is empty"]);
     let wrong = etcdctl(address, "get /app/a --user ann:wrong");
     assert!(
         wrong.stderr.contains("authentication failed"),
