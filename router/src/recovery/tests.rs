@@ -195,6 +195,15 @@ fn starting_node_allows_only_the_recovery_of_the_placement_group() {
 }
 
 #[test]
+fn placement_replica_survives_with_an_unapplied_log() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    replica_of(&mut survey, 0, 3).applied = 0;
+    assert!(report(&survey, &[0]).is_ok());
+    replica_of(&mut survey, 0, 3).last_index = 0;
+    assert_refused(&survey, &[0], "no surviving replica");
+}
+
+#[test]
 fn later_term_beats_a_longer_log() {
     let mut survey = survey_of(content(), &[3, 4, 5]);
     replica_of(&mut survey, 3, 3).last_index = 99;
