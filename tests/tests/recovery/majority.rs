@@ -94,7 +94,7 @@ fn one_survivor_of_three_is_restored_with_its_users() {
     );
     drop(lost);
 
-    let site = Site::start_without_users(1, "");
+    let site = Site::start_without_users(1, "cluster.replication = 1");
     runbook.run_next(&site).succeeds();
     runbook.run_next(&site).succeeds();
     assert_eq!(site.run("kv get /app/config").succeeds().trim(), "new");
