@@ -1,10 +1,10 @@
 //! An operator's request to rebuild a replica in place.
 
 use caucus_api::placement::RebuildReplica;
-use caucus_ring::{GroupId, NodeId, ReplicaId};
+use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId};
 
-use super::OperatorRejection;
-use crate::catalog::{Command, Rebuild};
+use super::{OperatorRejection, word};
+use crate::catalog::{Command, Rebuild, Refusal};
 use crate::service::Placement;
 
 impl Placement {
@@ -16,6 +16,12 @@ impl Placement {
     ) -> Result<Command, OperatorRejection> {
         let (id, node) = (GroupId(request.group), NodeId(request.node));
         let (catalog, map) = (self.view.catalog(), self.view.map());
+        // Even a rejected command enters the log, and a replica of an earlier release stops at an unknown command.
+        let (needed, level) = (FormatLevel::Recovery.number(), catalog.pending().level);
+        if level < needed {
+            let refusal = Refusal::Level { needed, level };
+            return Err((word(&refusal), refusal.to_string()));
+        }
         let group = map.as_ref().and_then(|map| map.group(id));
         let group = group.ok_or_else(|| ("group_not_found", format!("there is no group {id}")))?;
         let command = |replica| {
