@@ -160,6 +160,15 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn unregistered_node_ignores_the_list_of_a_caller() {
+        let ((old, _), (new, address)) = (node(1).await, node(0).await);
+        old.fence().add([2]);
+        assert!(reaches(&old, &address).await);
+        new.fence().set_member(2);
+        assert!(!new.fence().is_fenced());
+    }
+
+    #[tokio::test]
     async fn lost_node_cannot_fence_others() {
         let ((one, first), (two, _)) = (node(1).await, node(2).await);
         one.fence().add([2]);

@@ -95,7 +95,10 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
         refuse(link, &ours);
     } else if let Some(fence) = handler.fence() {
         fence.track(link);
-        fence.learn(&theirs);
+        // An unregistered node cannot tell whether the caller belongs to its cluster. It learns the list when it registers.
+        if fence.member() != 0 {
+            fence.learn(&theirs);
+        }
         if fence.is_fenced() {
             return false;
         }
