@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_client::{AuthCache, Maps};
-use caucus_ring::{ClusterMap, NodeId};
+use caucus_ring::{ClusterMap, FormatLevel, NodeId};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -49,6 +49,8 @@ impl RunningNode {
             let node = self.settings.node.map(|node| NodeId(node.get()));
             let map = self.last_known.map();
             let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
+            // Below this level, an earlier release may have run since, without updating the stored map and accounts.
+            let map = map.filter(|map| map.pending().supports(FormatLevel::Recovery));
             let Some((node, map)) = node.zip(map) else {
                 return self.register().await;
             };
