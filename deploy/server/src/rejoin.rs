@@ -18,11 +18,9 @@ use crate::node::{NodeError, Stop};
 use crate::server::ConfigArgs;
 
 /// Parts of the cluster's refusals of a node ID. Refusals are plain text, also from a leader of an earlier release.
-const ID_REFUSALS: [&str; 3] = [
-    "was declared lost",
-    "is registered with storage",
-    "was removed from the cluster",
-];
+const ID_REFUSALS: [&str; 2] = ["is registered with storage", "was removed from the cluster"];
+/// A part of the error of a node that a group recovery has fenced.
+const FENCED: &str = "was declared lost";
 
 /// Options of `caucus rejoin`.
 #[derive(Debug, clap::Args)]
@@ -186,6 +184,13 @@ fn holds_no_replica(engine: &dyn Engine) -> bool {
 /// Returns the end of the message for an error that a rejoin resolves.
 fn remedy(error: &NodeError, dir: &Path) -> Option<String> {
     let is_resolved = match error {
+        NodeError::RunningNode(RunError::Refused(reason)) if reason.contains(FENCED) => {
+            return Some(format!(
+                "; to set that data aside and join under a new ID, run `caucus rejoin --data-dir {}` and start the \
+                 node again",
+                dir.display()
+            ));
+        }
         NodeError::RunningNode(RunError::Refused(reason)) => {
             ID_REFUSALS.iter().any(|part| reason.contains(part))
         }
@@ -232,6 +237,13 @@ mod tests {
             );
         }
         assert_eq!(remedy(Refusal::OlderRelease { level: 9, can: 8 }), None);
+    }
+
+    #[test]
+    fn the_remedy_for_a_fenced_node_does_not_mention_the_mount() {
+        let error = NodeError::RunningNode(RunError::Refused(format!("node 2 {FENCED}")));
+        let remedy = remedy(&error, Path::new("/data")).unwrap();
+        assert!(remedy.contains("`caucus rejoin --data-dir /data`") && !remedy.contains("mount"));
     }
 
     #[test]
