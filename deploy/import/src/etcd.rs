@@ -216,8 +216,8 @@ async fn import_accounts(
     if args.skip_users {
         return Ok(());
     }
+    let is_denied = |status: Status| status.code() == Code::PermissionDenied;
     if !args.prefix.is_empty() {
-        let is_denied = |status: Status| status.code() == Code::PermissionDenied;
         if source
             .count_accounts()
             .await
@@ -232,6 +232,13 @@ async fn import_accounts(
     };
     // The token may have expired during the download.
     sign_in(args, source).await?;
+    // Copying keys requires only write permission. Listing users, like writing them, requires the `admin` privilege.
+    if target.count_accounts().await.is_err_and(is_denied) {
+        eprintln!(
+            "warning: the source's users and roles are not imported: writing them requires the `admin` privilege"
+        );
+        return Ok(());
+    }
     let (users, roles) = (metadata.users.len(), metadata.roles.len());
     let endpoints = args.cluster.connect()?;
     let checked = MetadataRestore::check(&endpoints, ("the source", Some(metadata)), false).await?;
