@@ -169,7 +169,8 @@ pub(super) fn step() -> serde_json::Value {
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
     let operations = operations.chain([rebuild::operation()]);
-    let done = || fields().numbers("level change?").named("OperationResult");
+    // Generated clients derive a type name from the released name of this schema.
+    let done = || fields().numbers("level change?").named("Operated");
     let operations = operations
         .chain(of_rebalancing())
         .map(|it| it.gives(200, done()).gives(202, done()));
