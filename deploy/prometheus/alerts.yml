@@ -156,7 +156,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clocks of two nodes are {{ $value | humanizeDuration }} apart"
-          description: "Age-based retention of history and of topic messages depends on the clocks."
+          description: "Revision times and the retention of topic messages depend on the clocks."
           runbook_url: docs/operate/monitoring.md#caucusclocksdiffer
       - alert: CaucusFewFileDescriptors
         expr: process_open_fds{job="caucus"} > 0.8 * process_max_fds{job="caucus"}

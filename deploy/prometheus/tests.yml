@@ -361,7 +361,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The clocks of two nodes are 1m 0s apart"
-              description: "Age-based retention of history and of topic messages depends on the clocks."
+              description: "Revision times and the retention of topic messages depend on the clocks."
               runbook_url: docs/operate/monitoring.md#caucusclocksdiffer
   - interval: 15s
     input_series:
