@@ -129,10 +129,10 @@ fn survivor<'a>(
     group: &Group,
 ) -> Result<&'a ReplicaSurvey, RecoveryError> {
     let id = group.id;
+    // After a power loss, a replica may have applied nothing of its log. A data replica applies it when it is sealed.
     let has_state = |best: &&ReplicaSurvey| match id {
-        // After a power loss, the replica may have applied nothing of its log.
         GroupId::PLACEMENT => best.last_index > 0,
-        _ => best.data.is_some() || !group.state.can_serve(),
+        _ => best.data.is_some() || best.applied < best.last_index || !group.state.can_serve(),
     };
     let Some(best) = survey.best(id).filter(has_state) else {
         return Err(RecoveryError::Refused(format!(

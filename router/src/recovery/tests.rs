@@ -204,6 +204,17 @@ fn placement_replica_survives_with_an_unapplied_log() {
 }
 
 #[test]
+fn data_replica_survives_with_an_unapplied_log() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    let replica = replica_of(&mut survey, 1, 3);
+    (replica.applied, replica.data) = (0, None);
+    let planned = report(&survey, &[]).unwrap();
+    assert_eq!(planned.groups[1].complete_revision, Some(0));
+    replica_of(&mut survey, 1, 3).applied = 10;
+    assert_refused(&survey, &[], "group 1 has no surviving replica");
+}
+
+#[test]
 fn later_term_beats_a_longer_log() {
     let mut survey = survey_of(content(), &[3, 4, 5]);
     replica_of(&mut survey, 3, 3).last_index = 99;
