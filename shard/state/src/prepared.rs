@@ -349,7 +349,7 @@ impl PreparedTxns {
         }
     }
 
-    /// Calls [`Locks::ends`]. This is only a hint for the leader; the log decides.
+    /// Calls `Locks::ends`. This is only a hint for the leader; the log decides.
     pub fn ends(&self, attempt: u64, is_ending: bool) {
         self.lock().locks.ends(attempt, is_ending);
         if is_ending {

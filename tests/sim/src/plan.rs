@@ -122,7 +122,6 @@ impl SimFaultKind {
             SimFaultKind::MoveVnodes,
             SimFaultKind::SetRule,
             SimFaultKind::BackUp,
-            SimFaultKind::RecoverGroup,
         ])
     }
 
@@ -140,7 +139,8 @@ impl SimFaultKind {
 
     /// Parses a fault name. The error lists the valid names.
     pub(crate) fn named(name: &str) -> Result<SimFaultKind, String> {
-        let all = || SimFaultKind::all().chain([SimFaultKind::OfflineRecover]);
+        let on_request = [SimFaultKind::RecoverGroup, SimFaultKind::OfflineRecover];
+        let all = || SimFaultKind::all().chain(on_request);
         all().find(|kind| kind.name() == name).ok_or_else(|| {
             let names: Vec<&str> = all().map(SimFaultKind::name).collect();
             format!("expected one of: {}", names.join(", "))
