@@ -35,8 +35,7 @@ impl DryRun {
             match entry.kind {
                 Some(Kind::Key(item)) => _ = keys.insert(self.hasher.hash_one(item.key)),
                 Some(Kind::Deleted(gone)) => _ = keys.remove(&self.hasher.hash_one(gone.key)),
-                Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_))
-                | None => {}
+                Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_)) | None => {}
             }
         }
         Ok(())
@@ -48,7 +47,7 @@ impl RestoreTarget for DryRun {
         ready(self.count(entries).map_err(|error| error.to_string())).boxed()
     }
 
-    fn grant(&self, backup::Lease { id, .. }: backup::Lease) -> BoxFuture<'_, Result<u64, String>> {
+    fn grant(&self, id: u64, _: u64) -> BoxFuture<'_, Result<u64, String>> {
         ready(Ok(id)).boxed()
     }
 

@@ -144,9 +144,7 @@ impl Inventory {
             })
         };
         let is_newest = match when {
-            RestorePoint::Latest | RestorePoint::Time(_) => {
-                backups.last() == Some(last) && chain.until() == last.revision
-            }
+            RestorePoint::Latest | RestorePoint::Time(_) => backups.last() == Some(last),
             RestorePoint::Revision(_) => false,
         };
         match self.unreadable.iter().rfind(is_newer) {

@@ -7,4 +7,3 @@ mod controller;
 mod grants;
 mod groups;
 mod oracle;
-mod times;

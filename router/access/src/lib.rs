@@ -17,7 +17,6 @@
 mod accounts;
 mod audit;
 mod auth_action;
-mod consistency;
 mod contents;
 mod entry;
 mod execute;
@@ -31,8 +30,6 @@ mod metrics;
 mod passwords;
 mod principal;
 mod progress;
-mod recovery;
-mod restore;
 mod tokens;
 mod watches;
 
@@ -55,7 +52,6 @@ pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
 pub(crate) use self::principal::{CallerIdentity, Principal};
 pub use self::progress::PendingProgress;
-pub use self::restore::RestoredMetadata;
 pub use self::watches::Watches;
 
 impl Frontend {
@@ -90,7 +86,7 @@ impl Frontend {
 
     #[inline]
     fn is_system(&self) -> bool {
-        matches!(self.principal(), Principal::System | Principal::Restore)
+        matches!(self.principal(), Principal::System)
     }
 
     /// Whether the cluster's format level records lease owners and the compaction privilege.

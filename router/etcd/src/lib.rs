@@ -35,7 +35,6 @@ mod read_only;
 mod reply;
 mod size_limit;
 mod snapshot;
-mod snapshot_auth;
 mod tree;
 mod unary;
 mod watch;

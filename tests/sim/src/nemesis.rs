@@ -190,8 +190,6 @@ impl Nemesis {
             SimFaultKind::NoMajority => self.sever(world),
             SimFaultKind::DelayedStepDown => self.delay_leader_and_transfer(world),
             SimFaultKind::Split => self.split(world),
-            // `group_recovery` runs this fault alone.
-            SimFaultKind::RecoverGroup => None,
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
             SimFaultKind::Rot => self.force_lag(world),
             _ => self.strike(kind, world),
@@ -212,7 +210,7 @@ impl Nemesis {
         let random = &mut self.random;
         match kind {
             Kill | RouterKill => world.hosts[host].crash(false, u64::MAX),
-            PowerLoss | OfflineRecover => lose_power(world, host, random),
+            PowerLoss => lose_power(world, host, random),
             Blackout => {
                 hosts = nodes.filter(|host| world.hosts[*host].is_up()).collect();
                 for host in &hosts {
@@ -255,8 +253,7 @@ impl Nemesis {
             SetRule => set_rule(world, host, random.fork()),
             BackUp => back_up(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
-            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | DelayedStepDown
-            | RecoverGroup => {
+            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | DelayedStepDown => {
                 unreachable!("targeted faults are started by `begin`")
             }
         }
@@ -302,7 +299,6 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             SimFaultKind::Kill
             | SimFaultKind::RouterKill
             | SimFaultKind::PowerLoss
-            | SimFaultKind::OfflineRecover
             | SimFaultKind::Blackout
             | SimFaultKind::Wipe
             | SimFaultKind::Rot => {
@@ -321,7 +317,13 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
                 }
             }
             SimFaultKind::FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
-            SimFaultKind::FailedSync => restart_after_failed_sync(world, host, random),
+            SimFaultKind::FailedSync => {
+                // After a failed sync, any part of the unsynced data may be on disk.
+                let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
+                if is_up {
+                    world.hosts[host].restart(false, keep);
+                }
+            }
             SimFaultKind::WallJump => world.hosts[host].wall_ahead = 0,
             SimFaultKind::YoungLeader => {
                 world.hosts[host].sync_max = world.plan.sync_max;
@@ -345,7 +347,6 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             | SimFaultKind::MoveReplica
             | SimFaultKind::MoveVnodes
             | SimFaultKind::SetRule
-            | SimFaultKind::RecoverGroup
             | SimFaultKind::BackUp => {}
         }
     }
@@ -353,14 +354,6 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
         world.wire.set_link_conditions(world.plan.link_conditions);
     }
     record_event(world, fault.kind, "end", &fault.hosts);
-}
-
-/// After a failed sync, any part of the unsynced data may be on disk.
-fn restart_after_failed_sync(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
-    let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
-    if world.hosts[host].is_up() {
-        world.hosts[host].restart(false, keep);
-    }
 }
 
 fn power_cycle(world: &mut SimWorld, host: HostId) {

@@ -14,6 +14,5 @@ mod packages;
 mod registry;
 mod topics;
 mod transactions;
-mod undo;
 mod verbatim;
 mod watch;

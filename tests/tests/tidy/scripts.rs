@@ -9,12 +9,11 @@ use crate::sandbox::{Sandbox, ScriptRun};
 
 /// The test binaries of the fake workspace, sorted. Two of the names contain the name of a background target as a
 /// substring.
-const BINARIES: [&str; 7] = [
+const BINARIES: [&str; 6] = [
     "caucus",
     "caucus_model",
     "consistency",
     "consistency_checks",
-    "recovery",
     "simulation",
     "zookeeper",
 ];

@@ -4,8 +4,6 @@ mod bytes;
 mod moves;
 mod privileges;
 mod random;
-mod rebuilds;
-mod recovery;
 mod replicas;
 mod verbs;
 

@@ -5,7 +5,6 @@
 //! (`caucus_ring::wire`).
 
 mod command;
-mod rebuilds;
 mod state;
 
 use caucus_ring::{InvalidVnodeSet, wire};

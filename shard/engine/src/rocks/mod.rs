@@ -62,14 +62,12 @@ mod reclaim;
 mod resume;
 mod space;
 mod stall;
-mod stopped;
 mod store;
 mod syncer;
 mod verify;
 mod wal;
 
 pub use options::Options;
-pub use stopped::StoppedStore;
 
 use crate::error::{Error, Result};
 use crate::{

@@ -2,7 +2,6 @@
 
 mod apply_ahead;
 mod bytes;
-mod checkpoints;
 mod cluster;
 mod cluster_faults;
 mod contract;

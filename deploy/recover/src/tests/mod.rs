@@ -1,8 +1,0 @@
-//! Recoveries from handwritten logs.
-
-mod directories;
-mod disk;
-mod moves;
-mod overlay;
-mod replicas;
-mod transactions;
