@@ -34,6 +34,14 @@ groups:
         annotations:
           summary: "The store of a node is corrupt"
           runbook_url: docs/operate/monitoring.md#caucusstorecorrupt
+      - alert: CaucusReplicasDiffer
+        expr: max by (job) (caucus_cluster_problems{job="caucus",kind="replicas_differ"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The replicas of a group store different data"
+          runbook_url: docs/operate/monitoring.md#caucusreplicasdiffer
       - alert: CaucusBackupFails
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="backup_failing"}) == 1
         for: 10m
@@ -148,7 +156,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clocks of two nodes are {{ $value | humanizeDuration }} apart"
-          description: "Age-based retention of history and of topic messages depends on the clocks."
+          description: "Revision times and the retention of topic messages depend on the clocks."
           runbook_url: docs/operate/monitoring.md#caucusclocksdiffer
       - alert: CaucusFewFileDescriptors
         expr: process_open_fds{job="caucus"} > 0.8 * process_max_fds{job="caucus"}

@@ -361,7 +361,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The clocks of two nodes are 1m 0s apart"
-              description: "Age-based retention of history and of topic messages depends on the clocks."
+              description: "Revision times and the retention of topic messages depend on the clocks."
               runbook_url: docs/operate/monitoring.md#caucusclocksdiffer
   - interval: 15s
     input_series:
@@ -494,6 +494,23 @@ tests:
             exp_annotations:
               summary: "The store of a node is corrupt"
               runbook_url: docs/operate/monitoring.md#caucusstorecorrupt
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="replicas_differ",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusReplicasDiffer
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusReplicasDiffer
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "The replicas of a group store different data"
+              runbook_url: docs/operate/monitoring.md#caucusreplicasdiffer
   - interval: 15s
     input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="backup_failing",instance="a:1"}'

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use caucus_cli::{access, backup, cluster, compact, endpoints, kv, recipes, txn, watch};
-use caucus_server::{cert, dev, doctor, server};
+use caucus_server::{cert, dev, doctor, rejoin, server};
 use clap::{Parser, Subcommand};
 
 /// Caucus: a sharded coordination service.
@@ -31,6 +31,8 @@ pub(crate) enum Command {
     Server(server::Args),
     /// Run a node that joins an existing cluster through a seed node.
     Join(server::JoinArgs),
+    /// Make a stopped node with a lost or corrupt disk rejoin its cluster under a new ID.
+    Rejoin(rejoin::RejoinArgs),
     /// Run a local development cluster, with one process per node.
     Dev(dev::Args),
     /// Read and write keys.
@@ -47,6 +49,8 @@ pub(crate) enum Command {
     Backup(backup::Command),
     /// Restore a backup created by `caucus backup`.
     Restore(backup::RestoreArgs),
+    /// Write a backup from the data directories of stopped nodes, after the loss of a majority.
+    Recover(caucus_recover::RecoverArgs),
     /// Import data from another store.
     #[command(subcommand)]
     Import(caucus_import::Command),

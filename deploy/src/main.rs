@@ -10,8 +10,8 @@
 //!   completions, man                    shell completions and man pages
 //! ```
 //!
-//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-import` and
-//! `caucus-bench`, behind blocking functions, so that their code is compiled in those crates.
+//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-import`,
+//! `caucus-recover` and `caucus-bench`, behind blocking functions, so that their code is compiled in those crates.
 //!
 //! Data goes to standard output and diagnostics go to standard error. Exit code 2 means that the command line, the
 //! configuration or the machine must be fixed first. Exit code 1 means that the operation failed.
@@ -24,7 +24,7 @@ use std::process::ExitCode;
 
 use caucus_cli::fatal::Fatal;
 use caucus_cli::run;
-use caucus_server::{cert, server};
+use caucus_server::{cert, rejoin, server};
 use clap::{CommandFactory, Parser};
 
 use cli::{Cli, Command, Config};
@@ -76,6 +76,7 @@ fn execute(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Server(args) => server::run(args),
         Command::Join(args) => server::join(args),
+        Command::Rejoin(args) => rejoin::run(args),
         Command::Dev(args) => caucus_server::run_dev(args),
         Command::Kv(command) => run::kv(command),
         Command::Txn(args) => run::txn(args),
@@ -83,6 +84,7 @@ fn execute(command: Command) -> Result<(), Fatal> {
         Command::Compact(args) => run::compact(args),
         Command::Backup(command) => run::backup(command),
         Command::Restore(args) => run::restore(args),
+        Command::Recover(args) => caucus_recover::run(args),
         Command::Import(command) => caucus_import::run(command),
         Command::Ready(cluster) => run::ready(cluster),
         Command::Doctor(args) => caucus_server::run_doctor(args),

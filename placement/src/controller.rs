@@ -4,6 +4,8 @@
 //! controller can therefore stop and resume at any point, and concurrent controllers are harmless, because the catalog
 //! rejects stale commands. A step runs when the catalog or the leadership changes, and once per second.
 
+mod lost;
+mod rebuild;
 mod takeover;
 
 use std::sync::Arc;
@@ -127,6 +129,7 @@ impl Controller {
         match propose(&self.group, term, &command).await {
             Ok(answer) => {
                 tracing::info!(?answer, "controller step applied");
+                rebuild::record(&command);
                 ControllerStepResult::Done
             }
             Err(ProposalError::Refused(refusal)) => {
@@ -178,10 +181,12 @@ pub(crate) fn decide(
         return Some(Command::StepRules(version, RulesStep::GiveUp));
     }
     if has_groups {
-        let Health { usable, dead, .. } = takeover::adjust(catalog, health);
+        let Health { usable, dead, .. } = lost::adjust(catalog, takeover::adjust(catalog, health));
         let even = || limits.is_auto.then(|| planner::even(catalog, &usable))?;
         return takeover::next(catalog, health)
             .or_else(|| planner::repair(catalog, &usable, &dead, limits))
+            .or_else(|| rebuild::next(catalog, health, limits))
+            .or_else(|| lost::next(catalog))
             .or_else(even)
             .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due));
     }

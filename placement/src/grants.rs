@@ -117,6 +117,16 @@ impl Grants {
         Some(Block { first, count })
     }
 
+    /// Discards all revisions up to `revision`, like a grant that nobody uses. Returns `None` if that would exceed the limit.
+    pub(crate) fn skip_to(&mut self, revision: u64) -> Option<u64> {
+        let memory = self.memory.as_mut()?;
+        if revision > memory.limit {
+            return None;
+        }
+        memory.last = memory.last.max(revision);
+        Some(memory.last)
+    }
+
     /// Whether revisions may be granted in `term` on the fast path, which starts no raise and must not starve requests
     /// that are waiting for one.
     pub(crate) fn has_headroom(&self, term: u64) -> bool {

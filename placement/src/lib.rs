@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   requests ──▶ Placement ──┬── oracle      grants revisions from memory, after a quorum round
+//!                            ├── times       maps revisions to wall-clock seconds
 //!                            ├── reports     node liveness, in the leader's memory
 //!                            ├── proposals ──▶ Group (Raft) ──▶ machine ──▶ catalog
 //!                            └── map waits ◀──────────────────── CatalogView
@@ -31,13 +32,15 @@ mod oracle;
 mod parts;
 pub mod planner;
 mod propose;
+mod recovery;
 mod reports;
 mod requests;
 mod service;
+mod times;
 mod view;
 mod work;
 
-pub use machine::{ApplyResult, CatalogMachine, machine};
+pub use machine::{ApplyResult, CatalogMachine, canonical_state, machine};
 pub use metrics::describe as describe_metrics;
 pub use oracle::BLOCK_REVISIONS_MAX;
 pub use parts::{Bootstrap, PlacementClock, PlacementParts, Voter};

@@ -7,17 +7,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_accounts::Accounts;
-use caucus_engine::{Error, keys};
+use caucus_engine::{Error, Reader, Space, keys};
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
 use caucus_ring::Revision;
 
 use crate::catalog::{Catalog, ChangedRecords, Command, CommandOutput, Refusal};
+use crate::times;
 use crate::view::CatalogView;
 
 /// The [`keys::meta`] record of the catalog without its ceiling. The number must never change.
 const META_CATALOG: u8 = 16;
 /// The [`keys::meta`] record of the ceiling, a big-endian u64. The number must never change.
 const META_CEILING: u8 = 17;
+/// The [`keys::meta`] prefix of the time marks. The number must never change.
+pub(crate) const META_TIMES: u8 = 27;
 /// The first [`keys::meta`] record for [`Accounts::records`]. The number must never change.
 const META_ACCOUNTS: u8 = 32;
 
@@ -71,20 +74,29 @@ impl StateMachine for CatalogMachine {
         self.catalog = Catalog::decode(&catalog.unwrap_or_default(), Revision(ceiling))
             .map_err(|error| corrupt(&error.to_string()))?
             .with_accounts(accounts);
+        *self.view.times() = times::load(state)?;
         self.changed = ChangedRecords::default();
         Ok(())
     }
 
     fn apply(
         &mut self,
-        _txn: &mut Txn,
+        txn: &mut Txn,
         _at: Position,
         command: Bytes,
         wanted: bool,
     ) -> Result<Reply, Error> {
         // An unknown command comes from a later release. Skipping it would make this replica diverge from the others.
         let command = Command::decode(&command).map_err(|error| corrupt(&error.to_string()))?;
+        let marks = if let Command::MarkTimes(marks) = &command {
+            marks.clone()
+        } else {
+            Vec::new()
+        };
         let outcome = self.catalog.apply(command);
+        if outcome.answer.is_ok() && !marks.is_empty() {
+            times::store(txn, &mut self.view.times(), marks);
+        }
         self.changed |= outcome.changed;
         Ok(match wanted {
             true => Reply::new::<ApplyResult>(outcome.answer),
@@ -127,7 +139,28 @@ impl StateMachine for CatalogMachine {
     }
 }
 
-fn corrupt(reason: &str) -> Error {
+/// Returns the stored state in an encoding that is equal on all correct replicas at the same log index. The catalog is
+/// encoded again, because replicas may have run different releases when they wrote it.
+pub fn canonical_state(reader: &dyn Reader, storage: keys::StorageId) -> Result<Vec<u8>, Error> {
+    let accounts = META_ACCOUNTS..META_ACCOUNTS + Accounts::RECORDS;
+    let mut state = Vec::new();
+    for number in [META_CATALOG, META_CEILING].into_iter().chain(accounts) {
+        let Some(stored) = reader.get(Space::State, &keys::meta(storage, number))? else {
+            continue;
+        };
+        let catalog = (number == META_CATALOG).then(|| Catalog::decode(&stored, Revision(0)));
+        let record = match catalog {
+            Some(Ok(catalog)) => Bytes::copy_from_slice(&catalog.encode()),
+            Some(Err(_)) | None => stored,
+        };
+        state.push(number);
+        state.extend((record.len() as u64).to_be_bytes());
+        state.extend(record);
+    }
+    Ok(state)
+}
+
+pub(crate) fn corrupt(reason: &str) -> Error {
     Error::Corruption {
         context: format!("catalog: {reason}"),
     }

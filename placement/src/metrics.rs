@@ -15,13 +15,27 @@ caucus_metrics::table! {
     RAISES = describe_counter "caucus_oracle_ceiling_raises_total" in Count by "result";
     /// Requests waiting for the next quorum round of the oracle
     QUEUED = describe_gauge "caucus_oracle_queued_requests" in Count;
+    /// Marks that map revisions to times, as stored by this node's placement replica
+    TIME_MARKS = describe_gauge "caucus_placement_time_marks" in Count;
     /// Data groups with a membership change in progress, as seen by this node's placement replica
     CHANGES = describe_gauge "caucus_placement_changing_groups" in Count;
+    /// Automatic rebuilds of corrupt replicas that this node has started as the placement leader
+    REBUILDS = describe_counter "caucus_placement_replica_rebuilds_total" in Count;
+}
+
+/// Counts an automatic rebuild.
+pub(crate) fn count_rebuild() {
+    metrics::counter!(REBUILDS).increment(1);
 }
 
 /// Records the number of groups with a membership change in progress.
 pub(crate) fn changing(groups: usize) {
     metrics::gauge!(CHANGES).set(groups as f64);
+}
+
+/// Records the number of stored time marks.
+pub(crate) fn time_marks(marks: usize) {
+    metrics::gauge!(TIME_MARKS).set(marks as f64);
 }
 
 pub(crate) struct Oracle {

@@ -29,6 +29,7 @@ use crate::grants::{Block, Grants, Raise};
 use crate::metrics;
 use crate::parts::{PlacementClock, PlacementParts};
 use crate::propose::propose;
+use crate::times::PendingMarks;
 use crate::view::CatalogView;
 
 /// The maximum number of revisions in one grant.
@@ -43,6 +44,8 @@ pub(crate) enum OracleRequest {
     Block(u32),
     /// The last revision granted.
     Last,
+    /// The last revision granted, after discarding all revisions up to this one.
+    SkipTo(u64),
 }
 
 /// A response from the oracle.
@@ -71,12 +74,26 @@ struct QueuedOracleRequest {
 /// The state shared by the quorum rounds and the fast path.
 struct OracleShared {
     grants: Mutex<Grants>,
+    /// Updated under the lock of `grants`, so that the marks are in revision order.
+    marks: Arc<PendingMarks>,
     meters: metrics::Oracle,
 }
 
 impl OracleShared {
     fn grants(&self) -> MutexGuard<'_, Grants> {
         self.grants.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Calls [`Grants::confirmed`]. A new term marks its starting revision, which bounds the time of the grants that
+    /// the previous leader did not log.
+    fn confirmed(&self, term: u64, view: &CatalogView) -> bool {
+        let mut grants = self.grants();
+        let is_new = grants.term() != Some(term);
+        let may_grant = grants.confirmed(term, || view.applied());
+        if let Some(start) = grants.last_granted().filter(|_| is_new) {
+            self.marks.granted(start);
+        }
+        may_grant
     }
 
     /// Serves a request that has been queued for `waited`. Returns `None` if the limit is too low.
@@ -89,9 +106,18 @@ impl OracleShared {
         let granted = match wanted {
             OracleRequest::Block(count) => {
                 let block = grants.grant(count)?;
+                self.marks.granted(block.first + u64::from(count) - 1);
                 self.meters.granted.increment(count.into());
                 self.meters.grants.increment(1);
                 Granted::Block(block)
+            }
+            OracleRequest::SkipTo(revision) => {
+                let before = grants.last_granted()?;
+                let (revision, term) = (grants.skip_to(revision)?, grants.term()?);
+                if revision > before {
+                    self.marks.granted(revision);
+                }
+                Granted::Last { revision, term }
             }
             OracleRequest::Last => Granted::Last {
                 revision: grants.last_granted()?,
@@ -111,10 +137,15 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
-    pub(crate) fn start(parts: &PlacementParts, tasks: &TaskTracker) -> Oracle {
+    pub(crate) fn start(
+        parts: &PlacementParts,
+        marks: Arc<PendingMarks>,
+        tasks: &TaskTracker,
+    ) -> Oracle {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
         let stock = Arc::new(OracleShared {
             grants: Mutex::default(),
+            marks,
             meters: metrics::Oracle::new(),
         });
         let rounds = Rounds {
@@ -251,12 +282,7 @@ impl Rounds {
             let late = std::iter::from_fn(|| self.queue.try_recv().ok());
             self.waiting.extend(late);
         }
-        let view = &self.view;
-        if !self
-            .stock
-            .grants()
-            .confirmed(confirmed.term, || view.applied())
-        {
+        if !self.stock.confirmed(confirmed.term, &self.view) {
             return self.deny(&OracleError::NotLeader { leader: None });
         }
         self.answer();
@@ -279,11 +305,13 @@ impl Rounds {
     }
 
     fn raise(&mut self) {
+        let last = self.stock.grants().last_granted().unwrap_or(0);
         let wanted = self.waiting.iter().map(|question| match question.wanted {
             OracleRequest::Block(count) => u64::from(count),
+            OracleRequest::SkipTo(revision) => revision.saturating_sub(last),
             OracleRequest::Last => 0,
         });
-        let wanted = wanted.sum();
+        let wanted = wanted.fold(0, u64::saturating_add);
         let Some(raise) = self.stock.grants().raise(wanted) else {
             if self.raising.is_none() {
                 // The revision space above the limit is exhausted.

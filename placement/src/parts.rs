@@ -31,6 +31,8 @@ pub struct PlacementParts {
     pub limits: PlannerLimits,
     /// The monotonic clock.
     pub clock: PlacementClock,
+    /// The wall clock in Unix milliseconds, used only for the times of revisions.
+    pub unix_ms: fn() -> u64,
     /// Stops all background tasks.
     pub shutdown: CancellationToken,
 }

@@ -1,12 +1,14 @@
 //! The node reports that this replica received as leader. They are kept only in memory, so a new leader starts empty.
 
+mod repairs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::health::View;
 use caucus_api::placement::{HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported};
-use caucus_ring::{FormatLevel, GroupId, NodeId, Vnode};
+use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
 use tokio::sync::Notify;
 
 use crate::catalog::Catalog;
@@ -25,6 +27,7 @@ pub(crate) struct Reports {
     view: Arc<CatalogView>,
     clock: PlacementClock,
     options: liveness::Options,
+    auto_rebuild: bool,
     /// The state of the last term in which this replica was the leader.
     current: Mutex<Option<(u64, NodeLiveness, LoadTracker)>>,
     /// The latest self-description of each node in the catalog.
@@ -43,6 +46,8 @@ pub(crate) struct Health {
     pub(crate) dead: BTreeSet<NodeId>,
     /// The nodes that missed their latest reports but may still be usable.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// The corrupt replicas that can be rebuilt safely and automatically.
+    pub(crate) to_rebuild: Vec<(GroupId, ReplicaId)>,
     /// The highest format level of each node that has reported one to this leader.
     pub(crate) levels: BTreeMap<NodeId, u32>,
     /// The time for which this leader has been collecting reports.
@@ -60,11 +65,13 @@ impl Reports {
         view: Arc<CatalogView>,
         clock: PlacementClock,
         options: liveness::Options,
+        auto_rebuild: bool,
     ) -> Reports {
         Reports {
             view,
             clock,
             options,
+            auto_rebuild,
             current: Mutex::new(None),
             about: Mutex::default(),
             summary: Mutex::default(),
@@ -118,6 +125,7 @@ impl Reports {
             accounts: 0,
             hand_over: report.about.as_ref().and_then(|_| work.advice(node, now)),
             health: self.summary(&catalog, liveness, now),
+            rejoin: self.should_rejoin(report, &catalog, liveness, now),
         }
     }
 
@@ -165,6 +173,7 @@ impl Reports {
             node: node.0,
             silent_ms: liveness.silent_for(node, now).as_millis() as u64,
             unheard: !liveness.has_reported(node),
+            rebuilds: Some(self.rebuilds(catalog, node)),
             // A node that has registered but not yet reported has provided only its format level.
             about: known
                 .get(&node)
@@ -184,6 +193,7 @@ impl Reports {
         let about = known.entry(node).or_default();
         // The last report is that of the node's previous process.
         (about.level, about.leaving, about.catching_up) = (level, false, true);
+        about.corrupt_replicas.clear();
         drop(known);
         self.revived.notify_one();
     }
@@ -193,8 +203,10 @@ impl Reports {
         let now = (self.clock)();
         let mut current = self.lock();
         let (liveness, work) = self.of(&mut current, term, now);
+        let to_rebuild = self.replicas_to_rebuild(catalog, liveness, now);
         let known = self.about.lock().expect("the mutex is not poisoned");
         let mut health = Health {
+            to_rebuild,
             led_for: liveness.age(now),
             are_rules_late: work.are_rules_late(catalog, now),
             ..Health::default()

@@ -33,7 +33,8 @@ pub(crate) enum ClassifiedRequest {
 pub(crate) enum TaskRequest {
     FollowMap(FollowMap),
     Register(RegisterNode),
-    Report(Report),
+    Report(Box<Report>),
+    Times(placement::TimesQuery),
     Activate(GroupId),
     Retire(RetireGroup),
     Operate(Operate),
@@ -61,16 +62,18 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
             ));
         }
         Some(PlacementRequestBody::LastGranted(outgoing)) => {
-            return Ok(ClassifiedRequest::Oracle(
-                OracleRequest::Last,
-                outgoing.backing,
-            ));
+            let wanted = match outgoing.skip_to {
+                0 => OracleRequest::Last,
+                revision => OracleRequest::SkipTo(revision),
+            };
+            return Ok(ClassifiedRequest::Oracle(wanted, outgoing.backing));
         }
         Some(PlacementRequestBody::FollowMap(follow)) => TaskRequest::FollowMap(follow),
         Some(PlacementRequestBody::Register(register)) => {
             TaskRequest::Register(registration(register)?)
         }
-        Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(report),
+        Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(Box::new(report)),
+        Some(PlacementRequestBody::Times(query)) => TaskRequest::Times(query),
         Some(PlacementRequestBody::Activate(Activate { group })) => {
             TaskRequest::Activate(GroupId(group))
         }
@@ -86,7 +89,10 @@ pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
         Some(PlacementRequestBody::RulesReport(report)) => TaskRequest::RulesReport(report),
         Some(PlacementRequestBody::AccountsSince(since)) => TaskRequest::AccountsSince(since),
         Some(PlacementRequestBody::FindMember(task)) => TaskRequest::FindMember(task.replica),
-        None => return Err(invalid("unknown request type".to_owned())),
+        // The node serves consistency checks itself.
+        Some(PlacementRequestBody::Consistency(_)) | None => {
+            return Err(invalid("unknown request type".to_owned()));
+        }
     };
     Ok(ClassifiedRequest::Other(task))
 }
@@ -161,6 +167,7 @@ impl Placement {
         let response = match task {
             TaskRequest::FollowMap(follow) => self.follow_map(follow).await,
             TaskRequest::Register(register) => self.register(register).await,
+            TaskRequest::Times(query) => self.query_times(query).await,
             TaskRequest::Report(report) => self.report(&report),
             TaskRequest::Activate(group) => self.activate(group).await,
             TaskRequest::Retire(retire) => self.retire(retire).await,

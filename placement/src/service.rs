@@ -19,6 +19,7 @@ use crate::parts::PlacementParts;
 use crate::planner::PlannerLimits;
 use crate::reports::Reports;
 use crate::requests::{self, ClassifiedRequest};
+use crate::times::{self, PendingMarks};
 use crate::view::CatalogView;
 
 /// The maximum number of in-flight requests from peer links, including those waiting for a map. Oracle requests have
@@ -32,6 +33,7 @@ pub struct Placement {
     pub(crate) group: Group,
     pub(crate) view: Arc<CatalogView>,
     pub(crate) oracle: Oracle,
+    pub(crate) pending_marks: Arc<PendingMarks>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) limits: PlannerLimits,
     pub(crate) acked_versions: AckedAccountVersions,
@@ -52,8 +54,16 @@ impl Placement {
             parts.view.clone(),
             parts.clock.clone(),
             parts.liveness,
+            parts.limits.auto_rebuild,
         ));
-        let oracle = Oracle::start(&parts, &tasks);
+        let pending_marks = Arc::new(PendingMarks::new(parts.unix_ms));
+        let oracle = Oracle::start(&parts, pending_marks.clone(), &tasks);
+        let recorder = times::record(
+            pending_marks.clone(),
+            parts.group.clone(),
+            parts.view.clone(),
+        );
+        tasks.spawn(parts.shutdown.clone().run_until_cancelled_owned(recorder));
         let controller = Controller::new(&parts, reports.clone(), is_paused);
         tasks.spawn(controller.run(parts.shutdown.clone()));
         let seeds = parts.voters.into_iter();
@@ -62,6 +72,7 @@ impl Placement {
             group: parts.group,
             view: parts.view,
             oracle,
+            pending_marks,
             reports,
             limits: parts.limits,
             acked_versions: AckedAccountVersions::default(),

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::catalog::Catalog;
 use crate::metrics;
+use crate::times::TimeTable;
 
 /// This replica's applied log position, and the oracle's ceiling at that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct CatalogView {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// Publishes accounts with increasing versions.
     accounts: watch::Sender<Arc<Accounts>>,
+    /// The state machine updates the table in place, because it is too large to copy.
+    times: Mutex<TimeTable>,
 }
 
 #[derive(Debug)]
@@ -51,6 +54,7 @@ impl CatalogView {
             }),
             map: watch::channel(None).0,
             accounts: watch::Sender::default(),
+            times: Mutex::default(),
         }
     }
 
@@ -83,6 +87,11 @@ impl CatalogView {
     /// Subscribes to the cluster map, which changes exactly when the catalog's epoch does.
     pub fn watch_map(&self) -> watch::Receiver<Option<Arc<ClusterMap>>> {
         self.map.subscribe()
+    }
+
+    /// Locks the time marks of all applied entries.
+    pub(crate) fn times(&self) -> MutexGuard<'_, TimeTable> {
+        self.times.lock().expect("the mutex is not poisoned")
     }
 
     /// Returns the encoding of a map. The newest map is encoded once for all requests.

@@ -117,8 +117,8 @@ pub enum Reason {
     /// The group rejected the request as invalid.
     #[error("invalid request: {0}")]
     Invalid(String),
-    /// Queues stayed full until the deadline.
-    #[error("too many requests are waiting: {0}")]
+    /// Queues stayed full until the deadline, or another transient cause of [`caucus_api::Failure::Busy`] persisted.
+    #[error("{}", caucus_api::Failure::busy_message(.0))]
     Busy(String),
     /// No node could serve the request before the deadline. Holds the error of the last attempt.
     #[error("no node could serve the request in time: {0}")]

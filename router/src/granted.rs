@@ -73,7 +73,14 @@ impl Router {
     /// Skips all revisions up to `revision`, so that later writes get higher ones, and returns the last granted
     /// revision. This lets the cluster replace another store whose revisions clients have already seen.
     pub async fn skip_to(&self, revision: Revision, deadline: Instant) -> Result<Revision, Error> {
+        let skip = PlacementRequestBody::LastGranted(LastGranted {
+            skip_to: revision.0,
+            ..LastGranted::default()
+        });
+        let skipped = self.shared.placement.call(skip, deadline).await;
+        skipped.map_err(|error| unavailable(error.to_string()))?;
         let mut last = self.granted(deadline).await?.0;
+        // The oracle of an earlier release ignores that request, and skips only in blocks.
         while last < revision.0 {
             // One leadership confirmation covers all concurrent requests.
             let missing = (last..revision.0).step_by(BLOCK_MAX as usize);

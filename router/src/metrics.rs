@@ -15,6 +15,8 @@ caucus_metrics::table! {
     ROUTER_WATCHES_DEMOTED_TOTAL = describe_counter "caucus_router_watches_demoted_total" in Count;
     /// Key change events delivered to watches
     ROUTER_WATCH_EVENTS_TOTAL = describe_counter "caucus_router_watch_events_total" in Count;
+    /// Groups that this node has recovered from the loss of their quorum
+    ROUTER_RECOVERED_GROUPS_TOTAL = describe_counter "caucus_router_recovered_groups_total" in Count;
 }
 
 /// Handles of the router's metrics.
@@ -35,6 +37,11 @@ impl RouterMetrics {
             watch_demoted: counter!(ROUTER_WATCHES_DEMOTED_TOTAL),
             watch_events: counter!(ROUTER_WATCH_EVENTS_TOTAL),
         }
+    }
+
+    /// Counts the groups of a completed recovery.
+    pub(crate) fn recovered(&self, groups: usize) {
+        counter!(ROUTER_RECOVERED_GROUPS_TOTAL).increment(groups as u64);
     }
 
     /// Counts a retry. The handle is not cached, because successful requests never take this path.

@@ -12,7 +12,8 @@
 //! writes while the cluster is healthy.
 //!
 //! A group that lags for a long time does not hold back the others: only reads of that group are stale. If no round has
-//! succeeded yet and the oracle is unavailable, the router queries the replicas' revisions and reads at the lowest.
+//! succeeded yet and the oracle is unavailable, the router queries the replicas' revisions and reads at the lowest, which
+//! again includes every local replica.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -107,7 +108,7 @@ impl Router {
         let number = self.begin_round();
         let wait = match self.shared.near.found.borrow().common {
             // This node has just started.
-            0 => ROUND_MAX,
+            0 => ROUND_MAX + ROUND_WAIT,
             _ => ROUND_WAIT,
         };
         let is_enough = |found: &RoundResult| {
@@ -155,8 +156,23 @@ impl Router {
                     .store(true, Ordering::Relaxed);
                 Ok(None)
             }
-            false => self.lowest_revision(spans, deadline).await.map(Some),
+            false => {
+                let local = self.lowest_local_revision(deadline).await;
+                self.lowest_up_to(spans, local, deadline).await.map(Some)
+            }
         }
+    }
+
+    /// Returns the lowest revision up to which the running local replicas are complete, or `u64::MAX` if there is none.
+    async fn lowest_local_revision(&self, deadline: Instant) -> u64 {
+        let Some(table) = self.table() else {
+            return u64::MAX;
+        };
+        let body = RequestBody::Resolve(Resolve { revision: 0 });
+        let calls = table.local_replicas();
+        let calls = calls.map(|local| self.send_to_replica(&table, local, &body, deadline));
+        let replies = join_all(calls).await.into_iter().flatten();
+        replies.fold(u64::MAX, |lowest, reply| lowest.min(reply.revision))
     }
 
     /// Returns the lowest revision up to which one replica of each group of the ranges is complete. The result never
@@ -166,15 +182,24 @@ impl Router {
         spans: &[Span],
         deadline: Instant,
     ) -> Result<Revision, Error> {
+        self.lowest_up_to(spans, u64::MAX, deadline).await
+    }
+
+    /// Like [`Router::lowest_revision`], but exceeds `ceiling` only if an earlier result did.
+    async fn lowest_up_to(
+        &self,
+        spans: &[Span],
+        ceiling: u64,
+        deadline: Instant,
+    ) -> Result<Revision, Error> {
         let table = self.serving_table(deadline).await?;
         let near = &self.shared.near;
         let lowest_seen = near.lowest.load(Ordering::Relaxed);
-        let body = RequestBody::Resolve(Resolve {
-            revision: match near.used_quorum_read.load(Ordering::Relaxed) {
-                true => lowest_seen.max(self.highest().0),
-                false => lowest_seen,
-            },
-        });
+        let floor = match near.used_quorum_read.load(Ordering::Relaxed) {
+            true => lowest_seen.max(self.highest().0),
+            false => lowest_seen,
+        };
+        let body = RequestBody::Resolve(Resolve { revision: floor });
         let groups = groups_of(&table, spans);
         let calls = groups.iter();
         let calls =
@@ -184,6 +209,7 @@ impl Router {
             RequestError::Stale { .. } => given_up(AttemptError::NoGroup),
         })?;
         let lowest = replies.iter().map(|reply| reply.revision).min();
+        let lowest = lowest.map(|lowest| lowest.min(ceiling.max(floor)));
         if let Some(lowest) = lowest {
             near.lowest.fetch_max(lowest, Ordering::Relaxed);
         }

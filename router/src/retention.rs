@@ -19,6 +19,10 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const CHECKS_PER_PERIOD: u32 = 20;
 /// The timeout of one compaction.
 const LIMIT: Duration = Duration::from_secs(30);
+/// Writes cannot use this many revisions between two checks, so such a jump is the skip of a group recovery.
+const SKIP_MIN: u64 = 1 << 39;
+/// The time for which an operator can still undo the partly applied transactions of a group recovery.
+const PAUSE_AFTER_SKIP: Duration = Duration::from_secs(4 * 3600);
 
 /// The history retention policy. A revision is kept if either limit retains it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -59,6 +63,25 @@ impl Retention {
     }
 }
 
+/// Detects a skip of revisions, after which retention by count would discard all earlier history at once.
+#[derive(Default)]
+struct SkipGuard {
+    last: Option<Revision>,
+    skipped_at: Option<Instant>,
+}
+
+impl SkipGuard {
+    /// Records the newest revision, and returns whether compaction must pause.
+    fn pauses(&mut self, now: Instant, newest: Revision) -> bool {
+        let last = self.last.replace(newest).unwrap_or(newest);
+        if newest.0.saturating_sub(last.0) >= SKIP_MIN {
+            self.skipped_at = Some(now);
+        }
+        self.skipped_at
+            .is_some_and(|skipped_at| now < skipped_at + PAUSE_AFTER_SKIP)
+    }
+}
+
 impl Router {
     /// Compacts according to `keeps` while this node leads the placement group. Runs until the future is dropped.
     pub fn compact_by(self, keeps: Retention, own: NodeId) -> BoxFuture<'static, ()> {
@@ -66,13 +89,17 @@ impl Router {
     }
 
     async fn compact_all(self, keeps: Retention, own: NodeId) {
-        let mut done = Revision(0);
+        let (mut done, mut guard) = (Revision(0), SkipGuard::default());
         loop {
             sleep(keeps.turn()).await;
             let deadline = Instant::now() + LIMIT;
             let Ok(newest) = self.granted(deadline).await else {
                 continue;
             };
+            // With an age limit, the age protects the history.
+            if keeps.age.is_zero() && guard.pauses(Instant::now(), newest) {
+                continue;
+            }
             let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
             let Some(due) = due.filter(|due| *due > done) else {
                 continue;
@@ -102,6 +129,16 @@ mod tests {
     fn retention(revisions: u64, age: u64) -> impl Fn(Instant, Revision) -> Option<Revision> {
         let (age, timeline) = (Duration::from_secs(age), Timeline::default());
         move |now, newest| Retention { revisions, age }.due(&timeline, now, newest)
+    }
+
+    #[test]
+    fn compaction_pauses_after_a_skip_of_revisions() {
+        let (now, mut guard) = (Instant::now(), SkipGuard::default());
+        assert!(!guard.pauses(now, Revision(1 << 41)));
+        assert!(!guard.pauses(now, Revision((1 << 41) + 1_000_000_000)));
+        assert!(guard.pauses(now, Revision(1 << 42)));
+        assert!(guard.pauses(now + PAUSE_AFTER_SKIP / 2, Revision(1 << 42)));
+        assert!(!guard.pauses(now + PAUSE_AFTER_SKIP, Revision(1 << 42)));
     }
 
     #[test]

@@ -148,6 +148,28 @@ async fn reason_reflects_the_last_error_from_the_group() {
     assert!(matches!(outcome(true, &[busy]).0, Reason::Busy(_)));
 }
 
+#[test]
+fn only_a_full_queue_is_reported_as_waiting_requests() {
+    for (failure, start) in [
+        (
+            Failure::Busy("a queue".to_owned()),
+            "too many requests are waiting: a queue",
+        ),
+        (
+            Failure::compacted_during_read(),
+            "the revision was compacted during the read",
+        ),
+        (
+            Failure::leader_short_of_space(3),
+            "the leader of group 3 is short of disk space",
+        ),
+    ] {
+        let (reason, _) = outcome(true, &[AttemptError::Failure(failure)]);
+        assert!(matches!(reason, Reason::Busy(_)), "{reason:?}");
+        assert!(reason.to_string().starts_with(start), "{reason}");
+    }
+}
+
 #[tokio::test]
 async fn redirects_are_bounded_and_backoff_is_capped() {
     let now = Instant::now();

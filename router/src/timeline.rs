@@ -1,8 +1,8 @@
 //! Maps an age to a revision, for compaction by age.
 //!
-//! Revisions carry no time, so a router samples the last granted revision. A sample gets its time when the response arrives,
-//! so its revision is at least as old as the sample. The samples are in memory and use the monotonic clock: a restart loses
-//! them, and a step of the wall clock does not affect them.
+//! A router samples the last granted revision. A sample gets its time when the response arrives, so its revision is at least
+//! as old as the sample. The samples are in memory and use the monotonic clock, so a restart loses them. Compaction does not
+//! use the recorded times of revisions, because a wall clock that jumps forward would then discard recent history.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // These fields are large and rarely set.
         .boxed("caucus.placement.Response.body.operation_result")
         .boxed("caucus.placement.Response.body.reported")
+        .boxed("caucus.placement.Response.body.consistency")
         .boxed("caucus.shard.Record.znode")
         .boxed("caucus.shard.Record.directory")
         .boxed("caucus.shard.Found.beside")

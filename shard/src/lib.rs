@@ -27,6 +27,7 @@ mod txn;
 mod watch;
 mod write;
 
+pub use caucus_state::digest::StateDigest;
 pub use metrics::describe as describe_metrics;
 pub use node::replicas::follow_changes;
 pub use node::report::LedGroup;

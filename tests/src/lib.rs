@@ -16,6 +16,8 @@
 //! | `replicas` | checks that all replicas of a group are identical |
 //! | `random` | deterministic random numbers (from `caucus-power`) |
 //! | `servers` | individually started nodes with network, disk and clock fault injection |
+//! | `site` | individually started nodes with configuration files, TLS and users |
+//! | `runbook` | runs the commands of the disaster recovery page against a `site` |
 //! | `strace` | injects slow or failing fsyncs |
 //! | `wait` | polls for conditions |
 //! | `stream` | streaming responses over `http` |
@@ -41,7 +43,9 @@ pub mod packages;
 pub mod ports;
 pub mod process;
 pub mod replicas;
+pub mod runbook;
 pub mod servers;
+pub mod site;
 pub mod sources;
 pub mod strace;
 pub mod stream;

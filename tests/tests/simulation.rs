@@ -62,11 +62,18 @@ fn simulated_seeds_pass() {
 #[test]
 fn simulated_seeds_pass_with_splits_new_rules_and_backups() {
     let seeds = ["--from", FIRST, "--seeds", "20", "--length", LENGTH];
-    for faults in ["split", "set-rule,slow-disk", "back-up"] {
+    for faults in ["split", "set-rule,slow-disk", "back-up", "offline-recover"] {
         let (holds, output) = sim(&[&seeds[..], &["--with", faults]].concat());
         let has_happened = faults.split(',').all(|fault| output.contains(fault));
         assert!(holds && has_happened, "{faults}: {output}");
     }
+}
+
+#[test]
+fn simulated_seeds_pass_with_a_group_recovery() {
+    let seeds = ["--from", FIRST, "--seeds", "12", "--length", "20"];
+    let (holds, output) = sim(&[&seeds[..], &["--with", "recover-group"]].concat());
+    assert!(holds && output.contains("recover-group"), "{output}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Backup chains: a full backup and the incremental backups that follow it, up to a revision.
 
-use crate::{Error, Kind, Manifest};
+use crate::{Error, Kind, Manifest, PointInTime};
 
 /// The point in history to restore to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,7 +9,7 @@ pub enum RestorePoint {
     Latest,
     /// The state just after this revision.
     Revision(u64),
-    /// The state of the last backup at or before this time, in milliseconds of Unix time.
+    /// The state at this time, in milliseconds of Unix time.
     Time(u64),
 }
 
@@ -20,31 +20,24 @@ pub struct Chain {
     pub(crate) links: Vec<Manifest>,
     /// The revision to restore to. Later changes are skipped.
     pub(crate) until: u64,
+    /// The time of that revision, if the chain was selected by time.
+    point: Option<PointInTime>,
 }
 
 impl Chain {
     /// Returns the shortest chain to a state. `all` contains the backups of one cluster, ordered by name.
     pub(crate) fn to(all: &[Manifest], when: RestorePoint) -> Result<Chain, Error> {
         let reached = |until: u64| move |backup: &&Manifest| backup.revision <= until;
-        let last = match when {
-            RestorePoint::Latest | RestorePoint::Revision(_) => all.len().checked_sub(1),
-            RestorePoint::Time(time_ms) => all.iter().rposition(|backup| backup.time_ms <= time_ms),
-        };
-        let Some(last) = last else {
-            return Err(Error::NoBackup(
-                match all.iter().min_by_key(|backup| backup.time_ms) {
-                    Some(first) => format!(
-                        "at or before that time: the earliest is from {}",
-                        first.time()
-                    ),
-                    None => "there".to_owned(),
-                },
-            ));
-        };
-        let all = &all[..=last];
-        let until = match when {
-            RestorePoint::Revision(revision) => revision,
-            RestorePoint::Latest | RestorePoint::Time(_) => all[last].revision,
+        let newest = all
+            .last()
+            .ok_or_else(|| Error::NoBackup("there".to_owned()))?;
+        let (until, point) = match when {
+            RestorePoint::Latest => (newest.revision, None),
+            RestorePoint::Revision(revision) => (revision, None),
+            RestorePoint::Time(time_ms) => {
+                let point = PointInTime::select(all, time_ms)?;
+                (point.revision, Some(point))
+            }
         };
         let fulls = || all.iter().filter(|backup| backup.kind == Kind::Full);
         let full = fulls().rfind(reached(until));
@@ -71,12 +64,21 @@ impl Chain {
             at = next.revision;
             links.push(next.clone());
         }
-        Ok(Chain { links, until })
+        Ok(Chain {
+            links,
+            until,
+            point,
+        })
     }
 
     /// Returns the revision that the chain restores to.
     pub fn until(&self) -> u64 {
         self.until
+    }
+
+    /// Returns how closely the chain matches the requested time, if it was selected by time.
+    pub fn point_in_time(&self) -> Option<PointInTime> {
+        self.point
     }
 
     /// Returns the highest revision of any backup in the chain.

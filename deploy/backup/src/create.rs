@@ -6,16 +6,17 @@ use std::sync::Arc;
 use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{self, Entry, Kind as EntryKind};
-use futures::StreamExt as _;
+use bytes::Bytes;
+use caucus_api::placement::TimeMark;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use tokio::task::JoinHandle;
 
 use crate::claim::{Claim, Interrupted, PartialBackup};
-use crate::manifest::{self, BackupPart, FORMAT, Manifest, sha256};
-use crate::{BackupName, Chain, Destination, Error, Inventory, Key, Kind, RestorePoint, part};
+use crate::manifest::{self, FORMAT, Manifest, sha256};
+use crate::splitter::PartSplitter;
+use crate::{
+    BackupName, BackupTimes, Chain, Destination, Error, Inventory, Key, Kind, RestorePoint,
+};
 
 /// Higher than any revision: no change follows it, so a read returns little but the cluster's ID.
 const LAST_REVISION: u64 = u64::MAX >> 1;
@@ -54,6 +55,11 @@ pub enum SourceError {
 pub trait BackupSource: Send + Sync {
     /// Starts a read.
     fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>>;
+
+    /// Returns one page of the time marks above a revision. The page is empty if the source records no times.
+    fn time_marks(&self, _after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }
 
 /// The options for creating a backup.
@@ -155,7 +161,9 @@ impl BackupWriter<'_> {
                 IncrementalOutcome::Nothing => {
                     (revision, is_full) = (Some(base.revision), base.kind == Kind::Full);
                 }
-                IncrementalOutcome::BaseCompacted => {}
+                // New metadata alone requires a full backup: an incremental backup without changes would
+                // sort before its base, and no chain would include it.
+                IncrementalOutcome::OnlyMetadata | IncrementalOutcome::BaseCompacted => {}
             }
         }
         if revision.is_none() || self.backup_options.full && !is_full {
@@ -231,6 +239,7 @@ impl BackupWriter<'_> {
             }
         }
         if interrupted.has_same_key
+            && manifest.format <= FORMAT
             && let Ok(contents) = self.source.read(request).await
             && contents.cluster == manifest.cluster
         {
@@ -262,7 +271,15 @@ impl BackupWriter<'_> {
                 "the cluster is at revision {}, behind its backup {}: if its disks were rolled back, use a new destination",
                 contents.revision, base.id
             ))),
-            Ordering::Equal => Ok(IncrementalOutcome::Nothing),
+            Ordering::Equal => {
+                let manifest = begin(Kind::Changes, None, &contents, self.backup_options);
+                let last = String::new();
+                let parts = PartSplitter::new(contents, None, PartialBackup { manifest, last });
+                Ok(match parts.skim().await? {
+                    Some(now) if now.adds_to(base.metadata) => IncrementalOutcome::OnlyMetadata,
+                    Some(_) | None => IncrementalOutcome::Nothing,
+                })
+            }
             Ordering::Greater => {
                 let after = Some(base.revision);
                 let made = self.write(claim, Kind::Changes, after, contents).await?;
@@ -299,15 +316,18 @@ impl BackupWriter<'_> {
     async fn continue_backup(
         &mut self,
         claim: &mut Claim<'_>,
-        begun: PartialBackup,
+        mut begun: PartialBackup,
         contents: Contents,
     ) -> Result<Manifest, Error> {
+        // An earlier release may have started the backup.
+        begun.manifest.format = FORMAT;
         let mut parts = PartSplitter::new(contents, self.backup_options.key.clone(), begun);
         let before = parts.begun.manifest.parts.len();
         let written = self.write_parts(claim, &mut parts).await;
         self.begun = (parts.begun.manifest.parts.len() > before).then(|| parts.begun.clone());
         written?;
         let mut manifest = parts.begun.manifest;
+        manifest.times = BackupTimes::read(self.source, &manifest).await?;
         let name = format!("{}/{}", manifest.id, manifest::FILE);
         let file = manifest.finish(self.backup_options.key.as_deref());
         self.place
@@ -338,6 +358,8 @@ impl BackupWriter<'_> {
 enum IncrementalOutcome {
     Made(Box<Manifest>),
     Nothing,
+    /// No key has changed, but the cluster metadata has.
+    OnlyMetadata,
     BaseCompacted,
 }
 
@@ -368,6 +390,8 @@ fn begin(
         entries: 0,
         bytes: 0,
         key: backup_options.key.as_ref().map(|key| key.mark().to_owned()),
+        metadata: None,
+        times: None,
         parts: Vec::new(),
         mac: None,
     }
@@ -410,143 +434,11 @@ pub async fn write_tar(
         parts.written(file);
     }
     let mut manifest = parts.begun.manifest;
+    manifest.times = BackupTimes::read(source, &manifest).await?;
     let file = manifest.finish(backup_options.key.as_deref());
     let name = format!("{}/{}", manifest.id, manifest::FILE);
     append(name, manifest.time_ms, &file.map_err(Error::internal)?).map_err(output)?;
     let mut out = archive.into_inner().map_err(output)?;
     out.flush().map_err(output)?;
     Ok(manifest)
-}
-
-/// Splits the incoming stream into parts. One part is packed while the next one is received.
-struct PartSplitter {
-    contents: Contents,
-    key: Option<Arc<Key>>,
-    begun: PartialBackup,
-    arrived: BytesMut,
-    /// The complete entries that are not packed yet.
-    entries: BytesMut,
-    /// The number of entries in `entries`.
-    count: u64,
-    last_key: Bytes,
-    last_revision: u64,
-    packing: Option<JoinHandle<Result<File, Error>>>,
-    /// The number of parts that are packed or being packed.
-    parts: usize,
-    has_ended: bool,
-}
-
-/// A packed part that is ready to be written.
-struct File {
-    part: BackupPart,
-    bytes: Vec<u8>,
-    /// The number of entries and their uncompressed size in bytes.
-    entries: (u64, u64),
-    /// The value of [`PartialBackup::last`] once this part is written.
-    last: String,
-}
-
-impl PartSplitter {
-    fn new(contents: Contents, key: Option<Arc<Key>>, begun: PartialBackup) -> PartSplitter {
-        PartSplitter {
-            contents,
-            key,
-            parts: begun.manifest.parts.len(),
-            begun,
-            arrived: BytesMut::new(),
-            entries: BytesMut::new(),
-            count: 0,
-            last_key: Bytes::new(),
-            last_revision: 0,
-            packing: None,
-            has_ended: false,
-        }
-    }
-
-    /// Records that a part has been written to the destination.
-    fn written(&mut self, file: File) {
-        let manifest = &mut self.begun.manifest;
-        manifest.entries += file.entries.0;
-        manifest.bytes += file.entries.1;
-        manifest.parts.push(file.part);
-        self.begun.last = file.last;
-    }
-
-    /// Returns the next part to write.
-    async fn next(&mut self) -> Result<Option<File>, Error> {
-        loop {
-            if !self.has_ended && self.entries.len() < part::BYTES {
-                self.fill().await?;
-                continue;
-            }
-            let next = match self.entries.is_empty() {
-                true => None,
-                false => Some(self.pack()),
-            };
-            let done = std::mem::replace(&mut self.packing, next);
-            match done {
-                Some(done) => {
-                    let packed = done.await.map_err(Error::internal)?;
-                    return packed.map(Some);
-                }
-                None if self.packing.is_none() => return Ok(None),
-                None => {}
-            }
-        }
-    }
-
-    fn pack(&mut self) -> JoinHandle<Result<File, Error>> {
-        let entries = std::mem::take(&mut self.entries);
-        let (id, key) = (self.begun.manifest.id.clone(), self.key.clone());
-        let last = match self.begun.manifest.kind {
-            Kind::Full => BASE64_STANDARD.encode(&self.last_key),
-            Kind::Changes => self.last_revision.to_string(),
-        };
-        let count = (std::mem::take(&mut self.count), entries.len() as u64);
-        self.parts += 1;
-        let number = self.parts;
-        tokio::task::spawn_blocking(move || {
-            let (part, bytes) = part::pack((&id, number), &entries, key.as_deref())?;
-            Ok(File {
-                part,
-                bytes,
-                entries: count,
-                last,
-            })
-        })
-    }
-
-    /// Receives the next chunk and buffers its complete entries.
-    async fn fill(&mut self) -> Result<(), Error> {
-        let cut =
-            || Error::Cluster("the backup stream from the cluster ended prematurely".to_owned());
-        let arrived = self.contents.entries.next().await.ok_or_else(cut)?;
-        self.arrived
-            .extend_from_slice(&arrived.map_err(Error::Cluster)?);
-        let bad = |error: backup::BadEntry| Error::Cluster(error.to_string());
-        while let Some(length) = backup::first(&self.arrived).map_err(bad)? {
-            let whole = self.arrived.split_to(length).freeze();
-            match Entry::read(whole.clone()).map_err(bad)?.kind {
-                Some(EntryKind::End(end)) if end.revision == self.begun.manifest.revision => {
-                    self.has_ended = true;
-                    return Ok(());
-                }
-                Some(EntryKind::End(_)) => return Err(cut()),
-                Some(EntryKind::Failed(why)) => return Err(Error::Cluster(why)),
-                Some(EntryKind::Key(item)) => {
-                    self.last_revision = item.record.map_or(0, |record| record.mod_revision);
-                    self.last_key = item.key;
-                }
-                Some(EntryKind::Deleted(deleted)) => self.last_revision = deleted.revision,
-                Some(EntryKind::Lease(_)) => {}
-                None => {
-                    let why = "the nodes run a later release than this binary: use their release";
-                    return Err(Error::Cluster(why.to_owned()));
-                }
-            }
-            self.count += 1;
-            self.entries.extend_from_slice(&whole);
-        }
-        Ok(())
-    }
 }

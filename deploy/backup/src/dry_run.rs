@@ -35,7 +35,8 @@ impl DryRun {
             match entry.kind {
                 Some(Kind::Key(item)) => _ = keys.insert(self.hasher.hash_one(item.key)),
                 Some(Kind::Deleted(gone)) => _ = keys.remove(&self.hasher.hash_one(gone.key)),
-                Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_)) | None => {}
+                Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_))
+                | None => {}
             }
         }
         Ok(())
@@ -47,7 +48,7 @@ impl RestoreTarget for DryRun {
         ready(self.count(entries).map_err(|error| error.to_string())).boxed()
     }
 
-    fn grant(&self, id: u64, _: u64) -> BoxFuture<'_, Result<u64, String>> {
+    fn grant(&self, backup::Lease { id, .. }: backup::Lease) -> BoxFuture<'_, Result<u64, String>> {
         ready(Ok(id)).boxed()
     }
 

@@ -144,7 +144,9 @@ impl Inventory {
             })
         };
         let is_newest = match when {
-            RestorePoint::Latest | RestorePoint::Time(_) => backups.last() == Some(last),
+            RestorePoint::Latest | RestorePoint::Time(_) => {
+                backups.last() == Some(last) && chain.until() == last.revision
+            }
             RestorePoint::Revision(_) => false,
         };
         match self.unreadable.iter().rfind(is_newer) {

@@ -37,16 +37,20 @@ mod create;
 mod destination;
 mod dry_run;
 mod folder;
+mod gaps;
 mod inventory;
 mod manifest;
 mod name;
 mod part;
 mod pipeline;
+mod point_in_time;
 mod restore;
 mod s3;
 mod seal;
+mod splitter;
 #[cfg(test)]
 mod tests;
+mod times;
 mod verify;
 
 pub use chain::{Chain, RestorePoint};
@@ -55,11 +59,14 @@ pub use create::{
 };
 pub use destination::Destination;
 pub use dry_run::DryRun;
+pub use gaps::{BackupAge, revision_floor};
 pub use inventory::{Inventory, Unreadable, expired};
-pub use manifest::{Kind, Manifest};
+pub use manifest::{Kind, Manifest, MetadataSummary};
 pub use name::BackupName;
+pub use point_in_time::{PointInTime, Shortfall};
 pub use restore::{KeySelection, RestoreTarget, Restored, exceeded_limit, restore, write};
 pub use seal::{Key, Keyring};
+pub use times::BackupTimes;
 pub use verify::verify;
 
 /// The maximum number of key bytes that an error message shows.

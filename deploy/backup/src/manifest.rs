@@ -1,18 +1,19 @@
 //! The manifest, which holds a backup's metadata.
 
 use aws_lc_rs::digest::{SHA256, digest};
+use caucus_api::backup::ClusterMetadata;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::{BackupName, Error, Key};
+use crate::{BackupName, BackupTimes, Error, Key};
 
 /// The file name of the manifest. No part has this name.
 pub(crate) const FILE: &str = "manifest.json";
 /// The highest format that this release reads, and the one that it writes.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = caucus_api::backup::FORMAT;
 
 /// The kind of a backup. At the same revision, the incremental backup precedes the full one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,18 +55,54 @@ pub struct Manifest {
     pub time_ms: u64,
     /// The release that created the backup.
     pub release: String,
-    /// The number of entries: keys or key changes, and leases.
+    /// The number of entries: keys or key changes, leases and metadata.
     pub entries: u64,
     /// The uncompressed size of all entries, in bytes.
     pub bytes: u64,
     /// The fingerprint of the key, if the backup is encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// Describes the cluster metadata in the parts. Absent if the backup has none, as in format 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<MetadataSummary>,
+    /// The times of the revisions. Absent if the cluster recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub times: Option<BackupTimes>,
     /// The parts, in read order.
     pub parts: Vec<BackupPart>,
     /// Absent from unencrypted backups, and from encrypted ones of earlier releases.
     #[serde(skip)]
     pub(crate) mac: Option<Mac>,
+}
+
+/// Identifies the cluster metadata in a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetadataSummary {
+    /// The version of the routing rules.
+    pub rules_version: u64,
+    /// The version of the users, roles and quotas.
+    pub accounts_version: u64,
+    /// Whether users and roles are missing, because the creator of the backup had no permission to read them.
+    pub users_omitted: bool,
+}
+
+impl MetadataSummary {
+    pub(crate) fn of(metadata: &ClusterMetadata) -> MetadataSummary {
+        MetadataSummary {
+            rules_version: metadata.rules_version,
+            accounts_version: metadata.accounts_version,
+            users_omitted: metadata.users_omitted,
+        }
+    }
+
+    /// Whether this metadata has anything that the metadata of an earlier backup lacks.
+    pub(crate) fn adds_to(self, earlier: Option<MetadataSummary>) -> bool {
+        earlier.is_none_or(|earlier| {
+            self.rules_version > earlier.rules_version
+                || self.accounts_version > earlier.accounts_version
+                || earlier.users_omitted && !self.users_omitted
+        })
+    }
 }
 
 /// The MAC of a manifest, with the exact text that it covers.

@@ -5,13 +5,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::backup::{Deleted, Entry, Kind};
+use caucus_api::backup::{ClusterMetadata, Deleted, Entry, Kind, Lease, MetadataReader};
 use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use caucus_api::shard::Item;
 use caucus_api::znode;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
+use crate::gaps::advance_znode_counter;
 use crate::pipeline::{Batch, Pipeline};
 use crate::{Chain, Destination, Error, Keyring, verify};
 
@@ -33,7 +34,7 @@ pub trait RestoreTarget: Send + Sync {
     /// Puts and deletes keys. Each key appears at most once.
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>>;
     /// Grants a lease with this ID, or with another ID if this one is taken. Returns the granted ID.
-    fn grant(&self, id: u64, ttl_s: u64) -> BoxFuture<'_, Result<u64, String>>;
+    fn grant(&self, lease: Lease) -> BoxFuture<'_, Result<u64, String>>;
     /// Sends keepalives for leases whose clients cannot do so yet.
     fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>>;
 }
@@ -45,6 +46,8 @@ pub struct KeySelection {
     pub prefix: Bytes,
     /// The replacement for the prefix; `None` leaves the keys unchanged.
     pub to: Option<Bytes>,
+    /// The amount by which the counters of sequential znodes advance.
+    pub znode_gap: u32,
 }
 
 impl KeySelection {
@@ -74,12 +77,16 @@ impl KeySelection {
 }
 
 /// The result of a restore.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Restored {
     /// The number of puts and deletes that were written. A key counts once for each restored change.
     pub entries: u64,
     /// The number of leases that were granted again.
     pub leases: u64,
+    /// The newest cluster metadata among the entries, which the caller restores; `None` if the source has none.
+    pub metadata: Option<ClusterMetadata>,
+    /// Whether the users and roles come from an earlier backup of the chain, and may have changed since.
+    pub has_outdated_users: bool,
 }
 
 /// Restores the state at the end of a chain. Corruption may be detected only after part of the data is written, so call
@@ -95,7 +102,10 @@ pub async fn restore(
     target: &dyn RestoreTarget,
 ) -> Result<Restored, Error> {
     let entries = verify::entries(place, chain.links(), keys)?;
-    write((entries, chain.until), wanted, target).await
+    let mut restored = write((entries, chain.until), wanted, target).await?;
+    // During an upgrade, an earlier release can extend a chain that has metadata.
+    restored.has_outdated_users |= restored.metadata.is_some() && chain.last().metadata.is_none();
+    Ok(restored)
 }
 
 /// Writes entries from any source, which must be in the order of their changes. Changes after the revision `until` are
@@ -114,7 +124,10 @@ pub async fn write(
         pipeline: Pipeline::new(target),
         wanted,
         until,
-        ttls: HashMap::new(),
+        saved_leases: HashMap::new(),
+        reader: MetadataReader::default(),
+        metadata: None,
+        users_version: 0,
         leases: HashMap::new(),
         leased: HashMap::new(),
         oversized: BTreeMap::new(),
@@ -140,6 +153,10 @@ pub async fn write(
     Ok(Restored {
         entries: writing.entries,
         leases: writing.leases.len() as u64,
+        has_outdated_users: writing.metadata.as_ref().is_some_and(|metadata| {
+            !metadata.users_omitted && metadata.accounts_version != writing.users_version
+        }),
+        metadata: writing.metadata,
     })
 }
 
@@ -148,8 +165,12 @@ struct Writing<'a> {
     pipeline: Pipeline<'a>,
     wanted: &'a KeySelection,
     until: u64,
-    /// The TTL of each lease, by original ID.
-    ttls: HashMap<u64, u64>,
+    reader: MetadataReader,
+    metadata: Option<ClusterMetadata>,
+    /// The accounts version of the users and roles in `metadata`.
+    users_version: u64,
+    /// The leases of the source, by original ID.
+    saved_leases: HashMap<u64, Lease>,
     /// The granted ID of each lease, by original ID.
     leases: HashMap<u64, u64>,
     /// The keys with a lease. Creation order determines the position in a lock queue, so these keys are written last
@@ -166,7 +187,14 @@ struct Writing<'a> {
 impl Writing<'_> {
     fn take(&mut self, entry: Entry) -> Result<(), Error> {
         match entry.kind {
-            Some(Kind::Lease(lease)) => _ = self.ttls.insert(lease.id, lease.ttl_s),
+            Some(Kind::Lease(lease)) => _ = self.saved_leases.insert(lease.id, lease),
+            Some(Kind::Metadata(chunk)) => {
+                let complete = self.reader.push(&chunk);
+                let corrupt = |error| Error::Cluster(format!("the backup is corrupt: {error}"));
+                if let Some(metadata) = complete.map_err(corrupt)? {
+                    self.set_metadata(metadata);
+                }
+            }
             Some(Kind::Key(item)) => {
                 let revision = item.record.as_ref().map_or(0, |record| record.mod_revision);
                 if let Some(key) = self.select(&item.key, revision) {
@@ -188,6 +216,18 @@ impl Writing<'_> {
         Ok(())
     }
 
+    /// Replaces the metadata. If the newer copy has no users and roles, those of the earlier copy remain.
+    fn set_metadata(&mut self, mut newer: ClusterMetadata) {
+        match self.metadata.take() {
+            Some(earlier) if newer.users_omitted && !earlier.users.is_empty() => {
+                (newer.users, newer.roles) = (earlier.users, earlier.roles);
+                newer.users_omitted = false;
+            }
+            Some(_) | None => self.users_version = newer.accounts_version,
+        }
+        self.metadata = Some(newer);
+    }
+
     /// Returns the key to write if a change is to be restored, and discards the pending change of that key.
     fn select(&mut self, key: &Bytes, revision: u64) -> Option<Bytes> {
         let key = self.wanted.place(key).filter(|_| revision <= self.until)?;
@@ -197,7 +237,10 @@ impl Writing<'_> {
         Some(key)
     }
 
-    fn put(&mut self, item: Item) {
+    fn put(&mut self, mut item: Item) {
+        if let Some(directory) = item.record.as_mut().and_then(|r| r.directory.as_mut()) {
+            directory.created = advance_znode_counter(directory.created, self.wanted.znode_gap);
+        }
         let record = item.record.as_ref();
         let (lease, value_bytes) = record.map_or((0, 0), |r| (r.lease, r.value.len()));
         if let Some(why) = exceeded_limit(&item.key, value_bytes) {
@@ -260,10 +303,14 @@ impl Writing<'_> {
             .iter()
             .filter_map(|item| Some(item.record.as_ref()?.lease));
         let missing: BTreeSet<u64> = leases.collect();
-        let (target, ttls) = (self.target, &self.ttls);
+        let (target, saved) = (self.target, &self.saved_leases);
         let grants = missing.into_iter().map(|id| async move {
-            let ttl_s = ttls.get(&id).copied().unwrap_or(UNKNOWN_TTL_S);
-            let got = target.grant(id, ttl_s).await.map_err(Error::Cluster)?;
+            let lease = saved.get(&id).cloned().unwrap_or(Lease {
+                id,
+                ttl_s: UNKNOWN_TTL_S,
+                owner: String::new(),
+            });
+            let got = target.grant(lease).await.map_err(Error::Cluster)?;
             Ok::<(u64, u64), Error>((id, got))
         });
         let grants = futures::stream::iter(grants).buffer_unordered(LEASES);

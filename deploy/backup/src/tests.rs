@@ -2,15 +2,17 @@
 
 mod destinations;
 mod keys;
+mod metadata;
 mod selection;
 mod throughput;
+mod times;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{Deleted, End, Entry, Kind as EntryKind, Lease};
+use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind as EntryKind, Lease};
 use caucus_api::shard::{Item, Record};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -26,6 +28,8 @@ struct FakeStore {
     cluster: &'static str,
     changes: Vec<(Bytes, Option<Bytes>)>,
     compacted: u64,
+    /// `None`: the store is of a release whose backups have no metadata.
+    metadata: Option<ClusterMetadata>,
     /// The number of bytes after which the stream is truncated.
     cut: Option<usize>,
 }
@@ -77,7 +81,12 @@ impl BackupSource for FakeStore {
         if request.after.unwrap_or(revision) < self.compacted {
             return async { Err(SourceError::Compacted) }.boxed();
         }
-        let mut entries = vec![Entry::from(EntryKind::Lease(Lease { id: 1, ttl_s: 10 }))];
+        let mut entries = vec![Entry::from(EntryKind::Lease(Lease {
+            id: 1,
+            ttl_s: 10,
+            owner: String::new(),
+        }))];
+        entries.splice(..0, self.metadata.iter().flat_map(ClusterMetadata::entries));
         match request.after {
             None => {
                 let keys = self.at(revision);
@@ -140,7 +149,7 @@ impl RestoreTarget for Restoring {
         async { Ok(()) }.boxed()
     }
 
-    fn grant(&self, id: u64, ttl_s: u64) -> BoxFuture<'_, Result<u64, String>> {
+    fn grant(&self, Lease { id, ttl_s, .. }: Lease) -> BoxFuture<'_, Result<u64, String>> {
         assert_eq!(ttl_s, if id == 1 { 10 } else { 60 });
         async move { Ok(id * 10) }.boxed()
     }

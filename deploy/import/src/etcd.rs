@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use caucus_backup::{Error, exceeded_limit};
+use caucus_cli::backup::MetadataRestore;
 use caucus_cli::endpoints::{Cluster, client_files};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::output::OutputFormat;
@@ -25,11 +26,11 @@ use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message as _;
 use serde_json::json;
-use tonic::Code;
+use tonic::{Code, Status};
 
-use super::snapshot;
 use super::state::State;
 use super::store::{EtcdStore, PutFailure, put_request};
+use super::{accounts, snapshot};
 
 /// The number of keys per page. Larger pages are not faster to read, and increase the work that is repeated after an
 /// interruption.
@@ -62,6 +63,19 @@ pub struct Args {
 
     #[command(flatten)]
     from_tls: SourceTls,
+
+    /// The credentials for --from. Importing users and roles requires etcd's root role.
+    #[arg(
+        long,
+        value_name = "USER:PASSWORD",
+        env = "CAUCUS_FROM_USER",
+        hide_env_values = true
+    )]
+    from_user: Option<String>,
+
+    /// Do not import users, roles and the authentication setting. An import with --prefix never imports them.
+    #[arg(long)]
+    skip_users: bool,
 
     /// The prefix of the keys to copy.
     #[arg(long, default_value = "")]
@@ -133,11 +147,13 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
             file,
             prefix: &args.prefix,
             dry_run: args.dry_run,
+            skip_users: args.skip_users,
         };
         let imported = snapshot::run(wanted, &args.cluster).await?;
         return args.output.print(&imported);
     }
-    let source = EtcdStore::new(&args.from, args.from_tls.files())?;
+    let mut source = EtcdStore::new(&args.from, args.from_tls.files())?;
+    sign_in(&args, &mut source).await?;
     let first = source.range(&count(&args.prefix, 0)).await;
     let first = first.map_err(|status| source.failure(&status))?;
     let header = first.header.unwrap_or_default();
@@ -146,12 +162,12 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         Some(path) => State::resume(path, new)?,
         None => new,
     };
-    let target = EtcdStore::target(&args.cluster)?;
+    let mut target = EtcdStore::target(&args.cluster)?;
     if first.count == 0 && !args.prefix.is_empty() {
         let prefix = &args.prefix;
         eprintln!("warning: the source has no keys with the prefix `{prefix}`");
     }
-    super::warn_of_users(source.users().await);
+    import_accounts(&args, &mut source, &mut target).await?;
     if args.dry_run {
         let reached = target.range(&count(&args.prefix, 0)).await;
         reached.map_err(|status| target.failure(&status))?;
@@ -180,6 +196,61 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     copy.progress.set(copy.state.copied);
     copy.all().await?;
     copy.end().await
+}
+
+async fn sign_in(args: &Args, source: &mut EtcdStore) -> Result<(), Fatal> {
+    let Some(credentials) = args.from_user.as_deref().filter(|text| !text.is_empty()) else {
+        return Ok(());
+    };
+    let malformed = || Fatal::setup("--from-user: expected USER:PASSWORD");
+    let (name, password) = credentials.split_once(':').ok_or_else(malformed)?;
+    source.sign_in(name, password).await
+}
+
+/// Imports users, roles and the authentication setting before any key. A dry run only checks them.
+async fn import_accounts(
+    args: &Args,
+    source: &mut EtcdStore,
+    target: &mut EtcdStore,
+) -> Result<(), Fatal> {
+    if args.skip_users {
+        return Ok(());
+    }
+    let is_denied = |status: Status| status.code() == Code::PermissionDenied;
+    if !args.prefix.is_empty() {
+        if source
+            .count_accounts()
+            .await
+            .map_or_else(is_denied, |count| count > 0)
+        {
+            accounts::warn_of_omission("--prefix imports only keys");
+        }
+        return Ok(());
+    }
+    let Some(metadata) = accounts::of_server(source).await? else {
+        return Ok(());
+    };
+    // The token may have expired during the download.
+    sign_in(args, source).await?;
+    // Copying keys requires only write permission. Listing users, like writing them, requires the `admin` privilege.
+    if target.count_accounts().await.is_err_and(is_denied) {
+        eprintln!(
+            "warning: the source's users and roles are not imported: writing them requires the `admin` privilege"
+        );
+        return Ok(());
+    }
+    let (users, roles) = (metadata.users.len(), metadata.roles.len());
+    let endpoints = args.cluster.connect()?;
+    let checked = MetadataRestore::check(&endpoints, ("the source", Some(metadata)), false).await?;
+    if !args.quiet {
+        eprintln!("the source has {users} users and {roles} roles");
+    }
+    if !args.dry_run
+        && let Some(token) = checked.apply(&endpoints, 0).await?
+    {
+        target.set_token(&token)?;
+    }
+    Ok(())
 }
 
 /// Reads the keys that remain to be copied, and fails on the first one that the cluster would reject for its size.

@@ -4,6 +4,7 @@
     reason = "an import uses the real clock and runs its own tasks"
 )]
 
+mod accounts;
 mod etcd;
 mod snapshot;
 mod state;
@@ -27,15 +28,5 @@ pub fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Etcd(args) => block_on_main_thread(etcd::run(args)),
         Command::Zookeeper(args) => block_on_main_thread(zookeeper::run(args)),
-    }
-}
-
-/// Warns that etcd's users are not imported.
-fn warn_of_users(users: usize) {
-    if users > 0 {
-        eprintln!(
-            "warning: the source has {users} users; users and roles are not imported, and the keys are open to all clients until \
-             `caucus auth enable`"
-        );
     }
 }

@@ -17,6 +17,8 @@ use caucus_etcd::mvccpb::KeyValue;
 use prost::Message as _;
 use serde_json::Value;
 
+use super::accounts;
+
 /// The number of entries in one batch.
 const BATCH_SIZE: usize = 1000;
 /// Formats in which snapshots are often stored: the offset of the magic number, the number, and the name.
@@ -36,6 +38,8 @@ pub(super) struct SnapshotImport<'a> {
     pub(super) prefix: &'a str,
     /// Whether to only check the file and the target, and write nothing.
     pub(super) dry_run: bool,
+    /// Whether to leave the users and roles of the cluster unchanged.
+    pub(super) skip_users: bool,
 }
 
 /// Imports the snapshot and returns a summary.
@@ -47,14 +51,18 @@ pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result
     for entry in of(&database).map_err(|error| named(&error))? {
         revision = entry.map_err(|error| named(&error))?.0.max(revision);
     }
+    let metadata = accounts::of_database(&database).map_err(|error| named(&error))?;
     let restoration = Restoration {
         source: &wanted.file.display().to_string(),
         wanted: KeySelection {
             prefix: wanted.prefix.to_owned().into(),
-            to: None,
+            ..KeySelection::default()
         },
         known: wanted.prefix.is_empty().then_some(revision),
         revision,
+        backup_ms: None,
+        skip_users: wanted.skip_users,
+        keep_sequences: true,
         if_empty: None,
         if_occupied: "import into an empty cluster, or select other keys with --prefix",
         bytes_per_second: None,
@@ -63,7 +71,8 @@ pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result
     let done = restoration.run(cluster, async |into, target| {
         let broken = |error: BoltError| Error::Cluster(named(&error).message);
         let entries = of(&database).map_err(broken)?;
-        let mut entries = entries.map(|entry| entry.map(|(_, entry)| entry).map_err(broken));
+        let entries = entries.map(|entry| entry.map(|(_, entry)| entry).map_err(broken));
+        let mut entries = metadata.entries().map(Ok).chain(entries);
         let some = std::iter::from_fn(|| {
             let some: Result<Vec<Entry>, Error> = entries.by_ref().take(BATCH_SIZE).collect();
             some.map(|some| (!some.is_empty()).then_some(some))
@@ -72,8 +81,9 @@ pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result
         caucus_backup::write((futures::stream::iter(some), u64::MAX), into, target).await
     });
     let done = done.await?;
-    let users = database.bucket("authUsers").ok().flatten();
-    super::warn_of_users(users.map_or(0, |users| users.map_while(Result::ok).count()));
+    if !wanted.prefix.is_empty() && !metadata.users.is_empty() {
+        accounts::warn_of_omission("--prefix imports only keys");
+    }
     Ok(done)
 }
 
@@ -84,7 +94,11 @@ fn open(path: &Path) -> Result<Database, String> {
                 .to_owned(),
         );
     }
-    let mut file = File::open(path).map_err(|error| error.to_string())?;
+    open_file(File::open(path).map_err(|error| error.to_string())?)
+}
+
+/// Verifies a snapshot whose file position is at its start, and opens it.
+pub(super) fn open_file(mut file: File) -> Result<Database, String> {
     let mut start = Vec::new();
     let read = (&file).take(512).read_to_end(&mut start);
     read.and_then(|_| file.rewind())
@@ -142,6 +156,7 @@ fn of(
         let lease = Lease {
             id: lease.id as u64,
             ttl_s: lease.ttl.max(1) as u64,
+            owner: String::new(),
         };
         Ok((0, Entry::from(Kind::Lease(lease))))
     });

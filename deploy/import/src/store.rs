@@ -1,7 +1,8 @@
 //! A client for a store with etcd's API, in plaintext or over TLS, with failover between its addresses.
 
 use std::error::Error as _;
-use std::io;
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
@@ -11,7 +12,11 @@ use caucus_cli::endpoints::{Cluster, listed};
 use caucus_cli::fatal::Fatal;
 use caucus_etcd::etcdserverpb::auth_client::AuthClient;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::{AuthUserListRequest, PutRequest, RangeRequest, RangeResponse};
+use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd::etcdserverpb::{
+    AuthRoleListRequest, AuthUserListRequest, AuthenticateRequest, PutRequest, RangeRequest,
+    RangeResponse, SnapshotRequest,
+};
 use caucus_etcd::mvccpb::KeyValue;
 use caucus_tls::{ClientFiles, Connector, Stream, root_cause};
 use futures::future::BoxFuture;
@@ -24,7 +29,8 @@ use tonic::{Code, Request, Status};
 
 /// The maximum response size, which matches that of etcd's own client.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
-const USERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum wait for the list of users, or for the next chunk of a snapshot.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -40,7 +46,7 @@ pub(super) struct PutFailure {
 pub(super) struct EtcdStore {
     urls: Vec<String>,
     channels: Vec<Channel>,
-    /// The `authorization` header for Caucus.
+    /// The `authorization` header: a password for Caucus, or a token.
     authorization: Option<AsciiMetadataValue>,
     /// The index of the channel in use.
     at: AtomicUsize,
@@ -57,7 +63,7 @@ impl EtcdStore {
         }
         if urls.iter().any(|url| url.contains('@')) {
             return Err(Fatal::setup(
-                "--from: credentials in a URL are not supported; use a client certificate or --snapshot",
+                "--from: credentials in a URL are not supported; use --from-user, a client certificate or --snapshot",
             ));
         }
         // Load the TLS files only if needed, because the machine may have no trust store.
@@ -114,13 +120,60 @@ impl EtcdStore {
         KvClient::new(self.channel(at)).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
-    /// The number of users; 0 if the store does not report them.
-    pub(super) async fn users(&self) -> usize {
+    /// Authenticates with etcd's `Authenticate` call, and uses the token for all further requests.
+    pub(super) async fn sign_in(&mut self, name: &str, password: &str) -> Result<(), Fatal> {
+        let request = AuthenticateRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        };
+        let mut last = Status::unavailable("no address is available");
+        for at in 0..self.channels.len() {
+            let mut client = AuthClient::new(self.channel(at));
+            match client.authenticate(request.clone()).await {
+                Ok(response) => return self.set_token(&response.into_inner().token),
+                Err(status) if is_retryable(&status) => last = status,
+                Err(status) => return Err(self.failure(&status)),
+            }
+        }
+        Err(self.failure(&last))
+    }
+
+    /// Replaces the credentials with a token.
+    pub(super) fn set_token(&mut self, token: &str) -> Result<(), Fatal> {
+        self.authorization = Some(token.try_into().map_err(Fatal::failed)?);
+        Ok(())
+    }
+
+    /// The number of users and roles.
+    pub(super) async fn count_accounts(&self) -> Result<usize, Status> {
         let mut client = AuthClient::new(self.channel(self.at.load(Ordering::Relaxed)));
-        let list = client.user_list(AuthUserListRequest::default());
-        match tokio::time::timeout(USERS_TIMEOUT, list).await {
-            Ok(Ok(list)) => list.into_inner().users.len(),
-            Ok(Err(_)) | Err(_) => 0,
+        let count = async {
+            let users = client
+                .user_list(self.request(AuthUserListRequest {}))
+                .await?;
+            let roles = client
+                .role_list(self.request(AuthRoleListRequest {}))
+                .await?;
+            Ok(users.into_inner().users.len() + roles.into_inner().roles.len())
+        };
+        let count = tokio::time::timeout(IDLE_TIMEOUT, count).await;
+        count.unwrap_or_else(|_| Err(Status::deadline_exceeded("listing the users timed out")))
+    }
+
+    /// Downloads a snapshot into an empty file, and rewinds the file.
+    pub(super) async fn save_snapshot(&self, file: &mut File) -> Result<(), String> {
+        let failed = |status: Status| self.failure(&status).message;
+        let mut client = MaintenanceClient::new(self.channel(self.at.load(Ordering::Relaxed)));
+        let response = client.snapshot(self.request(SnapshotRequest {})).await;
+        let mut chunks = response.map_err(failed)?.into_inner();
+        loop {
+            let next = tokio::time::timeout(IDLE_TIMEOUT, chunks.message()).await;
+            let next = next.map_err(|_| "the download timed out".to_owned())?;
+            match next.map_err(failed)? {
+                Some(chunk) => file.write_all(&chunk.blob),
+                None => return file.rewind().map_err(|error| error.to_string()),
+            }
+            .map_err(|error| format!("temporary file: {error}"))?;
         }
     }
 

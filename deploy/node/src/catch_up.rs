@@ -8,6 +8,8 @@ use caucus_raft::Host;
 use caucus_ring::{ClusterMap, Group, NodeId};
 use tokio::sync::watch;
 
+use crate::registration::Registration;
+
 /// The initial interval between checks. It is short because most startups are, and it grows up to the maximum.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
@@ -15,6 +17,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Tracks the replicas of a starting node.
 pub(crate) struct CatchUp {
     node: NodeId,
+    registration: Arc<Registration>,
     host: Arc<Host>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// The first commit index that each replica has received. A busy leader's latest one is always ahead.
@@ -24,19 +27,22 @@ pub(crate) struct CatchUp {
 impl CatchUp {
     pub(crate) fn new(
         node: NodeId,
+        registration: Arc<Registration>,
         host: Arc<Host>,
         maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     ) -> CatchUp {
         CatchUp {
             node,
+            registration,
             host,
             maps,
             targets: BTreeMap::new(),
         }
     }
 
-    /// Completes when the node has caught up; never, if one of its voters cannot run.
+    /// Completes when the node has registered and caught up; never, if one of its voters cannot run.
     pub(crate) async fn wait(mut self) {
+        self.registration.registered().await;
         let mut interval = CHECK_INTERVAL_MIN;
         loop {
             let map = self.maps.borrow().clone();

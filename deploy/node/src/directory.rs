@@ -1,15 +1,16 @@
 //! The peer addresses of nodes, from the configuration and from the last cluster map that this node received.
 //!
-//! The addresses are persisted in the engine, because all nodes in the configuration may have left the cluster. The
-//! rest of the map is not persisted: acting on a stale map could resurrect what has been removed.
+//! The addresses are persisted in the engine, because all nodes in the configuration may have left the cluster.
 //!
-//! A node that has moved announces its address in its registration request. The announcement overrides the map while
-//! the link that carried it is open, because the map cannot change before the placement group has a quorum again.
+//! A node that has moved announces its address in its registration request or in a greeting (`greeting`). The announcement
+//! overrides the map while the link that carried it is open, because the map cannot change before the placement group has a
+//! quorum again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
+use caucus_client::PlacementClient;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 use caucus_peer::Link;
 use caucus_raft::Directory;
@@ -98,11 +99,34 @@ impl AddressBook {
     pub(crate) fn placement(&self) -> Vec<String> {
         let known = self.known.lock().expect("the mutex is not poisoned");
         let members = known.nodes.iter().filter(|node| node.has_placement);
-        let address = |member: &KnownNode| match &self.own {
-            Some((node, peer_addr)) if *node == member.node => Some(peer_addr.clone()),
-            Some(_) | None => self.peer_addr(member.node),
-        };
-        members.filter_map(address).collect()
+        members.filter_map(|it| self.current(it.node)).collect()
+    }
+
+    /// Passes the current addresses of the placement members to the client.
+    pub(crate) fn teach(&self, client: &PlacementClient) {
+        client.learn(self.placement().iter().map(String::as_str));
+    }
+
+    /// Returns the current address of a node, including this one.
+    pub(crate) fn current(&self, node: u32) -> Option<String> {
+        match &self.own {
+            Some((own, peer_addr)) if *own == node => Some(peer_addr.clone()),
+            Some(_) | None => self.peer_addr(node),
+        }
+    }
+
+    /// Returns the nodes of the last map, with their addresses in that map.
+    pub(crate) fn known_nodes(&self) -> Vec<(u32, String)> {
+        let known = self.known.lock().expect("the mutex is not poisoned");
+        let nodes = known.nodes.iter();
+        nodes.map(|it| (it.node, it.peer_addr.clone())).collect()
+    }
+
+    /// Returns the announced addresses that the map does not have yet.
+    pub(crate) fn announced(&self) -> Vec<String> {
+        let announcements = self.announcements.load();
+        let current = announcements.values().filter(|it| it.is_current());
+        current.map(|it| it.peer_addr.clone()).collect()
     }
 
     /// Records the address that a known node has announced on `link`; returns whether its address has changed.
@@ -150,6 +174,7 @@ impl AddressBook {
     pub(crate) async fn follow(
         self: Arc<Self>,
         mut maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+        client: PlacementClient,
         shutdown: CancellationToken,
     ) {
         loop {
@@ -164,6 +189,8 @@ impl AddressBook {
                 if let Err(error) = self.keep(&map) {
                     tracing::warn!(%error, "failed to persist node addresses");
                 }
+                // The client has just taken the addresses of the map, which lack the announced ones.
+                self.teach(&client);
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,

@@ -1,25 +1,38 @@
 //! Dispatches frames from the peer port to the node's components.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::error::Code;
-use caucus_api::placement::{Error, Register, Response};
+use caucus_api::placement::{ConsistencyRequest, Error, Register, Response};
 use caucus_client::PlacementClient;
-use caucus_peer::{Frame, Handler, Link, Peers, Service};
+use caucus_peer::{Fence, Frame, Handler, Link, Peers, Service};
 use caucus_raft::Inbox;
 use caucus_shard::Server;
 use prost::Message;
+use tokio::sync::Semaphore;
 
-use crate::directory::AddressBook;
+use crate::consistency::Checker;
+use crate::greeting::{Greeter, Greeting};
 use crate::own_placement::OwnPlacement;
+use crate::recovery::RecoveryService;
+use crate::registration::Registration;
 
-/// A request to the placement group, decoded only if it is a registration.
+/// The maximum number of address changes that are verified at once.
+const VERIFICATIONS_MAX: usize = 64;
+/// The maximum number of requests of consistency checks that are served at once.
+const CHECK_REQUESTS_MAX: usize = 1024;
+
+/// A request to the placement group, decoded only if it names the sender's address or is for the node itself.
 #[derive(Clone, PartialEq, Message)]
-struct RegistrationRequest {
+struct NodeRequest {
     #[prost(message, optional, tag = "1")]
     register: Option<Register>,
+    #[prost(message, optional, tag = "70")]
+    consistency: Option<ConsistencyRequest>,
+    #[prost(message, optional, tag = "71")]
+    greeting: Option<Greeting>,
 }
 
 /// Routes each frame to the component that handles its service. Components are added as they start; until then their
@@ -27,10 +40,14 @@ struct RegistrationRequest {
 pub(crate) struct Dispatch {
     raft: Arc<Inbox>,
     peers: Arc<Peers>,
-    client: PlacementClient,
     shard: OnceLock<Arc<Server>>,
-    placement: Arc<OwnPlacement>,
-    book: Arc<AddressBook>,
+    placement: PlacementInbox,
+    greeter: Arc<Greeter>,
+    registration: Arc<Registration>,
+    verifications: Arc<Semaphore>,
+    checker: OnceLock<Weak<Checker>>,
+    check_requests: Arc<Semaphore>,
+    pub(crate) recovery: Arc<RecoveryService>,
 }
 
 impl Dispatch {
@@ -38,17 +55,26 @@ impl Dispatch {
         raft: Arc<Inbox>,
         peers: Arc<Peers>,
         client: PlacementClient,
-        placement: Arc<OwnPlacement>,
-        book: Arc<AddressBook>,
+        own: Arc<OwnPlacement>,
+        (greeter, registration): (Arc<Greeter>, Arc<Registration>),
+        recovery: Arc<RecoveryService>,
     ) -> Dispatch {
         Dispatch {
             raft,
             peers,
-            client,
             shard: OnceLock::new(),
-            placement,
-            book,
+            placement: PlacementInbox { own, client },
+            greeter,
+            registration,
+            verifications: Arc::new(Semaphore::new(VERIFICATIONS_MAX)),
+            checker: OnceLock::new(),
+            check_requests: Arc::new(Semaphore::new(CHECK_REQUESTS_MAX)),
+            recovery,
         }
+    }
+
+    pub(crate) fn set_checker(&self, checker: &Arc<Checker>) {
+        self.checker.get_or_init(|| Arc::downgrade(checker));
     }
 
     pub(crate) fn set_shard(&self, shard: Arc<Server>) {
@@ -60,21 +86,95 @@ impl Dispatch {
 }
 
 impl Dispatch {
-    /// Learns the address of a member from its registration request. When a majority has moved, the placement group needs
-    /// these addresses to elect the leader that commits the registrations.
-    fn learn_address(&self, link: &Arc<Link>, frame: &Frame) {
-        let request = RegistrationRequest::decode(&frame.body[..]);
-        let Some(register) = request.ok().and_then(|request| request.register) else {
-            return;
-        };
+    /// Handles a frame of the placement service, which also carries greetings and consistency checks.
+    fn placement_frame(&self, link: &Arc<Link>, frame: Frame) {
+        let request = NodeRequest::decode(&frame.body[..]).unwrap_or_default();
+        if let Some(step) = request.consistency {
+            return self.check_frame(link.clone(), frame, step);
+        }
         // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it
         // claims to be.
-        let is_member = link.hello().is_some_and(|hello| {
-            !hello.cluster_id.is_empty() && hello.cluster_id == self.peers.cluster_id()
+        let is_member = || {
+            link.hello().is_some_and(|hello| {
+                !hello.cluster_id.is_empty() && hello.cluster_id == self.peers.cluster_id()
+            })
+        };
+        let is_known = || !self.peers.cluster_id().is_empty();
+        let proxy = &self.placement;
+        match (request.register, request.greeting) {
+            (Some(register), _) if is_member() => {
+                let (proxy, link) = (proxy.clone(), link.clone());
+                let claim = (register.node, register.peer_addr);
+                self.verify(claim, link.clone(), move |verdict| match verdict {
+                    Ok(()) => proxy.frame(&link, frame),
+                    Err(reason) => fail(&link, &frame, Code::Refused, reason, String::new()),
+                });
+            }
+            // A link that predates the caller's first registration carries no cluster ID, and may only ask who this is.
+            (None, Some(greeting)) if is_member() || (greeting.is_anonymous() && is_known()) => {
+                let response = self.greeter.respond(&greeting, self.registration.node());
+                // A send fails only if the requester has already closed the link.
+                let _ = link.send_now(frame.reply(response));
+                self.verify((greeting.node, greeting.peer_addr), link.clone(), drop);
+            }
+            _ => proxy.frame(link, frame),
+        }
+    }
+
+    fn check_frame(&self, link: Arc<Link>, frame: Frame, step: ConsistencyRequest) {
+        let checker = self.checker.get().and_then(Weak::upgrade);
+        let permit = self.check_requests.clone().try_acquire_owned().ok();
+        let Some((checker, permit)) = checker.zip(permit) else {
+            let message = "this node is starting or busy".to_owned();
+            return fail(&link, &frame, Code::Unavailable, message, String::new());
+        };
+        tokio::spawn(async move {
+            let answer = Box::new(checker.handle(step).await);
+            let response = Response {
+                body: Some(PlacementResponseBody::Consistency(answer)),
+                ..Response::default()
+            };
+            // A send fails only if the requester has already closed the link.
+            let _ = link.send_now(frame.reply(response.encode_to_vec().into()));
+            drop(permit);
         });
-        if is_member && self.book.announce(register.node, register.peer_addr, link) {
-            let addresses = self.book.placement();
-            self.client.learn(addresses.iter().map(String::as_str));
+    }
+
+    /// Learns the address that a member claims, and passes the verdict to `then`. When a majority has moved, the placement
+    /// group needs these addresses to elect the leader that commits the registrations.
+    fn verify(
+        &self,
+        (node, peer_addr): (u32, String),
+        link: Arc<Link>,
+        then: impl FnOnce(Result<(), String>) + Send + 'static,
+    ) {
+        if self.greeter.other_addr(node, &peer_addr).is_none() {
+            self.greeter.announce(node, peer_addr, &link);
+            return then(Ok(()));
+        }
+        // The sender repeats a request that is dropped.
+        if let Ok(permit) = self.verifications.clone().try_acquire_owned() {
+            let greeter = self.greeter.clone();
+            tokio::spawn(async move {
+                then(greeter.accept(node, peer_addr, &link).await);
+                drop(permit);
+            });
+        }
+    }
+}
+
+/// Passes requests to the local placement replica, or redirects them.
+#[derive(Clone)]
+struct PlacementInbox {
+    own: Arc<OwnPlacement>,
+    client: PlacementClient,
+}
+
+impl PlacementInbox {
+    fn frame(&self, link: &Arc<Link>, frame: Frame) {
+        match &*self.own.now() {
+            Some(placement) => placement.frame(link, frame),
+            None => self.redirect_to_placement(link, &frame),
         }
     }
 
@@ -85,23 +185,39 @@ impl Dispatch {
         // Rotate through the addresses, because one of the nodes may be down.
         let count = known.len().max(1) as u64;
         let named = known.get((question.id % count) as usize).cloned();
-        let error = Error {
-            code: Code::NotLeader.into(),
-            message: "this node has no replica of the placement group".to_owned(),
-            leader_addr: named.unwrap_or_default(),
-        };
-        let response = Response {
-            body: Some(PlacementResponseBody::Error(error)),
-            ..Response::default()
-        };
-        // A send fails only if the requester has already closed the link.
-        let _ = link.send_now(question.reply(response.encode_to_vec().into()));
+        let message = "this node has no replica of the placement group".to_owned();
+        fail(
+            link,
+            question,
+            Code::NotLeader,
+            message,
+            named.unwrap_or_default(),
+        );
     }
+}
+
+/// Responds to a request of the placement service with an error.
+fn fail(link: &Link, question: &Frame, code: Code, message: String, leader_addr: String) {
+    let error = Error {
+        code: code.into(),
+        message,
+        leader_addr,
+    };
+    let response = Response {
+        body: Some(PlacementResponseBody::Error(error)),
+        ..Response::default()
+    };
+    // A send fails only if the requester has already closed the link.
+    let _ = link.send_now(question.reply(response.encode_to_vec().into()));
 }
 
 impl Handler for Dispatch {
     fn cluster_id(&self) -> Bytes {
         self.peers.cluster_id()
+    }
+
+    fn fence(&self) -> Option<&Fence> {
+        Some(self.peers.fence())
     }
 
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
@@ -125,13 +241,8 @@ impl Handler for Dispatch {
                 // The sender treats a closed link as an unavailable node.
                 None => link.close(),
             },
-            Some(Service::Placement) => {
-                self.learn_address(link, &frame);
-                match &*self.placement.now() {
-                    Some(placement) => placement.frame(link, frame),
-                    None => self.redirect_to_placement(link, &frame),
-                }
-            }
+            Some(Service::Placement) => self.placement_frame(link, frame),
+            Some(Service::Recovery) => self.recovery.frame(link, frame),
             Some(Service::Hello) | None => {
                 tracing::warn!(
                     service = frame.service,

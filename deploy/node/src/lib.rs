@@ -8,20 +8,27 @@
 //! ```
 //!
 //! The startup order is: placement replica (if the node has one and has not lost an earlier one, see `registration`),
-//! registration, cluster map, data groups, router. Shutdown runs in reverse order.
+//! registration, cluster map, data groups, router. Shutdown runs in reverse order. A known node that cannot register
+//! continues with its stored cluster map (`running::provisional`).
 //!
 //! Files, the client port, metrics and signals belong to the process and are not handled here.
 
 mod catch_up;
+mod consistency;
 mod directory;
 mod dispatch;
+mod fencing;
+mod greeting;
+mod last_known;
 mod own_placement;
 mod parts;
 mod placement;
+mod recovery;
 mod registration;
 mod remote_groups;
 mod reports;
 mod running;
 
-pub use parts::{Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
+pub use consistency::{ConsistencyOptions, describe as describe_metrics};
+pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
 pub use running::{RunningNode, Serving};

@@ -72,12 +72,23 @@ pub struct NodeSettings {
     pub keeps: Retention,
     /// The heartbeat timeouts after which a node receives no new replicas, and after which its replicas are replaced.
     pub liveness: liveness::Options,
+    /// The schedule and the rate limit of consistency checks.
+    pub consistency: crate::ConsistencyOptions,
     /// The limits on concurrent moves.
     pub limits: PlannerLimits,
 }
 
 /// A function that fills a slice with random bytes or returns an error.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) -> Result<(), String> + Send + Sync>;
+
+/// The replacement of a corrupt store, which needs a new process.
+pub trait AutoRejoin: Send + Sync {
+    /// Returns the reason why the store cannot be set aside automatically, if there is one.
+    fn obstacle(&self, stats: &Stats) -> Option<String>;
+
+    /// Stops the node, sets its store aside, and starts it under a new ID. `seeds` are peer addresses of the cluster.
+    fn begin(&self, seeds: &[String]);
+}
 
 /// The callbacks that the hosting process provides.
 #[derive(Clone)]
@@ -88,6 +99,8 @@ pub struct NodeHooks {
     pub on_stats: Arc<dyn Fn(&Stats) + Send + Sync>,
     /// Receives the health of the cluster about once a second.
     pub on_health: Arc<dyn Fn(&HealthSummary) + Send + Sync>,
+    /// Replaces a corrupt store; `None` if the process cannot do that.
+    pub rejoin: Option<Arc<dyn AutoRejoin>>,
     /// Returns the cause of the last scheduled backup's failure, if it failed.
     pub backup_failure: Arc<dyn Fn() -> Option<String> + Send + Sync>,
 }

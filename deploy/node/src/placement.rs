@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::last_known::LastKnown;
 use crate::own_placement::OwnPlacement;
 use crate::{Error, NodeHooks, NodeSettings};
 
@@ -61,6 +62,7 @@ pub(crate) async fn start(
         liveness: settings.liveness,
         limits: settings.limits,
         clock: monotonic(),
+        unix_ms: settings.router.unix_ms,
         // A child token, because the replica may be removed before the node stops.
         shutdown: shutdown.child_token(),
     }))
@@ -110,10 +112,13 @@ pub(crate) fn auth_cache(
     node: NodeId,
     own: Arc<OwnPlacement>,
     client: PlacementClient,
+    last_known: Arc<LastKnown>,
 ) -> AuthCache {
     AuthCache::new(Arc::new(move |version, wait| {
-        let (own, client) = (own.clone(), client.clone());
+        let (own, client, last_known) = (own.clone(), client.clone(), last_known.clone());
         Box::pin(async move {
+            // The request acknowledges `version`.
+            last_known.await_durable(version).await;
             let question = PlacementRequestBody::AccountsSince(AccountsSince {
                 version,
                 node: node.0,

@@ -13,6 +13,7 @@ use caucus_peer::Peers;
 use caucus_planted as planted;
 use caucus_raft::Host;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::{Error, NodeSettings};
@@ -31,6 +32,8 @@ pub(crate) struct Registration {
     requested: AtomicU32,
     /// Whether the node may abandon its configured ID, because it has never stored anything under that ID.
     may_rejoin: AtomicBool,
+    /// The ID with which the cluster has accepted this process.
+    accepted: watch::Sender<Option<u32>>,
     client: PlacementClient,
     peers: Arc<Peers>,
 }
@@ -57,10 +60,17 @@ impl Registration {
         Registration {
             requested: AtomicU32::new(request.node),
             may_rejoin: AtomicBool::new(settings.rejoin_after_data_loss && !has_registered),
+            accepted: watch::Sender::new(None),
             request,
             client,
             peers,
         }
+    }
+
+    /// Whether the placement group may have a member on another node.
+    pub(crate) fn knows_other_nodes(&self) -> bool {
+        let addrs = self.client.addrs();
+        addrs.iter().any(|addr| *addr != self.request.peer_addr)
     }
 
     /// Retries until the placement group responds; see [`crate::RunningNode::register`].
@@ -74,6 +84,18 @@ impl Registration {
         }
     }
 
+    /// Completes once the cluster has accepted this process.
+    pub(crate) async fn registered(&self) {
+        // `self` holds the sender.
+        _ = self.accepted.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Returns this node's ID, or 0 while it has none.
+    pub(crate) fn node(&self) -> u32 {
+        let accepted = *self.accepted.borrow();
+        accepted.unwrap_or_else(|| self.requested.load(Ordering::Relaxed))
+    }
+
     async fn attempt(&self, limit: Duration) -> Result<Option<(NodeId, Bytes)>, Error> {
         let node = self.requested.load(Ordering::Relaxed);
         let request = PlacementRequestBody::Register(Register {
@@ -85,7 +107,9 @@ impl Registration {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }
             Ok(PlacementResponseBody::Registered(registered)) => {
+                self.peers.fence().set_member(registered.node);
                 self.peers.set_cluster_id(registered.cluster_id.clone());
+                self.accepted.send_replace(Some(registered.node));
                 Ok(Some((NodeId(registered.node), registered.cluster_id)))
             }
             Ok(_) => {

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::NodeHooks;
 use crate::catch_up::CatchUp;
+use crate::consistency::Checker;
 use crate::own_placement::OwnPlacement;
 use crate::placement::call_placement;
 
@@ -40,6 +41,7 @@ pub(crate) struct Reporter {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) host: Arc<Host>,
     pub(crate) hooks: NodeHooks,
+    pub(crate) checker: Arc<Checker>,
     pub(crate) router: Router,
     /// Cancelled when the node begins to shut down.
     pub(crate) leaving: CancellationToken,
@@ -112,7 +114,7 @@ impl Reporter {
                 }),
             }
         };
-        NodeStatus {
+        let mut about = NodeStatus {
             release: RELEASE.to_owned(),
             disk_bytes: stats.disk_bytes + stats.wal_bytes,
             free_bytes: stats.free_bytes,
@@ -122,7 +124,35 @@ impl Reporter {
             low_space: stats.low_space,
             corruption: stats.corruption.clone().unwrap_or_default(),
             backup_failure: (self.hooks.backup_failure)().unwrap_or_default(),
+            mismatches: self.checker.mismatches(),
             catching_up: self.is_catching_up.load(Ordering::Relaxed),
+            corrupt_replicas: Vec::new(),
+            rejoin_obstacle: self.rejoin_obstacle(stats).unwrap_or_default(),
+        };
+        self.add_corrupt_replicas(&mut about);
+        about
+    }
+
+    /// Lists the corrupt replicas, including those that could not start.
+    fn add_corrupt_replicas(&self, about: &mut NodeStatus) {
+        for corrupt in self.host.corrupt_replicas() {
+            about.corrupt_replicas.push(corrupt.replica);
+            if !about.replicas.iter().any(|r| r.replica == corrupt.replica) {
+                about.replicas.push(ReplicaReport {
+                    group: corrupt.group,
+                    replica: corrupt.replica,
+                    stopped: corrupt.reason,
+                    ..ReplicaReport::default()
+                });
+            }
+        }
+    }
+
+    fn rejoin_obstacle(&self, stats: &Stats) -> Option<String> {
+        stats.corruption.as_ref()?;
+        match &self.hooks.rejoin {
+            Some(rejoin) => rejoin.obstacle(stats),
+            None => Some("the node cannot restart itself".to_owned()),
         }
     }
 
@@ -157,6 +187,9 @@ impl Reporter {
 
     async fn follow(&self, reported: Reported) {
         self.auth_cache.observe(reported.accounts);
+        if let (true, Some(rejoin)) = (reported.rejoin, &self.hooks.rejoin) {
+            rejoin.begin(&self.client.addrs());
+        }
         // A leader of an earlier release sends no summary.
         (self.hooks.on_health)(&reported.health.unwrap_or_default());
         if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {

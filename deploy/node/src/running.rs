@@ -1,5 +1,7 @@
 //! The lifecycle of a node: startup, serving and shutdown.
 
+mod provisional;
+
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,7 +14,7 @@ use caucus_client::{
     PlacementOptions,
 };
 use caucus_engine::Engine;
-use caucus_peer::{Hello, Peers, PeersOptions, ServerOptions};
+use caucus_peer::{Hello, Listener, Net, Peers, PeersOptions, ServerOptions};
 use caucus_placement::Placement;
 use caucus_raft::{Host, HostError, HostParts};
 use caucus_ring::{ClusterMap, FormatLevel, NodeId};
@@ -24,11 +26,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::provisional::Provisional;
 use crate::catch_up::CatchUp;
+use crate::consistency::{Checker, CheckerParts};
 use crate::directory::AddressBook;
 use crate::dispatch::Dispatch;
+use crate::fencing::StoredFence;
+use crate::greeting::Greeter;
+use crate::last_known::LastKnown;
 use crate::own_placement::{OwnPlacement, PlacementLifecycle, first_replica};
 use crate::placement::{self, PlacementProxy};
+use crate::recovery::{RecoveryService, ServingParts};
 use crate::registration::Registration;
 use crate::remote_groups::RemoteGroups;
 use crate::reports::Reporter;
@@ -41,7 +49,9 @@ const PEER_LINKS_MAX: usize = 4096;
 pub struct RunningNode {
     settings: NodeSettings,
     hooks: NodeHooks,
-    registration: Registration,
+    registration: Arc<Registration>,
+    last_known: Arc<LastKnown>,
+    provisional: Provisional,
     shutdown: CancellationToken,
     /// Cancelled when the node begins to transfer its leaderships before a stop.
     leaving: CancellationToken,
@@ -105,14 +115,7 @@ impl RunningNode {
             engine,
             ..
         } = parts;
-        let hello = Hello::new(
-            &settings.cluster_name,
-            settings.node.map_or(0, NonZeroU32::get),
-        );
-        let peers = Peers::new(parts.net, hello, PeersOptions::default());
-        if let Some(id) = parts.cluster_id {
-            peers.set_cluster_id(id);
-        }
+        let (peers, fence) = open_peers(&settings, parts.net, parts.cluster_id, &engine)?;
         let book = AddressBook::open(&settings, engine.clone());
         let book = Arc::new(book.map_err(HostError::from)?);
         let host = Host::open(HostParts {
@@ -124,39 +127,33 @@ impl RunningNode {
         })?;
         let seeds = settings.seeds.clone();
         let client = PlacementClient::new(peers.clone(), PlacementOptions::default(), seeds);
-        client.learn(book.placement().iter().map(String::as_str));
+        book.teach(&client);
         let placement = Arc::<OwnPlacement>::default();
         placement.back(&client);
-        let dispatch = Dispatch::new(
+        let (id, own) = (parts.storage_id.clone(), placement.clone());
+        let recovery = RecoveryService::new(id, peers.clone(), host.clone(), own, fence);
+        let last_known = LastKnown::open(engine.clone());
+        let greeter = Greeter::new(&settings, (&peers, &client), &book, &last_known);
+        let registration =
+            Registration::new(&settings, parts.storage_id, client.clone(), peers.clone());
+        let registration = Arc::new(registration);
+        let dispatch = Arc::new(Dispatch::new(
             host.inbox(),
             peers.clone(),
             client.clone(),
             placement.clone(),
-            book.clone(),
-        );
-        let dispatch = Arc::new(dispatch);
-        let tasks = TaskTracker::new();
-        let options = ServerOptions {
-            cluster_name: settings.cluster_name.clone(),
-            links_max: PEER_LINKS_MAX,
-        };
-        tasks.spawn(caucus_peer::serve(
-            parts.listener,
-            options,
-            dispatch.clone(),
-            shutdown.clone(),
+            (greeter.clone(), registration.clone()),
+            recovery,
         ));
-        let registration =
-            Registration::new(&settings, parts.storage_id, client.clone(), peers.clone());
-        let place = (&host, &registration);
-        placement.set(start_placement_replica(&settings, &hooks, place, &shutdown).await?);
-        Ok(RunningNode {
+        let node = RunningNode {
             settings,
             hooks,
             registration,
+            last_known,
+            provisional: Provisional::default(),
             shutdown,
             leaving: CancellationToken::new(),
-            tasks,
+            tasks: TaskTracker::new(),
             engine,
             peers,
             book,
@@ -164,7 +161,32 @@ impl RunningNode {
             dispatch,
             placement,
             client,
-        })
+        };
+        node.open_port(parts.listener, greeter).await?;
+        let place = (&node.host, &*node.registration);
+        let own = start_placement_replica(&node.settings, &node.hooks, place, &node.shutdown);
+        node.placement.set(own.await?);
+        Ok(node)
+    }
+
+    /// Serves the peer port, and announces this node's address.
+    async fn open_port(
+        &self,
+        listener: Box<dyn Listener>,
+        greeter: Arc<Greeter>,
+    ) -> Result<(), Error> {
+        let options = ServerOptions {
+            cluster_name: self.settings.cluster_name.clone(),
+            links_max: PEER_LINKS_MAX,
+        };
+        let (dispatch, shutdown) = (self.dispatch.clone(), self.shutdown.clone());
+        self.tasks
+            .spawn(caucus_peer::serve(listener, options, dispatch, shutdown));
+        self.spawn(self.dispatch.recovery.fence.clone().run());
+        greeter.check_not_a_copy().await?;
+        let registration = self.registration.clone();
+        self.spawn(async move { greeter.run(&registration).await });
+        Ok(())
     }
 
     /// Registers this node with the cluster, and retries until the placement group responds. Returns the node ID and
@@ -174,7 +196,24 @@ impl RunningNode {
     ///
     /// [`Error::Refused`], for example if the node ID is registered with a different storage ID.
     pub fn register(&self) -> BoxFuture<'_, Result<(NodeId, Bytes), Error>> {
-        Box::pin(self.registration.register())
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                refusal = self.fenced() => Err(refusal),
+                registered = self.registration.register() => registered,
+            }
+        })
+    }
+
+    /// Subscribes to the nodes that group recoveries have declared lost.
+    pub fn lost_nodes(&self) -> watch::Receiver<std::collections::BTreeSet<u32>> {
+        self.peers.fence().subscribe()
+    }
+
+    /// Completes once a group recovery has declared this node lost. The caller must then stop the node.
+    pub fn fenced(&self) -> BoxFuture<'static, Error> {
+        let fence = self.dispatch.recovery.fence.clone();
+        Box::pin(async move { fence.fenced().await })
     }
 
     /// Starts the roles of the node.
@@ -184,12 +223,15 @@ impl RunningNode {
     /// The system provides no random bytes.
     pub fn serve(&self, node: NodeId) -> Result<Serving, Error> {
         let maps = Maps::default();
+        let (own, last_known) = (self.placement.clone(), self.last_known.clone());
+        let auth_cache = placement::auth_cache(node, own, self.client.clone(), last_known);
+        self.connect_last_known(&maps, &auth_cache);
         let options = MapFollowerOptions::default();
         let follower = MapFollower::new(self.client.clone(), options, maps.clone());
         self.tasks.spawn(follower.run(self.shutdown.clone()));
-        let book = self.book.clone();
+        let (book, client) = (self.book.clone(), self.client.clone());
         self.tasks
-            .spawn(book.follow(maps.subscribe(), self.shutdown.clone()));
+            .spawn(book.follow(maps.subscribe(), client, self.shutdown.clone()));
         let others = Arc::new(RemoteGroups::default());
         let with_shard = self.settings.roles.shard;
         let oracle = Arc::new(PlacementProxy {
@@ -199,10 +241,10 @@ impl RunningNode {
         let shard =
             with_shard.then(|| self.start_shard(node, &maps, others.clone(), oracle.clone()));
         self.follow_placement(node, &maps, oracle);
-        let auth_cache = placement::auth_cache(node, self.placement.clone(), self.client.clone());
         self.tasks
             .spawn(auth_cache.clone().run(self.shutdown.clone()));
         let followed = maps.subscribe();
+        let checker = self.start_checker(&maps, shard.clone());
         let router = self.start_router(node, maps, shard.clone())?;
         router.set_catching_up(true);
         let reporter = Reporter {
@@ -214,14 +256,21 @@ impl RunningNode {
             engine: self.engine.clone(),
             host: self.host.clone(),
             hooks: self.hooks.clone(),
+            checker,
             router: router.clone(),
             leaving: self.leaving.clone(),
             is_catching_up: AtomicBool::new(true),
         };
-        let catch_up = CatchUp::new(node, self.host.clone(), followed.clone());
+        let registration = self.registration.clone();
+        let catch_up = CatchUp::new(node, registration, self.host.clone(), followed.clone());
         self.tasks
             .spawn(reporter.run(catch_up, self.shutdown.clone()));
         others.set(Some(router.clone()));
+        *self.dispatch.recovery.serving() = Some(ServingParts {
+            router: router.clone(),
+            auth_cache: auth_cache.clone(),
+            shard: shard.clone(),
+        });
         self.start_auto_compaction(node, &router);
         Ok(Serving {
             router,
@@ -247,6 +296,7 @@ impl RunningNode {
     async fn stop_all(self, serving: Option<Serving>) {
         if let Some(serving) = serving {
             serving.others.set(None);
+            *self.dispatch.recovery.serving() = None;
             if let Some(shard) = serving.shard {
                 shard.ended().await;
             }
@@ -265,6 +315,23 @@ impl RunningNode {
     /// Returns the host of the local replicas.
     pub fn host(&self) -> &Arc<Host> {
         &self.host
+    }
+
+    /// Starts coordinating consistency checks and taking part in them.
+    fn start_checker(&self, maps: &Maps, shard: Option<Shard>) -> Arc<Checker> {
+        let checker = Checker::new(CheckerParts {
+            options: self.settings.consistency,
+            engine: self.engine.clone(),
+            host: self.host.clone(),
+            shard,
+            maps: maps.clone(),
+            client: self.client.clone(),
+            unix_ms: self.settings.router.unix_ms,
+        });
+        self.dispatch.set_checker(&checker);
+        let running = checker.clone();
+        self.spawn(async move { running.run().await });
+        checker
     }
 
     /// Starts auto-compaction if the settings enable it.
@@ -317,6 +384,8 @@ impl RunningNode {
         });
         self.dispatch
             .set_shard(Server::new(Arc::new(shard.clone())));
+        let (resolving, engine) = (shard.clone(), self.engine.clone());
+        self.spawn(async move { resolving.persist_resolved(engine.as_ref()).await });
         shard
     }
 
@@ -360,11 +429,29 @@ async fn start_placement_replica(
     }
     let started = placement::start(settings, hooks, replica, host, shutdown);
     match started.await {
-        // The other members continue without this replica, and the local data groups keep running.
-        Err(Error::Host(error @ HostError::Quarantined { .. })) if settings.voters.len() > 1 => {
+        // The other members continue without a corrupt replica and rebuild it, and the local data groups keep running.
+        Err(error) if !host.corrupt_replicas().is_empty() && registration.knows_other_nodes() => {
             tracing::error!(%error, "failed to start the placement replica");
             Ok(None)
         }
         started => started.map(Some),
     }
+}
+
+/// Creates the links to other nodes, without those that a group recovery has fenced.
+fn open_peers(
+    settings: &NodeSettings,
+    net: Arc<dyn Net>,
+    cluster_id: Option<Bytes>,
+    engine: &Arc<dyn Engine>,
+) -> Result<(Arc<Peers>, Arc<StoredFence>), Error> {
+    let node = settings.node.map(NonZeroU32::get);
+    let hello = Hello::new(&settings.cluster_name, node.unwrap_or(0));
+    let peers = Peers::new(net, hello, PeersOptions::default());
+    let member = node.filter(|_| cluster_id.is_some());
+    if let Some(id) = cluster_id {
+        peers.set_cluster_id(id);
+    }
+    let fence = StoredFence::open(engine.clone(), peers.clone(), member)?;
+    Ok((peers, fence))
 }

@@ -7,6 +7,8 @@
 //! Invariant: a storage ID identifies one uninterrupted history of data. A node that loses its data generates a new ID.
 //! The memory engine therefore gets a new identity at every start, and a store without an identity is not opened.
 
+pub(crate) mod set_aside;
+
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::num::NonZeroU32;
@@ -24,6 +26,8 @@ const FIRST_FORMAT: u32 = FormatLevel::Initial.number();
 const IDENTITY: &str = "IDENTITY";
 const LOCK: &str = "LOCK";
 const STORE: &str = "store";
+/// The name of the sync marks file.
+pub(crate) const MARKS: &str = "SYNCED";
 
 /// An error that makes a data directory unusable.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +69,12 @@ pub(crate) enum Error {
     /// The directory contains data but no identity.
     #[error("data directory {0} contains data but no IDENTITY file")]
     Missing(PathBuf),
+    /// The node should rejoin its cluster, but knows no other node.
+    #[error(
+        "the node cannot rejoin, because its configuration names no other node: run `caucus rejoin --data-dir {0} \
+         --seed HOST:PORT`, or delete {0}/REJOIN to cancel"
+    )]
+    NoSeeds(PathBuf),
     /// The identity file is corrupt.
     #[error("{path}: {message}")]
     Corrupt {
@@ -93,6 +103,7 @@ impl Error {
             | Error::NewerFormat { .. }
             | Error::InUse(_)
             | Error::Missing(_)
+            | Error::NoSeeds(_)
             | Error::Corrupt { .. } => true,
             // Other errors may be transient, such as a full disk or a file system that is not mounted yet.
             Error::System { cause, .. } => matches!(
@@ -119,6 +130,18 @@ struct DataDirIdentity {
     node: Option<NonZeroU32>,
     /// The storage ID: 16 random bytes in hexadecimal.
     storage_id: String,
+    /// Set if the directory was created to replace a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rejoin: Option<Rejoined>,
+}
+
+/// The origin of a directory whose node has its ID assigned by the cluster, whatever the configuration says.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Rejoined {
+    /// The configured ID that the assigned one overrides.
+    overrides: Option<NonZeroU32>,
+    /// Peer addresses in addition to the configured ones.
+    seeds: Vec<String>,
 }
 
 /// A data directory that this process has locked.
@@ -140,13 +163,14 @@ impl DataDir {
         };
         make(&path).map_err(system)?;
         let lock = lock(&path)?;
+        set_aside::rejoin_if_requested(&path, config)?;
         let identity = match read(&path)? {
             Some(found)
                 if found.engine == Engine::RocksDb || config.storage.engine != found.engine =>
             {
                 check(&path, found, config)?
             }
-            Some(_) | None => create(&path, config)?,
+            Some(_) | None => create(&path, config, None)?,
         };
         Ok(DataDir {
             path,
@@ -168,6 +192,11 @@ impl DataDir {
     /// Returns the node ID, if it is known.
     pub(crate) fn node(&self) -> Option<NonZeroU32> {
         self.identity.node
+    }
+
+    /// Returns the peer addresses that were recorded when the node rejoined.
+    pub(crate) fn seeds(&self) -> &[String] {
+        self.identity.rejoin.as_ref().map_or(&[], |it| &it.seeds)
     }
 
     /// Returns the cluster ID, if it is known.
@@ -300,6 +329,13 @@ fn check(
     if found.engine != config.storage.engine {
         return Err(Error::OtherEngine(dir.to_owned()));
     }
+    if found
+        .rejoin
+        .as_ref()
+        .is_some_and(|rejoin| rejoin.overrides == config.node_id())
+    {
+        return Ok(found);
+    }
     match (found.node, config.node_id()) {
         // The node may have rejoined under an ID that differs from the configured one.
         (Some(_), _) if config.cluster.rejoin_after_data_loss => Ok(found),
@@ -317,7 +353,11 @@ fn check(
     }
 }
 
-fn create(dir: &Path, config: &ValidatedConfig) -> Result<DataDirIdentity, Error> {
+fn create(
+    dir: &Path,
+    config: &ValidatedConfig,
+    rejoin: Option<Rejoined>,
+) -> Result<DataDirIdentity, Error> {
     if dir.join(STORE).exists() {
         return Err(Error::Missing(dir.to_owned()));
     }
@@ -326,7 +366,8 @@ fn create(dir: &Path, config: &ValidatedConfig) -> Result<DataDirIdentity, Error
         engine: config.storage.engine,
         cluster_name: config.cluster.name.clone(),
         cluster_id: None,
-        node: config.node_id(),
+        node: config.node_id().filter(|_| rejoin.is_none()),
+        rejoin,
         storage_id: draw().map_err(|cause| Error::System {
             dir: dir.to_owned(),
             cause,

@@ -119,6 +119,7 @@ fn identity_file_format_is_stable() {
         cluster_name: "c".to_owned(),
         cluster_id: Some("00ff".to_owned()),
         node: Some(seven()),
+        rejoin: None,
         storage_id: "00112233445566778899aabbccddeeff".to_owned(),
     };
     assert_eq!(
@@ -126,4 +127,71 @@ fn identity_file_format_is_stable() {
         "{\"format\":1,\"engine\":\"rocksdb\",\"cluster_name\":\"c\",\"cluster_id\":\"00ff\",\
          \"node\":7,\"storage_id\":\"00112233445566778899aabbccddeeff\"}"
     );
+}
+
+/// Creates the files of registered node 1.
+fn registered(dir: &Path) -> DataDirIdentity {
+    let mut data_dir = DataDir::open(&config(dir, &[])).unwrap();
+    data_dir.remember(NonZeroU32::MIN, &[1]).unwrap();
+    fs::create_dir(data_dir.store()).unwrap();
+    fs::write(data_dir.store().join("data"), "kept").unwrap();
+    fs::write(dir.join(MARKS), "marks").unwrap();
+    data_dir.identity
+}
+
+#[test]
+fn a_rejoin_sets_the_data_aside_and_resumes_after_a_crash() {
+    let files = [IDENTITY, MARKS, STORE];
+    for moved in 0..=files.len() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, seeds) = (dir.path(), ["h:1".to_owned()]);
+        let old = registered(dir);
+        set_aside::request_rejoin(dir, &seeds).unwrap();
+        // The state that a crash after this many renames leaves.
+        let part = dir.join("set-aside.part");
+        fs::create_dir(&part).unwrap();
+        for name in &files[..moved] {
+            fs::rename(dir.join(name), part.join(name)).unwrap();
+        }
+        let mut new = DataDir::open(&config(dir, &[])).unwrap();
+        assert_eq!((new.node(), new.seeds()), (None, &seeds[..]));
+        assert_ne!(new.identity.storage_id, old.storage_id);
+        assert!(!new.store().exists() && !dir.join(MARKS).exists());
+        let aside = set_aside::find(dir).unwrap();
+        assert_eq!(read(&aside).unwrap(), Some(old));
+        assert!(aside.join("store/data").exists() && aside.join(MARKS).exists());
+
+        new.remember(seven(), &[1]).unwrap();
+        drop(new);
+        let restarted = DataDir::open(&config(dir, &[])).unwrap();
+        assert_eq!(restarted.node(), Some(seven()));
+        drop(restarted);
+        let other = DataDir::open(&config(dir, &["node.id=2", "node.roles=shard"]));
+        assert!(matches!(other, Err(Error::OtherNode { .. })));
+    }
+}
+
+#[test]
+fn a_node_without_peers_keeps_its_data_in_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = registered(dir.path());
+    set_aside::request_rejoin(dir.path(), &[]).unwrap();
+    let refused = DataDir::open(&config(dir.path(), &[]));
+    assert!(matches!(refused, Err(Error::NoSeeds(_))));
+    assert_eq!(read(dir.path()).unwrap(), Some(old));
+}
+
+#[test]
+fn only_a_directory_that_never_registered_is_discarded() {
+    let (used, unused) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    registered(used.path());
+    set_aside::discard_unregistered(used.path()).unwrap();
+    assert!(used.path().join("store/data").exists());
+
+    let refused = DataDir::open(&config(unused.path(), &["cluster.name=typo"])).unwrap();
+    fs::create_dir(refused.store()).unwrap();
+    drop(refused);
+    set_aside::discard_unregistered(unused.path()).unwrap();
+    let joining = DataDir::open(&config(unused.path(), &JOINING)).unwrap();
+    assert_eq!(joining.node(), None);
 }

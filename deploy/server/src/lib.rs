@@ -1,4 +1,5 @@
-//! The commands of `caucus` that run or configure a node: `server`, `join`, `dev`, `doctor`, `cert` and `config check`.
+//! The commands of `caucus` that run or configure a node: `server`, `join`, `rejoin`, `dev`, `doctor`, `cert` and
+//! `config check`.
 //!
 //! The entry points are blocking functions, so that their code is compiled in this crate.
 #![allow(
@@ -15,6 +16,7 @@ mod identity;
 mod listen;
 mod logging;
 mod node;
+pub mod rejoin;
 pub mod server;
 
 use caucus_cli::fatal::Fatal;

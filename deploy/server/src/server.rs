@@ -2,6 +2,7 @@
 //! the node.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use caucus_cli::endpoints::listed;
 use caucus_cli::fatal::Fatal;
@@ -14,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{self, Config, Layers};
 use crate::node::supervisor;
+use crate::rejoin::Rejoiner;
 use crate::{logging, node};
 
 /// The sources of a node's configuration, in increasing precedence: file, environment, flags.
@@ -203,20 +205,21 @@ fn serve(layers: Layers) -> Result<(), Fatal> {
         threads => _ = runtime.worker_threads(threads as usize),
     }
     let runtime = runtime.enable_all().build().map_err(Fatal::failed)?;
+    let stop = node::Stop::default();
+    let rejoiner = Rejoiner::new(config.node.data_dir.clone(), stop.clone());
     let ended = runtime.block_on(Box::pin(async {
-        let stop = node::Stop::default();
-        stop_on_signal(stop.clone()).map_err(Fatal::failed)?;
+        stop_on_signal(stop.clone(), rejoiner.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::run_watchdog());
-        Ok(node::run(config, stop).await?)
+        rejoiner.observe_end(node::run(config, stop, rejoiner.clone()).await)
     }) as BoxFuture<'_, Result<(), Fatal>>);
     // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
     runtime.shutdown_timeout(std::time::Duration::from_secs(10));
-    ended
+    rejoiner.finish(ended)
 }
 
 /// Installs the signal handlers. SIGTERM drains the node: it transfers leaderships, then drains clients. SIGINT shuts
 /// down cleanly without draining. A second signal exits immediately.
-fn stop_on_signal(stop: node::Stop) -> std::io::Result<()> {
+fn stop_on_signal(stop: node::Stop, rejoiner: Arc<Rejoiner>) -> std::io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::spawn(async move {
@@ -224,6 +227,7 @@ fn stop_on_signal(stop: node::Stop) -> std::io::Result<()> {
             _ = interrupt.recv() => stop.now.cancel(),
             _ = terminate.recv() => stop.leave.cancel(),
         }
+        rejoiner.observe_signal();
         supervisor::notify_stopping();
         tokio::select! {
             _ = interrupt.recv() => {}

@@ -174,6 +174,7 @@ impl Accounts {
             }
             Change::Forbid(forbidden) => self.forbid(&forbidden, format, version)?,
             Change::SetQuota(quota) => self.set_quota(quota)?,
+            Change::RaiseSequenceOffset(offset) => self.raise_sequence_offset(offset),
         };
         if has_changed {
             self.head.version = version;
@@ -317,6 +318,12 @@ impl Accounts {
         Ok(true)
     }
 
+    fn raise_sequence_offset(&mut self, offset: u64) -> bool {
+        let before = self.head.sequence_offset;
+        self.head.sequence_offset = before.max(offset);
+        offset > before
+    }
+
     /// The role `root` is built in and needs no record.
     fn can_be_granted(&self, role: &str) -> bool {
         role == ROOT || self.role(role).is_some()
@@ -327,7 +334,8 @@ impl Accounts {
         if before == Some(&user) {
             return Ok(false);
         }
-        if before.is_none() && self.all_users().count() >= USERS_MAX {
+        let count: usize = self.parts.iter().map(|part| part.users.len()).sum();
+        if before.is_none() && count >= USERS_MAX {
             return Err(AccountRefusal::TooMany);
         }
         self.part(&name, version).users.insert(name, user);

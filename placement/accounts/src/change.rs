@@ -13,7 +13,7 @@ pub struct ChangeEnvelope {
     /// `None` if the change comes from a later release and is unknown to this one.
     #[prost(
         oneof = "Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40"
     )]
     pub change: Option<Change>,
 }
@@ -64,6 +64,9 @@ pub enum Change {
     /// Sets the quota on a prefix. A quota without limits removes the existing one.
     #[prost(message, tag = "14")]
     SetQuota(Quota),
+    /// Raises the sequence offset to this value. Requires format level 8.
+    #[prost(uint64, tag = "40")]
+    RaiseSequenceOffset(u64),
 }
 
 /// A user name and a password hash.
@@ -146,6 +149,7 @@ impl Change {
             Change::DeleteRole(role) => ("role_delete", role),
             Change::Permit(permission) => ("role_grant_permission", &permission.role),
             Change::Forbid(forbidden) => ("role_revoke_permission", &forbidden.role),
+            Change::RaiseSequenceOffset(_) => ("sequence_offset_raise", ""),
             Change::SetQuota(quota) => {
                 let prefix = str::from_utf8(&quota.prefix);
                 ("quota_set", prefix.unwrap_or("a non-UTF-8 prefix"))

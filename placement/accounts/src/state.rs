@@ -188,6 +188,9 @@ pub(crate) struct AccountsHeader {
     /// The quotas, sorted by prefix, with at most one per prefix.
     #[prost(message, repeated, tag = "4")]
     pub(crate) quotas: Vec<Quota>,
+    /// See [`Accounts::sequence_offset`].
+    #[prost(uint64, tag = "40")]
+    pub(crate) sequence_offset: u64,
 }
 
 impl fmt::Debug for AccountsHeader {
@@ -252,6 +255,11 @@ impl Accounts {
     /// Returns the quotas, sorted by prefix.
     pub fn quotas(&self) -> &[Quota] {
         &self.head.quotas
+    }
+
+    /// Returns the amount by which restores have advanced every sequence. It is stored here because every node needs it.
+    pub fn sequence_offset(&self) -> u64 {
+        self.head.sequence_offset
     }
 
     /// Looks up a user by name.

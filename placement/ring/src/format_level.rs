@@ -24,11 +24,13 @@ pub enum FormatLevel {
     Privileges = 6,
     /// Groups compress large values and store them separately from their keys.
     SeparateValues = 7,
+    /// Groups can be recovered after a quorum loss, replicas can be rebuilt in place, and revisions have times.
+    Recovery = 8,
 }
 
 impl FormatLevel {
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::SeparateValues;
+    pub const LATEST: FormatLevel = FormatLevel::Recovery;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {

@@ -7,7 +7,7 @@ use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{
     Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Effect, Refusal, ceiling,
-    groups, init, leaving, level, moves, nodes, plan, replicas, rules,
+    groups, init, leaving, level, moves, nodes, plan, rebuilds, replicas, rules,
 };
 
 impl Catalog {
@@ -23,9 +23,11 @@ impl Catalog {
             Command::StepRules(version, step) => self.on_cluster(|c| rules::step(c, version, step)),
             Command::RaiseCeiling(to) => ceiling::raise(&mut self.ceiling, to),
             Command::RaiseLevel(to) => self.on_cluster(|c| level::raise(c, to)),
+            Command::MarkTimes(_) => self.on_cluster(level::admit_times),
             Command::ChangeReplicas(change) => self.on_cluster(|c| replicas::change(c, change)),
             Command::UndoReplicas(id) => self.on_cluster(|c| replicas::undo(c, id)),
-            Command::EndReplicas(id) => self.on_cluster(|c| replicas::end(c, id)),
+            Command::EndReplicas(id) => self.on_cluster(|c| rebuilds::end_change(c, id)),
+            Command::Rebuild(rebuild) => self.on_cluster(|c| rebuilds::begin(c, rebuild)),
             Command::BeginMove(begin) => self.on_cluster(|c| moves::begin(c, begin)),
             Command::StepMove(number, step) => self.on_cluster(|c| moves::step(c, number, step)),
             Command::EmptyGroup(id, emptied) => self.on_cluster(|c| moves::empty(c, id, emptied)),
@@ -42,6 +44,7 @@ impl Catalog {
                 self.on_cluster(|c| leaving::change(c, node, change))
             }
             Command::ChangeAccounts(change) => self.change_accounts(change),
+            Command::Recover(recovery) => self.recover(&recovery),
         };
         let outcome = match verdict {
             Ok((answer, change)) => self.record(answer, change),
@@ -71,10 +74,12 @@ impl Catalog {
     fn record(&mut self, answer: CommandOutput, change: Change) -> CatalogOutcome {
         let (changed, effects) = match change {
             Change::Nothing => (ChangedRecords::default(), Vec::new()),
-            Change::Map => {
+            Change::Map | Change::MapAndAccounts => {
                 self.epoch = self.epoch.next();
                 let effect = Effect::MapChanged { epoch: self.epoch };
-                (ChangedRecords::CATALOG, vec![effect])
+                let mut changed = ChangedRecords::CATALOG;
+                changed.accounts = change == Change::MapAndAccounts;
+                (changed, vec![effect])
             }
             Change::Hidden => (ChangedRecords::CATALOG, Vec::new()),
             Change::Ceiling => {

@@ -18,6 +18,8 @@ pub(super) enum Change {
     Ceiling,
     /// Users or roles, which are not part of the map.
     Accounts,
+    /// Both the cluster map and the accounts.
+    MapAndAccounts,
 }
 
 impl Change {

@@ -1,9 +1,10 @@
 //! Catalog commands. `wire/command.rs` defines their encoding.
 
 use caucus_accounts::Change as AccountsChange;
+use caucus_api::placement::TimeMark;
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Replica, Revision, Roles, RuleEntry};
 
-use super::{ClusterSettings, GroupRecord, StorageUuid};
+use super::{ClusterSettings, GroupRecord, Rebuild, StorageUuid};
 
 /// One entry of the placement group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,12 +25,16 @@ pub enum Command {
     RaiseCeiling(Revision),
     /// Raises the cluster to this format level, which all nodes support.
     RaiseLevel(u32),
+    /// Records when revisions were granted. The catalog only checks the format level; the state machine stores the marks.
+    MarkTimes(Vec<TimeMark>),
     /// Starts a membership change of a group.
     ChangeReplicas(ChangeReplicas),
     /// Rolls back a membership change at any stage.
     UndoReplicas(ChangeId),
     /// Records that a group has completed a membership change.
     EndReplicas(ChangeId),
+    /// Starts replacing a replica with a new one on the same node.
+    Rebuild(Rebuild),
     /// Starts moving vnodes from one group to another.
     BeginMove(PlannedMove),
     /// Replaces the planned moves.
@@ -46,6 +51,8 @@ pub enum Command {
     ChangeNode(NodeId, NodeChange),
     /// Changes users and roles.
     ChangeAccounts(AccountsChange),
+    /// Declares nodes lost, and reduces groups without a quorum to their surviving replicas.
+    Recover(caucus_api::recovery::CatalogRecovery),
 }
 
 /// The arguments of [`Command::ChangeReplicas`].
@@ -124,6 +131,8 @@ pub enum NodeChange {
     Drain,
     /// Like `Drain`, with the given node as the preferred destination.
     Replace(NodeId),
+    /// Reverses the node's replacement: the node is undrained, and replaces its successor.
+    Reinstate,
     /// Undrains the node, so that it accepts replicas again.
     Add,
     /// Removes a node that has no replicas. The node cannot rejoin under the same id.

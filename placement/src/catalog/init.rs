@@ -64,7 +64,9 @@ fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
         next_replica: ReplicaId(replica + 1),
         pending: PendingChanges::default(),
         next_change: 1,
+        rebuilds: BTreeMap::new(),
         removed: BTreeSet::new(),
+        lost: BTreeSet::new(),
     })
 }
 

@@ -31,6 +31,7 @@ pub(super) fn change(
             let before = cluster.pending.heirs.insert(node, heir);
             cluster.pending.draining.insert(node) || before != Some(heir)
         }
+        NodeChange::Reinstate => reinstate(cluster, node)?,
         NodeChange::Add => {
             cluster.pending.heirs.remove(&node);
             cluster.pending.draining.remove(&node)
@@ -41,22 +42,39 @@ pub(super) fn change(
             cluster.pending.heirs.retain(is_other);
             cluster.pending.draining.remove(&node);
             cluster.nodes.remove(&node);
+            cluster.lost.remove(&node);
             cluster.removed.insert(node)
         }
     };
     Ok((CommandOutput::Done, Change::of_map(has_changed)))
 }
 
-/// Checks that the replacement is another node that is not draining and can host data replicas.
+/// Swaps the parts of a node and its replacement. Returns `false` if the node has no replacement.
+fn reinstate(cluster: &mut CatalogCluster, node: NodeId) -> Result<bool, Refusal> {
+    level::needs(cluster, FormatLevel::Recovery)?;
+    let pending = &mut cluster.pending;
+    let Some(successor) = pending.heirs.remove(&node) else {
+        return Ok(false);
+    };
+    pending.draining.remove(&node);
+    pending.draining.insert(successor);
+    pending.heirs.insert(successor, node);
+    Ok(true)
+}
+
+/// Checks that the replacement is another node that is not draining and can host the node's data replicas.
 fn check_heir(cluster: &CatalogCluster, node: NodeId, heir: NodeId) -> Result<(), Refusal> {
     if !cluster.nodes.contains_key(&heir) {
         return Err(Refusal::UnknownNode(heir));
     }
+    // Earlier releases require the role of every replacement, and all replicas of the catalog must agree.
+    let needs_shard_role =
+        cluster.can_hold(GroupId(1), node) || !cluster.pending.supports(FormatLevel::Recovery);
     let why = if heir == node {
         "is the same node"
     } else if cluster.pending.draining.contains(&heir) {
         "is being drained itself"
-    } else if !cluster.can_hold(GroupId(1), heir) {
+    } else if needs_shard_role && !cluster.can_hold(GroupId(1), heir) {
         "does not have the shard role"
     } else {
         return Ok(());

@@ -22,6 +22,12 @@ pub(super) fn raise(cluster: &mut CatalogCluster, to: u32) -> HandlerResult {
     Ok((CommandOutput::Done, change))
 }
 
+/// Accepts time marks from format level 8 on. They are stored outside the catalog.
+pub(super) fn admit_times(cluster: &mut CatalogCluster) -> HandlerResult {
+    needs(cluster, FormatLevel::Recovery)?;
+    Ok((CommandOutput::Done, Change::Nothing))
+}
+
 /// Rejects a node whose release does not support the cluster's level.
 pub(super) fn needed(cluster: &CatalogCluster, can: u32) -> Result<(), Refusal> {
     let level = cluster.pending.level;

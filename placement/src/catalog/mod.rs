@@ -26,7 +26,9 @@ mod moves;
 mod nodes;
 mod outcome;
 mod plan;
+mod rebuilds;
 mod records;
+mod recovery;
 mod replicas;
 mod rules;
 mod state;
@@ -43,6 +45,7 @@ pub use nodes::{ADDRESS_BYTES_MAX, NODE_ID_MAX, NODES_MAX, ZONE_BYTES_MAX};
 pub use outcome::{
     CatalogOutcome, ChangedRecords, CommandOutput, Effect, GroupFault, MoveState, Refusal,
 };
+pub use rebuilds::{AUTOMATIC_REBUILDS_MAX, Rebuild};
 pub use records::{ClusterSettings, GroupRecord, NodeRecord, StorageUuid};
 pub use state::Catalog;
 pub use wire::DecodeError;

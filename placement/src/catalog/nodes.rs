@@ -16,7 +16,7 @@ pub const ADDRESS_BYTES_MAX: usize = 255;
 pub const ZONE_BYTES_MAX: usize = 63;
 
 pub(super) fn register(cluster: &mut CatalogCluster, register: RegisterNode) -> HandlerResult {
-    if cluster.removed.contains(&register.id) {
+    if cluster.removed.contains(&register.id) || cluster.lost.contains(&register.id) {
         return Err(Refusal::Removed(register.id));
     }
     level::needed(cluster, register.level)?;

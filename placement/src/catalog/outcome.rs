@@ -170,7 +170,7 @@ pub enum Refusal {
     /// The node's data directory differs from the one that it registered with.
     #[error(
         "node {node} is registered with storage {registered}, not {offered}: a node that lost its data \
-         directory must join under a new id, and a node must not start on another node's directory"
+         directory must join under a new id"
     )]
     OtherStorage {
         /// The node.
@@ -252,11 +252,11 @@ pub enum Refusal {
     #[error("there is no node {0}")]
     UnknownNode(NodeId),
     /// The node was removed.
-    #[error(
-        "node {0} was removed from the cluster: to rejoin, start it with an empty data directory and \
-         without a node id"
-    )]
+    #[error("node {0} was removed from the cluster, and can return only under a new id")]
     Removed(NodeId),
+    /// A group recovery does not fit the catalog.
+    #[error("invalid group recovery: {0}")]
+    Recovery(String),
     /// Too few nodes would remain for the node's replicas.
     #[error(
         "without node {node}, only {rest} nodes remain for {} of {needed} replicas: add a node first",
@@ -382,6 +382,12 @@ pub enum GroupFault {
     /// The group would have too few replicas.
     #[error("at least {0} replicas are required: move the replica to another node instead")]
     Needed(usize),
+    /// The other voters are too few to rebuild a replica.
+    #[error("the voters other than that on node {0} are no quorum: add a replica first")]
+    NoSpareVoter(NodeId),
+    /// The replica has reached the limit of automatic rebuilds.
+    #[error("the replica on node {0} has reached the limit of automatic rebuilds")]
+    RebuildLimit(NodeId),
     /// The group would have no voter.
     #[error("no replica is a voter")]
     NoVoter,

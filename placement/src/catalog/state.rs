@@ -8,6 +8,7 @@ use caucus_ring::{
     ReplicaId, Revision, Rules,
 };
 
+use super::rebuilds::RebuildRecord;
 use super::{ClusterSettings, NodeRecord};
 
 /// The size of the placement group, unless there are fewer nodes or an operator adds members.
@@ -47,8 +48,12 @@ pub(super) struct CatalogCluster {
     pub(super) pending: PendingChanges,
     /// Greater than the number of every membership change and vnode move.
     pub(super) next_change: u64,
+    /// The replicas that have been rebuilt in place.
+    pub(super) rebuilds: BTreeMap<(GroupId, NodeId), RebuildRecord>,
     /// The nodes that were removed from the cluster. They may still be running, unaware of their removal.
     pub(super) removed: BTreeSet<NodeId>,
+    /// The nodes that a group recovery has fenced, until their replicas are replaced and they are removed.
+    pub(super) lost: BTreeSet<NodeId>,
 }
 
 impl CatalogCluster {

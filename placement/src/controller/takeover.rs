@@ -9,6 +9,8 @@
 //!
 //! Only a newer node without replicas starts a replacement. Nodes that exchange addresses and restart at different times
 //! therefore keep their replicas. The catalog records the replacement, so the next placement leader continues it.
+//!
+//! If the old disk returns before the replacement is complete, the new node falls silent, and the replacement is reversed.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +22,7 @@ use crate::reports::Health;
 /// Two nodes with the same peer address.
 struct Takeover {
     old: NodeId,
-    /// The newest node at that address.
+    /// The recorded replacement, or else the newest node at that address.
     new: NodeId,
     stage: Stage,
 }
@@ -33,6 +35,8 @@ enum Stage {
     Due,
     /// The catalog has recorded the replacement.
     Replacing,
+    /// The old node reports again, and its replacement is silent.
+    Returned,
 }
 
 /// Returns the next command that starts or completes a replacement.
@@ -43,6 +47,7 @@ pub(super) fn next(catalog: &Catalog, health: &Health) -> Option<Command> {
             Stage::Due => NodeChange::Replace(takeover.new),
             Stage::Replacing if has_replicas(catalog, takeover.old) => return None,
             Stage::Replacing => NodeChange::Remove,
+            Stage::Returned => NodeChange::Reinstate,
         };
         Some(Command::ChangeNode(takeover.old, change))
     });
@@ -57,7 +62,7 @@ pub(super) fn adjust(catalog: &Catalog, health: &Health) -> Health {
     for Takeover { old, new, stage } in takeovers(catalog, health) {
         match stage {
             Stage::Undecided => _ = adjusted.usable.remove(&new),
-            Stage::Due => {}
+            Stage::Due | Stage::Returned => {}
             Stage::Replacing => {
                 adjusted.usable.remove(&old);
                 adjusted.dead.insert(old);
@@ -74,7 +79,17 @@ fn takeovers<'a>(catalog: &'a Catalog, health: &'a Health) -> impl Iterator<Item
         nodes().map(|node| (&*node.peer_address, node.id)).collect();
     let heirs = catalog.pending().heirs;
     nodes().filter_map(move |node: &Node| {
-        let (old, new) = (node.id, newest[&*node.peer_address]);
+        let old = node.id;
+        let heir = heirs.get(&old).and_then(|heir| catalog.node(*heir));
+        let heir = heir.filter(|heir| heir.node.peer_address == node.peer_address);
+        let new = match heir.map(|heir| heir.node.id) {
+            Some(new) if health.silent.contains(&new) && !health.silent.contains(&old) => {
+                let stage = Stage::Returned;
+                return Some(Takeover { old, new, stage });
+            }
+            Some(new) if !health.silent.contains(&new) => new,
+            Some(_) | None => newest[&*node.peer_address],
+        };
         if old == new || health.silent.contains(&new) {
             return None;
         }
@@ -90,7 +105,7 @@ fn takeovers<'a>(catalog: &'a Catalog, health: &'a Health) -> impl Iterator<Item
     })
 }
 
-fn has_replicas(catalog: &Catalog, node: NodeId) -> bool {
+pub(super) fn has_replicas(catalog: &Catalog, node: NodeId) -> bool {
     let placement = catalog.placement();
     let mut groups = catalog.groups().chain(&placement);
     groups.any(|group| group.replica_on(node).is_some())

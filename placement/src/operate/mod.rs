@@ -1,6 +1,7 @@
 //! Handles operator requests, and the progress reports of groups on membership changes and moves.
 
 pub(crate) mod accounts;
+mod rebuild;
 mod routes;
 mod vnodes;
 
@@ -48,6 +49,7 @@ impl Placement {
         let command = match &operation {
             Operation::Upgrade(_) => self.upgrade(term),
             Operation::MoveReplica(request) => self.move_replica(request, term),
+            Operation::RebuildReplica(request) => self.rebuild_replica(request, term),
             Operation::Node(request) => match self.change_node(request, term) {
                 Some(command) => command,
                 None => return invalid("unknown node change".to_owned()),
@@ -171,6 +173,13 @@ impl Placement {
     fn move_replica(&self, request: &MoveReplica, term: u64) -> Result<Command, OperatorRejection> {
         let named = |node: u32| Some(NodeId(node)).filter(|node| node.0 != 0);
         let (to, from) = (named(request.to), named(request.from));
+        if let Some(node) = to.filter(|_| to == from) {
+            let group = request.group;
+            let detail = format!(
+                "the source is the target: to rebuild the replica, run `caucus group rebuild {group} --node {node}`"
+            );
+            return Err(("replica_exists", detail));
+        }
         let catalog = self.view.catalog();
         let usable = self.reports.health(term, &catalog).usable;
         let silent = to.filter(|to| catalog.node(*to).is_some() && !usable.contains(to));

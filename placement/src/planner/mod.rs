@@ -38,6 +38,8 @@ pub struct PlannerLimits {
     /// Whether replicas and vnodes are rebalanced automatically. If not, only operator requests and repairs after a
     /// node loss move data.
     pub is_auto: bool,
+    /// Whether corrupt replicas and stores are rebuilt automatically.
+    pub auto_rebuild: bool,
     /// The maximum number of concurrent vnode moves. Each move loads two groups.
     pub moves: usize,
     /// The maximum number of concurrent membership changes. Each copy loads two nodes.
@@ -48,6 +50,7 @@ impl Default for PlannerLimits {
     fn default() -> PlannerLimits {
         PlannerLimits {
             is_auto: true,
+            auto_rebuild: true,
             moves: 2,
             replica_changes: 2,
         }

@@ -134,6 +134,7 @@ impl PlacementTestNode {
             liveness: liveness::Options::default(),
             limits: PlannerLimits::default(),
             clock: Arc::new(move || began.elapsed()),
+            unix_ms: super::times::unix_ms,
             shutdown: stop.clone(),
         });
         let desk = FrameDispatcher {

@@ -109,7 +109,9 @@ fn grown() -> Catalog {
     }
     let three = Health {
         usable: [1, 2, 3].map(NodeId).into(),
-        levels: [1, 2, 3].map(|id| (NodeId(id), 7)).into(),
+        levels: [1, 2, 3]
+            .map(|id| (NodeId(id), FormatLevel::LATEST.number()))
+            .into(),
         ..Health::default()
     };
     let raise = decide(&catalog, &three, &beginning()).unwrap();
@@ -309,4 +311,78 @@ fn replacement_that_the_catalog_would_reject_is_not_proposed() {
         decide(&catalog, &silent(&catalog, &[2]), &beginning()),
         None
     );
+}
+
+/// Applies the controller's decisions, and completes each membership change, until nothing is left to do.
+fn settle(catalog: &mut Catalog, silent_nodes: &[u32]) {
+    while let Some(command) = decide(catalog, &silent(catalog, silent_nodes), &beginning()) {
+        catalog.apply(command).answer.unwrap();
+        for (group, change) in catalog.pending().replicas {
+            let number = change.number;
+            let end = Command::EndReplicas(ChangeId { group, number });
+            catalog.apply(end).answer.unwrap();
+        }
+    }
+}
+
+fn upgraded() -> Catalog {
+    let mut catalog = grown();
+    let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
+    catalog.apply(raise).answer.unwrap();
+    catalog
+}
+
+#[test]
+fn a_replacement_is_reversed_when_the_old_disk_returns() {
+    let mut catalog = upgraded();
+    register_at(&mut catalog, 5, 2, Roles::ALL);
+    // The replacement is recorded, and the first replica starts to move.
+    for _ in 0..2 {
+        let command = decide(&catalog, &silent(&catalog, &[2]), &beginning());
+        catalog.apply(command.unwrap()).answer.unwrap();
+    }
+    settle(&mut catalog, &[5]);
+    assert!(catalog.node(NodeId(5)).is_none());
+    assert!(catalog.node(NodeId(2)).is_some());
+    assert!(catalog.pending().draining.is_empty());
+}
+
+#[test]
+fn a_node_with_only_the_placement_role_is_replaced_at_its_address() {
+    let mut catalog = upgraded();
+    let roles = Roles {
+        placement: true,
+        ..Roles::default()
+    };
+    register_at(&mut catalog, 5, 5, roles);
+    let change = Command::ChangeReplicas(crate::catalog::ChangeReplicas {
+        group: GroupId::PLACEMENT,
+        to: Some(NodeId(5)),
+        from: Some(NodeId(3)),
+    });
+    catalog.apply(change).answer.unwrap();
+    let group = GroupId::PLACEMENT;
+    let number = catalog.pending().replicas[&group].number;
+    let end = Command::EndReplicas(ChangeId { group, number });
+    catalog.apply(end).answer.unwrap();
+    register_at(&mut catalog, 6, 5, roles);
+    settle(&mut catalog, &[5]);
+    assert!(catalog.node(NodeId(5)).is_none());
+    assert!(catalog.placement().unwrap().replica_on(NodeId(6)).is_some());
+}
+
+#[test]
+fn corrupt_replicas_are_rebuilt_within_the_limit_of_changes() {
+    let mut catalog = upgraded();
+    let first = |group: &caucus_ring::Group| (group.id, group.replicas[0].id);
+    let health = Health {
+        to_rebuild: catalog.groups().map(first).collect(),
+        ..silent(&catalog, &[])
+    };
+    while let Some(command) = decide(&catalog, &health, &beginning()) {
+        assert!(matches!(command, Command::Rebuild(_)), "{command:?}");
+        catalog.apply(command).answer.unwrap();
+    }
+    let limit = PlannerLimits::default().replica_changes;
+    assert_eq!(catalog.pending().replicas.len(), limit);
 }

@@ -7,3 +7,4 @@ mod controller;
 mod grants;
 mod groups;
 mod oracle;
+mod times;

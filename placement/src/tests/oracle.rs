@@ -156,3 +156,24 @@ async fn pending_map_request_returns_on_leader_change() {
         member.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipped_revisions_are_never_granted() {
+    let engine = MemoryEngine::new();
+    let mut last = 0;
+    for skip_to in [1 << 50, 7] {
+        let members = start(std::slice::from_ref(&engine), 1).await;
+        let client = client(&members);
+        let skip = LastGranted {
+            skip_to,
+            ..LastGranted::default()
+        };
+        call_placement(&client, PlacementRequestBody::LastGranted(skip)).await;
+        let next = block(&client, 1).await;
+        assert!(next > last.max(1 << 50), "{next}");
+        last = next;
+        for member in members.into_values() {
+            member.stop().await;
+        }
+    }
+}

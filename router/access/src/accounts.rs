@@ -1,8 +1,10 @@
 //! Management of users and roles, and login.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::rand;
+use bytes::Bytes;
 use caucus_accounts::{AccountRefusal, Change, ChangeEnvelope, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
 use caucus_client::AuthSnapshot;
@@ -13,6 +15,9 @@ use tokio::time::Instant;
 use super::AuthAction;
 use super::passwords::PASSWORD_BYTES_MAX;
 use crate::Frontend;
+
+/// The time for which a sign-in waits for the placement group before it uses the cached accounts.
+const REFRESH_WAIT: Duration = Duration::from_millis(500);
 
 /// The accounts that a caller wants to read.
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +45,18 @@ impl From<Error> for AccountChangeError {
     fn from(error: Error) -> AccountChangeError {
         AccountChangeError::Failed(error)
     }
+}
+
+/// Generates the secret that signs tokens.
+pub(crate) fn new_secret() -> Result<Bytes, Error> {
+    let mut secret = [0; 32];
+    rand::fill(&mut secret).map_err(|_| Error {
+        reason: Reason::Unavailable(
+            "failed to get random bytes from the operating system".to_owned(),
+        ),
+        outcome: Outcome::NotApplied,
+    })?;
+    Ok(secret.to_vec().into())
 }
 
 impl Frontend {
@@ -78,6 +95,19 @@ impl Frontend {
             ),
             outcome: Outcome::Read,
         })
+    }
+
+    /// Like [`newest_accounts`](Self::newest_accounts), but returns the accounts that this node enforces if the
+    /// placement group does not respond promptly.
+    pub async fn enforced_accounts(&self, deadline: Instant) -> Result<Arc<AuthSnapshot>, Error> {
+        let cache = &self.shared.auth_cache;
+        let soon = deadline.min(Instant::now() + REFRESH_WAIT);
+        cache.refresh(soon).await;
+        let known = cache.now().clone();
+        match known {
+            Some(known) => Ok(known),
+            None => self.newest_accounts(deadline).await,
+        }
     }
 
     /// Changes users or roles and returns the new accounts version, once all live nodes enforce it.
@@ -127,15 +157,7 @@ impl Frontend {
 
     /// Enables authentication.
     pub async fn guard(&self, deadline: Instant) -> Result<u64, AccountChangeError> {
-        let mut secret = [0; 32];
-        rand::fill(&mut secret).map_err(|_| Error {
-            reason: Reason::Unavailable(
-                "failed to get random bytes from the operating system".to_owned(),
-            ),
-            outcome: Outcome::NotApplied,
-        })?;
-        let secret = secret.to_vec().into();
-        self.change_accounts(Change::EnableAuth(secret), deadline)
+        self.change_accounts(Change::EnableAuth(new_secret()?), deadline)
             .await
     }
 
@@ -161,7 +183,7 @@ impl Frontend {
         password: &str,
         deadline: Instant,
     ) -> Result<Option<(String, u64)>, Error> {
-        let known = self.newest_accounts(deadline).await?;
+        let known = self.enforced_accounts(deadline).await?;
         let accounts = known.accounts();
         if !accounts.is_on() {
             return Ok(None);

@@ -1,25 +1,26 @@
 //! `GET /v1/backup`: streams the contents of a backup.
 //!
 //! ```text
-//!  leases ─▶ pages of a listing at a revision, from the nearest replicas   full backup
-//!         ╰▶ a watch from after one revision up to another                 incremental backup
+//!  metadata, leases ─▶ pages of a listing at a revision, from the nearest replicas   full backup
+//!                   ╰▶ a watch from after one revision up to another                 incremental backup
 //! ```
 //!
 //! The next page is read while the current one is sent, so at most two pages are in memory.
 
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{Deleted, End, Entry, Kind, Lease};
+use caucus_accounts::{Access, ClusterPrivilege};
+use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind, Lease};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::Item;
 use caucus_ring::Revision;
 use caucus_router::watch::{End as WatchEnd, WatchSpec, WatchUpdate};
-use caucus_router::{Error, LeaseError, Listing, Page, ReadAhead, Reason};
+use caucus_router::{Error, LeaseError, Listing, Outcome, Page, ReadAhead, Reason};
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, unfold};
 use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{Frontend, Watches};
+use crate::{AuthAction, Frontend, Watches};
 
 /// The maximum wait for the next update while the watch is catching up.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -39,6 +40,8 @@ pub struct BackupSelection {
     pub after: Option<Revision>,
     /// The first key.
     pub from: Bytes,
+    /// The highest backup format that the reader knows. The stream has no entry kinds of later formats; 0 means format 1.
+    pub format: u32,
 }
 
 /// The reason why the contents of a backup cannot be read.
@@ -101,10 +104,14 @@ impl Frontend {
             None => self.granted(deadline).await?,
         };
         let mut first = BytesMut::new();
+        if wanted.format >= 2 {
+            self.metadata(deadline).await?.append(&mut first);
+        }
         for lease in leases {
             let lease = Lease {
                 id: lease.id,
                 ttl_s: lease.ttl.as_secs(),
+                owner: lease.owner.unwrap_or_default(),
             };
             Entry::from(Kind::Lease(lease)).append(&mut first);
         }
@@ -129,6 +136,31 @@ impl Frontend {
         };
         let first = futures::stream::iter([first.freeze()].into_iter().filter(|b| !b.is_empty()));
         Ok((revision, first.chain(unfold(rest, next)).boxed()))
+    }
+
+    /// Returns the current cluster metadata. Users and roles include password hashes, so they require the `admin`
+    /// privilege; the other metadata requires read permission on all keys.
+    async fn metadata(&self, deadline: Instant) -> Result<ClusterMetadata, Error> {
+        let known = self.newest_accounts(deadline).await?;
+        self.allow(AuthAction::Range(Access::Read, &[], &[]), deadline)
+            .await?;
+        let map = self.map().ok_or_else(|| Error {
+            reason: Reason::Unavailable("the node has no cluster map yet".to_owned()),
+            outcome: Outcome::Read,
+        })?;
+        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+        if !matches!(self.judge(&admin), Some(Ok(()))) {
+            return Ok(ClusterMetadata::without_users(
+                known.accounts(),
+                map.rules(),
+            ));
+        }
+        let metadata = ClusterMetadata::new(known.accounts(), map.rules());
+        if !metadata.users.is_empty() {
+            let draft = self.draft("export_users", || metadata.users.len().into());
+            self.note(draft, "done").await;
+        }
+        Ok(metadata)
     }
 
     async fn changes(

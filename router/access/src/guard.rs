@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
-use caucus_api::placement::{HealthSummary, Load, OperationResult, Reported};
+use caucus_api::placement::{
+    HealthSummary, Load, OperationResult, Reported, TimeMarks, TimesQuery,
+};
 use caucus_api::shard::{self, NoOpMode, Reply, Span, Txn, Write};
 use caucus_api::znode;
 use caucus_api::{Failure, RequestBody, WriteAction};
@@ -351,6 +353,15 @@ impl Frontend {
     /// The last revision that the oracle has granted.
     pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
         self.shared.router.granted(deadline).await
+    }
+
+    /// The time marks that a query selects, or `None` if the cluster's format level records no times.
+    pub async fn time_marks(
+        &self,
+        query: TimesQuery,
+        deadline: Instant,
+    ) -> Result<Option<TimeMarks>, Error> {
+        self.shared.router.time_marks(query, deadline).await
     }
 
     /// Rejects a revision that the oracle has not granted.

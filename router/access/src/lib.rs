@@ -17,6 +17,7 @@
 mod accounts;
 mod audit;
 mod auth_action;
+mod consistency;
 mod contents;
 mod entry;
 mod execute;
@@ -30,6 +31,8 @@ mod metrics;
 mod passwords;
 mod principal;
 mod progress;
+mod recovery;
+mod restore;
 mod tokens;
 mod watches;
 
@@ -52,6 +55,7 @@ pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
 pub(crate) use self::principal::{CallerIdentity, Principal};
 pub use self::progress::PendingProgress;
+pub use self::restore::RestoredMetadata;
 pub use self::watches::Watches;
 
 impl Frontend {
@@ -86,7 +90,7 @@ impl Frontend {
 
     #[inline]
     fn is_system(&self) -> bool {
-        matches!(self.principal(), Principal::System)
+        matches!(self.principal(), Principal::System | Principal::Restore)
     }
 
     /// Whether the cluster's format level records lease owners and the compaction privilege.

@@ -206,6 +206,9 @@ impl Frontend {
     /// Whether any quota is set. Most clusters have none.
     #[inline]
     pub(super) fn has_quotas(&self) -> bool {
+        if matches!(self.principal(), crate::Principal::Restore) {
+            return false;
+        }
         let known = self.shared.auth_cache.now();
         known
             .as_ref()

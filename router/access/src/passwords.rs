@@ -1,10 +1,12 @@
 //! Password hashing. It is slow by design, so it runs on blocking threads.
+//!
+//! New hashes use Argon2. Users that were imported from etcd keep their bcrypt hashes until their passwords change.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use argon2::{Argon2, Params};
 use aws_lc_rs::{hmac, rand};
 use caucus_accounts::Accounts;
 use tokio::sync::Semaphore;
@@ -18,6 +20,11 @@ const WAITING_MAX: usize = 256;
 const REMEMBERED_MAX: usize = 10_000;
 /// The maximum password length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 1024;
+
+/// The highest costs of a restored or imported hash. Higher costs would let one login exhaust a node.
+const BCRYPT_COST_MAX: u32 = 16;
+const ARGON2_MEMORY_KIB_MAX: u32 = 256 << 10;
+const ARGON2_PASSES_MAX: u32 = 16;
 
 /// A hash that matches no password. Unknown users are checked against it, so they take as long as existing ones.
 const DUMMY_HASH: &str =
@@ -75,12 +82,7 @@ impl Passwords {
         }
         let hash = user.map_or(DUMMY_HASH, |user| &user.password).to_owned();
         let password = password.to_owned();
-        let is_right = self.compute(move || {
-            PasswordHash::new(&hash).is_ok_and(|hash| {
-                let checked = Argon2::default().verify_password(password.as_bytes(), &hash);
-                checked.is_ok()
-            })
-        });
+        let is_right = self.compute(move || verify(&hash, &password));
         if !is_right.await? {
             return Ok(None);
         }
@@ -114,6 +116,32 @@ impl Passwords {
     }
 }
 
+/// Whether a hash has a known algorithm and an acceptable cost.
+pub(crate) fn is_verifiable(hash: &str) -> bool {
+    if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
+        return parts.get_cost() <= BCRYPT_COST_MAX;
+    }
+    let parsed = PasswordHash::new(hash).ok();
+    let parsed = parsed.filter(|hash| hash.algorithm.as_str().starts_with("argon2"));
+    let params = parsed.and_then(|hash| Params::try_from(&hash).ok());
+    params.is_some_and(|params| {
+        params.m_cost() <= ARGON2_MEMORY_KIB_MAX && params.t_cost() <= ARGON2_PASSES_MAX
+    })
+}
+
+fn verify(hash: &str, password: &str) -> bool {
+    if !is_verifiable(hash) {
+        return false;
+    }
+    if hash.starts_with("$2") {
+        return bcrypt::verify(password, hash).unwrap_or(false);
+    }
+    PasswordHash::new(hash).is_ok_and(|hash| {
+        let checked = Argon2::default().verify_password(password.as_bytes(), &hash);
+        checked.is_ok()
+    })
+}
+
 fn mark(accounts: &Accounts, name: &str, password: &str) -> [u8; 32] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, accounts.secret());
     let mut signed = hmac::Context::with_key(&key);
@@ -131,6 +159,21 @@ mod tests {
     use caucus_accounts::{Change, NewUser};
 
     use super::*;
+
+    #[test]
+    fn bcrypt_hashes_are_verified_and_excessive_costs_are_rejected() {
+        let hash = bcrypt::hash_with_salt("pass word", 4, [7; 16]).expect("the cost is valid");
+        let hash = hash.format_for_version(bcrypt::Version::TwoA);
+        assert!(verify(&hash, "pass word") && !verify(&hash, "pass wor"));
+        assert!(is_verifiable(DUMMY_HASH));
+        for costly in [
+            hash.replace("$04$", "$31$"),
+            DUMMY_HASH.replace("m=19456", "m=4000000000"),
+            "plain".to_owned(),
+        ] {
+            assert!(!is_verifiable(&costly) && !verify(&costly, "plain"));
+        }
+    }
 
     #[tokio::test]
     async fn only_the_correct_user_and_password_are_accepted() {

@@ -35,6 +35,7 @@ mod read_only;
 mod reply;
 mod size_limit;
 mod snapshot;
+mod snapshot_auth;
 mod tree;
 mod unary;
 mod watch;

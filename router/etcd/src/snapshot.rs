@@ -15,7 +15,7 @@ use std::pin::Pin;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Bytes, BytesMut};
 use caucus_access::BackupSelection;
-use caucus_api::backup::{self, Kind};
+use caucus_api::backup::{self, ClusterMetadata, Kind, MetadataReader};
 use caucus_etcd::bolt::{BoltLayout, Entries, LeaseRecord};
 use caucus_etcd::etcdserverpb::SnapshotResponse;
 use futures::{Stream, StreamExt as _};
@@ -27,6 +27,7 @@ use tonic::Status;
 use super::EtcdServices;
 use super::maintenance::CLUSTER_VERSION;
 use super::reply::key_value;
+use super::snapshot_auth::AuthBuckets;
 
 /// The payload size of one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -81,15 +82,16 @@ fn revision(main: u64, sub: u32) -> Vec<u8> {
     bytes
 }
 
-type BucketEntries = Vec<(Vec<u8>, Vec<u8>)>;
+pub(super) type BucketEntries = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl EtcdServices {
     /// Streams a snapshot of the current store.
     pub(super) async fn whole_store(&self, deadline: Instant) -> Result<SnapshotChunks, Status> {
-        let contents = self
-            .frontend
-            .contents(BackupSelection::default(), deadline)
-            .await;
+        let wanted = BackupSelection {
+            format: backup::FORMAT,
+            ..BackupSelection::default()
+        };
+        let contents = self.frontend.contents(wanted, deadline).await;
         let (revision, mut entries) =
             contents.map_err(|problem| Status::unavailable(format!("caucus: {problem}")))?;
         let failed = |error: io::Error| Status::internal(format!("caucus: {error}"));
@@ -97,6 +99,8 @@ impl EtcdServices {
         let mut spool = Spool {
             places: Vec::new(),
             leases: Vec::new(),
+            reader: MetadataReader::default(),
+            metadata: ClusterMetadata::default(),
             values: BufWriter::new(values),
             at: 0,
         };
@@ -124,6 +128,8 @@ impl EtcdServices {
 struct Spool {
     places: Vec<SpooledValue>,
     leases: BucketEntries,
+    reader: MetadataReader,
+    metadata: ClusterMetadata,
     values: BufWriter<File>,
     at: u64,
 }
@@ -152,6 +158,11 @@ impl Spool {
                     };
                     let key = lease.id.to_be_bytes().to_vec();
                     self.leases.push((key, record.encode_to_vec()));
+                }
+                Some(Kind::Metadata(chunk)) => {
+                    if let Some(metadata) = self.reader.push(&chunk).map_err(|error| bad(&error))? {
+                        self.metadata = metadata;
+                    }
                 }
                 Some(Kind::Failed(why)) => return Err(bad(&why)),
                 Some(Kind::Deleted(_) | Kind::End(_)) | None => {}
@@ -186,12 +197,12 @@ impl Spool {
             (b"scheduledCompactRev".to_vec(), compacted),
             (b"term".to_vec(), 1_u64.to_be_bytes().to_vec()),
         ];
-        let none = BucketEntries::new();
+        let (none, accounts) = (BucketEntries::new(), AuthBuckets::new(&self.metadata));
         let plan = BoltLayout::new(vec![
             ("alarm", &none),
-            ("auth", &none),
-            ("authRoles", &none),
-            ("authUsers", &none),
+            ("auth", &accounts.auth),
+            ("authRoles", &accounts.roles),
+            ("authUsers", &accounts.users),
             ("cluster", &none),
             ("key", &keys),
             ("lease", &leases),

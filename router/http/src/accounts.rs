@@ -176,7 +176,7 @@ pub(super) async fn handle(
 }
 
 async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
-    let known = frontend.newest_accounts(deadline).await?;
+    let known = frontend.enforced_accounts(deadline).await?;
     let name = frontend.user_name();
     let effective = name.and_then(|name| known.permissions_of(name));
     let has = |duty: &ClusterPrivilege| {

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `GET /v1/backup` | streams all keys at a revision, or all changes after a revision |
 //! | `POST /v1/restore/begin` | checks that the store is empty and advances its revision past the backup's |
+//! | `POST /v1/restore/metadata` | adds the routing rules, quotas, roles and users of a backup |
 //! | `POST /v1/restore` | applies the puts and deletes of a backup |
 
 mod contents;
+mod metadata;
 mod trees;
 
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Delete, Item, Put, Write};
 use caucus_api::{WriteAction, limits, znode};
 use caucus_ring::Revision;
-use caucus_router::{Error, Listing, Op, Reason};
+use caucus_router::{Error, Op, Reason};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, StatusCode, Uri};
@@ -67,7 +69,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let saved = fields()
         .texts("backup time kind cluster?")
         .numbers("revision entries bytes stored_bytes")
-        .booleans("encrypted");
+        .booleans("encrypted has_users?");
     let saved = fields()
         .texts("place? cluster? failure?")
         .numbers("every_minutes?")
@@ -95,9 +97,20 @@ pub(super) fn operations() -> Vec<Operation> {
             .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
         openapi::post("restore", "/v1/restore", restore)
             .query(TIMEOUT)
+            .param(
+                "full",
+                json!({ "type": "boolean" }),
+                "for a full restore: preserves create revisions, accepts leases and ignores quotas",
+            )
             .takes_value()
             .gives(200, fields().numbers("entries revision"))
-            .fails(&[Code::InvalidRequest, Code::LeaseNotFound]),
+            .fails(&[
+                Code::InvalidRequest,
+                Code::LeaseNotFound,
+                Code::LeaseExists,
+                Code::MixedVersions,
+            ]),
+        metadata::operation(),
     ]
 }
 
@@ -118,26 +131,36 @@ pub(super) async fn list(State(cold): State<ColdState>, uri: Uri) -> Answer {
     }
 }
 
-/// Handles both restore routes.
+/// Handles the restore routes.
 pub(super) async fn restore(
     frontend: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
-    let begins = match parts.uri.path() {
-        "/v1/restore" => false,
-        "/v1/restore/begin" => true,
-        _ => return Err(Problem::new(Code::NotFound, "there is no such route")),
-    };
+    let path = parts.uri.path();
+    if !["/v1/restore", "/v1/restore/begin", metadata::PATH].contains(&path) {
+        return Err(Problem::new(Code::NotFound, "there is no such route"));
+    }
     if parts.method != Method::POST {
         return Err(Problem::method_not_allowed("POST"));
     }
-    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
+    let allowed = match path {
+        metadata::PATH => return metadata::restore(frontend, parts, payload).await,
+        "/v1/restore" => &["full", "timeout"],
+        _ => TIMEOUT,
+    };
+    let params = Params::parse(parts.uri.query(), allowed)?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
-    match begins {
-        true => prepare(frontend, payload, deadline).await,
-        false => put_all(frontend, payload, deadline).await,
+    if path != "/v1/restore" {
+        return prepare(frontend, payload, deadline).await;
     }
+    if !params.flag("full")? {
+        return put_all(frontend, None, payload, deadline).await;
+    }
+    let frontend = frontend.for_full_restore(deadline).await?;
+    metadata::check_level(&frontend)?;
+    let granted = frontend.granted(deadline).await?;
+    put_all(&frontend, Some(granted), payload, deadline).await
 }
 
 async fn prepare(
@@ -169,20 +192,14 @@ async fn prepare(
         let why = "some nodes run a release that cannot restore keys; see `caucus cluster upgrade`";
         return Err(Problem::new(Code::MixedVersions, why));
     }
-    let there = Listing {
-        end,
-        start: prefix.into(),
-        limit: 1,
-        keys_only: true,
-        ..Listing::default()
-    };
-    let page = frontend.list(&there, Revision(0), deadline).await?;
-    if let Some(first) = page.items.first() {
-        let first = String::from_utf8_lossy(&first.key);
+    let (first, mut revision) = frontend
+        .first_client_key(prefix.as_bytes(), deadline)
+        .await?;
+    if let Some(first) = first {
+        let first = String::from_utf8_lossy(&first);
         let why = format!("the destination already contains keys, such as `{first}`");
         return Err(Problem::new(Code::Exists, why));
     }
-    let mut revision = page.revision;
     if above > 0 {
         frontend
             .allow(
@@ -204,9 +221,11 @@ async fn prepare(
     }))
 }
 
-/// Writes the entries of one request. They are written concurrently, so keys must be unique.
+/// Writes the entries of one request. They are written concurrently, so keys must be unique. `granted` is the
+/// cluster's revision if the request is part of a full restore.
 async fn put_all(
     frontend: &Frontend,
+    granted: Option<Revision>,
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
@@ -219,13 +238,17 @@ async fn put_all(
             continue;
         };
         let write = match Some(kind) {
-            Some(Kind::Key(item)) => put_of(item)?,
+            Some(Kind::Key(item)) => put_of(item, granted)?,
+            Some(Kind::Lease(lease)) if granted.is_some() && lease.id != 0 => {
+                frontend.restore_lease(&lease, deadline).await?;
+                continue;
+            }
             Some(Kind::Deleted(deleted)) => Write {
                 key: key::checked(deleted.key)?,
                 action: Some(WriteAction::Delete(Delete {})),
                 ..Write::default()
             },
-            Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_)) | None => {
+            Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_)) | None => {
                 return Err(invalid("this route restores only keys"));
             }
         };
@@ -257,7 +280,7 @@ async fn put_all(
     }))
 }
 
-fn put_of(item: Item) -> Result<Write, Problem> {
+fn put_of(item: Item, granted: Option<Revision>) -> Result<Write, Problem> {
     let record = item.record.unwrap_or_default();
     if record.value.len() > limits::VALUE_BYTES_MAX {
         let key = String::from_utf8_lossy(&item.key[..item.key.len().min(limits::KEY_BYTES_MAX)]);
@@ -265,7 +288,13 @@ fn put_of(item: Item) -> Result<Write, Problem> {
         let why = format!("the value of `{key}` is {bytes} bytes; the limit is {limit}");
         return Err(Problem::new(Code::ValueTooLarge, why));
     }
+    if granted.is_some_and(|granted| record.create_revision > granted.0) {
+        let why = "a create revision is above the cluster's revision: call /v1/restore/begin first";
+        return Err(invalid(why));
+    }
     let put = Put {
+        // The create revision is the fencing token of a lock, which its holder needs for the release.
+        create_revision: granted.map_or(0, |_| record.create_revision),
         value: record.value,
         content_type: record.content_type,
         lease: record.lease,

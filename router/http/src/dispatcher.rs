@@ -183,15 +183,15 @@ impl Dispatcher {
             return self.answer_stream(context, &parts, payload).await;
         }
         let frontend = self.frontend(context);
+        let path_key = parts.uri.path().strip_prefix(KEY_PREFIX);
         let answered = match context.route {
-            Route::Key => {
-                let path_key = parts.uri.path().strip_prefix(KEY_PREFIX);
-                kv::handle(frontend, &parts, path_key, &mut payload).await
-            }
+            Route::Key => kv::handle(frontend, &parts, path_key, &mut payload).await,
             Route::Listing => listing::handle(frontend, &parts).await,
             Route::Batch => batch::handle(frontend, &parts, &mut payload).await,
             Route::Compact => compact::handle(frontend, &parts, &mut payload).await,
             Route::Txn => txn::handle(frontend, &parts, &mut payload).await,
+            Route::Undo => Box::pin(crate::undo::handle(frontend, &parts, &mut payload)).await,
+            Route::Times => Box::pin(crate::times::handle(frontend, &parts)).await,
             Route::Console => self.mounts.console(&parts),
             Route::Auth | Route::Users | Route::Roles => {
                 accounts::handle(frontend, &parts, &mut payload).await

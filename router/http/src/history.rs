@@ -10,12 +10,13 @@ use http::StatusCode;
 use http::request::Parts;
 use tokio::time::Instant;
 
-use super::json::{self, ObjectWriter};
+use super::json::ObjectWriter;
 use super::kv;
 use super::openapi::{self, Operation, either, fields};
 use super::params::Params;
 use super::problem::Problem;
 use super::reply::{self, Answer};
+use super::times::KnownTimes;
 
 /// The maximum number of changes per page.
 const LIMIT_MAX: usize = 1000;
@@ -26,7 +27,8 @@ pub(super) fn operations() -> Vec<Operation> {
     let gone = fields()
         .key()
         .has("deleted", serde_json::json!({ "const": true }))
-        .numbers("revision");
+        .numbers("revision")
+        .texts("time? earliest_time?");
     let page = fields()
         .list("changes", either([kv::record(), gone.named("Deletion")]))
         .numbers("below?");
@@ -71,28 +73,28 @@ pub(super) async fn handle(
     let (changes, revision) = frontend
         .history(key.clone(), below, limit, deadline)
         .await?;
-    let mut answer = reply::json(StatusCode::OK, page(&key, &changes));
+    let revisions = changes.changes.iter().map(|change| change.revision);
+    // Boxed, so that the future of a plain read stays small.
+    let times = Box::pin(KnownTimes::of(frontend, revisions.collect(), deadline)).await;
+    let mut answer = reply::json(StatusCode::OK, page(&key, &changes, &times));
     reply::set_revision(answer.headers_mut(), revision);
     Ok(answer)
 }
 
-fn page(key: &[u8], changes: &Changes) -> Vec<u8> {
+fn page(key: &[u8], changes: &Changes, times: &KnownTimes) -> Vec<u8> {
     let mut out = Vec::new();
     let mut object = ObjectWriter::begin(&mut out);
-    json::array(
-        object.field("changes"),
-        &changes.changes,
-        |out, change| match &change.record {
-            Some(record) => kv::write_record(out, key, record),
+    object.objects("changes", &changes.changes, |object, change| {
+        match &change.record {
+            Some(record) => object.record(key, record, false),
             None => {
-                let mut gone = ObjectWriter::begin(out);
-                gone.key(key);
-                gone.boolean("deleted", true);
-                gone.number("revision", change.revision);
-                gone.end();
+                object.key(key);
+                object.boolean("deleted", true);
+                object.number("revision", change.revision);
             }
-        },
-    );
+        }
+        times.write(object, change.revision);
+    });
     if let (true, Some(last)) = (changes.more, changes.changes.last()) {
         object.number("below", last.revision);
     }

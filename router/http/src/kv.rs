@@ -19,20 +19,20 @@ use super::params::Params;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
-use super::{change, history, idempotency, key, media};
+use super::{change, history, idempotency, key, media, serializable};
 
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE";
 const READ_PARAMS: &[&str] = &["raw", "consistency", "revision", "timeout", "key64"];
 const DELETE_PARAMS: &[&str] = &["timeout", "key64"];
 const PUT_PARAMS: &[&str] = &["timeout", "lease", "key64"];
 
-/// Returns the schema of the output of [`write_record`].
+/// Returns the schema of the output of [`write_record`]. Only a history adds the times.
 pub(super) fn record() -> serde_json::Value {
     fields()
         .key()
         .value()
         .revisions()
-        .texts("lease?")
+        .texts("lease? time? earliest_time?")
         .named("Record")
 }
 
@@ -176,9 +176,14 @@ async fn get(
         Revision(0)
     };
     let at = params.revision()?;
-    let read = frontend
-        .get_at(key.clone(), head, at, at_least, deadline)
-        .await?;
+    let read = match params.wants_serializable() {
+        true => Box::pin(serializable::get(frontend, key.clone(), head, at, deadline)).await?,
+        false => {
+            frontend
+                .get_at(key.clone(), head, at, at_least, deadline)
+                .await?
+        }
+    };
     let found = read.record.as_ref().map(|record| record.mod_revision);
     let mut answer = match (condition.judge(found), read.record) {
         (PreconditionResult::Failed, _) => {

@@ -82,6 +82,9 @@ pub(super) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer,
     if params.wants_global()? && listing.revision.is_none() {
         listing.revision = Some(frontend.granted(deadline).await?);
     }
+    if params.wants_serializable() {
+        super::serializable::pin(frontend, &mut listing, deadline).await?;
+    }
     let page = frontend.list(&listing, Revision(0), deadline).await?;
     let mut answer = reply::json(StatusCode::OK, page_json(&page, &listing));
     reply::set_revision(answer.headers_mut(), page.revision);

@@ -118,10 +118,18 @@ impl<'a> Params<'a> {
     /// Whether the read must see every revision that any client has observed, across all groups.
     pub(crate) fn wants_global(&self) -> Result<bool, Problem> {
         match self.get("consistency") {
-            None | Some(b"default") => Ok(false),
+            None | Some(b"default" | b"serializable") => Ok(false),
             Some(b"global") => Ok(true),
-            Some(_) => Err(impossible("consistency", "`default` or `global`")),
+            Some(_) => Err(impossible(
+                "consistency",
+                "`default`, `global` or `serializable`",
+            )),
         }
+    }
+
+    /// Whether the read may be stale, and so needs no quorum.
+    pub(crate) fn wants_serializable(&self) -> bool {
+        self.get("consistency") == Some(b"serializable")
     }
 
     /// Returns the request's timeout.

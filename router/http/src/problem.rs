@@ -134,6 +134,8 @@ codes! {
     InProgress "in_progress" CONFLICT true "the same or a conflicting operation is in progress",
     /// The cluster has changed since the plan was made.
     StalePlan "stale_plan" PRECONDITION_FAILED false "the cluster has changed since the plan was made",
+    /// The group has a quorum, or no replica from which it can continue.
+    NotRecoverable "not_recoverable" CONFLICT false "the group cannot be recovered or needs no recovery",
     /// A routing rule would relocate existing keys.
     PrefixNotEmpty "prefix_not_empty" CONFLICT false "the rule would move existing keys",
     /// An operator has paused planned changes.

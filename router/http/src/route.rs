@@ -72,6 +72,8 @@ routes! {
         Batch "/v1/batch",
         Compact "/v1/compact",
         Txn "/v1/txn",
+        Undo "/v1/undo",
+        Times "/v1/times",
         Watch "/v1/watch",
         Ring "/v1/ring",
         Top "/v1/top",

@@ -41,6 +41,9 @@ pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response
     let mut listing = listing::listing(&params, limit_max)?;
     let timeout = params.timeout(parts, frontend.options())?;
     let deadline = Instant::now() + timeout;
+    if params.wants_serializable() {
+        super::serializable::pin(frontend, &mut listing, deadline).await?;
+    }
     let revision = match listing.revision {
         Some(revision) => revision,
         None => frontend.granted(deadline).await?,

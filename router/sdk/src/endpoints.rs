@@ -261,6 +261,16 @@ impl Endpoints {
         }
     }
 
+    /// Replaces the credentials with a token.
+    #[must_use]
+    pub fn with_token(self, mut token: HeaderValue) -> Endpoints {
+        token.set_sensitive(true);
+        Endpoints {
+            authorization: Some(token),
+            ..self
+        }
+    }
+
     /// Returns the user name and password in the URLs, if any.
     pub fn url_credentials(&self) -> Option<(&str, Option<&str>)> {
         let user = self.url_user.as_ref()?;

@@ -7,7 +7,7 @@
 //! use bytes::BytesMut;
 //! use caucus_api::backup::{self, Entry, Kind, Lease};
 //!
-//! let entry = Entry::from(Kind::Lease(Lease { id: 7, ttl_s: 60 }));
+//! let entry = Entry::from(Kind::Lease(Lease { id: 7, ttl_s: 60, owner: "ann".to_owned() }));
 //! let mut stream = BytesMut::new();
 //! entry.append(&mut stream);
 //! assert_eq!(backup::take(&mut stream)?, Some(entry));
@@ -15,10 +15,19 @@
 //! # Ok::<(), backup::BadEntry>(())
 //! ```
 
+mod metadata;
+
 use bytes::{Bytes, BytesMut};
 use prost::{DecodeError, Message, Oneof, decode_length_delimiter, length_delimiter_len};
 
+pub use self::metadata::{ClusterMetadata, MetadataChunk, MetadataReader};
 use crate::shard::Item;
+
+/// The highest backup format version that this release reads, and the one that it writes. Format 1 has the entry tags 1
+/// to 5.
+pub const FORMAT: u32 = 2;
+/// The request header in which a client states the highest format that it reads. The default is format 1.
+pub const FORMAT_HEADER: &str = "caucus-backup-format";
 
 /// The media type of a stream of entries.
 pub const MEDIA_TYPE: &str = "application/vnd.caucus.backup";
@@ -32,7 +41,7 @@ const LENGTH_BYTES_MAX: usize = 10;
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {
     /// The content, or `None` for a kind added by a later release.
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: Option<Kind>,
 }
 
@@ -54,6 +63,9 @@ pub enum Kind {
     /// The end of an incomplete stream, with the error message.
     #[prost(string, tag = "5")]
     Failed(String),
+    /// A part of the cluster metadata. Requires format 2.
+    #[prost(message, tag = "6")]
+    Metadata(MetadataChunk),
 }
 
 /// A deleted key, the payload of [`Kind::Deleted`].
@@ -68,7 +80,7 @@ pub struct Deleted {
 }
 
 /// A lease, the payload of [`Kind::Lease`].
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub struct Lease {
     /// The lease id.
     #[prost(uint64, tag = "1")]
@@ -76,6 +88,9 @@ pub struct Lease {
     /// The TTL in seconds.
     #[prost(uint64, tag = "2")]
     pub ttl_s: u64,
+    /// The user that owns the lease; empty if it has no owner.
+    #[prost(string, tag = "3")]
+    pub owner: String,
 }
 
 /// The end marker, the payload of [`Kind::End`].
@@ -120,6 +135,9 @@ pub enum BadEntry {
     /// The entry cannot be decoded.
     #[error("an entry is malformed: {0}")]
     Malformed(#[from] DecodeError),
+    /// A metadata chunk does not continue the previous chunk.
+    #[error("a chunk of the cluster metadata is missing or out of sequence")]
+    MisplacedChunk,
 }
 
 /// Returns the size of the first entry in the buffer, including its length prefix, or `None` if the entry is
@@ -160,7 +178,11 @@ mod tests {
     #[test]
     fn entries_are_decoded_for_any_chunk_size() {
         let entries = [
-            Entry::from(Kind::Lease(Lease { id: 7, ttl_s: 60 })),
+            Entry::from(Kind::Lease(Lease {
+                id: 7,
+                ttl_s: 60,
+                owner: "ann".to_owned(),
+            })),
             Entry::from(Kind::Deleted(Deleted {
                 key: Bytes::from(vec![b'k'; 300]),
                 revision: 9,

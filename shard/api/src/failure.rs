@@ -5,6 +5,10 @@ use crate::shard::{Error, error::Code};
 
 /// The queue name of [`Failure::too_many_listings`]. It is sent between nodes, so the text must not change.
 const LISTINGS: &str = "long listings";
+/// The cause in [`Failure::compacted_during_read`]. It is sent between nodes, so the text must not change.
+const COMPACTED: &str = "the revision was compacted";
+/// The end of the cause in [`Failure::leader_short_of_space`]. It is sent between nodes, so the text must not change.
+const SHORT_OF_SPACE: &str = "is short of disk space and is transferring its leadership";
 
 /// The failure of a request to a group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -21,8 +25,8 @@ pub enum Failure {
         /// The minimum epoch of a map that has the new owner.
         epoch: u64,
     },
-    /// A queue is full.
-    #[error("too many requests are waiting: {0}")]
+    /// A retry may succeed soon. The text names a full queue, or describes another transient cause.
+    #[error("{}", Failure::busy_message(.0))]
     Busy(String),
     /// No quorum of the group has disk space for the write.
     #[error("{0}")]
@@ -82,6 +86,27 @@ impl Failure {
     /// Whether this is [`Failure::too_many_listings`]. Unlike other full queues, that one does not drain within a retry.
     pub fn is_too_many_listings(&self) -> bool {
         matches!(self, Failure::Busy(queue) if queue == LISTINGS)
+    }
+
+    /// A compaction passed the revision of a read-only transaction. A retry reads at a newer revision.
+    pub fn compacted_during_read() -> Failure {
+        Failure::Busy(COMPACTED.to_owned())
+    }
+
+    /// The leader of `group` has no disk space for a write, but a quorum has. A retry reaches the next leader.
+    pub fn leader_short_of_space(group: u32) -> Failure {
+        Failure::Busy(format!("the leader of group {group} {SHORT_OF_SPACE}"))
+    }
+
+    /// Returns the error message for the text of a [`Failure::Busy`].
+    pub fn busy_message(cause: &str) -> String {
+        if cause == COMPACTED {
+            "the revision was compacted during the read; retry the request".to_owned()
+        } else if cause.ends_with(SHORT_OF_SPACE) {
+            format!("{cause}; retry the request")
+        } else {
+            format!("too many requests are waiting: {cause}")
+        }
     }
 
     /// Returns whether a write that failed with this error may have been applied, or may still be.

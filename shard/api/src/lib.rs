@@ -32,6 +32,7 @@ pub mod placement {
 
 pub mod arrange;
 pub mod backup;
+pub mod consistency;
 mod failure;
 mod full_nodes;
 mod groups;
@@ -39,6 +40,7 @@ pub mod health;
 pub mod interests;
 pub mod limits;
 pub mod range;
+pub mod recovery;
 pub mod txn;
 pub mod znode;
 

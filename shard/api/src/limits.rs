@@ -31,3 +31,5 @@ pub const TXN_DEPTH_MAX: usize = 16;
 pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
 /// The content type of an integer value.
 pub const NUMBER_TYPE: &str = "application/vnd.caucus.integer";
+/// The maximum number of time marks that one query selects.
+pub const TIME_MARKS_MAX: usize = 10_000;

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 
-use crate::shard::{Directory, Record, Znode, ZnodeAcl, ZnodeId, ZnodeStep};
+use crate::shard::{Directory, Item, Record, Znode, ZnodeAcl, ZnodeId, ZnodeStep};
 use crate::{ZnodeKind, ZnodeStepKind};
 
 /// The key prefix of all trees.
@@ -167,6 +167,20 @@ fn is_within(address: &str, network: &str) -> bool {
 /// Returns whether a record is a znode or a directory record.
 pub fn is_part(record: &Record) -> bool {
     record.znode.is_some() || record.directory.is_some()
+}
+
+/// Returns whether an item is one of the records that a new tree starts with, and has no data from a client.
+pub fn is_built_in(item: &Item) -> bool {
+    let (Some(root), Some(record)) = (root_of(&item.key), &item.record) else {
+        return false;
+    };
+    match &item.key[root.len()..] {
+        b"" | b"zookeeper/" => record.directory.is_some(),
+        TOP | b"zookeeper" | b"zookeeper/config" | b"zookeeper/quota" => {
+            record.znode.is_some() && record.version == 1 && record.value.is_empty()
+        }
+        _ => false,
+    }
 }
 
 /// Returns whether a znode may be deleted automatically once it has no children: a container that has had children, or

@@ -27,7 +27,8 @@ pub type AccountsSource =
 
 /// The latest users and roles known to this process. Cheap to clone.
 ///
-/// Invariant: the version never decreases, and no user has any permission before the placement group's first response.
+/// Invariant: no user has any permission before the placement group's first response or a call of
+/// [`restore`](Self::restore). From that response on, the version never decreases.
 #[derive(Clone)]
 pub struct AuthCache {
     shared: Arc<Inner>,
@@ -42,6 +43,8 @@ struct Inner {
     last_refresh: Mutex<Option<Instant>>,
     /// Held while a new version is installed.
     taking: std::sync::Mutex<()>,
+    /// Notified after each response that changes `known`.
+    changed: watch::Sender<()>,
 }
 
 /// The users and roles of one version, with lazily computed permissions.
@@ -49,9 +52,15 @@ struct Inner {
 pub struct AuthSnapshot {
     accounts: Accounts,
     permissions: RwLock<HashMap<Box<str>, Arc<EffectivePermissions>>>,
+    is_restored: bool,
 }
 
 impl AuthSnapshot {
+    /// Whether the accounts come from a node's disk, and not from the placement group.
+    pub fn is_restored(&self) -> bool {
+        self.is_restored
+    }
+
     /// Returns the users and roles.
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
@@ -90,6 +99,7 @@ impl AuthCache {
                 source,
                 last_refresh: Mutex::new(None),
                 taking: std::sync::Mutex::default(),
+                changed: watch::Sender::new(()),
             }),
         }
     }
@@ -97,6 +107,29 @@ impl AuthCache {
     /// Returns the cached version, or `None` before the placement group's first response.
     pub fn now(&self) -> Guard<Option<Arc<AuthSnapshot>>> {
         self.shared.known.load()
+    }
+
+    /// Subscribes to the versions that the placement group sends.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.shared.changed.subscribe()
+    }
+
+    /// Enforces stored accounts until the placement group's first response, which replaces them completely.
+    pub fn restore(&self, accounts: Accounts) {
+        let _taking = self.shared.taking.lock();
+        if self.received().is_none() {
+            self.shared.known.store(Some(Arc::new(AuthSnapshot {
+                accounts,
+                permissions: RwLock::default(),
+                is_restored: true,
+            })));
+        }
+    }
+
+    /// Returns the last version that the placement group has sent.
+    fn received(&self) -> Option<Arc<AuthSnapshot>> {
+        let known = self.shared.known.load_full();
+        known.filter(|known| !known.is_restored)
     }
 
     /// Records that a version exists, so that it is fetched soon.
@@ -134,7 +167,7 @@ impl AuthCache {
 
     /// Fetches changes once. Returns `false` if the request failed.
     async fn fetch_changes(&self, source: &AccountsSource, wait: Duration) -> bool {
-        let known = self.shared.known.load_full();
+        let known = self.received();
         let version = known.map_or(0, |known| known.accounts.version());
         match source(version, wait).await {
             Ok(delta) => self.take(AccountsDelta::decode(delta).unwrap_or_default()),
@@ -155,7 +188,7 @@ impl AuthCache {
             .taking
             .lock()
             .expect("the mutex is not poisoned");
-        let before = self.shared.known.load_full();
+        let before = self.received();
         if before
             .as_ref()
             .is_some_and(|before| before.accounts.version() >= delta.version())
@@ -167,8 +200,10 @@ impl AuthCache {
         let known = AuthSnapshot {
             accounts,
             permissions: RwLock::default(),
+            is_restored: false,
         };
         self.shared.known.store(Some(Arc::new(known)));
+        self.shared.changed.send_replace(());
     }
 
     /// Keeps the cache up to date until `shutdown`.
@@ -183,7 +218,7 @@ impl AuthCache {
         let mut reported = self.shared.reported.subscribe();
         loop {
             let version = |known: &Arc<AuthSnapshot>| known.accounts.version();
-            let before = self.now().as_ref().map(version);
+            let before = self.received().as_ref().map(version);
             let wait = before.map_or(Duration::ZERO, |_| WAIT);
             // A cluster that never had a user needs no polling: the node is notified of the first version.
             if before == Some(0) && reported.wait_for(|reported| *reported > 0).await.is_err() {
@@ -191,7 +226,7 @@ impl AuthCache {
             }
             let begun = Instant::now();
             let is_answered = self.fetch_changes(source, wait).await;
-            let is_new = is_answered && self.now().as_ref().map(version) != before;
+            let is_new = is_answered && self.received().as_ref().map(version) != before;
             // Also back off if the long poll returned early without changes.
             if !is_new && begun.elapsed() < wait.max(PAUSE) {
                 sleep(PAUSE).await;
@@ -216,6 +251,34 @@ mod tests {
         };
         accounts.apply(Change::AddUser(user)).unwrap();
         accounts.version()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_response_replaces_restored_accounts_of_any_version() {
+        let (stored, current) = (Mutex::default(), Mutex::default());
+        add(&stored, "a");
+        add(&stored, "b");
+        add(&current, "c");
+        let stored = stored.into_inner().unwrap();
+        let auth_cache = AuthCache::new(Arc::new(move |since, _wait| {
+            let delta = current.lock().unwrap().delta(since).encode_to_vec();
+            Box::pin(async move { Ok(delta.into()) })
+        }));
+        let users = || {
+            auth_cache
+                .now()
+                .as_ref()
+                .unwrap()
+                .accounts()
+                .users()
+                .join(" ")
+        };
+        auth_cache.restore(stored.clone());
+        assert_eq!(users(), "a b");
+        assert!(auth_cache.refresh(Instant::now() + WAIT).await);
+        assert_eq!(users(), "c");
+        auth_cache.restore(stored);
+        assert_eq!(users(), "c");
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{Backing, GrantRequest, LastGranted, Request, Response};
+use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
 use prost::Message;
@@ -116,7 +117,7 @@ impl PlacementClient {
         deadline: Instant,
     ) -> Result<PlacementResponseBody, PlacementError> {
         if let PlacementRequestBody::GrantRequest(GrantRequest { backing, .. })
-        | PlacementRequestBody::LastGranted(LastGranted { backing }) = &mut body
+        | PlacementRequestBody::LastGranted(LastGranted { backing, .. }) = &mut body
         {
             *backing = self.shared.backer.get().and_then(|backer| backer());
         }
@@ -168,6 +169,19 @@ impl PlacementClient {
                 Err(PlacementError::Unavailable { last })
             }
         }
+    }
+
+    /// Sends one step of a group recovery to a node, without retries.
+    pub async fn call_recovery(
+        &self,
+        addr: &str,
+        request: &RecoveryRequest,
+        limit: Duration,
+    ) -> Result<RecoveryResponse, String> {
+        let peer = self.shared.peers.peer(addr);
+        let called = peer.call(Service::Recovery, request.encode_to_vec().into(), limit);
+        let response = called.await.map_err(|error| error.to_string())?;
+        RecoveryResponse::decode(response).map_err(|error| error.to_string())
     }
 
     /// Returns the latest leader that a replica has reported or that was passed to [`observe`](Self::observe).
@@ -239,10 +253,11 @@ impl PlacementClient {
                 self.known().leader = None;
             }
             // A single address may point into another cluster. If most addresses or all seeds do, this node is the one
-            // in the wrong cluster.
-            let mut seeds = self.shared.seeds.iter();
-            let all_seeds = seeds.len() > 0 && seeds.all(|seed| foreign.contains(seed));
-            if all_seeds || 2 * foreign.len() > addrs.len() {
+            // in the wrong cluster. Addresses from an old map alone prove nothing: another cluster may have taken them.
+            let seeds = &self.shared.seeds;
+            let foreign_seeds = seeds.iter().filter(|seed| foreign.contains(*seed)).count();
+            let all_seeds = !seeds.is_empty() && foreign_seeds == seeds.len();
+            if all_seeds || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len()) {
                 return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
             }
             sleep(options.pause).await;

@@ -39,6 +39,8 @@ pub enum Service {
     Shard = 16,
     /// Requests to the placement group.
     Placement = 17,
+    /// The steps of a group recovery.
+    Recovery = 50,
 }
 
 impl Service {
@@ -55,6 +57,7 @@ impl Service {
             8 => Service::RaftBlank,
             16 => Service::Shard,
             17 => Service::Placement,
+            50 => Service::Recovery,
             _ => return None,
         })
     }

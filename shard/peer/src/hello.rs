@@ -27,6 +27,12 @@ pub struct Hello {
     /// The oldest version that the caller supports; 0 means only `protocol_version`.
     #[prost(uint32, tag = "5")]
     pub oldest_version: u32,
+    /// The nodes that a group recovery has declared lost; see [`Fence`](crate::Fence).
+    #[prost(uint32, repeated, tag = "50")]
+    pub lost_nodes: Vec<u32>,
+    /// The ID under which the sender has registered, or 0.
+    #[prost(uint32, tag = "51")]
+    pub member: u32,
 }
 
 impl Hello {
@@ -38,6 +44,7 @@ impl Hello {
             node,
             cluster_id: Bytes::new(),
             oldest_version: OLDEST_VERSION,
+            ..Hello::default()
         }
     }
 
@@ -84,7 +91,7 @@ mod tests {
             cluster_name: name.to_owned(),
             node: 1,
             cluster_id: Bytes::from_static(id),
-            oldest_version: 0,
+            ..Hello::default()
         };
         let ours = hello("a", b"1");
         assert_eq!(ours.refusal(&hello("a", b"1")), None);

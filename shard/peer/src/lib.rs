@@ -44,6 +44,7 @@
 
 mod call;
 mod error;
+mod fence;
 mod frame;
 mod hello;
 mod link;
@@ -53,6 +54,7 @@ mod server;
 
 pub use call::Calls;
 pub use error::{CallError, Gone};
+pub use fence::Fence;
 pub use frame::{FRAME_BYTES_MAX, Frame, REPLY, Service};
 pub use hello::{Hello, PROTOCOL_VERSION};
 pub use link::Link;

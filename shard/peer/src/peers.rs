@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::{CallError, Calls, Frame, Gone, Hello, Link, Net, Service, Socket};
+use crate::{CallError, Calls, Fence, Frame, Gone, Hello, Link, Net, Service, Socket};
 
 /// Handles incoming frames that are not responses to calls.
 pub trait Handler: Send + Sync + 'static {
@@ -18,6 +18,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the cluster id for the handshake; empty while unknown.
     fn cluster_id(&self) -> Bytes {
         Bytes::new()
+    }
+
+    /// Returns the lost nodes for the handshake, if the handler belongs to a node.
+    fn fence(&self) -> Option<&Fence> {
+        None
     }
 }
 
@@ -51,15 +56,16 @@ struct PeerDialer {
     hello: Hello,
     /// Set later than the other fields of the hello.
     cluster_id: OnceLock<Bytes>,
+    fence: Fence,
     options: PeersOptions,
 }
 
 impl PeerDialer {
     fn hello(&self) -> Hello {
-        Hello {
+        self.fence.stamp(Hello {
             cluster_id: self.cluster_id.get().cloned().unwrap_or_default(),
             ..self.hello.clone()
-        }
+        })
     }
 }
 
@@ -70,6 +76,7 @@ impl Peers {
             net,
             hello,
             cluster_id: OnceLock::new(),
+            fence: Fence::default(),
             options,
         };
         Arc::new(Peers {
@@ -87,6 +94,11 @@ impl Peers {
     /// Returns the cluster id; empty while unknown.
     pub fn cluster_id(&self) -> Bytes {
         self.dialer.hello().cluster_id
+    }
+
+    /// Returns the nodes with which this process must not communicate.
+    pub fn fence(&self) -> &Fence {
+        &self.dialer.fence
     }
 
     /// Returns the peer at an address (`host:port`). Connects on first use.
@@ -295,6 +307,9 @@ impl Peer {
     }
 
     async fn connect(&self) -> Result<Box<dyn Socket>, CallError> {
+        if self.dialer.fence.is_fenced() {
+            return Err(self.unreachable("this node was declared lost".to_owned()));
+        }
         let connecting = self.dialer.net.connect(self.addr.to_string());
         let limit = self.dialer.options.connect_timeout;
         let result = match timeout(limit, connecting).await {
@@ -321,17 +336,23 @@ impl Peer {
         F: FnMut(&Arc<Link>, Frame) -> bool + Send + 'static,
         E: FnOnce() + Send + 'static,
     {
+        let dialer = self.dialer.clone();
         let take = move |link: &Arc<Link>, frame: Frame| {
             if frame.service != Service::Hello as u8 {
                 return on_frame(link, frame);
             }
             // The accepting side sends a hello only to reject the link.
             if let Ok(theirs) = Hello::decode(frame.body) {
-                link.greet(theirs, true);
+                match theirs.lost_nodes.is_empty() || dialer.hello().refusal(&theirs).is_some() {
+                    true => _ = link.greet(theirs, true),
+                    // The next link carries the updated list.
+                    false => dialer.fence.learn(&theirs),
+                }
             }
             false
         };
         let link = Link::start(socket, take, on_end);
+        self.dialer.fence.track(&link);
         let hello = Bytes::from(self.dialer.hello().encode_to_vec());
         match link.send_now(Frame::new(Service::Hello, 0, hello)) {
             Ok(()) => Ok(link),

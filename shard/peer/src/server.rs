@@ -93,6 +93,19 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
     if let Some(reason) = &refusal {
         tracing::warn!(node = theirs.node, reason, "rejected a peer");
         refuse(link, &ours);
+    } else if let Some(fence) = handler.fence() {
+        fence.track(link);
+        // An unregistered node cannot tell whether the caller belongs to its cluster. It learns the list when it registers.
+        if fence.member() != 0 {
+            fence.learn(&theirs);
+        }
+        if fence.is_fenced() {
+            return false;
+        }
+        if fence.turns_away(&theirs) {
+            refuse(link, &fence.stamp(ours));
+            return link.greet(theirs, true);
+        }
     }
     link.greet(theirs, refusal.is_some())
 }

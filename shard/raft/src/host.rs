@@ -1,5 +1,6 @@
 //! The replicas of a node: their shared resources and their lifecycle.
 
+mod corrupt;
 mod recovery;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,8 @@ use openraft::{Config, SnapshotPolicy};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use self::corrupt::CorruptReplica;
+use self::corrupt::FailedStarts;
 use self::recovery::Recovery;
 use crate::campaign::SLOW_DISK_TIMEOUT;
 use crate::log::{
@@ -66,6 +69,7 @@ pub struct Host {
     inbox: Arc<Inbox>,
     groups: Mutex<BTreeMap<(u32, u64), Group>>,
     recovery: Recovery,
+    failed_starts: FailedStarts,
     shutdown: CancellationToken,
 }
 
@@ -98,6 +102,7 @@ impl Host {
             writer,
             groups: Mutex::new(BTreeMap::new()),
             recovery: Recovery::default(),
+            failed_starts: FailedStarts::default(),
             shutdown: CancellationToken::new(),
         });
         tokio::spawn(host.clone().run_maintenance());
@@ -161,7 +166,11 @@ impl Host {
         replica: u64,
         machine: Box<dyn StateMachine>,
     ) -> BoxFuture<'_, Result<Group, HostError>> {
-        Box::pin(self.start_replica(group, replica, machine))
+        Box::pin(async move {
+            let started = self.start_replica(group, replica, machine).await;
+            self.failed_starts.observe((group, replica), &started);
+            started
+        })
     }
 
     async fn start_replica(
@@ -204,11 +213,7 @@ impl Host {
             adapter,
         )
         .await
-        .map_err(|error| HostError::Fatal {
-            group,
-            replica,
-            reason: log.stop.reason(&error),
-        })?;
+        .map_err(|error| log.stop.start_error(group, replica, &error))?;
         let running = Group::new(
             group,
             replica,
@@ -262,6 +267,17 @@ impl Host {
         }
     }
 
+    /// Durably quarantines a replica whose state at `index` differs from that of a quorum.
+    pub fn quarantine_diverged<'a>(&'a self, group: &'a Group, index: u64) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            // Stop first, because a running replica may lower its mark.
+            group.stop_diverged(index).await;
+            let missing = Some(crate::quarantine::DIVERGED);
+            self.quarantined.note(group.id(), group.replica(), missing);
+            self.write_marks(vec![group.clone()]).await;
+        })
+    }
+
     /// Stops a replica and keeps its data.
     pub fn stop(&self, group: u32, replica: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
@@ -292,6 +308,7 @@ impl Host {
         // Remove the mark first, because a mark without its log would quarantine the replica.
         self.marks.forget(group, replica);
         self.quarantined.forget(group, replica);
+        self.failed_starts.forget(group, replica);
         self.write_marks(Vec::new()).await;
         Ok(self.places.wipe(group, replica)?)
     }

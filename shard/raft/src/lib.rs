@@ -56,9 +56,11 @@
 //! hibernation, and no quorum reads on followers.
 
 mod campaign;
+mod checkpoint;
 mod confirm;
 mod contact;
 mod error;
+mod force;
 mod group;
 mod host;
 mod log;
@@ -78,11 +80,14 @@ mod transfer;
 mod types;
 mod wire;
 
+pub use checkpoint::{Checkpoint, CheckpointSink};
 pub use confirm::{Backing, Confirmed};
 pub use contact::Contact;
 pub use error::{ConfirmError, HostError, ProposeError, TransferError};
+pub use force::{ForceError, LogEnd};
 pub use group::{Group, Leadership, Progress};
-pub use host::{Host, HostParts};
+pub use host::{CorruptReplica, Host, HostParts};
+pub use log::{LogExtent, StoredCommands, StoredReplica};
 pub use members::Members;
 pub use metrics::describe as describe_metrics;
 pub use net::{Directory, Inbox};

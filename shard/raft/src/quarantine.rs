@@ -5,11 +5,19 @@
 //! acknowledged to that leader. A replica that lacks the entry stops. It is not backfilled: it may have forgotten
 //! promises, and a quorum that includes it could lack acknowledged writes. Its mark is raised to the missing entry, so
 //! that it stays stopped after a restart.
+//!
+//! A replica whose state differs from that of a quorum is quarantined in the same way, with the mark [`DIVERGED`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use crate::wire::LogId;
+
+/// The mark of a replica with a diverged state. No log reaches it, so earlier releases do not start the replica either.
+pub(crate) const DIVERGED: LogId = LogId {
+    term: u64::MAX,
+    index: u64::MAX,
+};
 
 /// The quarantined replicas of a node.
 #[derive(Debug, Default)]
@@ -30,6 +38,10 @@ impl Quarantine {
     /// Returns the lost entry for which a replica was quarantined, if any.
     pub(crate) fn missing(&self, group: u32, replica: u64) -> Option<LogId> {
         self.lock().get(&(group, replica)).copied().flatten()
+    }
+
+    pub(crate) fn contains(&self, group: u32, replica: u64) -> bool {
+        self.lock().contains_key(&(group, replica))
     }
 
     pub(crate) fn forget(&self, group: u32, replica: u64) {

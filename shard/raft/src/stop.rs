@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use caucus_engine::Error;
 use openraft::errors::Fatal;
 
+use crate::HostError;
 use crate::types::TypeConfig;
 
 /// Whether one replica has stopped, and why.
@@ -67,6 +68,23 @@ impl Stop {
 
     pub(crate) fn is_corruption(&self) -> bool {
         self.storage().is_some_and(Error::is_corruption)
+    }
+
+    /// The error for a replica that stopped while it was starting.
+    pub(crate) fn start_error(
+        &self,
+        group: u32,
+        replica: u64,
+        fatal: &Fatal<TypeConfig>,
+    ) -> HostError {
+        match self.storage().filter(|error| error.is_corruption()) {
+            Some(error) => HostError::Engine(error.clone()),
+            None => HostError::Fatal {
+                group,
+                replica,
+                reason: self.reason(fatal),
+            },
+        }
     }
 
     /// The reason for operators, given openraft's error.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{Hashed, Request};
-use caucus_api::{ReplyBody, RequestBody};
+use caucus_api::{Failure, ReplyBody, RequestBody};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -44,6 +44,9 @@ impl ReplicaHandle {
 
     /// Serves a read that requires no quorum.
     pub(crate) fn unconfirmed(&self, request: Request, deadline: Instant, caller: Caller) {
+        if self.replica.group.is_corrupt() {
+            return caller.fail(Failure::NoReplica);
+        }
         let txns = self.txns.clone();
         if let Some(RequestBody::Resolve(resolve)) = request.body {
             return self.reading.resolve(resolve, deadline, txns, caller);

@@ -282,6 +282,7 @@ impl Shard {
         let (state, published) = GroupState::new();
         let host = &self.inner.parts.host;
         let group = host.start(record.id.0, replica, Box::new(state)).await?;
+        super::resolved::restore(&group, &published);
         if !record.state.can_serve() {
             self.spawn(begin(
                 self.inner.parts.activations.clone(),

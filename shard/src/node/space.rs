@@ -12,10 +12,7 @@ pub(super) fn admit(group: &Group, encoded: &Bytes) -> Result<ValidatedWrite, Fa
     match check_write(encoded, space.quorum.max(space.leader)) {
         // The router retries this failure and reaches the next leader.
         Err(Failure::NoSpace(_)) if check_write(encoded, space.quorum).is_ok() => {
-            Err(Failure::Busy(format!(
-                "the leader of group {} is short of disk space and is transferring its leadership",
-                group.id()
-            )))
+            Err(Failure::leader_short_of_space(group.id()))
         }
         Err(Failure::NoSpace(_)) => Err(Failure::NoSpace(FullNodes(space.short_nodes))),
         checked => checked,

@@ -471,11 +471,19 @@ impl Reads {
             None if is_driven && !planted::is(planted::DRIVER_NOT_ASKED) => TxnStatus::default(),
             // Either the coordinator prepared first and has since removed the record, or the driver finished without
             // deciding.
-            None => TxnStatus {
+            None => self.forgotten_commit(check.attempt).unwrap_or(TxnStatus {
                 aborted: true,
                 ..TxnStatus::default()
-            },
+            }),
         })
+    }
+
+    /// A recovered participant may have lost a Commit that it had acknowledged (protocols.md §13).
+    fn forgotten_commit(&self, attempt: u64) -> Option<TxnStatus> {
+        let hides_bug = planted::is(planted::DECISION_FORGOTTEN_EARLY)
+            || planted::is(planted::DECISION_DROPPED_IN_RECOVERY);
+        let recent = self.replica.published.prepared().recent();
+        recent.status(attempt).filter(|_| !hides_bug)
     }
 }
 

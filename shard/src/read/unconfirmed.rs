@@ -98,7 +98,7 @@ impl Reads {
     }
 
     /// Waits until this replica has applied everything up to a revision, which must already be granted.
-    async fn reach(
+    pub(crate) async fn reach(
         &self,
         revision: u64,
         txns: &TxnCoordinator,

@@ -68,9 +68,7 @@ impl TxnCoordinator {
                 "unexpected response to an evaluation".to_owned(),
             )),
             // A concurrent compaction passed `at`. A retry at a newer revision is just as valid.
-            Err(Failure::Compacted { .. }) => {
-                Err(Failure::Busy("the revision was compacted".to_owned()))
-            }
+            Err(Failure::Compacted { .. }) => Err(Failure::compacted_during_read()),
             Err(failure) => Err(failure),
         }
     }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use caucus_api::shard::{Event, MovedChange};
+use caucus_api::shard::{Event, MovedChange, Prepare};
 use caucus_engine::{Direction, Error, Reader, Space, WriteBatch, keys};
 use caucus_planted as planted;
 use caucus_raft::Txn;
@@ -37,6 +37,38 @@ pub struct ChangesRecord {
     /// In ascending order of revisions.
     #[prost(message, repeated, tag = "1")]
     pub changes: Vec<ChangedKey>,
+    /// The cross-group transactions among the changes. Earlier releases neither write nor read this field.
+    #[prost(message, repeated, tag = "45")]
+    pub commits: Vec<CrossGroupCommit>,
+}
+
+/// A committed cross-group transaction. Only offline recovery reads it, to find replicas that lack their part.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct CrossGroupCommit {
+    /// The commit revision.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The attempt id.
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    /// The branches taken through the transaction tree; empty if they are unknown.
+    #[prost(bool, repeated, tag = "3")]
+    pub path: Vec<bool>,
+    /// The participants, including the coordinator.
+    #[prost(uint32, repeated, tag = "4")]
+    pub groups: Vec<u32>,
+}
+
+impl CrossGroupCommit {
+    /// Describes the commit of an attempt.
+    pub fn new(prepare: &Prepare, attempt: u64, revision: u64, path: &[bool]) -> CrossGroupCommit {
+        CrossGroupCommit {
+            revision,
+            attempt,
+            path: path.to_vec(),
+            groups: prepare.participants.iter().map(|one| one.group).collect(),
+        }
+    }
 }
 
 /// One changed key.
@@ -44,7 +76,7 @@ pub struct ChangesRecord {
 pub struct ChangedKey {
     /// The change's revision, relative to the record's revision.
     #[prost(uint64, tag = "1")]
-    pub(crate) offset: u64,
+    pub offset: u64,
     /// The key.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: Bytes,
@@ -98,16 +130,17 @@ pub(super) fn index(
     txn: &mut Txn,
     block: Range<u64>,
     changes: &[FeedChange],
+    commits: Vec<CrossGroupCommit>,
     has_others: bool,
 ) -> Result<(), Error> {
-    let of = |change: &FeedChange| match block.contains(&change.revision) {
+    let of = |revision: u64| match block.contains(&revision) {
         true => block.start,
-        false => change.revision,
+        false => revision,
     };
     let mut own = ChangesRecord::default();
     let mut others: Vec<(u64, ChangesRecord)> = Vec::new();
     for change in changes {
-        let first = of(change);
+        let first = of(change.revision);
         let changed = ChangedKey {
             offset: change.revision - first,
             key: change.key.clone(),
@@ -118,12 +151,19 @@ pub(super) fn index(
         } else if let Some((_, record)) = others.iter_mut().find(|(of, _)| *of == first) {
             record.changes.push(changed);
         } else {
-            let changes = vec![changed];
-            others.push((first, ChangesRecord { changes }));
+            let mut record = ChangesRecord::default();
+            record.changes.push(changed);
+            others.push((first, record));
         }
     }
     if !own.changes.is_empty() {
         others.push((block.start, own));
+    }
+    for commit in commits {
+        let mut records = others.iter_mut();
+        if let Some((_, record)) = records.find(|(first, _)| *first == of(commit.revision)) {
+            record.commits.push(commit);
+        }
     }
     for (first, mut record) in others {
         let key = keys::changes(txn.storage(), first);

@@ -264,6 +264,7 @@ impl GroupState {
             txn,
             batch.first_revision..block_end,
             &self.changes[changed_before..],
+            self.attempts.take_commits(),
             !self.arrivals.arrivals.is_empty() || self.arrivals.taken > 0,
         )?;
         if let Some(executed) = self.dedup.close(at.index) {

@@ -67,6 +67,7 @@ impl GroupState {
         super::LocalMoves {
             arriving: arrivals.map(|arrival| arrival.number).collect(),
             frozen: self.vnodes.frozen(),
+            closed: self.vnodes.closed(u64::MAX),
         }
     }
 

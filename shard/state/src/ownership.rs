@@ -128,6 +128,12 @@ impl Ownership {
         })
     }
 
+    /// Returns the state of a vnode and its move id, or zeros for an unknown vnode.
+    pub(super) fn state(&self, vnode: Vnode) -> (u32, u64) {
+        let held = self.vnodes.get(&vnode);
+        held.map_or((0, 0), |held| (held.state, held.move_id))
+    }
+
     /// Whether a vnode is owned, frozen or closed in this group.
     pub(super) fn is_here(&self, vnode: Vnode) -> bool {
         let held = self.vnodes.get(&vnode);

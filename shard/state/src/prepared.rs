@@ -16,6 +16,7 @@ use caucus_raft::{StateView, Txn};
 use prost::Message;
 use tokio::sync::watch;
 
+use super::changes::CrossGroupCommit;
 use super::record::corrupt;
 use super::txn::{self, Holder, Locks, ReadWriteSet};
 
@@ -36,6 +37,8 @@ pub(super) struct TxnTable {
     locks: Locks,
     /// Ended attempts, to be published to readers with the next position.
     ended: Vec<(u64, Option<Arc<PreparedTxn>>)>,
+    /// The transactions that the current entry has committed, for the change index.
+    pub(super) commits: Vec<CrossGroupCommit>,
 }
 
 impl TxnTable {
@@ -57,6 +60,8 @@ impl TxnTable {
             attempts.locks = Locks::default();
         }
         prepared.replace(&attempts);
+        let highest = crate::highest(&**state.engine(), state.storage())?;
+        prepared.recent.skip_to(highest);
         Ok(attempts)
     }
 
@@ -75,6 +80,10 @@ impl TxnTable {
 
     pub(super) fn get(&self, attempt: u64) -> Option<&Arc<PreparedTxn>> {
         self.all.get(&attempt)
+    }
+
+    pub(super) fn take_commits(&mut self) -> Vec<CrossGroupCommit> {
+        std::mem::take(&mut self.commits)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -201,6 +210,7 @@ fn read_write_set(attempt: &PreparedTxn) -> ReadWriteSet {
 pub struct PreparedTxns {
     table: Mutex<PreparedTxnsInner>,
     changed: watch::Sender<u64>,
+    recent: crate::RecentCommits,
 }
 
 #[derive(Debug, Default)]
@@ -214,6 +224,7 @@ impl Default for PreparedTxns {
         PreparedTxns {
             table: Mutex::default(),
             changed: watch::channel(0).0,
+            recent: crate::RecentCommits::default(),
         }
     }
 }
@@ -261,6 +272,11 @@ impl PreparedTxns {
     /// Returns all prepared or decided attempts.
     pub fn all(&self) -> Vec<Arc<PreparedTxn>> {
         self.lock().all.values().cloned().collect()
+    }
+
+    /// Returns the transactions that have committed recently.
+    pub fn recent(&self) -> &crate::RecentCommits {
+        &self.recent
     }
 
     /// Returns one attempt.

@@ -226,12 +226,19 @@ pub(super) fn next_version(put: &Put, old: Option<u64>) -> u64 {
     }
 }
 
+/// Returns the create revision of a key after a put: the previous one, unless the key is new or the put restores one.
+pub(super) fn create_revision(put: &Put, old: Option<u64>, revision: u64) -> u64 {
+    match put.create_revision {
+        0 => old.unwrap_or_else(|| created(revision, put.lease)),
+        restored => restored,
+    }
+}
+
 /// Builds the record that a put writes.
 pub(super) fn successor(put: Put, old: Option<&Record>, revision: u64) -> Record {
-    let created = created(revision, put.lease);
     let znode = old.and_then(|old| old.znode.as_ref());
     Record {
-        create_revision: old.map_or(created, |old| old.create_revision),
+        create_revision: create_revision(&put, old.map(|old| old.create_revision), revision),
         mod_revision: revision,
         version: next_version(&put, old.map(|old| old.version)),
         lease: put.lease,

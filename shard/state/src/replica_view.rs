@@ -49,6 +49,8 @@ pub struct LocalMoves {
     pub arriving: Vec<u64>,
     /// The frozen vnodes, by move.
     pub frozen: BTreeMap<u64, VnodeSet>,
+    /// The vnodes that are closed for a change of the routing rules.
+    pub closed: VnodeSet,
 }
 
 /// The key space of a group. It changes with moves and routing rules, not with writes.

@@ -8,6 +8,7 @@ use caucus_api::shard::{PreparedTxn, Settle, Write};
 use caucus_engine::Error;
 use caucus_raft::Txn;
 
+use super::changes::CrossGroupCommit;
 use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::transact::outcome;
 use super::txn::{self, ExecError};
@@ -50,6 +51,8 @@ impl GroupState {
             Err(ExecError::Engine(error)) => return Err(error),
         };
         self.install(txn, &routing, written, revision)?;
+        let commit = CrossGroupCommit::new(prepare, prepare.attempt, revision, &path);
+        self.attempts.commits.push(commit);
         let did = (home, outcome(revision));
         self.remember(txn, &id, write.fingerprint, did);
         let decided = PreparedTxn {
@@ -65,6 +68,8 @@ impl GroupState {
             fingerprint: write.fingerprint,
         };
         self.attempts.record(txn, decided);
+        let recent = self.published.prepared().recent();
+        recent.note(self.group, prepare, revision, &path);
         self.highest = revision;
         Ok(WriteVerdict::Committed {
             revision,

@@ -20,6 +20,7 @@ use caucus_planted as planted;
 use caucus_raft::Txn;
 use caucus_ring::VnodeSet;
 
+use super::changes::CrossGroupCommit;
 use super::leases::LeaseChanges;
 use super::machine::{GroupState, WriteRejection, WriteVerdict};
 use super::replica_view::Routing;
@@ -430,6 +431,10 @@ impl GroupState {
         let answers = self.execute(txn, &attempt, &commit.path, commit.revision)?;
         self.attempts.remove(txn, commit.attempt);
         self.highest = self.highest.max(commit.revision);
+        if let Some(prepare) = &attempt.prepare {
+            let recent = self.published.prepared().recent();
+            recent.note(self.group, prepare, commit.revision, &commit.path);
+        }
         Ok(WriteVerdict::Committed {
             revision: commit.revision,
             path: commit.path.clone(),
@@ -463,6 +468,8 @@ impl GroupState {
         let mut effects = self.effects(txn);
         effects.install_all(&routing, written, revision)?;
         effects.install_leases(&routing, leases);
+        let commit = |prepare| CrossGroupCommit::new(prepare, attempt.attempt, revision, path);
+        self.attempts.commits.extend(prepare.map(commit));
         Ok(answers)
     }
 

@@ -408,9 +408,8 @@ fn head(record: &Record, hash: u128, packed_bytes: u32) -> RecordHead {
 }
 
 fn successor(put: &Put, old: Option<RecordHead>, revision: u64, lease_grant: u64) -> Record {
-    let created = record::created(revision, put.lease);
     Record {
-        create_revision: old.map_or(created, |old| old.create_revision),
+        create_revision: record::create_revision(put, old.map(|old| old.create_revision), revision),
         mod_revision: revision,
         version: record::next_version(put, old.map(|old| old.version)),
         lease: put.lease,

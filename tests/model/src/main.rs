@@ -13,6 +13,7 @@ mod moved_leases;
 mod moves;
 mod oracle;
 mod ranges;
+mod recovery;
 mod replicas;
 mod requests;
 mod revoke;
@@ -39,7 +40,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();

@@ -2,6 +2,9 @@
 //! elections, and a deposed leader that still believes that it leads. C is wiped once the group confirms its removal,
 //! and its node may restart with a stale map that still lists C.
 //!
+//! In a rebuild, C is quarantined and is removed before its successor joins, because both are on the same node. The model
+//! covers the removal; the successor then joins like D. A may lose its disk at any time.
+//!
 //! Safety does not depend on why the catalog requests the change, so any leader may start it at any time.
 
 use crate::case::Expected::*;
@@ -11,6 +14,9 @@ use crate::checker::TransitionSystem;
 /// The old members, as a bit set of A, B, C and D.
 const OLD: u8 = 0b0111;
 const NEW: u8 = 0b1011;
+/// The members during a rebuild of C.
+const WITHOUT_C: u8 = 0b0011;
+const A: usize = 0;
 const C: usize = 2;
 const REPLICAS: usize = 4;
 /// The maximum number of entries in a log.
@@ -30,6 +36,10 @@ pub(crate) struct Replicas {
     wipes_confirmed: bool,
     /// Whether a wiped replica is prevented from restarting.
     born_once: bool,
+    /// The members after the change.
+    new: u8,
+    /// Whether C may be quarantined, and A may lose its disk.
+    bad_disks: bool,
 }
 
 const CORRECT: Replicas = Replicas {
@@ -37,6 +47,15 @@ const CORRECT: Replicas = Replicas {
     joint: true,
     wipes_confirmed: true,
     born_once: true,
+    new: NEW,
+    bad_disks: false,
+};
+
+const REBUILD: Replicas = Replicas {
+    terms: 2,
+    new: WITHOUT_C,
+    bad_disks: true,
+    ..CORRECT
 };
 
 /// A log. Each entry has its term in the upper bits, and 0 marks an empty slot.
@@ -56,6 +75,8 @@ pub(crate) struct State {
     leads: [u8; 4],
     /// The entries that any leader has reported as committed.
     committed: ModelRaftLog,
+    /// The log that C keeps on disk while it is quarantined.
+    quarantined: Option<ModelRaftLog>,
     is_lost: bool,
 }
 
@@ -68,6 +89,8 @@ pub(crate) enum Action {
     Commit { leader: usize, entries: usize },
     Wipe,
     StartAgain,
+    Quarantine,
+    LoseDisk,
 }
 
 fn len(log: &ModelRaftLog) -> usize {
@@ -86,11 +109,11 @@ fn members(log: &ModelRaftLog) -> u8 {
 }
 
 /// Whether the given replicas form a quorum under a log's membership.
-fn is_quorum(log: &ModelRaftLog, some: u8) -> bool {
+fn is_quorum(new: u8, log: &ModelRaftLog, some: u8) -> bool {
     let most = |all: u8| 2 * (all & some).count_ones() > all.count_ones();
     match members(log) {
-        JOINT => most(OLD) && most(NEW),
-        FINAL => most(NEW),
+        JOINT => most(OLD) && most(new),
+        FINAL => most(new),
         _ => most(OLD),
     }
 }
@@ -113,8 +136,9 @@ impl Replicas {
             };
             for votes in (0..1_u8 << REPLICAS).filter(|votes| votes >> leader & 1 == 1) {
                 let voters = || (0..REPLICAS).filter(|voter| votes >> voter & 1 == 1);
-                let is_least = voters().all(|voter| !is_quorum(&one.log, votes & !(1 << voter)));
-                if !is_quorum(&one.log, votes)
+                let is_least =
+                    voters().all(|voter| !is_quorum(self.new, &one.log, votes & !(1 << voter)));
+                if !is_quorum(self.new, &one.log, votes)
                     || !is_least
                     || !voters().all(|voter| votes_for(&s.replicas[voter]))
                 {
@@ -173,7 +197,7 @@ impl Replicas {
             let has_it = |other: &ModelRaftReplica| {
                 other.term == one.term && !other.is_wiped && starts_with(&other.log, &log)
             };
-            if is_quorum(&one.log, bits(s, has_it)) {
+            if is_quorum(self.new, &one.log, bits(s, has_it)) {
                 let mut n = *s;
                 n.is_lost |= !starts_with(&log, &s.committed);
                 n.committed = log;
@@ -185,7 +209,7 @@ impl Replicas {
     /// Generates the wipe of C once its node learns of the removal, and its restart.
     fn leaving(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let mut n = *s;
-        if s.replicas[C].is_wiped {
+        if s.replicas[C].is_wiped && s.quarantined.is_none() {
             if !self.born_once {
                 n.replicas[C] = ModelRaftReplica::default();
                 out.push((Action::StartAgain, n));
@@ -199,14 +223,33 @@ impl Replicas {
             usize::from(one.term) == term + 1
                 && members(&one.log) == FINAL
                 && members(&s.committed) == FINAL
-                && is_quorum(&one.log, bits(s, confirms))
+                && is_quorum(self.new, &one.log, bits(s, confirms))
         });
         if refuses || !self.wipes_confirmed {
             n.replicas[C] = ModelRaftReplica {
                 is_wiped: true,
                 ..ModelRaftReplica::default()
             };
+            n.quarantined = None;
             out.push((Action::Wipe, n));
+        }
+    }
+
+    /// Generates the quarantine of C, which stops it and keeps its log, and the loss of A's disk.
+    fn disk_faults(s: &State, out: &mut Vec<(Action, State)>) {
+        for (action, replica) in [(Action::Quarantine, C), (Action::LoseDisk, A)] {
+            if s.replicas[replica].is_wiped {
+                continue;
+            }
+            let mut n = *s;
+            if replica == C {
+                n.quarantined = Some(s.replicas[C].log);
+            }
+            n.replicas[replica] = ModelRaftReplica {
+                is_wiped: true,
+                ..ModelRaftReplica::default()
+            };
+            out.push((action, n));
         }
     }
 }
@@ -239,10 +282,19 @@ impl TransitionSystem for Replicas {
             }
         }
         self.leaving(s, out);
+        if self.bad_disks {
+            Self::disk_faults(s, out);
+        }
     }
 
     fn violation(&self, s: &State) -> Option<&'static str> {
-        s.is_lost.then_some("a committed entry is lost")
+        if s.is_lost {
+            return Some("a committed entry is lost");
+        }
+        let logs = s.replicas.iter().map(|replica| replica.log);
+        let mut logs = logs.chain(s.quarantined);
+        let has_copy = logs.any(|log| starts_with(&log, &s.committed));
+        (self.bad_disks && !has_copy).then_some("the last copy of an entry is deleted")
     }
 
     fn terminal(&self, _: &State) -> Option<&'static str> {
@@ -259,5 +311,8 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "P wrong: membership changes without joint consensus": Fails(lost), CORRECT, joint = false;
         "P wrong: C restarts with an empty state": Fails(lost), CORRECT, born_once = false;
         "P wrong: C restarts with an empty state while still a member": Fails(lost), CORRECT, born_once = false, wipes_confirmed = false;
+        "P correct: quarantined C is removed for a rebuild": Holds, REBUILD;
+        "P wrong: a rebuild deletes C before its removal is committed": Fails("last copy"), REBUILD, wipes_confirmed = false;
+        "P wrong: a rebuild reuses the ID of C": Fails(lost), REBUILD, bad_disks = false, born_once = false, wipes_confirmed = false;
     }
 }

@@ -76,6 +76,12 @@ bugs! {
     /// A replica skips a log entry that its release does not recognize.
     UNKNOWN_ENTRY_SKIPPED = "unknown-entry-skipped", breaks [11], seen by ["hash"];
 
+    // ---- Group recovery (node, placement) ----
+    /// A group recovery does not fence the lost nodes, so they return as a second quorum.
+    NO_FENCING = "no-fencing", breaks [1, 3], seen by ["recovery"];
+    /// A recovered placement group continues from its survivor's ceiling, below revisions that the lost quorum granted.
+    REVISIONS_REPEAT = "revisions-repeat", breaks [1], seen by ["recovery"];
+
     // ---- Vnode moves (shard) ----
 
     /// The target of a move also accepts content from a deposed leader of the source.
@@ -189,6 +195,11 @@ bugs! {
     LEASE_LEAVES_KEYS = "lease-leaves-keys", breaks [9], seen by ["lease", "replay"];
     /// Fencing tokens wrap around after a while.
     TOKEN_RESTARTS = "token-restarts", breaks [10], seen by ["locks", "replay"];
+
+    // ---- Offline recovery (deploy/recover) ----
+
+    /// Offline recovery keeps a cross-group transaction although the surviving replica of a participant lacks it.
+    HALF_TRANSACTION_RECOVERED = "half-transaction-recovered", breaks [4], seen by ["recovery"];
 
     // ---- The router ----
 

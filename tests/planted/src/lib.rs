@@ -37,7 +37,7 @@ pub struct Bug {
     /// The invariants that the bug breaks, by their numbers in docs/use/guarantees.md.
     pub breaks: &'static [u8],
     /// The checkers that should detect the bug: modules of `caucus-history` (`replay`, `last`, `once`, `watched`,
-    /// `locks`, `elle`), or simulator invariants (`hash`, `lease`, `lead`).
+    /// `locks`, `elle`), or simulator invariants (`hash`, `lease`, `lead`, `recovery`).
     pub seen_by: &'static [&'static str],
 }
 

@@ -144,7 +144,7 @@ impl RestoreTarget for Restoring {
         async { Ok(()) }.boxed()
     }
 
-    fn grant(&self, id: u64, _: u64) -> BoxFuture<'_, Result<u64, String>> {
+    fn grant(&self, backup::Lease { id, .. }: backup::Lease) -> BoxFuture<'_, Result<u64, String>> {
         async move { Ok(id) }.boxed()
     }
 

@@ -45,6 +45,14 @@ pub(crate) fn unix_ms() -> u64 {
 pub(crate) struct ProcessHandles {
     pub(crate) router: Router,
     pub(crate) replicas: Arc<caucus_raft::Host>,
+    lost_nodes: tokio::sync::watch::Receiver<std::collections::BTreeSet<u32>>,
+}
+
+impl ProcessHandles {
+    /// Whether the process has fenced any node.
+    pub(crate) fn has_fenced(&self) -> bool {
+        !self.lost_nodes.borrow().is_empty()
+    }
 }
 
 /// The node identity that a machine persists outside the engine.
@@ -57,10 +65,14 @@ struct PersistedNodeIdentity {
 /// Permanent disk damage, after which the node may exit or stop some of its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SimDiskDamage {
-    /// The disk is empty.
+    /// The disk is empty, and the node claims its old ID.
     Wiped,
+    /// The disk is empty, and the node requests a new ID.
+    Replaced,
     /// Some data on the disk is corrupt.
     Corrupt,
+    /// A group recovery has continued without the disk.
+    Lost,
 }
 
 /// A workload that starts as soon as the process is serving.
@@ -147,9 +159,9 @@ impl Host {
     pub(crate) fn ended(&self) -> Option<String> {
         let ended = self.ended.lock().expect("the mutex is not poisoned");
         let had_to = |error: &&Error| match self.damage {
-            Some(SimDiskDamage::Wiped) => matches!(error, Error::Refused(_)),
+            Some(SimDiskDamage::Wiped | SimDiskDamage::Lost) => matches!(error, Error::Refused(_)),
             Some(SimDiskDamage::Corrupt) => matches!(error, Error::Host(_)),
-            None => false,
+            Some(SimDiskDamage::Replaced) | None => false,
         };
         let ended = ended.as_ref().filter(|error| !had_to(error));
         ended.map(ToString::to_string)
@@ -159,17 +171,33 @@ impl Host {
         self.damage
     }
 
-    /// Replaces the disk with an empty one, which also erases the node's identity.
+    /// Sets whether a group recovery treats the node as lost.
+    pub(crate) fn declare_lost(&mut self, is_lost: bool) {
+        self.damage = is_lost.then_some(SimDiskDamage::Lost);
+    }
+
+    /// Whether the process has exited because the cluster refuses it.
+    pub(crate) fn is_refused(&self) -> bool {
+        let ended = self.ended.lock().expect("the mutex is not poisoned");
+        matches!(*ended, Some(Error::Refused(_)))
+    }
+
+    /// Replaces the disk with an empty one, which also erases the node's identity. The node then claims its configured
+    /// ID, or rejoins as after `caucus rejoin`.
     pub(crate) fn wipe(&mut self) {
         self.crash(true, 0);
+        let node = self.settings.node.filter(|_| self.random.bool());
         self.engine = self.engine.wipe();
         self.engine.hold_syncs();
         *self.identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
-            node: self.settings.node,
+            node,
             cluster_id: None,
         };
         self.storage_id = Bytes::from(format!("another of {:>5}", self.id));
-        self.damage = Some(SimDiskDamage::Wiped);
+        self.damage = Some(match node {
+            Some(_) => SimDiskDamage::Wiped,
+            None => SimDiskDamage::Replaced,
+        });
     }
 
     /// Corrupts one of the last records in a random subset of the logs.
@@ -323,6 +351,7 @@ async fn live(
     alive: &Mutex<Option<ProcessHandles>>,
     program: &Program,
 ) -> Result<(), Error> {
+    let shutdown = parts.shutdown.clone();
     let node = RunningNode::start(parts).await?;
     let (number, cluster_id) = node.register().await?;
     *identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
@@ -334,11 +363,14 @@ async fn live(
     *alive.lock().expect("the mutex is not poisoned") = Some(ProcessHandles {
         router: serving.router.clone(),
         replicas: node.host().clone(),
+        lost_nodes: node.lost_nodes(),
     });
-    // The process runs until it crashes.
-    std::future::pending::<()>().await;
+    // The process runs until it crashes or is fenced.
+    let refusal = node.fenced().await;
+    *alive.lock().expect("the mutex is not poisoned") = None;
+    shutdown.cancel();
     node.stop(Some(serving)).await;
-    Ok(())
+    Err(refusal)
 }
 
 fn hooks() -> NodeHooks {
@@ -349,6 +381,7 @@ fn hooks() -> NodeHooks {
         }),
         on_stats: Arc::new(|_| ()),
         on_health: Arc::new(|_| ()),
+        rejoin: None,
         backup_failure: Arc::new(|| None),
     }
 }

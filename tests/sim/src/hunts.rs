@@ -8,6 +8,10 @@ use crate::plan::SimFaultKind;
 const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::RECORD_NOT_CHECKED, SimFaultKind::Rot),
     (
+        planted::HALF_TRANSACTION_RECOVERED,
+        SimFaultKind::OfflineRecover,
+    ),
+    (
         planted::TRANSFER_TO_ONE_BEHIND,
         SimFaultKind::TransferLeadership,
     ),
@@ -15,6 +19,8 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::WIPED_BY_OLD_MAP, SimFaultKind::MoveReplica),
     (planted::REPLICA_BORN_TWICE, SimFaultKind::MoveReplica),
     (planted::PLACEMENT_ID_IS_NODE_ID, SimFaultKind::MoveReplica),
+    (planted::NO_FENCING, SimFaultKind::RecoverGroup),
+    (planted::REVISIONS_REPEAT, SimFaultKind::RecoverGroup),
     (planted::LEFT_NOT_TOLD, SimFaultKind::MoveVnodes),
     (planted::RING_KEPT_AT_TAKE, SimFaultKind::MoveVnodes),
     (planted::HOME_LEAVES_KEYS, SimFaultKind::MoveVnodes),

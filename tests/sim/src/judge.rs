@@ -61,7 +61,7 @@ pub(crate) fn end(world: &mut SimWorld) {
         world.fail("a watch did not reach the last revision");
     }
     let end = world.now + LIMIT;
-    while let Some(why) = differences(world) {
+    while let Some(why) = crate::repairs::missing(world).or_else(|| differences(world)) {
         if world.now >= end {
             return world.fail(format!("the replicas did not converge: {why}"));
         }

@@ -190,6 +190,8 @@ impl Nemesis {
             SimFaultKind::NoMajority => self.sever(world),
             SimFaultKind::DelayedStepDown => self.delay_leader_and_transfer(world),
             SimFaultKind::Split => self.split(world),
+            // `group_recovery` runs this fault alone.
+            SimFaultKind::RecoverGroup => None,
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
             SimFaultKind::Rot => self.force_lag(world),
             _ => self.strike(kind, world),
@@ -210,7 +212,7 @@ impl Nemesis {
         let random = &mut self.random;
         match kind {
             Kill | RouterKill => world.hosts[host].crash(false, u64::MAX),
-            PowerLoss => lose_power(world, host, random),
+            PowerLoss | OfflineRecover => lose_power(world, host, random),
             Blackout => {
                 hosts = nodes.filter(|host| world.hosts[*host].is_up()).collect();
                 for host in &hosts {
@@ -253,7 +255,8 @@ impl Nemesis {
             SetRule => set_rule(world, host, random.fork()),
             BackUp => back_up(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
-            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | DelayedStepDown => {
+            Rot | LostVotes | YoungLeader | Deposed | NoMajority | Split | DelayedStepDown
+            | RecoverGroup => {
                 unreachable!("targeted faults are started by `begin`")
             }
         }
@@ -299,6 +302,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             SimFaultKind::Kill
             | SimFaultKind::RouterKill
             | SimFaultKind::PowerLoss
+            | SimFaultKind::OfflineRecover
             | SimFaultKind::Blackout
             | SimFaultKind::Wipe
             | SimFaultKind::Rot => {
@@ -317,13 +321,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
                 }
             }
             SimFaultKind::FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
-            SimFaultKind::FailedSync => {
-                // After a failed sync, any part of the unsynced data may be on disk.
-                let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
-                if is_up {
-                    world.hosts[host].restart(false, keep);
-                }
-            }
+            SimFaultKind::FailedSync => restart_after_failed_sync(world, host, random),
             SimFaultKind::WallJump => world.hosts[host].wall_ahead = 0,
             SimFaultKind::YoungLeader => {
                 world.hosts[host].sync_max = world.plan.sync_max;
@@ -347,6 +345,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             | SimFaultKind::MoveReplica
             | SimFaultKind::MoveVnodes
             | SimFaultKind::SetRule
+            | SimFaultKind::RecoverGroup
             | SimFaultKind::BackUp => {}
         }
     }
@@ -354,6 +353,14 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
         world.wire.set_link_conditions(world.plan.link_conditions);
     }
     record_event(world, fault.kind, "end", &fault.hosts);
+}
+
+/// After a failed sync, any part of the unsynced data may be on disk.
+fn restart_after_failed_sync(world: &mut SimWorld, host: HostId, random: &mut fastrand::Rng) {
+    let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
+    if world.hosts[host].is_up() {
+        world.hosts[host].restart(false, keep);
+    }
 }
 
 fn power_cycle(world: &mut SimWorld, host: HostId) {

@@ -76,6 +76,10 @@ pub(crate) enum SimFaultKind {
     SetRule,
     /// An incremental backup is taken and compared with the store.
     BackUp,
+    /// A machine loses power, and states are recovered offline from copies of disks. No seed draws this fault.
+    OfflineRecover,
+    /// A group loses a majority of its nodes and is recovered, once per run. No seed draws this fault.
+    RecoverGroup,
 }
 
 impl SimFaultKind {
@@ -135,9 +139,10 @@ impl SimFaultKind {
 
     /// Parses a fault name. The error lists the valid names.
     pub(crate) fn named(name: &str) -> Result<SimFaultKind, String> {
-        let mut all = SimFaultKind::all();
-        all.find(|kind| kind.name() == name).ok_or_else(|| {
-            let names: Vec<&str> = SimFaultKind::all().map(SimFaultKind::name).collect();
+        let on_request = [SimFaultKind::RecoverGroup, SimFaultKind::OfflineRecover];
+        let all = || SimFaultKind::all().chain(on_request);
+        all().find(|kind| kind.name() == name).ok_or_else(|| {
+            let names: Vec<&str> = all().map(SimFaultKind::name).collect();
             format!("expected one of: {}", names.join(", "))
         })
     }
@@ -172,6 +177,8 @@ impl SimFaultKind {
             SimFaultKind::MoveVnodes => "move-vnodes",
             SimFaultKind::SetRule => "set-rule",
             SimFaultKind::BackUp => "back-up",
+            SimFaultKind::OfflineRecover => "offline-recover",
+            SimFaultKind::RecoverGroup => "recover-group",
         }
     }
 }
@@ -317,7 +324,19 @@ impl SimPlan {
         self.large_enough()
     }
 
+    /// Whether the run includes a group recovery.
+    pub(crate) fn recovers_groups(&self) -> bool {
+        self.kinds.contains(&SimFaultKind::RecoverGroup)
+    }
+
     fn large_enough(mut self) -> SimPlan {
+        if self.recovers_groups() {
+            // A corrupt disk would be a third lost node, and a chain of backups does not span lost writes.
+            let excluded = [SimFaultKind::Wipe, SimFaultKind::Rot, SimFaultKind::BackUp];
+            self.kinds.retain(|kind| !excluded.contains(kind));
+            self.nodes = self.nodes.max(5);
+            self.rates.resize(self.nodes, 1000);
+        }
         if self.kinds.contains(&SimFaultKind::Split) {
             // With fewer voters, two nodes would not be a minority.
             self.voters = 5;

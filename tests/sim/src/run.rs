@@ -8,8 +8,10 @@ use caucus_history::history::Type;
 use serde_json::{Value, json};
 
 use crate::entropy;
+use crate::group_recovery;
 use crate::judge;
 use crate::nemesis::Nemesis;
+use crate::offline::OfflineRecoveries;
 use crate::plan::{SimFaultKind, SimPlan};
 use crate::trace::Trace;
 use crate::world::SimWorld;
@@ -95,12 +97,15 @@ fn simulate(order: &RunOptions) -> SeedReport {
         world.fail("the cluster did not start serving");
     }
     let mut nemesis = Nemesis::new(order.seed);
-    while world.now < world.plan.length && world.wrong.is_empty() {
-        nemesis.act(&mut world);
-        world.step();
-        look(&mut world);
+    let mut recoveries = OfflineRecoveries::new(order.seed);
+    let length = world.plan.length;
+    let mut end = length;
+    if world.plan.recovers_groups() {
+        inject_until(&mut world, &mut nemesis, &mut recoveries, length / 2);
+        group_recovery::inject(&mut world);
+        end = world.now + length / 2;
     }
-    nemesis.heal(&mut world);
+    inject_until(&mut world, &mut nemesis, &mut recoveries, end);
     if rates {
         // Clock drift lasts for the whole run. It is recorded as ending here, so that the coverage checker can count
         // the responses after the last fault.
@@ -114,9 +119,29 @@ fn simulate(order: &RunOptions) -> SeedReport {
     }
     if world.wrong.is_empty() {
         judge::end(&mut world);
+        recoveries.check(&mut world);
         look(&mut world);
     }
+    if world.wrong.is_empty() && world.plan.recovers_groups() {
+        group_recovery::judge(&mut world);
+    }
     verdict(world, order)
+}
+
+/// Injects faults until `end`, and then heals them.
+fn inject_until(
+    world: &mut SimWorld,
+    nemesis: &mut Nemesis,
+    recoveries: &mut OfflineRecoveries,
+    end: u64,
+) {
+    while world.now < end && world.wrong.is_empty() {
+        nemesis.act(world);
+        recoveries.act(world);
+        world.step();
+        look(world);
+    }
+    nemesis.heal(world);
 }
 
 /// Fails the run if a process has exited unexpectedly or panicked.
@@ -139,7 +164,8 @@ fn look(world: &mut SimWorld) {
 fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
     let history = world.scene.recorder.history();
     let checked = caucus_history::check(&history);
-    for violation in checked.violations.iter().take(20) {
+    let shown = if world.may_have_lost { 0 } else { 20 };
+    for violation in checked.violations.iter().take(shown) {
         world.fail(violation.to_string());
     }
     for line in &history.lines {

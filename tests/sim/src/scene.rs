@@ -27,6 +27,8 @@ pub(crate) struct Scene {
     pub(crate) arrived: AtomicU64,
     /// The backup so far. It is `None` while a client is extending it.
     pub(crate) saved: Mutex<Option<Saved>>,
+    /// The writes that a run with a group recovery checks.
+    pub(crate) ledger: crate::ledger::Ledger,
 }
 
 impl Scene {
@@ -38,6 +40,7 @@ impl Scene {
             until: AtomicU64::new(0),
             arrived: AtomicU64::new(0),
             saved: Mutex::default(),
+            ledger: crate::ledger::Ledger::default(),
         })
     }
 }

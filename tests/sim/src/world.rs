@@ -37,6 +37,8 @@ pub(crate) struct SimWorld {
     pub(crate) watches: u64,
     pub(crate) leaders: Leaders,
     pub(crate) voters: Voters,
+    /// Whether a recovery may have lost acknowledged writes, which the history checkers do not permit.
+    pub(crate) may_have_lost: bool,
     /// The violations found so far.
     pub(crate) wrong: Vec<String>,
     /// The number of times that each fault was injected.
@@ -84,6 +86,7 @@ impl SimWorld {
             watches,
             leaders: Leaders::default(),
             voters: Voters::default(),
+            may_have_lost: false,
             wrong: Vec::new(),
             faults: BTreeMap::new(),
         }
@@ -167,6 +170,10 @@ fn front(scene: &Arc<Scene>, id: HostId, watches: [SimWatchState; 2]) -> Program
             let number = number + PLAIN * id as u64;
             tokio::spawn(plain::play(scene.clone(), router.clone(), number, false));
         }
+        for _ in (0..PLAIN).filter(|_| scene.plan.recovers_groups()) {
+            let number = scene.recorder.process();
+            tokio::spawn(crate::ledger::play(scene.clone(), router.clone(), number));
+        }
         if scene.plan.has_odd {
             tokio::spawn(takers::play(scene.clone(), router.clone(), id as u64));
         }
@@ -198,6 +205,7 @@ fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
     let number = NonZeroU32::new(id as u32 + 1).filter(|_| id < plan.voters);
     NodeSettings {
         cluster_name: "sim".to_owned(),
+        consistency: caucus_node::ConsistencyOptions::default(),
         node: number,
         rejoin_after_data_loss: false,
         roles: Roles {

@@ -14,5 +14,6 @@ mod packages;
 mod registry;
 mod topics;
 mod transactions;
+mod undo;
 mod verbatim;
 mod watch;

@@ -12,20 +12,20 @@ use crate::scene::RunContext;
 
 const ACCOUNTS: u64 = 8;
 const INITIAL_BALANCE: u64 = 100;
+pub(super) const TOTAL: u64 = ACCOUNTS * INITIAL_BALANCE;
 
 fn account(number: u64) -> String {
     format!("/p/bank{number}/account")
 }
 
-fn accounts() -> impl Iterator<Item = String> {
+pub(super) fn accounts() -> impl Iterator<Item = String> {
     (0..ACCOUNTS).map(account)
 }
 
 /// Writes the initial balance of each account.
 pub(super) fn open(scene: &RunContext) {
     let names: Vec<String> = accounts().collect();
-    let total = ACCOUNTS * INITIAL_BALANCE;
-    let bank = json!({"accounts": names, "total": total});
+    let bank = json!({"accounts": names, "total": TOTAL});
     scene
         .recorder
         .record_event(Type::Info, "harness", "bank", bank);

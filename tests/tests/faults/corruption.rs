@@ -17,6 +17,8 @@ use serde_json::json;
 
 /// The node with the corrupt files. The other nodes form a quorum.
 const VICTIM: u32 = 3;
+/// Keeps corrupt data in place, so that the tests can inspect the node. `recovery/corruption.rs` tests the repair.
+const NO_REPAIR: &str = "balance.auto_rebuild=false";
 const WRITERS: usize = 6;
 const LIMIT: Duration = Duration::from_secs(90);
 /// The time without a change after which the sync markers count as current. They are written once per second, if there
@@ -153,7 +155,7 @@ fn check(cluster: &DevCluster, nodes: impl Iterator<Item = u32>, ledgers: &[Ledg
 
 /// Returns a cluster with data in both SST files and WALs, and the ledgers of its acknowledged writes.
 fn prepared() -> (DevCluster, Vec<Ledger>) {
-    let cluster = DevCluster::start(Options::nodes(3));
+    let cluster = DevCluster::start(Options::nodes(3).set(NO_REPAIR));
     let load = WriteLoad::start(&cluster, WRITERS);
     load.await_progress(10, LIMIT);
     let answer = cluster
@@ -227,7 +229,7 @@ fn node_with_corrupt_files_serves_no_wrong_data() {
 
 #[test]
 fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
-    let mut cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=1"));
+    let mut cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=1").set(NO_REPAIR));
     let mut client = cluster.client(1);
     let endpoint = format!("http://{}", cluster.address(1));
     let lead_on_victim =

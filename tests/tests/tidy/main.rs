@@ -33,7 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-metrics", ""),
     ("caucus-model", ""),
     ("caucus-power", ""),
-    ("caucus-api", "ring"),
+    ("caucus-api", "accounts ring"),
     ("caucus-raft", "engine metrics peer planted"),
     ("caucus-client", "accounts api peer ring"),
     ("caucus-state", "api engine planted raft ring"),
@@ -77,24 +77,28 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-backup", "api"),
     (
         "caucus-node",
-        "api client engine peer placement planted raft ring router shard",
+        "accounts api client engine metrics peer placement planted raft ring router shard",
     ),
     (
         "caucus-sim",
-        "access api backup engine history node peer placement planted raft recipes ring router shard",
+        "access api backup engine history node peer placement planted raft recipes recover ring router shard",
     ),
     // The tools do not depend on the server, so a change in the server does not rebuild them.
     ("caucus-cli", "api backup sdk"),
     ("caucus-bench", "cli etcd sdk tls zookeeper"),
     (
         "caucus-import",
-        "api backup cli engine etcd sdk tls zookeeper",
+        "accounts api backup cli engine etcd ring sdk tls zookeeper",
+    ),
+    (
+        "caucus-recover",
+        "api backup cli engine placement planted raft ring state",
     ),
     (
         "caucus-server",
         "api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
     ),
-    ("caucus", "bench cli import planted server"),
+    ("caucus", "bench cli import planted recover server"),
     (
         "caucus-tests",
         "api client engine etcd history peer placement power planted raft ring router sdk shard tls zookeeper",

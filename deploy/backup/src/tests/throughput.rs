@@ -51,7 +51,7 @@ impl RestoreTarget for Slow {
         })
     }
 
-    fn grant(&self, id: u64, _: u64) -> BoxFuture<'_, Result<u64, String>> {
+    fn grant(&self, Lease { id, .. }: Lease) -> BoxFuture<'_, Result<u64, String>> {
         async move { Ok(id) }.boxed()
     }
 

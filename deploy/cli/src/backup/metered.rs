@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::backup::Lease;
 use caucus_backup::RestoreTarget;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
@@ -101,8 +102,8 @@ impl RestoreTarget for Metered<'_> {
         })
     }
 
-    fn grant(&self, id: u64, ttl_s: u64) -> BoxFuture<'_, Result<u64, String>> {
-        self.target.grant(id, ttl_s)
+    fn grant(&self, lease: Lease) -> BoxFuture<'_, Result<u64, String>> {
+        self.target.grant(lease)
     }
 
     fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {

@@ -2,6 +2,7 @@
 
 mod existing;
 mod keys;
+mod metadata;
 mod metered;
 mod remote;
 mod restoration;
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use self::existing::{ExistingDestination, warn_of_unreadable};
 use self::keys::KeyringArgs;
 pub use self::keys::read_key;
+pub use self::metadata::MetadataRestore;
 pub use self::remote::Remote;
 pub use self::restoration::{Restoration, begin};
 pub use self::restore::RestoreArgs;
@@ -157,6 +159,7 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
             "saved {} entries at revision {}",
             made.entries, made.revision
         );
+        warn_of_omissions(&made);
         return Ok(());
     }
     let made =
@@ -164,10 +167,21 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
     for warning in &made.warnings {
         eprintln!("warning: {warning}");
     }
-    if made.backups.is_empty() {
-        eprintln!("nothing has changed since the last backup");
+    match made.backups.last() {
+        Some(last) => warn_of_omissions(last),
+        None => eprintln!("nothing has changed since the last backup"),
     }
     print(args.target.output, &made.backups)
+}
+
+/// Warns if a backup lacks cluster metadata.
+fn warn_of_omissions(backup: &Manifest) {
+    let omission = match backup.metadata {
+        Some(metadata) if !metadata.users_omitted => return,
+        Some(_) => "users or roles: saving them requires the `admin` privilege",
+        None => "users, roles, quotas or routing rules: the node runs an earlier release",
+    };
+    eprintln!("warning: the backup {} contains no {omission}", backup.id);
 }
 
 async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Result<(), Fatal> {
@@ -243,6 +257,10 @@ pub fn shown(backups: &[Manifest]) -> Value {
     let one = |backup: &Manifest| {
         let mut row = columns(backup);
         row["cluster"] = backup.cluster.clone().into();
+        row["has_users"] = backup
+            .metadata
+            .is_some_and(|saved| !saved.users_omitted)
+            .into();
         row
     };
     backups.iter().map(one).collect()

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use caucus_api::backup::{Entry, FORMAT, FORMAT_HEADER, Kind, Lease, MEDIA_TYPE};
+use caucus_api::placement::TimeMark;
 use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
@@ -29,13 +31,27 @@ pub struct Remote {
     endpoints: Endpoints,
     /// The prefix of the idempotency keys, which prevent duplicate lease grants.
     name: String,
+    /// Whether the writes are a full restore, which preserves create revisions and lease owners.
+    is_full: bool,
 }
 
 impl Remote {
     /// Wraps the endpoints of a cluster.
     pub fn new(endpoints: Endpoints) -> Remote {
         let name = format!("restore-{:x}", fastrand::u64(..));
-        Remote { endpoints, name }
+        Remote {
+            endpoints,
+            name,
+            is_full: false,
+        }
+    }
+
+    /// Like [`Remote::new`], and `is_full` selects a full restore into a cluster that supports one.
+    pub(super) fn for_restore(endpoints: Endpoints, is_full: bool) -> Remote {
+        Remote {
+            is_full,
+            ..Remote::new(endpoints)
+        }
     }
 
     pub(super) fn endpoints(&self) -> &Endpoints {
@@ -53,6 +69,8 @@ impl Remote {
             path += &format!("from64={}", encoded(&BASE64_STANDARD.encode(&wanted.from)));
         }
         let request = Ask::new(Method::GET, path);
+        let request = request.header(HeaderName::from_static(FORMAT_HEADER), &FORMAT.to_string());
+        let request = request.expect("a number is a valid header value");
         let mut left = self.endpoints.len();
         let response = loop {
             left -= 1;
@@ -82,21 +100,26 @@ impl Remote {
         })
     }
 
-    /// Sends a request, and retries after retryable errors up to the attempt limit.
-    async fn send_with_retry(&self, request: &Ask) -> Result<Value, Error> {
-        let mut attempt = 1;
-        loop {
-            match self.endpoints.send_for_json(request).await {
-                Err(error) if error.is_retryable() && attempt < ATTEMPTS => {
-                    attempt += 1;
-                    tokio::time::sleep(Duration::from_millis(500)).await;
-                }
-                response => return response,
-            }
-        }
+    /// Sends backup entries to the cluster.
+    async fn restore(&self, entries: Bytes) -> Result<(), Error> {
+        let query = if self.is_full { "?full=true" } else { "" };
+        let request = Ask::new(Method::POST, format!("/v1/restore{query}"));
+        let request = request.header(CONTENT_TYPE, MEDIA_TYPE);
+        let request = request.expect("the media type is a valid header value");
+        let request = request.body(entries).repeatable();
+        send_with_retry(&self.endpoints, &request).await.map(drop)
     }
 
-    async fn lease(&self, id: u64, ttl_s: u64) -> Result<u64, Error> {
+    async fn lease(&self, lease: Lease) -> Result<u64, Error> {
+        let (id, ttl_s) = (lease.id, lease.ttl_s);
+        if self.is_full {
+            let mut entry = BytesMut::new();
+            Entry::from(Kind::Lease(lease)).append(&mut entry);
+            match self.restore(entry.freeze()).await {
+                Err(error) if error.code() == Some("lease_exists") => {}
+                granted => return granted.map(|()| id),
+            }
+        }
         let request = Ask::new(Method::POST, "/v1/leases".to_owned());
         let name = format!("{}-{id:x}", self.name);
         let request = request.header(HeaderName::from_static("idempotency-key"), &name);
@@ -106,7 +129,7 @@ impl Remote {
             unsent: true,
         })?;
         let own = own.body(json!({ "ttl": ttl_s, "lease": format!("{id:x}") }).to_string());
-        let granted = match self.send_with_retry(&own.repeatable()).await {
+        let granted = match send_with_retry(&self.endpoints, &own.repeatable()).await {
             // The lease's client is still alive and uses it for other keys.
             Err(error) if error.code() == Some("lease_exists") => {
                 let new = json!({ "ttl": ttl_s }).to_string();
@@ -119,6 +142,20 @@ impl Remote {
         Ok(got
             .and_then(|got| u64::from_str_radix(got, 16).ok())
             .unwrap_or(id))
+    }
+}
+
+/// Sends a request, and retries after retryable errors up to the attempt limit.
+pub(super) async fn send_with_retry(endpoints: &Endpoints, request: &Ask) -> Result<Value, Error> {
+    let mut attempt = 1;
+    loop {
+        match endpoints.send_for_json(request).await {
+            Err(error) if error.is_retryable() && attempt < ATTEMPTS => {
+                attempt += 1;
+                tokio::time::sleep(Duration::from_millis(500)).await;
+            }
+            response => return response,
+        }
     }
 }
 
@@ -135,22 +172,43 @@ impl BackupSource for Remote {
         };
         async move { opened.await.map_err(refused) }.boxed()
     }
+
+    fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
+        let request = Ask::new(Method::GET, format!("/v1/times?after={after}"));
+        let mark = |mark: &Value| {
+            Some(TimeMark {
+                revision: mark["revision"].as_u64()?,
+                since_s: mark["since_s"].as_u64()?,
+                until_s: mark["until_s"].as_u64()?,
+            })
+        };
+        async move {
+            match send_with_retry(&self.endpoints, &request).await {
+                Ok(page) => {
+                    let marks = page["marks"]
+                        .as_array()
+                        .and_then(|marks| marks.iter().map(mark).collect());
+                    marks.ok_or_else(|| "the response is not a list of time marks".to_owned())
+                }
+                // The node or the cluster's format level predates revision times.
+                Err(error) if matches!(error.code(), Some("not_found" | "mixed_versions")) => {
+                    Ok(Vec::new())
+                }
+                Err(error) => Err(error.to_string()),
+            }
+        }
+        .boxed()
+    }
 }
 
 impl RestoreTarget for Remote {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
-        async move {
-            let request = Ask::new(Method::POST, "/v1/restore".to_owned());
-            let request = request.header(CONTENT_TYPE, caucus_api::backup::MEDIA_TYPE);
-            let request = request.map_err(|error| error.to_string())?.body(entries);
-            let done = self.send_with_retry(&request.repeatable()).await;
-            done.map(drop).map_err(|error| error.to_string())
-        }
-        .boxed()
+        let written = self.restore(entries);
+        async move { written.await.map_err(|error| error.to_string()) }.boxed()
     }
 
-    fn grant(&self, id: u64, ttl_s: u64) -> BoxFuture<'_, Result<u64, String>> {
-        let granted = self.lease(id, ttl_s);
+    fn grant(&self, lease: Lease) -> BoxFuture<'_, Result<u64, String>> {
+        let granted = self.lease(lease);
         async move { granted.await.map_err(|error| error.to_string()) }.boxed()
     }
 
@@ -160,7 +218,7 @@ impl RestoreTarget for Remote {
                 let some: Vec<String> = some.iter().map(|lease| format!("{lease:x}")).collect();
                 let request = Ask::new(Method::POST, "/v1/leases/keepalive".to_owned());
                 let request = request.body(json!({ "leases": some }).to_string());
-                let done = self.send_with_retry(&request.repeatable()).await;
+                let done = send_with_retry(&self.endpoints, &request.repeatable()).await;
                 done.map_err(|error| error.to_string())?;
             }
             Ok(())

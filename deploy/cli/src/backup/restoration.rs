@@ -1,23 +1,25 @@
 //! Writing a backup or a snapshot into a cluster. A dry run performs all steps but the last.
 //!
 //! ```text
-//!  read everything, check limits ─▶ check the target ─▶ skip revisions, write
+//!  read everything, check limits ─▶ check the target ─▶ skip revisions, write the metadata, write the keys
 //! ```
 
+use std::borrow::Cow;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use caucus_backup::{DryRun, Error, KeySelection, RestoreTarget, Restored};
+use caucus_backup::{
+    BackupAge, DryRun, Error, KeySelection, RestoreTarget, Restored, revision_floor,
+};
 use hyper::Method;
 use serde_json::{Value, json};
 
 use super::Remote;
+use super::metadata::{MetadataRestore, RETRY_AS_ROOT};
 use super::metered::Metered;
+use crate::clock::unix_ms;
 use crate::endpoints::{self, Ask, Cluster, Endpoints};
 use crate::fatal::Fatal;
-
-/// Clients of the lost cluster have seen revisions after the backup, so the restored cluster continues this far above it.
-const REVISIONS_APART: u64 = 1_000_000_000;
 
 /// A restore or an import.
 pub struct Restoration<'a> {
@@ -29,6 +31,12 @@ pub struct Restoration<'a> {
     pub known: Option<u64>,
     /// The revision of the restored state.
     pub revision: u64,
+    /// The time of the backup, in milliseconds of Unix time; `None` for an import.
+    pub backup_ms: Option<u64>,
+    /// Whether to leave users, roles and the authentication setting unchanged.
+    pub skip_users: bool,
+    /// Whether sequences continue without a gap.
+    pub keep_sequences: bool,
     /// The advice if the source has no keys; `None`: an empty source is not an error.
     pub if_empty: Option<&'a str>,
     /// The advice if the target has keys.
@@ -53,7 +61,11 @@ impl Restoration<'_> {
         let planned = write(&self.wanted, &checking).await?;
         let (keys, bytes) = (rehearsal.keys(), checking.bytes());
         drop(rehearsal);
-        if keys == 0 {
+        let has_users = planned
+            .metadata
+            .as_ref()
+            .is_some_and(|saved| !saved.users.is_empty());
+        if keys == 0 && !(has_users && self.known.is_some()) {
             self.check_empty()?;
         }
         let mut summary = json!({
@@ -62,26 +74,83 @@ impl Restoration<'_> {
             "entries": planned.entries,
             "leases": planned.leases,
         });
-        let prefix = self.wanted.to.as_ref().unwrap_or(&self.wanted.prefix);
-        let prefix = String::from_utf8_lossy(prefix);
-        let refused = |error: endpoints::Error| match error.code() {
-            Some("exists") => Fatal::failed(format!("{error}; {}", self.if_occupied)),
-            _ => error.into(),
-        };
-        if self.dry_run {
-            let checked = check_target(&endpoints, self.known, &prefix).await;
-            return checked.map(|_| summary).map_err(refused);
+        let prefix = self.prefix();
+        // Check the target before the metadata, whose warnings would otherwise precede this error.
+        let floor = self.known.map_or(0, revision_floor);
+        let checked = check_target(&endpoints, floor, &prefix).await;
+        checked.map_err(|error| self.refused(error))?;
+        let mut metadata = None;
+        if self.known.is_some() {
+            if planned.has_outdated_users && !self.skip_users {
+                eprintln!(
+                    "warning: users and roles come from an earlier backup of the chain and may be outdated, because {} lacks them",
+                    self.source
+                );
+            }
+            let saved = (self.source, planned.metadata);
+            let checked = MetadataRestore::check(&endpoints, saved, self.skip_users).await?;
+            checked.describe(&mut summary);
+            metadata = Some(checked);
         }
-        let begun = begin(&endpoints, self.known, &prefix).await;
-        summary["revisions_from"] = begun.map_err(refused)?;
-        let remote = Remote::new(endpoints);
+        if self.dry_run {
+            return Ok(summary);
+        }
+        let (remote, wanted) = self.prepare(endpoints, metadata, &mut summary).await?;
         let writing = Metered::new(&remote, Some(bytes), self.bytes_per_second);
-        match write(&self.wanted, &writing).await {
+        match write(&wanted, &writing).await {
             Ok(_) => Ok(summary),
             Err(error) => {
-                let cleared = clear(&remote, &prefix).await;
-                Err(Fatal::failed(format!("{error}; {cleared}")))
+                let mut advice = clear(&remote, &prefix).await;
+                if summary["auth_enabled"] == true {
+                    advice = format!("{advice}; {RETRY_AS_ROOT}");
+                }
+                Err(Fatal::failed(format!("{error}; {advice}")))
             }
+        }
+    }
+
+    /// Skips revisions and writes the metadata. Returns the target and the selection for writing the keys.
+    async fn prepare(
+        &self,
+        mut endpoints: Endpoints,
+        metadata: Option<MetadataRestore>,
+        summary: &mut Value,
+    ) -> Result<(Remote, KeySelection), Fatal> {
+        let is_full = metadata.as_ref().is_some_and(MetadataRestore::is_supported);
+        let now_ms = unix_ms();
+        let age = self
+            .backup_ms
+            .map(|backup_ms| BackupAge { backup_ms, now_ms });
+        let floor = match (self.known, age) {
+            // A cluster of an earlier release would need hours to skip this many revisions.
+            (Some(known), Some(age)) if is_full => age.revision_floor(known),
+            (known, _) => known.map_or(0, revision_floor),
+        };
+        let body = json!({ "above": floor, "prefix": self.prefix() });
+        let begun = send_begin(&endpoints, &body).await;
+        summary["revisions_from"] = begun.map_err(|error| self.refused(error))?;
+        let mut wanted = self.wanted.clone();
+        if let Some(metadata) = metadata {
+            let age = age.filter(|_| !self.keep_sequences);
+            wanted.znode_gap = age.map_or(0, BackupAge::znode_gap);
+            let sequence_offset = age.map_or(0, |_| floor);
+            if let Some(token) = metadata.apply(&endpoints, sequence_offset).await? {
+                let header = format!("Bearer {token}").try_into();
+                endpoints = endpoints.with_token(header.map_err(Fatal::failed)?);
+            }
+        }
+        Ok((Remote::for_restore(endpoints, is_full), wanted))
+    }
+
+    /// The prefix of the written keys.
+    fn prefix(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(self.wanted.to.as_ref().unwrap_or(&self.wanted.prefix))
+    }
+
+    fn refused(&self, error: endpoints::Error) -> Fatal {
+        match error.code() {
+            Some("exists") => Fatal::failed(format!("{error}; {}", self.if_occupied)),
+            _ => error.into(),
         }
     }
 
@@ -103,17 +172,17 @@ pub async fn begin(
     known: Option<u64>,
     prefix: &str,
 ) -> Result<Value, endpoints::Error> {
-    let body = json!({ "above": above(known), "prefix": prefix });
+    let body = json!({ "above": known.map_or(0, revision_floor), "prefix": prefix });
     send_begin(endpoints, &body).await
 }
 
 /// Performs the checks of [`begin`] and changes nothing.
 async fn check_target(
     endpoints: &Endpoints,
-    known: Option<u64>,
+    floor: u64,
     prefix: &str,
 ) -> Result<Value, endpoints::Error> {
-    let body = json!({ "above": above(known), "prefix": prefix, "dry_run": true });
+    let body = json!({ "above": floor, "prefix": prefix, "dry_run": true });
     match send_begin(endpoints, &body).await {
         // A node of an earlier release rejects the `dry_run` field. A request without revisions to skip changes nothing
         // either.
@@ -122,10 +191,6 @@ async fn check_target(
         }
         checked => checked,
     }
-}
-
-fn above(known: Option<u64>) -> u64 {
-    known.map_or(0, |known| known.saturating_add(REVISIONS_APART))
 }
 
 async fn send_begin(endpoints: &Endpoints, body: &Value) -> Result<Value, endpoints::Error> {

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use caucus_backup::{Chain, Inventory, KeySelection, RestorePoint};
+use caucus_backup::{Chain, Inventory, KeySelection, PointInTime, RestorePoint};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -15,7 +15,8 @@ use crate::fatal::Fatal;
 /// `caucus restore`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "The whole backup and the target are checked before anything is written. Leases restart, and revisions \
+    after_help = "The whole backup and the target are checked before anything is written. A full restore writes routing rules, quotas,\nroles and users \
+ first, and enables authentication if the source required it. Leases restart, and revisions \
  continue far above the old ones,\nso no client sees a watch revision or fencing token decrease. Keep \
  clients disconnected until the restore is complete.\n\nExamples:\n  caucus restore /backups/caucus                                             \
  the newest backup, into an empty cluster of any size\n  caucus restore /backups/caucus \
@@ -36,7 +37,7 @@ pub struct RestoreArgs {
     /// Restore the state just after this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "to_time")]
     to_revision: Option<u64>,
-    /// Restore the last backup made at or before this time, such as 2026-12-21T09:30:00Z.
+    /// Restore the state at the end of this second, such as 2026-12-21T09:30:00Z.
     #[arg(long, value_name = "TIME")]
     to_time: Option<String>,
     /// Restore only keys with this prefix.
@@ -48,6 +49,12 @@ pub struct RestoreArgs {
     /// Write at most this many bytes per second, to protect the clients of a running cluster [default: unlimited].
     #[arg(long, value_name = "BYTES")]
     bytes_per_second: Option<NonZeroU64>,
+    /// Do not restore users, roles and the authentication setting. A restore with a prefix never restores them.
+    #[arg(long)]
+    skip_users: bool,
+    /// Continue sequences without a gap. They then repeat the numbers that were issued after the backup.
+    #[arg(long)]
+    keep_sequences: bool,
     /// Check the backup and the target, and report what would be restored.
     #[arg(long)]
     dry_run: bool,
@@ -100,6 +107,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let name = args.backup.as_deref().or(backup.as_deref());
     let inventory = place.list().await?;
     let chain = args.chain(&inventory, name, when)?;
+    warn_of_shortfall(&chain);
     let (keys, last) = (args.keys.read()?, chain.last());
     let source = format!("the backup {}", last.id);
     let is_whole = args.prefix.is_empty() && args.to_prefix.is_none();
@@ -108,12 +116,16 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
         wanted: KeySelection {
             prefix: args.prefix.clone().into(),
             to: args.to_prefix.clone().map(Into::into),
+            znode_gap: 0,
         },
         known: is_whole.then(|| chain.highest()),
         revision: chain.until(),
+        backup_ms: Some(last.time_ms),
+        skip_users: args.skip_users,
+        keep_sequences: args.keep_sequences,
         if_empty: (name.is_none() && args.to_revision.is_none())
             .then_some("see `caucus backup list`, and name the backup to restore"),
-        if_occupied: "restore into an empty cluster, or next to these keys with --to-prefix",
+        if_occupied: "restore into an empty cluster, or next to these keys with --to-prefix; after an interrupted restore, delete its keys or start a new cluster",
         bytes_per_second: args.bytes_per_second,
         dry_run: args.dry_run,
     };
@@ -129,14 +141,29 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
             "warning: the manifest of {id} is not authenticated: an earlier release wrote it"
         );
     }
-    if is_whole {
-        eprintln!(
-            "note: a backup contains no users, roles, quotas or routing rules; configure them and enable authentication again"
-        );
-    }
     done["backup"] = last.id.clone().into();
     done["backups"] = chain.links().iter().map(|link| link.id.clone()).collect();
     done["cluster"] = last.cluster.clone().into();
     done["time"] = last.time().into();
+    if let Some(point) = chain.point_in_time() {
+        done["to_time"] = time_of(point).into();
+    }
     args.target.output.print(&done)
+}
+
+fn warn_of_shortfall(chain: &Chain) {
+    if let Some(point) = chain.point_in_time()
+        && let Some(shortfall) = point.shortfall
+    {
+        let time = time_of(point);
+        eprintln!(
+            "warning: the last known state before the requested time is that of {time}: {shortfall}"
+        );
+    }
+}
+
+fn time_of(point: PointInTime) -> String {
+    let time = OffsetDateTime::from_unix_timestamp(point.second as i64).ok();
+    time.and_then(|time| time.format(&Rfc3339).ok())
+        .unwrap_or_default()
 }

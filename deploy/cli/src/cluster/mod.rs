@@ -3,9 +3,12 @@
 mod health;
 mod progress;
 pub mod rebalance;
+mod rebuild;
+mod recover;
 pub(crate) mod ring;
 pub mod route;
 mod table;
+mod verify;
 
 use std::time::Duration;
 
@@ -166,10 +169,17 @@ pub enum GroupCommand {
         #[command(flatten)]
         target: ClientArgs,
     },
+    /// Rebuild a corrupt replica on its node from the other replicas.
+    Rebuild(rebuild::RebuildArgs),
+    /// Compare the stored data of a group's replicas, and quarantine those that differ from a quorum; exit with 1 unless
+    /// all agree.
+    Verify(verify::VerifyArgs),
     /// Add a replica to a group.
     AddReplica(ReplicaArgs),
     /// Remove a surplus replica from a group.
     RemoveReplica(ReplicaArgs),
+    /// Continue groups that have permanently lost their quorum from their best surviving replicas. Writes may be lost.
+    Recover(recover::GroupRecoverArgs),
     /// Add data groups. They receive their share of the ring from the existing groups.
     Add {
         /// The number of groups to add.
@@ -356,6 +366,9 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
                 false => Ok(()),
             }
         }
+        GroupCommand::Rebuild(args) => rebuild::run(args).await,
+        GroupCommand::Verify(args) => verify::run(args).await,
+        GroupCommand::Recover(args) => recover::run(args).await,
         GroupCommand::AddReplica(request) => request.change("to").await,
         GroupCommand::RemoveReplica(request) => request.change("from").await,
     }

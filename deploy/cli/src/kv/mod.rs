@@ -3,13 +3,17 @@
 //! | file | contents |
 //! |---|---|
 //! | `verbs` | put, get, del, list |
+//! | `history` | the changes of a key, with their times |
+//! | `undo` | returns a prefix to an earlier state |
 //! | `lines` | the NDJSON that import reads and export writes (pure) |
 //! | `import` | writes lines in batches, with retries |
 //! | `export` | prints a paginated listing as lines |
 
 mod export;
+mod history;
 mod import;
 mod lines;
+mod undo;
 mod verbs;
 
 use crate::fatal::Fatal;
@@ -22,10 +26,12 @@ pub enum Command {
     Put(verbs::PutArgs),
     /// Print a value.
     Get(verbs::GetArgs),
-    /// Delete a key.
+    /// Delete a key, or all keys with a prefix.
     Del(verbs::DelArgs),
     /// Print the retained history of a key, newest first.
-    History(verbs::HistoryArgs),
+    History(history::HistoryArgs),
+    /// Return the keys of a prefix to their state at an earlier revision or time.
+    Undo(undo::UndoArgs),
     /// Increment an integer value.
     Increment(verbs::IncrementArgs),
     /// Append to a value.
@@ -44,12 +50,21 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
         Command::Put(args) => verbs::put(args).await,
         Command::Get(args) => verbs::get(args).await,
         Command::Del(args) => verbs::del(args).await,
-        Command::History(args) => verbs::history(args).await,
+        Command::History(args) => history::run(args).await,
+        Command::Undo(args) => undo::run(args).await,
         Command::Increment(args) => verbs::increment(args).await,
         Command::Append(args) => verbs::append_to(args).await,
         Command::List(args) => verbs::list(args).await,
         Command::Import(args) => import::run(args).await,
         Command::Export(args) => export::run(args).await,
+    }
+}
+
+/// Rejects an empty prefix, which is usually an unset shell variable.
+fn non_empty_prefix(prefix: &str) -> Result<String, &'static str> {
+    match prefix {
+        "" => Err("an empty prefix would select all keys"),
+        prefix => Ok(prefix.to_owned()),
     }
 }
 

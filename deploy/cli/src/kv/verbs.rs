@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 use std::path::Path;
+use std::time::Duration;
 
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
@@ -14,6 +15,9 @@ use crate::fatal::Fatal;
 use crate::json::{JsonShape, Object};
 use crate::output::{OutputFormat, print_bytes};
 use crate::text::read_bytes;
+
+/// The timeout for deleting a prefix, which is the longest that a node accepts.
+const PREFIX_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `caucus kv put`.
 #[derive(Debug, clap::Args)]
@@ -88,6 +92,10 @@ pub struct GetArgs {
     #[arg(long)]
     revision: Option<u64>,
 
+    /// Read without a quorum. The result may be stale.
+    #[arg(long)]
+    serializable: bool,
+
     #[command(flatten)]
     cluster: Cluster,
 
@@ -100,7 +108,10 @@ pub struct GetArgs {
 pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let then = args.revision.map(|revision| format!("revision={revision}"));
-    let then = then.unwrap_or_default();
+    let stale = args
+        .serializable
+        .then(|| "consistency=serializable".to_owned());
+    let then = then.into_iter().chain(stale).collect::<Vec<_>>().join("&");
     if let Some(form) = args.output {
         let request = Ask::new(Method::GET, format!("{}?{then}", key_path(&args.key)));
         return form.print(&endpoints.send_for_text(&request).await?);
@@ -118,55 +129,55 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
 
 /// Options of `caucus kv del`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  caucus kv del /config/limit --if-match 17")]
+#[command(group = clap::ArgGroup::new("keys").args(["key", "prefix"]).required(true))]
+#[command(after_help = "\
+Examples:
+  caucus kv del /config/limit --if-match 17
+  caucus kv del --prefix /cache/")]
 pub struct DelArgs {
     /// The key.
-    key: String,
+    key: Option<String>,
+
+    /// Delete all keys with this prefix. More than 100,000 keys or 64 MiB are deleted in several steps.
+    #[arg(long, value_parser = super::non_empty_prefix)]
+    prefix: Option<String>,
 
     /// The revision that the key must have for the delete to apply.
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long, value_name = "REVISION", conflicts_with = "prefix")]
     if_match: Option<u64>,
 
     #[command(flatten)]
     target: ClientArgs,
 }
 
-/// Deletes a key.
+/// Deletes a key or a prefix.
 pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
-    let mut request = Ask::new(Method::DELETE, key_path(&args.key));
+    if let Some(prefix) = &args.prefix {
+        return del_prefix(prefix, &args.target).await;
+    }
+    let mut request = Ask::new(Method::DELETE, key_path(&args.key.unwrap_or_default()));
     if let Some(revision) = args.if_match {
         request = request.header(IF_MATCH, &format!("\"{revision}\""))?;
     }
     args.target.print(&request).await
 }
 
-/// Options of `caucus kv history`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  caucus kv history /config/limit --limit 5")]
-pub struct HistoryArgs {
-    /// The key.
-    key: String,
-
-    /// The maximum number of changes.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    limit: u16,
-
-    /// The revision before which changes are listed.
-    #[arg(long, value_name = "REVISION")]
-    below: Option<u64>,
-
-    #[command(flatten)]
-    target: ClientArgs,
-}
-
-/// Prints the history of a key.
-pub(super) async fn history(args: HistoryArgs) -> Result<(), Fatal> {
-    let mut path = format!("{}/history?limit={}", key_path(&args.key), args.limit);
-    if let Some(below) = args.below {
-        path.push_str(&format!("&below={below}"));
-    }
-    let request = Ask::new(Method::GET, path);
-    args.target.print(&request).await
+async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
+    let txn = serde_json::json!({ "then": [{ "delete": { "prefix": prefix } }] });
+    let path = format!("/v1/txn?timeout={}", PREFIX_TIMEOUT.as_secs());
+    let request = Ask::new(Method::POST, path).body(txn.to_string());
+    let endpoints = target.cluster.connect()?;
+    let done = endpoints.send_for_json(&request.wait(PREFIX_TIMEOUT)).await;
+    let done = done.map_err(|error| match error.is_retryable() {
+        true => Fatal::failed(format!(
+            "{error}; keys may have been deleted, and running the command again deletes the rest"
+        )),
+        false => Fatal::from(error),
+    })?;
+    let deleted = &done["results"][0]["delete"]["deleted"];
+    target
+        .output
+        .print(&serde_json::json!({ "deleted": deleted, "revision": done["revision"] }))
 }
 
 /// Options of `caucus kv increment`.
@@ -241,6 +252,10 @@ pub struct ListArgs {
     #[arg(long)]
     global: bool,
 
+    /// Read all groups at one revision, without a quorum. The result may be stale.
+    #[arg(long, conflicts_with = "global")]
+    serializable: bool,
+
     /// A delimiter. Keys that contain it after the prefix are collapsed into their common prefix.
     #[arg(long)]
     delimiter: Option<String>,
@@ -264,6 +279,9 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
     }
     if args.global {
         base.push_str("&consistency=global");
+    }
+    if args.serializable {
+        base.push_str("&consistency=serializable");
     }
     let mut whole = MergedPages::default();
     let mut pages = super::export::Pages::new(base, args.limit);

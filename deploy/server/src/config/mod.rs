@@ -225,6 +225,10 @@ pub(crate) struct Storage {
     pub(crate) write_buffers_bytes: usize,
     /// The free space reserved for essential writes.
     pub(crate) free_space_reserve_bytes: u64,
+    /// The time between consistency checks of a group; 0 disables them.
+    pub(crate) check_interval_seconds: u64,
+    /// The rate limit of consistency checks; 0 means none.
+    pub(crate) check_bytes_per_second: u64,
 }
 
 /// Implementations of the storage engine.
@@ -276,6 +280,8 @@ pub(crate) struct Balance {
     pub(crate) dead_after_seconds: u64,
     /// Whether replicas and vnodes are rebalanced automatically.
     pub(crate) auto: bool,
+    /// Whether corrupt replicas and stores are rebuilt automatically.
+    pub(crate) auto_rebuild: bool,
     /// The maximum number of concurrent vnode moves.
     pub(crate) moves: usize,
     /// The maximum number of groups that change their replicas concurrently.
@@ -289,6 +295,7 @@ impl Balance {
     pub(crate) fn limits(&self) -> PlannerLimits {
         PlannerLimits {
             is_auto: self.auto,
+            auto_rebuild: self.auto_rebuild,
             moves: self.moves,
             replica_changes: self.replica_changes,
         }

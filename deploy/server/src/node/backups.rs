@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::placement::{TimeMark, TimesQuery};
 use caucus_backup::{
     BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind, SourceError,
     SourceRequest,
@@ -20,7 +21,7 @@ use caucus_frontend::Frontend;
 use caucus_frontend::access::ContentsError;
 use caucus_frontend::http::{BackupSelection, Backups};
 use caucus_ring::{NodeId, Revision};
-use caucus_router::{Listing, Router};
+use caucus_router::Router;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use metrics::{counter, gauge};
@@ -334,24 +335,37 @@ struct LocalCluster(Frontend, Router);
 
 impl LocalCluster {
     async fn is_empty(&self) -> Result<bool, String> {
-        let first = Listing {
-            limit: 1,
-            keys_only: true,
-            ..Listing::default()
-        };
         let deadline = Instant::now() + self.0.options().timeout;
-        let page = self.1.list(&first, Revision(0), deadline).await;
-        Ok(page.map_err(|error| error.to_string())?.items.is_empty())
+        let first = self.0.first_client_key(b"", deadline).await;
+        Ok(first.map_err(|error| error.to_string())?.0.is_none())
     }
 }
 
 impl BackupSource for LocalCluster {
+    fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
+        let query = TimesQuery {
+            after,
+            limit: caucus_api::limits::TIME_MARKS_MAX as u32,
+            ..TimesQuery::default()
+        };
+        let deadline = Instant::now() + self.0.options().timeout;
+        async move {
+            let times = self.0.time_marks(query, deadline).await;
+            Ok(times
+                .map_err(|error| error.to_string())?
+                .unwrap_or_default()
+                .marks)
+        }
+        .boxed()
+    }
+
     fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
         async move {
             let wanted = BackupSelection {
                 revision: request.revision.map(Revision),
                 after: request.after.map(Revision),
                 from: request.from,
+                format: caucus_api::backup::FORMAT,
             };
             let deadline = Instant::now() + self.0.options().timeout;
             let refused = |problem: ContentsError| match problem.is_compacted() {

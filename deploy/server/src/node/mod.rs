@@ -29,10 +29,9 @@ use caucus_frontend::access::{Audit, AuthCache};
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, MetricsText, ServingNode, serve};
 use caucus_frontend::recipes::services;
-use caucus_node::{NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
+use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
-use caucus_raft::Host;
 use caucus_ring::NodeId;
 use caucus_router::{Retention, RouterOptions};
 use caucus_tls::{Acceptor, ClientAcceptor};
@@ -52,6 +51,7 @@ use self::telemetry::{MetricSources, Telemetry};
 use crate::config::{NodeRole, PeerTls, ValidatedConfig};
 use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
+use crate::rejoin::Rejoiner;
 
 /// The interval between checks for a storage failure.
 const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -122,7 +122,11 @@ impl NodeError {
 }
 
 /// Runs the node until a stop is requested.
-pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeError> {
+pub(crate) async fn run(
+    config: ValidatedConfig,
+    stop: Stop,
+    rejoiner: Arc<Rejoiner>,
+) -> Result<(), NodeError> {
     let shutdown = stop.now.clone();
     // A node that is not serving yet has no leaderships to transfer.
     let unserved = stop.clone().stop_when_left();
@@ -134,29 +138,25 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
     let telemetry = telemetry::install(unix_ms(), acceptors).map_err(NodeError::System)?;
     let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
     let has_started = shutdown.child_token();
-    let client_port = tokio::spawn(hold_port(
-        client_port,
-        telemetry.text(None),
-        acceptor.clone(),
-        has_started.clone(),
-    ));
+    let (text, until) = (telemetry.text(None), has_started.clone());
+    let client_port = tokio::spawn(hold_port(client_port, text, acceptor.clone(), until));
     let engine = storage::open(&config, &data_dir)?;
     let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
     let node = RunningNode::start(NodeParts {
-        settings: settings(&config, data_dir.node().or_else(|| config.node_id())),
+        settings: settings(&config, &data_dir),
         engine: engine.clone(),
         marks: storage::marks(&config),
         cluster_id: data_dir.cluster_id().map(Into::into),
         storage_id: data_dir.storage_id().into(),
         net: peer_tls::net(&config.tls, TcpNet { bind })?,
         listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
-        hooks: hooks(schedule.as_ref()),
+        hooks: hooks(schedule.as_ref(), rejoiner.hook(&engine)),
         shutdown: shutdown.clone(),
     })
     .await?;
-    let failure = watch_for_failure(node.host().clone(), engine.clone(), shutdown.clone());
+    let failure = watch_for_failure(&node, engine.clone(), shutdown.clone());
     let joined = tokio::select! {
-        joined = node.register() => Some(joined?),
+        joined = node.join() => Some(joined?),
         () = shutdown.cancelled() => None,
     };
     let mut serving = None;
@@ -166,7 +166,7 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
         let number = NodeId(number.get());
         #[cfg(feature = "planted")]
         caucus_planted::arm_from_environment(number.0).map_err(NodeError::System)?;
-        let roles = node.serve(number)?;
+        let roles = node.start_serving(number).await?;
         let watched = MetricSources {
             host: node.host().clone(),
             engine,
@@ -189,17 +189,18 @@ pub(crate) async fn run(config: ValidatedConfig, stop: Stop) -> Result<(), NodeE
         serving = Some(roles);
     }
     shutdown.cancel();
-    wait_for_stop(node.stop(serving), failure).await
+    let refusal = node.take_refusal().map_err(NodeError::from);
+    refusal.and(wait_for_stop(node.stop(serving), failure).await)
 }
 
 /// A failure that caused the stop takes precedence over a stop that hangs.
 async fn wait_for_stop(
     stop: impl Future<Output = ()>,
-    failure: JoinHandle<Option<String>>,
+    failure: JoinHandle<Option<NodeError>>,
 ) -> Result<(), NodeError> {
     let stopped = tokio::time::timeout(STOP_MAX, stop).await;
     match failure.await {
-        Ok(Some(why)) => Err(NodeError::Failed(why)),
+        Ok(Some(error)) => Err(error),
         Ok(None) | Err(_) => stopped.map_err(|_| NodeError::ShutdownTimeout),
     }
 }
@@ -295,24 +296,29 @@ async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &Cancella
 }
 
 /// Stops the node if its storage fails. The process cannot recover from that, so its supervisor must restart it. The
-/// task returns the cause, or `None` if the node stopped for another reason.
+/// task returns the cause, or `None` if the node stopped for another reason. A fenced node is stopped too.
 fn watch_for_failure(
-    host: Arc<Host>,
+    node: &RunningNode,
     engine: Arc<dyn Engine>,
     shutdown: CancellationToken,
-) -> JoinHandle<Option<String>> {
+) -> JoinHandle<Option<NodeError>> {
+    let (host, mut fenced) = (node.host().clone(), node.fenced());
     tokio::spawn(async move {
         let mut tick = tokio::time::interval(FAILURE_CHECK_INTERVAL);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return None,
+                refusal = &mut fenced => {
+                    shutdown.cancel();
+                    return Some(refusal.into());
+                }
                 _ = tick.tick() => {}
             }
             let poisoned = engine.stats().poisoned.map(|error| error.to_string());
             if let Some(why) = poisoned.or_else(|| host.failure()) {
                 tracing::error!(why, "stopping the node after a failure");
                 shutdown.cancel();
-                return Some(why);
+                return Some(NodeError::Failed(why));
             }
         }
     })
@@ -417,7 +423,7 @@ async fn serve_clients(
     }
 }
 
-fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings {
+fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
     let members = config.cluster.initial_placement.iter();
     let voter = |member: &crate::config::PlacementMember| Voter {
         replica: u64::from(member.id),
@@ -426,7 +432,7 @@ fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings 
     };
     NodeSettings {
         cluster_name: config.cluster.name.clone(),
-        node,
+        node: data_dir.node(),
         rejoin_after_data_loss: config.cluster.rejoin_after_data_loss,
         roles: Roles {
             shard: config.has(NodeRole::Shard),
@@ -437,7 +443,7 @@ fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings 
         client_addr: config.advertise_client(),
         zone: config.node.zone.clone(),
         voters: members.map(voter).collect(),
-        seeds: config.placement_addresses(),
+        seeds: [&config.placement_addresses(), data_dir.seeds()].concat(),
         bootstrap: Bootstrap {
             vnodes: config.cluster.vnodes,
             groups: config.groups(),
@@ -462,17 +468,22 @@ fn settings(config: &ValidatedConfig, node: Option<NonZeroU32>) -> NodeSettings 
             revisions: config.history.keep_revisions,
             age: Duration::from_secs(config.history.keep_seconds),
         },
+        consistency: caucus_node::ConsistencyOptions {
+            interval: Duration::from_secs(config.storage.check_interval_seconds),
+            bytes_per_second: config.storage.check_bytes_per_second,
+        },
         liveness: config.balance.liveness(),
         limits: config.balance.limits(),
     }
 }
 
-fn hooks(schedule: Option<&BackupSchedule>) -> NodeHooks {
+fn hooks(schedule: Option<&BackupSchedule>, rejoin: Arc<dyn AutoRejoin>) -> NodeHooks {
     let failure = schedule.map(BackupSchedule::failure);
     NodeHooks {
         random: Arc::new(fill_random),
         on_stats: Arc::new(telemetry::gauge),
         on_health: Arc::new(telemetry::health::record),
+        rejoin: Some(rejoin),
         backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
     }
 }

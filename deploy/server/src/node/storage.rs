@@ -10,10 +10,8 @@ use caucus_engine::rocks::{self, RocksEngine};
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::{self, ValidatedConfig};
-use crate::identity::DataDir;
+use crate::identity::{DataDir, MARKS};
 
-/// The name of the sync marks file in the data directory.
-const MARKS: &str = "SYNCED";
 /// The file descriptors reserved for peer connections and other uses.
 const OTHER_FILES: u64 = 8192;
 /// The log of one group may use at most the disk size divided by this number.
@@ -26,6 +24,7 @@ pub(super) fn open(
     config: &ValidatedConfig,
     data_dir: &DataDir,
 ) -> Result<Arc<dyn Engine>, caucus_engine::Error> {
+    check_store_exists(data_dir)?;
     let storage = &config.storage;
     let memory = config.memory_plan();
     super::telemetry::record_settings(&memory, &config.history);
@@ -43,6 +42,21 @@ pub(super) fn open(
             },
         )?),
     })
+}
+
+/// Refuses a registered node without a store, whose replicas would restart empty under their old IDs.
+fn check_store_exists(data_dir: &DataDir) -> Result<(), caucus_engine::Error> {
+    let store = data_dir.store();
+    let is_missing = match std::fs::read_dir(&store) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    match is_missing && data_dir.cluster_id().is_some() {
+        true => Err(caucus_engine::Error::Corruption {
+            context: format!("{} is missing or empty", store.display()),
+        }),
+        false => Ok(()),
+    }
 }
 
 /// Returns the maximum number of open data files: the descriptors that clients, peers and other uses do not need.

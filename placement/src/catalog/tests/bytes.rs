@@ -33,6 +33,16 @@ fn init_cluster() {
 }
 
 #[test]
+fn mark_times() {
+    let mark = caucus_api::placement::TimeMark {
+        revision: 7,
+        since_s: 8,
+        until_s: 9,
+    };
+    check(Command::MarkTimes(vec![mark]), "e203080a06080710081809");
+}
+
+#[test]
 fn register_node() {
     let mut command = register(5, 6);
     command.roles = Roles {

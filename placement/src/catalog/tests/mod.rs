@@ -4,6 +4,8 @@ mod bytes;
 mod moves;
 mod privileges;
 mod random;
+mod rebuilds;
+mod recovery;
 mod replicas;
 mod verbs;
 

@@ -1,6 +1,7 @@
 //! The encoding of commands.
 
 use caucus_accounts::ChangeEnvelope;
+use caucus_api::placement::TimeMark;
 use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
 
@@ -8,6 +9,7 @@ use super::super::{
     ChangeId, ChangeReplicas, Command, GroupRecord, InitCluster, MoveStep, NodeChange, Plan,
     RegisterNode, RetireGroup, RulesStep, SetRules,
 };
+use super::rebuilds::RebuildArgs;
 use super::{ClusterSettings, DecodeError, all, storage};
 
 /// One entry of the log.
@@ -15,7 +17,7 @@ use super::{ClusterSettings, DecodeError, all, storage};
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 50, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -51,10 +53,14 @@ enum Verb {
     /// The level.
     #[prost(uint32, tag = "18")]
     RaiseLevel(u32),
+    #[prost(message, tag = "60")]
+    MarkTimes(MarkTimesArgs),
     #[prost(message, tag = "19")]
     UndoReplicas(ChangeIdArgs),
     #[prost(message, tag = "20")]
     EndReplicas(ChangeIdArgs),
+    #[prost(message, tag = "65")]
+    Rebuild(RebuildArgs),
     #[prost(message, tag = "21")]
     EmptyGroup(Empty),
     #[prost(bool, tag = "22")]
@@ -65,6 +71,8 @@ enum Verb {
     Plan(Moves),
     #[prost(message, tag = "25")]
     ChangeAccounts(ChangeEnvelope),
+    #[prost(message, tag = "50")]
+    Recover(caucus_api::recovery::CatalogRecovery),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -73,6 +81,19 @@ struct Moves {
     epoch: u64,
     #[prost(message, repeated, tag = "2")]
     moves: Vec<wire::Move>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MarkTimesArgs {
+    #[prost(message, repeated, tag = "1")]
+    marks: Vec<TimeMark>,
+}
+
+impl From<&[TimeMark]> for MarkTimesArgs {
+    fn from(marks: &[TimeMark]) -> MarkTimesArgs {
+        let marks = marks.to_vec();
+        MarkTimesArgs { marks }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -120,7 +141,7 @@ struct Retire {
 struct Leave {
     #[prost(uint32, tag = "1")]
     node: u32,
-    /// 1 drain, 2 add, 3 remove, 4 replace.
+    /// 1 drain, 2 add, 3 remove, 4 replace, 65 reinstate.
     #[prost(uint32, tag = "2")]
     change: u32,
     /// For change 4, the replacement node.
@@ -217,6 +238,7 @@ impl Command {
             }),
             Command::RaiseCeiling(to) => Verb::RaiseCeiling(to.0),
             Command::RaiseLevel(to) => Verb::RaiseLevel(*to),
+            Command::MarkTimes(marks) => Verb::MarkTimes(marks[..].into()),
             Command::ChangeReplicas(change) => Verb::ChangeReplicas(ChangeReplicasArgs {
                 group: change.group.0,
                 to: change.to.map_or(0, |node| node.0),
@@ -224,6 +246,7 @@ impl Command {
             }),
             Command::UndoReplicas(id) => Verb::UndoReplicas(id.into()),
             Command::EndReplicas(id) => Verb::EndReplicas(id.into()),
+            Command::Rebuild(rebuild) => Verb::Rebuild(rebuild.into()),
             Command::BeginMove(begin) => Verb::BeginMove(begin.into()),
             Command::Plan(plan) => Verb::Plan(Moves {
                 epoch: plan.epoch.0,
@@ -246,24 +269,13 @@ impl Command {
                 group: group.0,
                 is_emptied: *is_emptied,
             }),
+            Command::Recover(recovery) => Verb::Recover(recovery.clone()),
             Command::Pause(is_paused) => Verb::Pause(*is_paused),
             Command::RetireGroup(RetireGroup { group, epoch }) => Verb::RetireGroup(Retire {
                 group: group.0,
                 epoch: epoch.0,
             }),
-            Command::ChangeNode(node, change) => Verb::ChangeNode(Leave {
-                node: node.0,
-                heir: match change {
-                    NodeChange::Replace(heir) => heir.0,
-                    NodeChange::Drain | NodeChange::Add | NodeChange::Remove => 0,
-                },
-                change: match change {
-                    NodeChange::Drain => 1,
-                    NodeChange::Replace(_) => 4,
-                    NodeChange::Add => 2,
-                    NodeChange::Remove => 3,
-                },
-            }),
+            Command::ChangeNode(node, change) => Verb::ChangeNode(leave(*node, *change)),
         };
         CommandEnvelope { verb: Some(verb) }.encode_to_vec()
     }
@@ -298,6 +310,7 @@ impl Command {
             }),
             Verb::UndoReplicas(id) => Command::UndoReplicas(id.into()),
             Verb::EndReplicas(id) => Command::EndReplicas(id.into()),
+            Verb::Rebuild(rebuild) => Command::Rebuild(rebuild.into()),
             Verb::BeginMove(begin) => Command::BeginMove(begin.try_into()?),
             Verb::Plan(Moves { epoch, moves }) => Command::Plan(Plan {
                 epoch: Epoch(epoch),
@@ -320,23 +333,43 @@ impl Command {
             Verb::EmptyGroup(Empty { group, is_emptied }) => {
                 Command::EmptyGroup(GroupId(group), is_emptied)
             }
+            Verb::MarkTimes(args) => Command::MarkTimes(args.marks),
+            Verb::Recover(recovery) => Command::Recover(recovery),
             Verb::Pause(is_paused) => Command::Pause(is_paused),
             Verb::RetireGroup(Retire { group, epoch }) => Command::RetireGroup(RetireGroup {
                 group: GroupId(group),
                 epoch: Epoch(epoch),
             }),
-            Verb::ChangeNode(Leave { node, change, heir }) => {
-                let change = match change {
-                    4 => NodeChange::Replace(NodeId(heir)),
-                    1 => NodeChange::Drain,
-                    2 => NodeChange::Add,
-                    3 => NodeChange::Remove,
-                    _ => return Err(DecodeError::Missing("the node change")),
-                };
-                Command::ChangeNode(NodeId(node), change)
-            }
+            Verb::ChangeNode(leave) => decode_leave(&leave)?,
         })
     }
+}
+
+fn leave(node: NodeId, change: NodeChange) -> Leave {
+    let (change, heir) = match change {
+        NodeChange::Drain => (1, 0),
+        NodeChange::Add => (2, 0),
+        NodeChange::Remove => (3, 0),
+        NodeChange::Replace(heir) => (4, heir.0),
+        NodeChange::Reinstate => (65, 0),
+    };
+    Leave {
+        node: node.0,
+        change,
+        heir,
+    }
+}
+
+fn decode_leave(leave: &Leave) -> Result<Command, DecodeError> {
+    let change = match leave.change {
+        1 => NodeChange::Drain,
+        2 => NodeChange::Add,
+        3 => NodeChange::Remove,
+        4 => NodeChange::Replace(NodeId(leave.heir)),
+        65 => NodeChange::Reinstate,
+        _ => return Err(DecodeError::Missing("the node change")),
+    };
+    Ok(Command::ChangeNode(NodeId(leave.node), change))
 }
 
 fn decode_rules_step(encoded: StepOfRules) -> Command {

@@ -5,6 +5,7 @@
 //! (`caucus_ring::wire`).
 
 mod command;
+mod rebuilds;
 mod state;
 
 use caucus_ring::{InvalidVnodeSet, wire};

@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::super::state::CatalogCluster;
 use super::super::{Catalog, NodeRecord};
-use super::{ClusterSettings, DecodeError, all, storage};
+use super::{ClusterSettings, DecodeError, all, rebuilds, storage};
 
 #[derive(Clone, PartialEq, Message)]
 struct State {
@@ -45,8 +45,12 @@ struct State {
     /// The number of the last membership change or vnode move, or 0 if there was none.
     #[prost(uint64, tag = "18")]
     last_change: u64,
+    #[prost(message, repeated, tag = "65")]
+    rebuilds: Vec<rebuilds::StoredRebuild>,
     #[prost(uint32, repeated, packed = "true", tag = "19")]
     removed: Vec<u32>,
+    #[prost(uint32, repeated, packed = "true", tag = "50")]
+    lost: Vec<u32>,
     #[prost(message, repeated, tag = "22")]
     heirs: Vec<wire::NodeReplacement>,
     #[prost(uint32, repeated, packed = "true", tag = "20")]
@@ -110,7 +114,9 @@ impl From<&CatalogCluster> for State {
             level: wire::level_number(&cluster.pending),
             draining: wire::draining(&cluster.pending),
             last_change: cluster.next_change.saturating_sub(1),
+            rebuilds: rebuilds::encode(&cluster.rebuilds),
             removed: cluster.removed.iter().map(|node| node.0).collect(),
+            lost: cluster.lost.iter().map(|node| node.0).collect(),
             heirs: wire::heirs(&cluster.pending),
             moves: wire::moves(&cluster.pending),
             emptying: wire::emptying(&cluster.pending),
@@ -152,8 +158,10 @@ impl TryFrom<State> for CatalogCluster {
                 rules: wire::decode_next_rules(state.next_rules)?,
                 ..wire::pending(state.level, state.changes, state.draining)
             },
+            rebuilds: rebuilds::decode(state.rebuilds),
             next_change: state.last_change.saturating_add(1),
             removed: state.removed.into_iter().map(NodeId).collect(),
+            lost: state.lost.into_iter().map(NodeId).collect(),
         })
     }
 }

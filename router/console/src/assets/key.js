@@ -6,7 +6,7 @@ import { percent, shown } from './bytes.js';
 import { compared } from './diff.js';
 import { Editor, enter } from './editor.js';
 import { to, withBytes } from './page.js';
-import { act, cliHint, table } from './ui.js';
+import { act, cliHint, moment, table } from './ui.js';
 import { brief, full, lines, valueOf } from './value.js';
 import { h } from './view.js';
 
@@ -14,6 +14,13 @@ import { h } from './view.js';
 const CHANGES = 20;
 
 /** @typedef {import('./bytes.js').Bytes} Bytes */
+
+/** Renders the time of a change, or its span if the exact second is unknown. @param {any} change */
+function changeTime({ time, earliest_time }) {
+  if (!time) return '';
+  const text = [earliest_time, time].filter(Boolean).map((text) => moment(Date.parse(text)));
+  return h('time', { datetime: time, title: time }, text.join(' to '));
+}
 
 export class KeyView {
   /** @param {Bytes} key @param {AbortSignal} signal @param {() => void} draw */
@@ -150,6 +157,7 @@ export class KeyView {
         'Changes, newest first',
         [
           { head: 'Revision', isNumber: true, cell: (change) => change.revision },
+          { head: 'Time', cell: changeTime },
           {
             head: 'Value',
             cell: (change) =>

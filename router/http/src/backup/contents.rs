@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use axum::body::Body;
 use bytes::Bytes;
 use caucus_access::{BackupSelection, ContentsError, Frontend};
-use caucus_api::backup::MEDIA_TYPE;
+use caucus_api::backup::{FORMAT_HEADER, MEDIA_TYPE};
 use caucus_ring::Revision;
 use futures::StreamExt as _;
 use http::header::{CONTENT_TYPE, HeaderName};
@@ -35,7 +35,13 @@ pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response
         let number = params.number(name, 1..=usize::MAX >> 1)?;
         Ok::<_, Problem>(number.map(|number| Revision(number as u64)))
     };
+    // A header instead of a parameter, because nodes of earlier releases reject unknown parameters.
+    let format = match parts.headers.get(FORMAT_HEADER) {
+        None => Some(1),
+        Some(format) => format.to_str().ok().and_then(|format| format.parse().ok()),
+    };
     let wanted = BackupSelection {
+        format: format.ok_or_else(|| invalid(format!("`{FORMAT_HEADER}` must be a number")))?,
         revision: revision("revision")?,
         after: revision("after")?,
         from: match params.get("from64") {

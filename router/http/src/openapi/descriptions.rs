@@ -28,7 +28,7 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     (
         "consistency",
         consistency,
-        "with `global`, the result is at least as new as anything that any client has observed",
+        "with `global`, the result is at least as new as anything that any client has observed; with `serializable`, it may be stale and needs no quorum",
     ),
     ("cursor", text, "the `cursor` value of the previous page"),
     ("dead", flag, "the node is permanently lost"),
@@ -139,7 +139,7 @@ fn not_empty() -> Value {
 }
 
 fn consistency() -> Value {
-    word("default global")
+    word("default global serializable")
 }
 
 /// Returns the schema, description and an example of a path parameter.
@@ -186,6 +186,9 @@ pub(super) fn field(name: &str) -> Option<&'static str> {
         "content_type" => "the media type of the value",
         "create_revision" => "the revision at which the key was created",
         "cursor" => "if there are more results, the `cursor` parameter for the next page",
+        "earliest_time" => {
+            "in a history, the start of the span that ends at `time`, if the exact second is unknown"
+        }
         "found_revision" => "the current revision of the key, or 0 if it does not exist",
         "joined" => "a number that uniquely identifies this membership",
         "key64" => "the key in base64, if it is not UTF-8",

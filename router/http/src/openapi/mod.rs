@@ -96,6 +96,8 @@ fn operations() -> Vec<(&'static str, Vec<Operation>)> {
     keys.extend(change::operations());
     keys.extend(history::operations());
     keys.extend(listing::operations());
+    keys.extend(crate::times::operations());
+    keys.extend(crate::undo::operations());
     let together = [batch::operations(), txn::operations()];
     let mut all = vec![
         ("keys", keys),

@@ -3,8 +3,11 @@
 //! | route | |
 //! |---|---|
 //! | `POST /v1/cluster/upgrade` | raises the format level |
+//! | `POST /v1/cluster/recover` | see `recover` |
+//! | `POST /v1/groups/{g}/verify` | starts a consistency check |
 //! | `POST /v1/groups/{g}/transfer-leader` | transfers leadership to another node |
 //! | `POST /v1/groups/{g}/move-replica` | moves a replica to another node |
+//! | `POST /v1/groups/{g}/rebuild` | replaces a replica with a new one on the same node |
 //! | `POST /v1/nodes/{n}/drain`, `/add` | moves all replicas off a node; allows replicas on it again |
 //! | `POST /v1/nodes/{n}/replace` | moves all replicas of a node to a given node |
 //! | `DELETE /v1/nodes/{n}?dead` | removes a node |
@@ -30,7 +33,7 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{any_group, lead, missing, number_of, ring, routes, seen};
+use super::{any_group, lead, missing, number_of, rebuild, recover, ring, routes, seen};
 use crate::body;
 use crate::call::TIMEOUT;
 use crate::openapi::{self, decimal, fields, list, number};
@@ -165,6 +168,7 @@ pub(super) fn step() -> serde_json::Value {
 
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
+    let operations = operations.chain([rebuild::operation()]);
     // Generated clients derive a type name from the released name of this schema.
     let done = || fields().numbers("level change?").named("Operated");
     let operations = operations
@@ -185,9 +189,16 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
         )
         .takes::<lead::Transfer>()
         .gives(200, fields().numbers("group leader")),
+        openapi::post(
+            "verify_group",
+            "/v1/groups/{group}/verify",
+            "Starts a consistency check of a group",
+        )
+        .gives(202, super::verify::schema()),
     ]);
     operations
         .map(|it| it.query(TIMEOUT).fails(REFUSALS))
+        .chain([recover::operation().query(TIMEOUT)])
         .collect()
 }
 
@@ -279,12 +290,21 @@ pub(crate) async fn handle(
     };
     let params = Params::parse(parts.uri.query(), known)?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    if segments == ["cluster", "recover"] {
+        return recover::handle(frontend, payload, deadline).await;
+    }
     let map = frontend.map().ok_or_else(seen::no_map)?;
     if let ["groups", group, "transfer-leader"] = segments[..] {
         let group = any_group(&map, group)?;
         return lead::transfer(frontend, group, payload, deadline).await;
     }
-    let operation = operation(&segments, &map, &params, payload).await?;
+    if let ["groups", group, "verify"] = segments[..] {
+        return super::verify::start(frontend, any_group(&map, group)?, deadline).await;
+    }
+    let operation = match segments[..] {
+        ["groups", group, "rebuild"] => rebuild::parse(any_group(&map, group)?, payload).await?,
+        _ => operation(&segments, &map, &params, payload).await?,
+    };
     let is_plan = matches!(operation, Operation::Plan(_));
     let operated = frontend.operate(operation, deadline).await;
     match is_plan {

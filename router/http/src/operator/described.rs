@@ -10,6 +10,7 @@ use crate::problem::Code;
 
 pub(crate) fn operations() -> Vec<Operation> {
     let mut operations = views();
+    operations.push(super::verify::view());
     operations.extend(of_rebalancing());
     operations.extend(change::operations());
     operations.extend(routes::operations());

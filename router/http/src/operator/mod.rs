@@ -7,6 +7,7 @@
 //! | `GET /v1/nodes`, `/v1/nodes/{n}` | all nodes; one node with its replicas |
 //! | `GET /v1/nodes/{n}/safe-to-stop` | whether every group keeps a quorum without the node |
 //! | `GET /v1/groups`, `/v1/groups/{g}` | groups with their replicas; group 0 is the placement group |
+//! | `GET /v1/groups/{g}/consistency` | the last consistency check of a group |
 //! | `GET /v1/vnodes?group=`, `/v1/vnodes/{v}` | vnodes and their owners |
 //! | `GET /v1/ring`, `?key=` | each group's share of the ring; the location of a key |
 //! | `GET /v1/routes` | the routing rules |
@@ -20,10 +21,13 @@ mod described;
 mod health;
 mod key;
 mod lead;
+mod rebuild;
+mod recover;
 mod ring;
 mod routes;
 mod seen;
 mod top;
+mod verify;
 
 pub(super) use self::described::operations;
 pub(super) use self::key::named;

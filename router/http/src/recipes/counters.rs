@@ -150,7 +150,7 @@ async fn next(
         ));
     }
     let name = call.idempotency_key(&body)?;
-    let count = counters::add(call.frontend, counter, taken, name, deadline).await?;
+    let count = counters::allocate(call.frontend, counter, taken, name, deadline).await?;
     Ok(answer(&count, |object| {
         // The addition did not overflow, so this cannot either.
         object.integer("first", count.value - (taken - 1));

@@ -3,9 +3,17 @@
 //! A sequence is a counter from which numbers are allocated, either one at a time without gaps or in blocks for
 //! throughput. The unused rest of a block is lost if its client fails. No number is allocated twice, and a retried
 //! addition is deduplicated.
+//!
+//! ```text
+//!  /@counter/name/value     the value
+//!  /@counter/name/offset    the sequence offset that the value includes; only in a restored cluster
+//! ```
+//!
+//! A restore loses the allocations after the backup, so it raises the cluster's *sequence offset*. The next allocation from
+//! each sequence first adds the increase to the value. Counters that are not used as sequences keep their values.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::{ExecutedTxn, Frontend};
 use caucus_api::ProblemKind;
 use caucus_api::limits::NUMBER_TYPE;
 use caucus_api::shard::{Put, Record};
@@ -50,6 +58,64 @@ fn key(name: &str) -> Bytes {
     key.into()
 }
 
+fn offset_key(name: &str) -> Bytes {
+    [&directory(KIND, name)[..], b"offset"].concat().into()
+}
+
+fn number_put(value: impl ToString) -> Put {
+    Put {
+        value: value.to_string().into(),
+        content_type: NUMBER_TYPE.to_owned(),
+        ..Put::default()
+    }
+}
+
+/// Allocates `count` numbers of a sequence and returns the last of them.
+pub async fn allocate(
+    frontend: &Frontend,
+    counter: &str,
+    count: i64,
+    name: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<Count, Error> {
+    let offset = frontend.sequence_offset(deadline).await?;
+    if offset > 0 {
+        let offset = i64::try_from(offset).map_err(|_| Error::Overflow)?;
+        Box::pin(apply_offset(frontend, counter, offset, deadline)).await?;
+    }
+    add(frontend, counter, count, name, deadline).await
+}
+
+/// Advances a sequence by the part of the offset that its value does not include yet.
+async fn apply_offset(
+    frontend: &Frontend,
+    counter: &str,
+    offset: i64,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let marker = offset_key(counter);
+    loop {
+        let read = frontend.get(marker.clone(), false, Revision(0), deadline);
+        let record = read.await?.record.unwrap_or_default();
+        let increase = offset.saturating_sub(number(&record)?);
+        if increase <= 0 {
+            return Ok(());
+        }
+        let steps = TxnBuilder::new().if_changed(&marker, record.mod_revision);
+        let steps = steps.add(&key(counter), increase);
+        let steps = steps.put(&marker, number_put(offset));
+        check(&frontend.execute(steps, None, deadline).await?)?;
+    }
+}
+
+fn check(done: &ExecutedTxn) -> Result<(), Error> {
+    match done.problem.as_ref().map(|problem| problem.kind()) {
+        None => Ok(()),
+        Some(ProblemKind::Overflow) => Err(Error::Overflow),
+        Some(_) => Err(Error::NotANumber),
+    }
+}
+
 /// Reads a counter.
 pub async fn read(frontend: &Frontend, name: &str, deadline: Instant) -> Result<Count, Error> {
     let read = frontend
@@ -73,11 +139,7 @@ pub async fn add(
 ) -> Result<Count, Error> {
     let steps = TxnBuilder::new().add(&key(counter), number);
     let mut done = frontend.execute(steps, name, deadline).await?;
-    match done.problem.as_ref().map(|problem| problem.kind()) {
-        None => {}
-        Some(ProblemKind::Overflow) => return Err(Error::Overflow),
-        Some(_) => return Err(Error::NotANumber),
-    }
+    check(&done)?;
     let record = done.changed(0).record.unwrap_or_default();
     Ok(Count {
         value: self::number(&record)?,
@@ -94,12 +156,12 @@ pub async fn set(
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Count, Error> {
-    let put = Put {
-        value: value.to_string().into(),
-        content_type: NUMBER_TYPE.to_owned(),
-        ..Put::default()
-    };
-    let steps = TxnBuilder::new().put(&key(counter), put);
+    let mut steps = TxnBuilder::new().put(&key(counter), number_put(value));
+    let offset = frontend.sequence_offset(deadline).await?;
+    if offset > 0 {
+        // A sequence continues exactly from an explicit value.
+        steps = steps.put(&offset_key(counter), number_put(offset));
+    }
     let done = frontend.execute(steps, name, deadline).await?;
     Ok(Count {
         value,
@@ -115,7 +177,10 @@ pub async fn remove(
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let steps = TxnBuilder::new().remove(&key(counter));
+    let mut steps = TxnBuilder::new().remove(&key(counter));
+    if frontend.sequence_offset(deadline).await? > 0 {
+        steps = steps.remove(&offset_key(counter));
+    }
     Ok(frontend.execute(steps, name, deadline).await?.store)
 }
 

@@ -8,7 +8,9 @@
 //! Reports of different nodes are up to a second apart. The rules therefore accept any sufficient evidence for a quorum, so
 //! that a leadership transfer does not look like an outage.
 
+mod mismatch;
 mod problems;
+mod repair;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -16,6 +18,7 @@ mod view;
 
 use caucus_ring::GroupId;
 
+pub use self::repair::Repair;
 pub use self::view::{Liveness, View};
 use crate::placement::HealthSummary;
 
@@ -77,6 +80,8 @@ kinds! {
     DiskFull "disk_full",
     /// A node has found corrupt data in its store.
     Corruption "corruption",
+    /// The replicas of a group store different data, and none was quarantined.
+    ReplicasDiffer "replicas_differ",
     /// A node does not report.
     NodeSilent "node_silent",
     /// A node is shutting down.
@@ -87,7 +92,7 @@ kinds! {
     NodeCatchingUp "node_catching_up",
     /// A replica does not run.
     ReplicaStopped "replica_stopped",
-    /// A replica lags far behind its leader.
+    /// A replica lags far behind its leader, or is being rebuilt.
     ReplicaBehind "replica_behind",
     /// The last scheduled backup failed.
     BackupFailing "backup_failing",
@@ -159,7 +164,7 @@ impl HealthSummary {
 }
 
 /// `node 3` or `nodes 1, 2`. Long lists are abbreviated.
-fn listed(noun: &str, numbers: impl IntoIterator<Item = u32>) -> String {
+pub(crate) fn listed(noun: &str, numbers: impl IntoIterator<Item = u32>) -> String {
     const SHOWN_MAX: usize = 10;
     let numbers: Vec<u32> = numbers.into_iter().collect();
     let shown: Vec<String> = numbers.iter().take(SHOWN_MAX).map(u32::to_string).collect();

@@ -25,10 +25,13 @@ impl View<'_> {
             found.extend(self.silence(node));
             if let Some(about) = self.about(node.id) {
                 found.extend(self.full_disk(node, about));
+                found.extend(self.corrupt_store(node, about));
                 found.extend(of_report(node, about));
+                found.extend(self.rebuilding(node.id));
                 found.extend(self.of_replicas(node, about));
             }
         }
+        found.extend(self.mismatches());
         found.extend(self.mixed_releases());
         found.sort_by_key(|problem| (Reverse(problem.status), problem.kind));
         found
@@ -59,22 +62,20 @@ impl View<'_> {
             ),
             Liveness::Silent => {
                 let seconds = self.seen(node.id)?.silent_ms / 1000;
-                let mut others = self.map.nodes().iter().filter(|other| other.id > node.id);
-                let advice = match others.find(|other| other.peer_address == *address) {
-                    Some(successor) => format!(
-                        "node {0} has its address now: `caucus node replace {number} --with {0}`",
-                        successor.id
-                    ),
-                    None => format!(
-                        "start it, or check its log and its network; if it is lost, add a node and run \
-                         `caucus node remove {number} --dead`"
-                    ),
-                };
+                let advice = self.silence_advice(node.id, address);
                 let problem = format!("node {number} ({address}) has been silent for {seconds} s");
                 (problem, advice)
             }
         };
         Some(degraded(Kind::NodeSilent, problem, advice))
+    }
+
+    fn corrupt_store(&self, node: &Node, about: &NodeStatus) -> Option<HealthProblem> {
+        let (number, cause) = (node.id, &about.corruption);
+        (!cause.is_empty()).then(|| {
+            let problem = format!("the store of node {number} is corrupt: {cause}");
+            degraded(Kind::Corruption, problem, self.store_advice(number))
+        })
     }
 
     fn full_disk(&self, node: &Node, about: &NodeStatus) -> Option<HealthProblem> {
@@ -127,11 +128,9 @@ impl View<'_> {
         }
         let number = node.id;
         let stopped = stopped.into_iter().map(|(cause, groups)| {
+            let advice = self.stopped_advice(number, &groups);
             let groups = listed("group", groups);
             let problem = format!("node {number} has stopped replicas ({groups}): {cause}");
-            let advice = format!(
-                "check the log and the disk of node {number}; replace the node if its data is corrupt or incomplete"
-            );
             degraded(Kind::ReplicaStopped, problem, advice)
         });
         let mut found: Vec<HealthProblem> = stopped.collect();
@@ -199,17 +198,6 @@ impl View<'_> {
 fn of_report(node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
     let number = node.id;
     let mut found = Vec::new();
-    if !about.corruption.is_empty() {
-        let problem = format!(
-            "the store of node {number} is corrupt: {}",
-            about.corruption
-        );
-        let advice = format!(
-            "a restart does not repair it: add a node with an empty data directory and run \
-             `caucus node replace {number} --with NEW`"
-        );
-        found.push(degraded(Kind::Corruption, problem, advice));
-    }
     if about.leaving {
         let problem = format!("node {number} is shutting down");
         let advice = "start it again before you stop another node".to_owned();
@@ -250,7 +238,7 @@ fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<HealthProbl
             kind: Kind::NoQuorum,
             problem: format!("{subject} no leader with a quorum: {effect} fail"),
             advice: format!(
-                "start a majority of {nodes} and check the network between them; if their disks are lost, restore a backup"
+                "start a majority of {nodes} and check the network between them; if they are lost for good, run `caucus group recover --all`, or restore a backup"
             ),
         }
     });

@@ -2,29 +2,56 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{Group, NodeId, Replica};
+use caucus_ring::{Group, GroupId, NodeId, Replica};
 
 use super::listed;
 use super::problems::BEHIND_ENTRIES;
 use super::view::{Liveness, View, quorum, voters};
+
+/// The conditions under which a quorum can rely on a replica's node.
+#[derive(Clone, Copy)]
+struct NodeCriteria {
+    /// The maximum age of the node's report.
+    age_ms_max: u64,
+    /// Whether the node's other replicas must have caught up too.
+    must_be_ready: bool,
+}
 
 impl<'a> View<'a> {
     /// The reasons not to stop a node; none if every group with a replica there keeps a quorum of up-to-date voters.
     ///
     /// Only reports that are at most `age_ms_max` old count: a node may have stopped since an older one.
     pub fn reasons_not_to_stop(&self, node: NodeId, age_ms_max: u64) -> Vec<String> {
+        let criteria = NodeCriteria {
+            age_ms_max,
+            must_be_ready: true,
+        };
+        self.losses(node, None, criteria)
+    }
+
+    /// The reasons not to discard a node's replica of `group`, or all its replicas; none if the other voters form a
+    /// healthy quorum. Their nodes need not be ready, because a corrupt replica of another group prevents that.
+    pub fn reasons_not_to_rebuild(&self, node: NodeId, group: Option<GroupId>) -> Vec<String> {
+        let criteria = NodeCriteria {
+            age_ms_max: u64::MAX,
+            must_be_ready: false,
+        };
+        self.losses(node, group, criteria)
+    }
+
+    fn losses(&self, node: NodeId, only: Option<GroupId>, criteria: NodeCriteria) -> Vec<String> {
         if !self.has_reports {
             return vec!["the placement group has no leader with a quorum".to_owned()];
         }
         let mut groups_by_cause: BTreeMap<String, Vec<u32>> = BTreeMap::new();
-        for group in self.groups().filter(|g| g.replica_on(node).is_some()) {
+        let groups = self.groups().filter(|g| only.is_none_or(|id| id == g.id));
+        for group in groups.filter(|g| g.replica_on(node).is_some()) {
             let current: BTreeSet<u64> = voters(group).map(|voter| voter.id.0).collect();
             // A membership change needs a quorum of both the old and the new voters.
             let change = self.map.pending().replicas.get(&group.id);
             let next = change.map(|change| change.voters(group));
             let mut configurations = std::iter::once(current).chain(next);
-            if let Some(cause) = configurations.find_map(|v| self.loss(group, &v, node, age_ms_max))
-            {
+            if let Some(cause) = configurations.find_map(|v| self.loss(group, &v, node, criteria)) {
                 groups_by_cause.entry(cause).or_default().push(group.id.0);
             }
         }
@@ -40,12 +67,12 @@ impl<'a> View<'a> {
         group: &'a Group,
         voters: &BTreeSet<u64>,
         node: NodeId,
-        age_ms_max: u64,
+        criteria: NodeCriteria,
     ) -> Option<String> {
         let is_other = |replica: &&Replica| voters.contains(&replica.id.0) && replica.node != node;
         let (mut remaining, mut faults) = (Vec::new(), Vec::new());
         for replica in group.replicas.iter().filter(is_other) {
-            match self.fault(group, replica, age_ms_max) {
+            match self.fault(group, replica, criteria) {
                 Some(fault) => faults.push(format!("node {} {fault}", replica.node)),
                 None => remaining.push(replica),
             }
@@ -64,9 +91,14 @@ impl<'a> View<'a> {
     }
 
     /// The reason that a quorum cannot rely on a replica.
-    fn fault(&self, group: &'a Group, replica: &Replica, age_ms_max: u64) -> Option<&'static str> {
+    fn fault(
+        &self,
+        group: &'a Group,
+        replica: &Replica,
+        criteria: NodeCriteria,
+    ) -> Option<&'static str> {
         let seen = self.seen(replica.node);
-        let is_recent = seen.is_some_and(|seen| seen.silent_ms <= age_ms_max);
+        let is_recent = seen.is_some_and(|seen| seen.silent_ms <= criteria.age_ms_max);
         if self.liveness(replica.node) != Liveness::Reporting || !is_recent {
             return Some("is silent");
         }
@@ -90,7 +122,10 @@ impl<'a> View<'a> {
                 report.is_none_or(|r| !r.stopped.is_empty()),
                 "has a stopped replica",
             ),
-            (about.catching_up, "is catching up"),
+            (
+                about.catching_up && criteria.must_be_ready,
+                "is catching up",
+            ),
             (!is_in_sync, "is not in sync with the leader"),
         ];
         faults

@@ -1,5 +1,7 @@
 //! Tests of the health model, on reports that differ from a healthy cluster's in one respect.
 
+mod repair;
+
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
     ReplicaId, ReplicaRole, Roles, Rules,
@@ -71,6 +73,7 @@ impl Reports {
             node,
             silent_ms: 300,
             unheard: false,
+            rebuilds: None,
             about: Some(NodeStatus {
                 release: "1.0.0".to_owned(),
                 replicas: vec![replica(GroupId::PLACEMENT, node), replica(GROUP, node)],
@@ -323,4 +326,21 @@ fn reports_of_earlier_releases_are_judged_by_liveness() {
     assert_eq!(reports.problems(), []);
     (reports.node(1).silent_ms, reports.node(2).silent_ms) = (5000, 5000);
     assert_eq!(Status::of(&reports.problems()), Status::Unavailable);
+}
+
+#[test]
+fn a_mismatch_that_one_replica_reports_degrades_the_cluster() {
+    let mut reports = Reports::healthy(3);
+    reports
+        .about(2)
+        .mismatches
+        .push(crate::placement::ConsistencyCheck {
+            group: GROUP.0,
+            detail: "no quorum agrees".to_owned(),
+            ..Default::default()
+        });
+    let problems = reports.problems();
+    let found: Vec<_> = problems.iter().map(|it| (it.kind, &*it.problem)).collect();
+    let expected = "the replicas of group 1 differ: no quorum agrees";
+    assert_eq!(found, [(Kind::ReplicasDiffer, expected)]);
 }

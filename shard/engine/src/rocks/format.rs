@@ -38,6 +38,11 @@ pub(super) fn database(path: &Path) -> PathBuf {
     path.join(DATABASE)
 }
 
+/// Returns whether the directory has a format file.
+pub(super) fn is_sealed(path: &Path) -> bool {
+    path.join(FORMAT).exists()
+}
+
 /// Checks the directory before RocksDB opens it, and creates it if it is missing.
 pub(super) fn prepare(path: &Path) -> Result<Opening> {
     fs::create_dir_all(path)?;

@@ -62,12 +62,14 @@ mod reclaim;
 mod resume;
 mod space;
 mod stall;
+mod stopped;
 mod store;
 mod syncer;
 mod verify;
 mod wal;
 
 pub use options::Options;
+pub use stopped::StoppedStore;
 
 use crate::error::{Error, Result};
 use crate::{

@@ -58,8 +58,19 @@ pub(super) struct RocksStore {
     pub(super) blobs: BlobSettings,
 }
 
+/// The mode in which RocksDB opens a database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OpenMode {
+    ReadWrite,
+    ReadOnly,
+}
+
 impl RocksStore {
     pub(super) fn open(path: &Path, options: &Options) -> Result<Self> {
+        Self::open_for(OpenMode::ReadWrite, path, options)
+    }
+
+    pub(super) fn open_for(mode: OpenMode, path: &Path, options: &Options) -> Result<Self> {
         let opening = format::prepare(path)?;
         let (_, total) = file_system(path)?;
         let options = &options.fitted(total);
@@ -77,7 +88,13 @@ impl RocksStore {
             manifest::check(path, &directory)?;
         }
         wal::repair(&directory)?;
-        let db = DB::open_cf_descriptors(&database, &directory, families).map_err(failure)?;
+        let db = match mode {
+            OpenMode::ReadWrite => DB::open_cf_descriptors(&database, &directory, families),
+            OpenMode::ReadOnly => {
+                DB::open_cf_descriptors_read_only(&database, &directory, families, false)
+            }
+        };
+        let db = db.map_err(failure)?;
         let store = Self {
             db,
             cache,
@@ -96,6 +113,10 @@ impl RocksStore {
             directory,
             manifest: Mutex::default(),
         };
+        if mode == OpenMode::ReadOnly {
+            // A missing blob file fails only the reads that need it.
+            return Ok(store);
+        }
         store.check_blob_files()?;
         store.corruption.forget_missing_file();
         if opening.is_new() {

@@ -72,7 +72,8 @@ impl Host {
 
     /// The reason to restart the whole node, if there is one: all replicas have stopped, so the engine has failed.
     ///
-    /// A full disk and corruption are no such reason. A new process would repair neither, and a running node reports them.
+    /// A full disk, corruption and a quarantine are no such reason. A new process would repair none of them, and a running
+    /// node reports them.
     pub fn failure(&self) -> Option<String> {
         let groups = self.lock();
         let reason = |group: &Group| group.progress().stopped;
@@ -82,7 +83,9 @@ impl Host {
         }
         let failed = |group: &Group| {
             let stop = &group.log.stop;
-            reason(group).filter(|_| !stop.awaits_space() && !stop.is_corruption())
+            let is_corrupt =
+                stop.is_corruption() || self.quarantined.contains(group.id(), group.replica());
+            reason(group).filter(|_| !stop.awaits_space() && !is_corrupt)
         };
         let reasons: Option<Vec<String>> = groups.values().map(failed).collect();
         reasons?.into_iter().next()

@@ -56,6 +56,9 @@ impl Mark {
             ));
         }
         let marked = self.last?;
+        if marked == crate::quarantine::DIVERGED {
+            return Some("its state differs from that of a quorum".to_owned());
+        }
         match last {
             Some(last) if last.term > marked.term || last.index >= marked.index => None,
             Some(last) => Some(format!(

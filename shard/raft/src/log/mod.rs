@@ -13,6 +13,7 @@ mod mark;
 mod needed;
 mod read;
 mod store;
+mod stored;
 mod tail;
 mod writer;
 
@@ -20,6 +21,7 @@ pub(crate) use mark::{Mark, Marks};
 pub(crate) use needed::{Needed, Sending};
 pub(crate) use read::OpenError;
 pub(crate) use store::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX};
+pub use stored::{LogExtent, StoredCommands, StoredReplica};
 #[cfg(test)]
 pub(crate) use writer::stopped;
 pub(crate) use writer::{LogOp, LogWriterHandle};

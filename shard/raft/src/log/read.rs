@@ -97,6 +97,14 @@ fn decode(place: &LogPlace, key: &[u8], frame: &Bytes) -> Result<(Record, Entry)
     Ok((record, entry.into()))
 }
 
+/// Converts the error for a record of an open log, so that the replica is known to have stopped at corrupt data.
+fn read_error(error: OpenError) -> io::Error {
+    io::Error::other(match error {
+        OpenError::Engine(error) => error,
+        OpenError::Quarantined(context) => caucus_engine::Error::Corruption { context },
+    })
+}
+
 impl Log {
     /// Returns the hash chain value up to and including the entry at `index`.
     pub(super) fn chain_at(&self, index: u64) -> io::Result<u64> {
@@ -115,7 +123,7 @@ impl Log {
             .get(Space::Log, &key)
             .map_err(io::Error::other)?
             .ok_or_else(|| io::Error::other(format!("log entry {index} is missing")))?;
-        let (record, _) = decode(&self.place, &key, &frame).map_err(io::Error::other)?;
+        let (record, _) = decode(&self.place, &key, &frame).map_err(read_error)?;
         Ok(record.chain)
     }
 
@@ -185,7 +193,7 @@ impl Log {
                     return Ok(out);
                 }
                 bytes = bytes.saturating_sub(frame.len());
-                let (_, entry) = decode(&self.place, &key, &frame).map_err(io::Error::other)?;
+                let (_, entry) = decode(&self.place, &key, &frame).map_err(read_error)?;
                 next = entry.log_id.index + 1;
                 out.push(entry);
             }

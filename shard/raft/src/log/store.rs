@@ -326,6 +326,19 @@ impl Log {
         self.marks.note(self.mark_of(&inner, inner.durable.last));
     }
 
+    /// Persists a mark that includes a lost entry, so that the log cannot be opened again.
+    pub(crate) async fn mark_lost(&self, missing: wire::LogId) -> io::Result<()> {
+        let mark = {
+            let inner = self.lock();
+            self.mark_of(&inner, inner.durable.last)
+        };
+        self.marks.note(Mark {
+            last: Some(missing),
+            ..mark
+        });
+        self.marks.clone().flush().await
+    }
+
     fn mark_of(&self, inner: &Inner, last: Option<wire::LogId>) -> Mark {
         Mark {
             group: self.place.group,

@@ -90,6 +90,9 @@ impl ReplicaReceiver {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
         }
+        if let Err(error) = self.log.mark_lost(missing).await {
+            tracing::warn!(group, replica, %error, "failed to persist the quarantine; retrying every second");
+        }
     }
 }
 
@@ -303,7 +306,8 @@ impl Handler for Inbox {
             Some(Service::RaftVote) => self.vote(link, frame),
             Some(Service::RaftTransfer) => self.transfer(link, frame),
             Some(Service::RaftSnapshot) => self.snapshot(link, frame),
-            Some(Service::Hello | Service::Shard | Service::Placement) | None => Ok(()),
+            Some(Service::Hello | Service::Shard | Service::Placement | Service::Recovery)
+            | None => Ok(()),
         };
         if let Err(error) = taken {
             tracing::warn!(%error, "a peer sent a malformed Raft message");

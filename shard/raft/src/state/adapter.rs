@@ -29,7 +29,7 @@ use crate::types::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Member, Reply, SnapshotMeta, StoredMembership,
     TypeConfig,
 };
-use crate::wire;
+use crate::{Checkpoint, CheckpointSink, wire};
 
 /// The maximum number of entries in one apply round.
 const ROUND_ENTRIES_MAX: usize = 256;
@@ -63,6 +63,8 @@ pub(crate) struct Adapter {
     /// The applied position, including buffered changes.
     applied: wire::Applied,
     gathered: Option<Gathered>,
+    /// The index at which a checkpoint is requested.
+    checkpoint: Option<(u64, CheckpointSink)>,
     meters: metrics::Apply,
 }
 
@@ -82,6 +84,7 @@ impl Adapter {
             places,
             applied,
             gathered: None,
+            checkpoint: None,
             meters: metrics::Apply::new(),
         };
         adapter.publish();
@@ -118,6 +121,30 @@ impl Adapter {
         })
     }
 
+    /// Implements [`crate::Group::checkpoint`].
+    pub(crate) fn request_checkpoint(&mut self, index: u64, sink: CheckpointSink) {
+        self.checkpoint = Some((index, sink));
+        // An error has already marked the log as broken, which stops the replica.
+        let _ = self.serve_checkpoint();
+    }
+
+    /// Serves the requested checkpoint if its entry is applied.
+    fn serve_checkpoint(&mut self) -> io::Result<()> {
+        let applied = self.applied.last.map(|last| last.index);
+        let due = self
+            .checkpoint
+            .take_if(|(index, _)| Some(*index) <= applied);
+        let Some((index, sink)) = due else {
+            return Ok(());
+        };
+        self.write()?;
+        sink((Some(index) == applied).then(|| Checkpoint {
+            snapshot: self.view.engine().snapshot(),
+            storage: self.view.storage(),
+        }));
+        Ok(())
+    }
+
     /// Applies one round of entries.
     async fn round(&mut self, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let Some((last, _)) = items.last() else {
@@ -138,6 +165,7 @@ impl Adapter {
         while let Some((entry, responder)) = items.next() {
             let reply = self.apply_one(entry, responder.is_some())?;
             replies.extend(responder.map(|responder| (responder, reply)));
+            self.serve_checkpoint()?;
             let is_full = self.gathered.as_ref().is_some_and(Gathered::is_full);
             if !is_full && (items.peek().is_some() || self.may_gather(replies.is_empty())) {
                 continue;
@@ -233,6 +261,7 @@ impl Adapter {
     async fn install(&mut self, staged: Staged) -> Result<(), caucus_engine::Error> {
         // The buffered changes belong to the old state, which is being replaced.
         self.gathered = None;
+        self.checkpoint = None;
         let storage = staged.keep();
         let (group, replica) = (self.log.place.group, self.log.place.replica);
         let old = self.view.storage();

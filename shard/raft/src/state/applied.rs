@@ -19,7 +19,7 @@ pub(crate) fn put(batch: &mut WriteBatch, storage: keys::StorageId, applied: &Ap
     batch.put(Space::State, key, applied.encode_to_vec());
 }
 
-pub(super) fn read<R: Reader + ?Sized>(
+pub(crate) fn read<R: Reader + ?Sized>(
     reader: &R,
     storage: keys::StorageId,
 ) -> Result<Applied, Error> {

@@ -14,7 +14,7 @@ pub(crate) use adapter::{Adapter, OpenraftSnapshot, SnapshotSource, StateSnapsho
 pub(crate) use damage::CorruptionMonitor;
 pub(crate) use gather::{write_in_time, write_now};
 pub use machine::{Position, StateMachine};
-pub(crate) use places::Places;
+pub(crate) use places::{Places, ReplicaStorage};
 pub(crate) use staged::Staged;
 pub use txn::Txn;
 pub use view::StateView;

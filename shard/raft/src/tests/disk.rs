@@ -35,6 +35,10 @@ async fn follower_that_lost_its_log_tail_stops() {
     let group = cluster.nodes[&away].group.clone();
     let confirmed = cluster.nodes[&leader].group.progress().last;
     until("the replica stops", || group.progress().stopped.is_some()).await;
+    let corrupt = cluster.nodes[&away].host.corrupt_replicas();
+    assert!(corrupt[0].reason.contains("quarantined"), "{corrupt:?}");
+    assert_eq!(cluster.nodes[&away].host.failure(), None);
+    assert_eq!(cluster.nodes[&leader].host.corrupt_replicas(), []);
     until("the mark includes the lost entry", || {
         let marks = Marks::open(Some(marks.clone())).unwrap();
         let mark = marks.get(GROUP, replica(away));

@@ -2,6 +2,7 @@
 
 mod apply_ahead;
 mod bytes;
+mod checkpoints;
 mod cluster;
 mod cluster_faults;
 mod contract;

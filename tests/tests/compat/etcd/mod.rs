@@ -7,6 +7,7 @@ mod import;
 mod large;
 mod leaderless;
 mod leases;
+mod migrated_users;
 mod operator;
 mod python;
 mod range_stream;

@@ -39,9 +39,16 @@ async fn look(address: &str) {
         Ok(ZkResponse::Names(vec!["s-0000000000".to_owned()]))
     );
     let next = call(&mut client, create("/a/s-", 2)).await;
-    assert_eq!(next, Ok(ZkResponse::Path("/a/s-0000000002".to_owned())));
+    let Ok(ZkResponse::Path(next)) = next else {
+        panic!("{next:?}");
+    };
+    // The gap covers the numbers that were issued after the backup.
+    assert!(
+        ("/a/s-0001000002".."/a/s-0001100000").contains(&&*next),
+        "{next}"
+    );
     // Every znode can be deleted again, so each parent's child list is correct.
-    for path in ["/a/s-0000000000", "/a/s-0000000002", "/a"] {
+    for path in ["/a/s-0000000000", &next, "/a"] {
         assert_eq!(
             call(&mut client, delete(path)).await,
             Ok(ZkResponse::Empty),
@@ -71,6 +78,12 @@ fn tree_is_restored_from_a_backup() {
     run_at(&endpoints, &format!("backup create {folder}")[..]).succeeds();
     drop(cluster);
     let cluster = DevCluster::start(Options::nodes(1));
+    // A client that connects early creates the built-in znodes, which do not prevent the restore.
+    run(async {
+        let early = Client::open(&address(&cluster, 1), SESSION_MS).await;
+        early.expect("a session");
+    });
+    run_at(&cluster.endpoints(), "kv get /@zk/main/zookeeper").succeeds();
     run_at(&cluster.endpoints(), &format!("restore {folder}")[..]).succeeds();
     refuses_parts_of_a_tree(&cluster, &folder);
     run(look(&address(&cluster, 1)));

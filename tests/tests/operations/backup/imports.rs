@@ -35,7 +35,8 @@ fn a_dry_run_fails_where_the_import_would() {
     let good = snapshot(&dir.join("good.db"), &[2_000_000, 10]);
     let planned = import(&format!("--snapshot {good} --dry-run -o json")).json();
     assert_eq!(planned["keys"], 1, "{planned}");
-    import(&format!("--snapshot {good}")).assert_stderr(0, &["1 users", "not imported"]);
+    let imported = import(&format!("--snapshot {good} -o json")).json();
+    assert_eq!(imported["users"], 1, "{imported}");
     for dry_run in ["", "--dry-run"] {
         let import = |args: &str| import(&format!("--snapshot {args} {dry_run}"));
         import(&large).fails(1, &["`/key`", "2000000 bytes"]);
@@ -58,5 +59,6 @@ fn a_dry_run_fails_where_the_import_would() {
     run_at(&endpoints, "user set ann --new-password secret").succeeds();
     let from = format!("--from {endpoints} --dry-run");
     import(&from).assert_stderr(1, &["`/too/large`", "limit"]);
-    import(&format!("{from} --prefix /key")).assert_stderr(0, &["1 users"]);
+    import(&format!("{from} --prefix /key"))
+        .assert_stderr(0, &["users and roles are not imported"]);
 }

@@ -150,7 +150,7 @@ fn a_cluster_starts_after_all_addresses_have_changed() {
 fn pods_that_lose_their_volumes_in_turn_replace_their_nodes() {
     let mut pods = LoopbackPods::create();
     pods.lose_volume(2);
-    // Without the option, the node is rejected and leaves an identity file with the rejected id.
+    // Without the option, the node is rejected.
     let mut refused = pods.spawn(2, "--set cluster.rejoin_after_data_loss=false");
     assert_eq!(refused.wait(LIMIT), Some(2), "{}", refused.stderr());
     pods.start(2);

@@ -158,7 +158,7 @@ const STORAGE_FAULTS: [State; 4] = [
         enter: corrupt_table,
         expected: degraded(
             "corruption",
-            &["node 3", ".sst", "caucus node replace 3"],
+            &["node 3", ".sst", "caucus rejoin", "caucus node replace 3"],
             &[DEGRADED, "CaucusBackupFails", "CaucusStoreCorrupt"],
         ),
         leave: None,
@@ -236,7 +236,10 @@ fn go_through(states: &[State], needs_disks: bool) {
     if Command::new("promtool").arg("--version").output().is_err() {
         return report_skip("promtool is not installed");
     }
-    let settings = format!("[storage]\nfree_space_reserve_bytes = {RESERVE_BYTES}");
+    // Without automatic repair, a corrupt store lasts until every surface has shown it.
+    let settings = format!(
+        "[balance]\nauto_rebuild = false\n[storage]\nfree_space_reserve_bytes = {RESERVE_BYTES}"
+    );
     let mut servers = Servers::start(3, &settings);
     if needs_disks && !servers.have_disks() {
         return report_skip("cannot mount file systems on this machine");

@@ -144,7 +144,7 @@ pub(super) fn install(unix_ms: u64, acceptors: TlsAcceptors) -> Result<Telemetry
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 11] {
+fn describe_all() -> [&'static [Metric]; 12] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -152,6 +152,7 @@ fn describe_all() -> [&'static [Metric]; 11] {
         caucus_shard::describe_metrics(),
         caucus_raft::describe_metrics(),
         caucus_placement::describe_metrics(),
+        caucus_node::describe_metrics(),
         describe(),
         health::describe(),
         super::traffic::describe(),

@@ -32,7 +32,7 @@ const PARTS: [(&str, &[&str]); 15] = [
         "Placement and revisions",
         &["caucus_placement_", "caucus_oracle_"],
     ),
-    ("Storage", &["caucus_engine_"]),
+    ("Storage", &["caucus_engine_", "caucus_consistency_"]),
     ("Other nodes", &["caucus_peer_"]),
     ("Backups", &["caucus_backup_"]),
     (

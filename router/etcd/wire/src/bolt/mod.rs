@@ -7,9 +7,11 @@
 //!
 //! Numbers are little-endian, as on all machines that etcd supports.
 
+mod auth;
 mod read;
 mod write;
 
+pub use auth::{AUTH_ENABLED_KEY, AUTH_REVISION_KEY, RoleRecord, UserRecord};
 pub use read::{BoltError, BucketIter, Database};
 pub use write::{BoltLayout, Entries};
 

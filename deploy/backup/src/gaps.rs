@@ -1,0 +1,96 @@
+//! The gaps that a full restore leaves in revisions and sequences. Pure.
+//!
+//! Clients have seen numbers that were issued after the backup, by the lost cluster or by an earlier restore of the same
+//! backup. No file records those numbers, so the gaps grow with the wall clock.
+
+/// The minimum distance between the source's last revision and the first new one.
+const REVISIONS_APART: u64 = 1_000_000_000;
+/// 2026-01-01T00:00:00Z. Microseconds since then stay below 2^53, the limit of JSON numbers, for 285 years.
+const EPOCH_MS: u64 = 1_767_225_600_000;
+const ZNODE_GAP_MIN: u64 = 1_000_000;
+const ZNODE_GAP_PER_S: u64 = 10;
+const ZNODE_GAP_MAX: u64 = 500_000_000;
+
+/// Returns the revision that new revisions must exceed if the source's highest revision is `known`.
+pub fn revision_floor(known: u64) -> u64 {
+    known.saturating_add(REVISIONS_APART)
+}
+
+/// The times of a backup and of its restore, in milliseconds of Unix time.
+#[derive(Debug, Clone, Copy)]
+pub struct BackupAge {
+    /// The time of the backup.
+    pub backup_ms: u64,
+    /// The time of the restore.
+    pub now_ms: u64,
+}
+
+impl BackupAge {
+    fn elapsed_ms(self) -> u64 {
+        self.now_ms.saturating_sub(self.backup_ms)
+    }
+
+    /// Like [`revision_floor`], and at least 500,000 higher for each second by which the restore is later.
+    pub fn revision_floor(self, known: u64) -> u64 {
+        let clock = self.now_ms.saturating_sub(EPOCH_MS).saturating_mul(1000);
+        // The source may be ahead of the clock, for example shortly after its own restore. The second term then orders
+        // the restores. It grows more slowly, so the clock takes over again.
+        let ahead = revision_floor(known).saturating_add(self.elapsed_ms().saturating_mul(500));
+        clock.max(ahead)
+    }
+
+    /// Returns the amount by which the counters of sequential znodes advance.
+    pub fn znode_gap(self) -> u32 {
+        let gap = ZNODE_GAP_MIN + self.elapsed_ms() / 1000 * ZNODE_GAP_PER_S;
+        gap.min(ZNODE_GAP_MAX) as u32
+    }
+}
+
+/// Advances a znode's count of created children by `gap`, or by half of the remaining positive numbers if that is less.
+pub(crate) fn advance_znode_counter(created: u32, gap: u32) -> u32 {
+    match created {
+        // A container without children would be deleted as soon as its count is positive.
+        0 => 0,
+        _ => created + gap.min(i32::MAX.cast_unsigned().saturating_sub(created) / 2),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BACKUP_MS: u64 = EPOCH_MS + 365 * 86_400_000;
+
+    fn after(seconds: u64) -> BackupAge {
+        BackupAge {
+            backup_ms: BACKUP_MS,
+            now_ms: BACKUP_MS + seconds * 1000,
+        }
+    }
+
+    #[test]
+    fn a_later_restore_starts_above_an_earlier_one() {
+        for known in [0, 81_234, after(0).revision_floor(0), 1 << 50] {
+            for seconds in [0, 1, 999, 2000, 86_400, 1_000_000_000] {
+                let floor = after(seconds).revision_floor(known);
+                assert!(floor >= known + REVISIONS_APART && floor < 1 << 53);
+                assert!(after(seconds + 1).revision_floor(known) >= floor + 500_000);
+            }
+        }
+        let unset_clock = BackupAge {
+            now_ms: 0,
+            ..after(0)
+        };
+        assert_eq!(unset_clock.revision_floor(7), 7 + REVISIONS_APART);
+    }
+
+    #[test]
+    fn znode_counters_advance_within_31_bits() {
+        assert_eq!(after(60).znode_gap(), 1_000_600);
+        assert_eq!(after(1 << 32).znode_gap(), 500_000_000);
+        let max = i32::MAX.cast_unsigned();
+        for (created, advanced) in [(0, 0), (5, 1005), (max - 10, max - 5), (max + 3, max + 3)] {
+            assert_eq!(advance_znode_counter(created, 1000), advanced);
+        }
+    }
+}

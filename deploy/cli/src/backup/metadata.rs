@@ -1,0 +1,174 @@
+//! The cluster metadata of a full restore or an import: routing rules, quotas, roles, users and the authentication
+//! setting. It is written before any key, so an interrupted restore never leaves keys without their access control.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use caucus_api::backup::{ClusterMetadata, MEDIA_TYPE};
+use hyper::Method;
+use hyper::header::CONTENT_TYPE;
+use serde_json::Value;
+
+use super::remote::send_with_retry;
+use crate::endpoints::{Ask, Endpoints, Error};
+use crate::fatal::Fatal;
+
+/// The maximum number of names in a warning.
+const NAMES_MAX: usize = 20;
+/// The advice for a retry after authentication may have been enabled.
+pub(super) const RETRY_AS_ROOT: &str =
+    "if the cluster now requires authentication, retry with --user root and the source's password";
+
+/// Metadata that has been checked against the target.
+pub struct MetadataRestore {
+    /// The part of the source's metadata that will be written.
+    metadata: ClusterMetadata,
+    is_supported: bool,
+    auth_enabled: bool,
+}
+
+impl MetadataRestore {
+    /// Checks the metadata against the target, changes nothing, and prints a warning for each part that will be missing.
+    /// `saved` is `None` if the source has no metadata.
+    ///
+    /// # Errors
+    ///
+    /// The target rejects the metadata, or the source required authentication and the target would not.
+    pub async fn check(
+        endpoints: &Endpoints,
+        (source, saved): (&str, Option<ClusterMetadata>),
+        skip_users: bool,
+    ) -> Result<MetadataRestore, Fatal> {
+        let lacks_all = saved.is_none();
+        let mut metadata = saved.unwrap_or_default();
+        let (needs_auth, lacks_users) = (metadata.auth_enabled, metadata.users_omitted);
+        if skip_users || lacks_users {
+            (metadata.users, metadata.roles) = (Vec::new(), Vec::new());
+            metadata.auth_enabled = false;
+        }
+        let mut missing = Vec::new();
+        if lacks_all {
+            missing.push(format!(
+                "{source} contains no users, roles, quotas or routing rules, because an earlier release wrote it; configure them again"
+            ));
+        } else if lacks_users && !skip_users {
+            missing.push(format!(
+                "{source} contains no users or roles, because it was created without the `admin` privilege"
+            ));
+        }
+        let (is_supported, auth_enabled) = match send(endpoints, &metadata, "dry_run=true").await {
+            Ok(plan) => {
+                warn_of_plan(&plan, &metadata);
+                (true, plan["auth_enabled"] == true)
+            }
+            Err(error) if matches!(error.code(), Some("not_found" | "mixed_versions")) => {
+                missing.push(
+                    "the cluster is below format level 8, so users, roles, quotas and routing rules are not restored, locks receive new fencing tokens, and sequences can repeat"
+                        .to_owned(),
+                );
+                metadata = ClusterMetadata::default();
+                let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
+                (
+                    false,
+                    endpoints.send_for_json(&auth).await?["enabled"] == true,
+                )
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if needs_auth && !auth_enabled && !skip_users {
+            return Err(Fatal::setup(format!(
+                "the source required authentication, but its keys would be open to all clients: {}; run `caucus auth enable` on the cluster first, or accept this with --skip-users",
+                missing.join("; ")
+            )));
+        }
+        if (needs_auth || lacks_all) && !auth_enabled {
+            missing.push("the keys are open to all clients until `caucus auth enable`".to_owned());
+        }
+        for warning in missing {
+            eprintln!("warning: {warning}");
+        }
+        Ok(MetadataRestore {
+            metadata,
+            is_supported,
+            auth_enabled,
+        })
+    }
+
+    /// Whether the target supports metadata, lease owners and create revisions.
+    pub(super) fn is_supported(&self) -> bool {
+        self.is_supported
+    }
+
+    /// Adds the numbers of restored items to a summary.
+    pub(super) fn describe(&self, summary: &mut Value) {
+        summary["users"] = self.metadata.users.len().into();
+        summary["roles"] = self.metadata.roles.len().into();
+        summary["quotas"] = self.metadata.quotas.len().into();
+        summary["routing_rules"] = self.metadata.rules.len().into();
+        summary["auth_enabled"] = self.auth_enabled.into();
+    }
+
+    /// Writes the metadata. If that enables authentication, returns the token for all further requests.
+    ///
+    /// # Errors
+    ///
+    /// The request failed. A part of the metadata may be written, and a retry adds the rest.
+    pub async fn apply(
+        &self,
+        endpoints: &Endpoints,
+        sequence_offset: u64,
+    ) -> Result<Option<String>, Fatal> {
+        if !self.is_supported {
+            return Ok(None);
+        }
+        let query = format!("sequence_offset={sequence_offset}");
+        match send(endpoints, &self.metadata, &query).await {
+            Ok(done) => Ok(done["token"].as_str().map(str::to_owned)),
+            Err(error) => Err(Fatal::failed(format!(
+                "{error}; no key was written; {RETRY_AS_ROOT}"
+            ))),
+        }
+    }
+}
+
+async fn send(
+    endpoints: &Endpoints,
+    metadata: &ClusterMetadata,
+    query: &str,
+) -> Result<Value, Error> {
+    let mut body = BytesMut::new();
+    metadata.append(&mut body);
+    let path = format!("/v1/restore/metadata?timeout=60&{query}");
+    let request = Ask::new(Method::POST, path).header(CONTENT_TYPE, MEDIA_TYPE);
+    let request = request.expect("the media type is a valid header value");
+    let request = request.body(Bytes::from(body)).repeatable();
+    send_with_retry(endpoints, &request.wait(Duration::from_secs(60))).await
+}
+
+fn warn_of_plan(plan: &Value, metadata: &ClusterMetadata) {
+    if let Some(names) = names(&plan["kept"]) {
+        eprintln!("warning: the cluster keeps its own, different definition of {names}");
+    }
+    if let Some(names) = names(&plan["unusable_passwords"]) {
+        eprintln!(
+            "warning: these users need new passwords, because their password hashes are not supported: {names}"
+        );
+    }
+    let root = metadata.users.iter().find(|user| user.name == "root");
+    if metadata.auth_enabled && root.is_some_and(|root| root.password().is_empty()) {
+        eprintln!(
+            "warning: the source's user `root` has no password, and can authenticate only with a client certificate (`tls.client_ca`)"
+        );
+    }
+}
+
+/// Formats a list of names; `None` if the list is empty.
+fn names(list: &Value) -> Option<String> {
+    let all = list.as_array().filter(|all| !all.is_empty())?;
+    let shown = all.iter().take(NAMES_MAX).filter_map(Value::as_str);
+    let shown = shown.collect::<Vec<_>>().join(", ");
+    Some(match all.len().saturating_sub(NAMES_MAX) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    })
+}

@@ -1,0 +1,49 @@
+//! `caucus group rebuild`.
+
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::{fetch_json, get, print_response, wait_for};
+use crate::client_args::ClientArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+
+/// Options of `caucus group rebuild`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The replica is removed and deleted, and a new replica on the same node copies the data from the leader. The other voters
+must form a healthy quorum.
+
+Example:
+  caucus group rebuild 1 --node 3 --wait")]
+pub struct RebuildArgs {
+    /// The group ID; 0 for the placement group.
+    group: u32,
+    /// The node whose replica is rebuilt.
+    #[arg(long)]
+    node: u32,
+    /// Wait until the new replica is a voter.
+    #[arg(long)]
+    wait: bool,
+    /// The cluster and the output format.
+    #[command(flatten)]
+    target: ClientArgs,
+}
+
+pub(super) async fn run(args: RebuildArgs) -> Result<(), Fatal> {
+    let path = format!("/v1/groups/{}", args.group);
+    let replica_id = |group: &Value| {
+        let mut replicas = group["replicas"].as_array()?.iter();
+        replicas.find(|replica| replica["node"] == args.node)?["replica"].as_u64()
+    };
+    // The replica's ID makes the request idempotent.
+    let old = replica_id(&fetch_json(&args.target, &get(path.clone())).await?);
+    let body = json!({ "node": args.node, "replica": old });
+    let request = Ask::new(Method::POST, format!("{path}/rebuild")).body(body.to_string());
+    print_response(&args.target, &request.repeatable()).await?;
+    if !args.wait {
+        return Ok(());
+    }
+    let left = |group: &Value| u64::from(!group["change"].is_null() || replica_id(group) == old);
+    wait_for("replicas", &args.target, &path, left).await
+}

@@ -1,0 +1,161 @@
+//! `caucus group recover`: shows what a recovery may lose, asks for confirmation, and executes it.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::{fetch_json, get, wait_for};
+use crate::client_args::ClientArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+use crate::output::{OutputFormat, print_bytes};
+
+/// The time that a recovery may take beyond the request timeout.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The number of revisions that the text lists. The JSON output has all of them.
+const REVISIONS_SHOWN_MAX: usize = 20;
+/// The size to which the cluster restores the placement group by itself.
+const PLACEMENT_VOTERS: usize = 3;
+
+/// Options of `caucus group recover`.
+#[derive(Debug, clap::Args)]
+pub struct GroupRecoverArgs {
+    /// The groups to recover; 0 for the placement group.
+    #[arg(value_name = "GROUP", required_unless_present = "all")]
+    groups: Vec<u32>,
+    /// Recover all groups that have no quorum.
+    #[arg(long, conflicts_with = "groups")]
+    all: bool,
+    /// Show what may be lost, and change nothing.
+    #[arg(long, conflicts_with_all = ["yes", "wait"])]
+    dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+    /// Wait until the replicas of the lost nodes are replaced. This needs enough remaining nodes.
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    target: ClientArgs,
+}
+
+pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
+    let target = &args.target;
+    let request = |body: Value| {
+        let request = Ask::new(Method::POST, "/v1/cluster/recover".to_owned());
+        request.body(body.to_string()).wait(RECOVERY_TIMEOUT)
+    };
+    let plan = request(json!({ "groups": args.groups })).repeatable();
+    let plan = fetch_json(target, &plan).await?;
+    if args.dry_run {
+        return show(&plan, target.output);
+    }
+    eprint!("{}", text(&plan));
+    if !args.yes {
+        confirm()?;
+    }
+    let before = fetch_json(target, &get("/v1/cluster".to_owned())).await?;
+    let groups: Vec<&Value> = items(&plan["groups"]).map(|it| &it["group"]).collect();
+    let confirmed = json!({ "groups": groups, "lost_nodes": plan["lost_nodes"] });
+    let report = fetch_json(target, &request(confirmed)).await?;
+    show(&report, target.output)?;
+    match args.wait {
+        true => {
+            wait_for("replicas", target, "/v1/cluster", |it| {
+                missing(it, &before, &report)
+            })
+            .await
+        }
+        false => Ok(()),
+    }
+}
+
+fn confirm() -> Result<(), Fatal> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Fatal::setup(
+            "nothing was changed: confirm the recovery with --yes",
+        ));
+    }
+    eprint!("Type `yes` to continue: ");
+    let mut answer = String::new();
+    std::io::stdin()
+        .read_line(&mut answer)
+        .map_err(Fatal::failed)?;
+    match answer.trim() {
+        "yes" => Ok(()),
+        _ => Err(Fatal::failed("nothing was changed")),
+    }
+}
+
+/// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack
+/// compared with `before`.
+fn missing(cluster: &Value, before: &Value, report: &Value) -> u64 {
+    let is_lost = |node: &&Value| items(&report["lost_nodes"]).any(|id| *id == node["node"]);
+    let lost = items(&cluster["nodes"]).filter(is_lost).count();
+    let replication = items(&before["groups"]).map(voters).min().unwrap_or(0);
+    let lacks = |group| replication.saturating_sub(voters(group));
+    let data: usize = items(&cluster["groups"]).map(lacks).sum();
+    let placement = voters(&before["placement"]).min(PLACEMENT_VOTERS);
+    (lost + data + placement.saturating_sub(voters(&cluster["placement"]))) as u64
+}
+
+fn voters(group: &Value) -> usize {
+    let replicas = items(&group["replicas"]);
+    replicas.filter(|it| it["role"] == "voter").count()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn show(report: &Value, form: OutputFormat) -> Result<(), Fatal> {
+    match form {
+        OutputFormat::Table => print_bytes(text(report).as_bytes()),
+        OutputFormat::Json | OutputFormat::Yaml => form.print(report),
+    }
+}
+
+fn listed(list: &Value, max: usize) -> String {
+    let shown: Vec<String> = items(list).take(max).map(Value::to_string).collect();
+    match items(list).count() - shown.len() {
+        0 if shown.is_empty() => "none".to_owned(),
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+fn text(report: &Value) -> String {
+    let (title, fenced) = match report["recovered"] == true {
+        true => ("Recovery complete", "now fenced"),
+        false => ("Recovery plan", "to be fenced permanently"),
+    };
+    let nodes = listed(&report["lost_nodes"], usize::MAX);
+    let mut lines = vec![title.to_owned(), format!("  Lost nodes, {fenced}: {nodes}")];
+    for it in items(&report["groups"]) {
+        let loss = match it["complete_revision"].as_u64() {
+            Some(revision) => format!("Its writes after revision {revision} may be lost."),
+            None => "Changes of nodes and users that no running node has seen are lost.".to_owned(),
+        };
+        let (group, node) = (&it["group"], &it["node"]);
+        lines.push(format!(
+            "  Group {group} continues from node {node}. {loss}"
+        ));
+    }
+    let partial = &report["partial_transactions"];
+    if items(partial).next().is_some() {
+        let revisions = listed(partial, REVISIONS_SHOWN_MAX);
+        lines.push(format!(
+            "  The recovered groups lack their part of the transactions at revisions {revisions}."
+        ));
+    }
+    lines.push(match report["consistent_revision"].as_u64() {
+        Some(revision) => format!(
+            "  Cross-group transactions after revision {revision} may be partly applied. To return related keys to a \
+             consistent state, run `caucus kv undo --prefix PREFIX --to-revision {revision}`."
+        ),
+        None => "  No cross-group transaction is partly applied.".to_owned(),
+    });
+    lines.join("\n") + "\n"
+}

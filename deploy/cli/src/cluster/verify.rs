@@ -1,0 +1,97 @@
+//! `caucus group verify`: compares the data of a group's replicas.
+
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::progress::MoveProgressBar;
+use super::{POLL_INTERVAL, fetch_json, get};
+use crate::client_args::ClientArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+
+/// The number of consecutive polls without a running check or a new result after which the check counts as interrupted.
+const IDLE_POLLS_MAX: u32 = 20;
+
+/// Options of `caucus group verify`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  caucus group verify\n  caucus group verify 3 -o json")]
+pub struct VerifyArgs {
+    /// The group ID; 0 for the placement group. By default, all groups are checked in turn.
+    group: Option<u32>,
+    #[command(flatten)]
+    target: ClientArgs,
+}
+
+/// A row of the output.
+#[derive(serde::Serialize)]
+struct VerifiedGroup {
+    group: u64,
+    result: Value,
+    index: Value,
+    detail: Value,
+}
+
+/// Prints one result for each group, and fails unless all are consistent.
+pub(super) async fn run(args: VerifyArgs) -> Result<(), Fatal> {
+    let groups: Vec<u64> = match args.group {
+        Some(group) => vec![group.into()],
+        None => {
+            let listed = fetch_json(&args.target, &get("/v1/groups".to_owned())).await?;
+            let listed = listed.as_array().into_iter().flatten();
+            let ids = listed.filter_map(|group| group["group"].as_u64());
+            std::iter::once(0).chain(ids).collect()
+        }
+    };
+    let mut progress = MoveProgressBar::of("groups");
+    let mut results = Vec::new();
+    for &group in &groups {
+        progress.show((groups.len() - results.len()) as u64);
+        let check = verify(&args.target, group).await?;
+        results.push(VerifiedGroup {
+            group,
+            result: check["result"].clone(),
+            index: check["index"].clone(),
+            detail: check["detail"].clone(),
+        });
+    }
+    drop(progress);
+    let failed = results.iter().filter(|it| it.result != "consistent");
+    let failed = failed.count();
+    args.target.output.print(&results)?;
+    match failed {
+        0 => Ok(()),
+        _ => Err(Fatal::failed(format!(
+            "{failed} of {} groups did not pass the check",
+            groups.len()
+        ))),
+    }
+}
+
+/// Starts a check and waits for its result.
+async fn verify(target: &ClientArgs, group: u64) -> Result<Value, Fatal> {
+    let endpoints = target.cluster.connect()?;
+    let incomplete = |detail: String| json!({ "result": "incomplete", "detail": detail });
+    let start = Ask::new(Method::POST, format!("/v1/groups/{group}/verify")).repeatable();
+    let before = match endpoints.send_for_json(&start).await {
+        Ok(before) => before,
+        Err(error) if error.is_retryable() => return Ok(incomplete(error.to_string())),
+        Err(error) => return Err(error.into()),
+    };
+    let (status, mut idle_polls) = (get(format!("/v1/groups/{group}/consistency")), 0);
+    while idle_polls < IDLE_POLLS_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        idle_polls += 1;
+        match endpoints.send_for_json(&status).await {
+            Ok(now) if now["running"] == true => idle_polls = 0,
+            Ok(now) if now["last"].is_object() && now["last"] != before["last"] => {
+                return Ok(now["last"].clone());
+            }
+            Ok(_) => {}
+            Err(error) if error.is_retryable() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(incomplete(
+        "the group's leader stopped during the check".to_owned(),
+    ))
+}

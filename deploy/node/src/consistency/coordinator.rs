@@ -1,0 +1,198 @@
+//! The leader's part in a check: it chooses the log index, collects the digests and distributes the result.
+
+use std::time::Duration;
+
+use caucus_api::consistency::{Comparison, VoterDigest};
+use caucus_api::placement::consistency_check::Outcome;
+use caucus_api::placement::consistency_request::Step;
+use caucus_api::placement::consistency_response::State;
+use caucus_api::placement::{ConsistencyCheck, ConsistencyRequest, ConsistencyResponse};
+use caucus_api::{PlacementRequestBody, PlacementResponseBody};
+use caucus_raft::Group;
+use futures::future::join_all;
+
+use super::participant::CAPTURE_WITHIN;
+use super::{CHECKS, Checker};
+
+/// The maximum number of attempts to find an index that no voter has passed and all voters reach.
+const CAPTURE_ATTEMPTS_MAX: usize = 12;
+/// The timeout of a request that waits for the voter's rate limit or disk.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A voter of the group that is checked.
+struct CheckedVoter {
+    group: u32,
+    replica: u64,
+    node: u32,
+    peer_addr: String,
+}
+
+impl Checker {
+    /// Checks a group that this node leads.
+    pub(super) async fn check(&self, leader: &Group) {
+        let voters = self.voters(leader);
+        let (mut index, mut outvoted) = (leader.progress().last, Vec::new());
+        let (mut outcome, mut detail) = (
+            Outcome::Incomplete,
+            "the group's membership is changing".to_owned(),
+        );
+        if !voters.is_empty() {
+            let mut comparison;
+            (index, comparison) = self.compare(leader, &voters).await;
+            if comparison.differs() {
+                tracing::warn!(
+                    group = leader.id(),
+                    index,
+                    ?comparison,
+                    "replicas differ; comparing them again"
+                );
+                let (second_index, second) = self.compare(leader, &voters).await;
+                (index, comparison) = (second_index, comparison.confirmed_by(second));
+            }
+            (outcome, detail) = comparison.outcome();
+            if let Comparison::Outvoted(nodes) = comparison {
+                outvoted = nodes;
+            }
+        }
+        let is_outvoted = |voter: &&CheckedVoter| outvoted.contains(&voter.node);
+        for voter in voters.iter().filter(is_outvoted) {
+            let request = ConsistencyRequest {
+                is_outvoted: true,
+                ..voter.request(Step::Conclude, index)
+            };
+            if self.call(voter, request).await.state() != State::Done {
+                outcome = Outcome::Mismatch;
+            }
+        }
+        let check = ConsistencyCheck {
+            group: leader.id(),
+            index,
+            time_ms: (self.parts.unix_ms)(),
+            outcome: outcome.into(),
+            detail,
+        };
+        report(&check);
+        self.finish(&check);
+        let conclude = |voter| {
+            let request = ConsistencyRequest {
+                check: Some(check.clone()),
+                ..CheckedVoter::request(voter, Step::Conclude, index)
+            };
+            self.call(voter, request)
+        };
+        join_all(voters.iter().map(conclude)).await;
+    }
+
+    /// Returns the voters, or none unless the map and the group's log agree on a settled membership.
+    fn voters(&self, leader: &Group) -> Vec<CheckedVoter> {
+        let members = leader
+            .members()
+            .filter(|it| it.is_committed && !it.is_joint);
+        let Some((members, map)) = members.zip(self.parts.maps.current()) else {
+            return Vec::new();
+        };
+        let mut groups = map.groups().iter().chain([map.placement()]);
+        let record = groups.find(|record| record.id.0 == leader.id());
+        let voter = |replica: &u64| {
+            let found = record?.replicas.iter().find(|it| it.id.0 == *replica)?;
+            Some(CheckedVoter {
+                group: leader.id(),
+                replica: *replica,
+                node: found.node.0,
+                peer_addr: map.node(found.node)?.peer_address.clone(),
+            })
+        };
+        let voters: Option<Vec<_>> = members.voters.iter().map(voter).collect();
+        voters.unwrap_or_default()
+    }
+
+    async fn compare(&self, leader: &Group, voters: &[CheckedVoter]) -> (u64, Comparison) {
+        let (index, states) = self.capture_all(leader, voters).await;
+        let digests = voters.iter().zip(states).map(|(voter, state)| async move {
+            let mut response = ConsistencyResponse {
+                state: state.into(),
+                ..ConsistencyResponse::default()
+            };
+            while response.state() == State::Hashing {
+                response = self.call(voter, voter.request(Step::Hash, index)).await;
+            }
+            VoterDigest {
+                node: voter.node,
+                digest: (response.state() == State::Done).then_some(response.digest),
+                basis: response.basis,
+            }
+        });
+        (index, Comparison::of(&join_all(digests).await))
+    }
+
+    /// Makes the voters take snapshots at one index. In an idle group, that is the last index. In a busy group, it is an
+    /// index far enough ahead that the requests arrive first.
+    async fn capture_all(&self, leader: &Group, voters: &[CheckedVoter]) -> (u64, Vec<State>) {
+        let (mut margin, mut has_waited, mut attempts) = (0, false, 0);
+        loop {
+            let index = leader.progress().last + margin;
+            let calls = voters
+                .iter()
+                .map(|it| self.call(it, it.request(Step::Capture, index)));
+            let states: Vec<State> = join_all(calls).await.iter().map(|it| it.state()).collect();
+            attempts += 1;
+            let is_behind = states.contains(&State::Behind);
+            if attempts == CAPTURE_ATTEMPTS_MAX {
+                return (index, states);
+            } else if states.contains(&State::Ahead) {
+                margin = (4 * margin).max(2);
+            } else if is_behind && !states.contains(&State::Hashing) {
+                // The writes have ended before that index.
+                margin = 0;
+            } else if !is_behind || std::mem::replace(&mut has_waited, true) {
+                return (index, states);
+            }
+        }
+    }
+
+    /// A voter that does not respond, or runs an earlier release, counts as absent.
+    async fn call(&self, voter: &CheckedVoter, request: ConsistencyRequest) -> ConsistencyResponse {
+        let limit = match request.step() == Step::Hash || request.is_outvoted {
+            true => STEP_TIMEOUT,
+            false => 2 * CAPTURE_WITHIN,
+        };
+        let request = PlacementRequestBody::Consistency(request);
+        match self
+            .parts
+            .client
+            .call_replica(&voter.peer_addr, request, limit)
+            .await
+        {
+            Ok(PlacementResponseBody::Consistency(response)) => *response,
+            Ok(_) | Err(_) => ConsistencyResponse::default(),
+        }
+    }
+}
+
+impl CheckedVoter {
+    fn request(&self, step: Step, index: u64) -> ConsistencyRequest {
+        ConsistencyRequest {
+            step: step.into(),
+            group: self.group,
+            replica: self.replica,
+            index,
+            ..ConsistencyRequest::default()
+        }
+    }
+}
+
+/// Logs and counts a result.
+fn report(check: &ConsistencyCheck) {
+    let result = check.outcome().as_str_name().to_lowercase();
+    let (group, index, detail) = (check.group, check.index, &check.detail);
+    match check.outcome() {
+        Outcome::Consistent => tracing::info!(group, index, "consistency check passed"),
+        Outcome::Incomplete => {
+            tracing::warn!(group, index, detail, "consistency check is incomplete")
+        }
+        Outcome::Quarantined | Outcome::Mismatch => {
+            tracing::error!(group, index, result, detail, "consistency check failed");
+        }
+    }
+    metrics::counter!(CHECKS, "result" => result).increment(1);
+}

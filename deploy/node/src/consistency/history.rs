@@ -1,0 +1,88 @@
+//! The results of earlier checks. Every voter stores them, so they survive restarts and leader changes.
+
+use std::time::Duration;
+
+use caucus_api::placement::ConsistencyCheck;
+use caucus_api::placement::consistency_check::Outcome;
+use caucus_engine::{Engine, Space, WriteBatch, keys};
+use prost::Message;
+
+use super::{Checker, lock};
+
+/// The `record` of [`keys::node`] that stores the history. This value is persisted and must never change.
+const CHECKS: u8 = 72;
+/// The maximum delay of a group's first check, and of the check after an incomplete one.
+const RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+/// At most one entry for each group in each list.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct CheckHistory {
+    #[prost(message, repeated, tag = "1")]
+    last: Vec<ConsistencyCheck>,
+    /// The mismatches that no later check has resolved. An incomplete check resolves nothing.
+    #[prost(message, repeated, tag = "2")]
+    pub(super) mismatches: Vec<ConsistencyCheck>,
+}
+
+impl CheckHistory {
+    /// An unreadable record counts as empty, so all groups are checked again.
+    pub(super) fn load(engine: &dyn Engine) -> CheckHistory {
+        let stored = engine.get(Space::State, &keys::node(CHECKS));
+        let decoded = stored.ok().flatten().map(CheckHistory::decode);
+        decoded.and_then(Result::ok).unwrap_or_default()
+    }
+
+    pub(super) fn last(&self, group: u32) -> Option<&ConsistencyCheck> {
+        self.last.iter().find(|check| check.group == group)
+    }
+
+    /// Whether the periodic check of a group is due. A result from the distant future counts as old.
+    pub(super) fn is_due(
+        &self,
+        group: u32,
+        interval: Duration,
+        now_ms: u64,
+        uptime: Duration,
+    ) -> bool {
+        let soon = interval.min(RETRY_AFTER);
+        let Some(last) = self.last(group) else {
+            return uptime >= soon;
+        };
+        let age = Duration::from_millis(now_ms.abs_diff(last.time_ms));
+        match last.outcome() {
+            Outcome::Consistent | Outcome::Quarantined | Outcome::Mismatch => age >= interval,
+            Outcome::Incomplete => age >= soon,
+        }
+    }
+}
+
+impl Checker {
+    /// Stores a result, and drops those of groups that have left this node.
+    pub(super) fn remember(&self, check: &ConsistencyCheck) {
+        let stored = self.parts.host.stored();
+        let is_local = |it: &ConsistencyCheck| stored.iter().any(|(group, _)| *group == it.group);
+        let mut history = lock(&self.history);
+        if history.last(check.group) == Some(check) {
+            return;
+        }
+        history
+            .last
+            .retain(|it| is_local(it) && it.group != check.group);
+        history.last.push(check.clone());
+        let is_decided = check.outcome() != Outcome::Incomplete;
+        let is_open =
+            |it: &ConsistencyCheck| is_local(it) && !(is_decided && it.group == check.group);
+        history.mismatches.retain(is_open);
+        if check.outcome() == Outcome::Mismatch {
+            history.mismatches.push(check.clone());
+        }
+        let mut batch = WriteBatch::new();
+        batch.put(Space::State, keys::node(CHECKS), history.encode_to_vec());
+        match self.parts.engine.write(batch.essential()) {
+            Ok(()) => self.parts.engine.sync(Box::new(drop)),
+            Err(error) => {
+                tracing::warn!(%error, "failed to persist the result of a consistency check")
+            }
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Discovery of new peer addresses while the catalog cannot record them.
+//!
+//! A node that cannot register greets its configured peers and the nodes of its last map. Each side of a greeting names
+//! its own ID and address, so no address is ever attributed to a node by a third party. The response also lists the new
+//! addresses that the responder has learned, and the caller greets those next. One common seed therefore connects all
+//! nodes.
+//!
+//! The handshake of a link rejects nodes of other clusters. A new address is accepted only if the node no longer runs at
+//! its previous one, so a copy of a data directory cannot displace the running original.
+//!
+//! A greeting travels as a placement request that consists of field 71. Earlier releases reject it as an unknown request.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_client::PlacementClient;
+use caucus_peer::{Link, Peers, Service};
+use futures::StreamExt as _;
+use prost::Message;
+use tokio::time::timeout;
+
+use crate::directory::AddressBook;
+use crate::last_known::LastKnown;
+use crate::registration::Registration;
+use crate::{Error, NodeSettings};
+
+/// The pause between rounds. An ordinary restart registers sooner, and sends no greeting.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout of one greeting, including the time to connect.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of greetings in flight.
+const GREETINGS_MAX: usize = 16;
+
+/// The request and its response.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Greeting {
+    /// The sender's ID; 0 in a request that only identifies the receiver.
+    #[prost(uint32, tag = "1")]
+    pub(crate) node: u32,
+    #[prost(string, tag = "2")]
+    pub(crate) peer_addr: String,
+    /// In a response: the addresses that the responder knows and its map lacks.
+    #[prost(string, repeated, tag = "3")]
+    announced: Vec<String>,
+    /// In a request: the version of the sender's stored accounts.
+    #[prost(uint64, optional, tag = "4")]
+    accounts_version: Option<u64>,
+    /// In a response: the responder's accounts, if they are newer.
+    #[prost(bytes = "bytes", tag = "5")]
+    accounts: Bytes,
+}
+
+impl Greeting {
+    /// Whether this request only identifies the receiver.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        *self == Greeting::default()
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct GreetingEnvelope {
+    #[prost(message, optional, tag = "71")]
+    greeting: Option<Greeting>,
+}
+
+/// Sends and answers greetings, and verifies address changes.
+pub(crate) struct Greeter {
+    /// This node's ID; 0 if the cluster has not assigned it before this start.
+    node: u32,
+    peer_addr: String,
+    seeds: Vec<String>,
+    peers: Arc<Peers>,
+    client: PlacementClient,
+    book: Arc<AddressBook>,
+    last_known: Arc<LastKnown>,
+}
+
+impl Greeter {
+    pub(crate) fn new(
+        settings: &NodeSettings,
+        (peers, client): (&Arc<Peers>, &PlacementClient),
+        book: &Arc<AddressBook>,
+        last_known: &Arc<LastKnown>,
+    ) -> Arc<Greeter> {
+        Arc::new(Greeter {
+            node: settings.node.map_or(0, |node| node.get()),
+            peer_addr: settings.peer_addr.clone(),
+            seeds: settings.seeds.clone(),
+            peers: peers.clone(),
+            client: client.clone(),
+            book: book.clone(),
+            last_known: last_known.clone(),
+        })
+    }
+
+    /// Fails if this node has a new address and still runs at its previous one. Call this before any replica starts.
+    pub(crate) async fn check_not_a_copy(&self) -> Result<(), Error> {
+        let Some(previous) = self.previous_addr() else {
+            return Ok(());
+        };
+        let checked = self.check_left(self.node, &previous, &self.peer_addr);
+        checked.await.map_err(Error::Refused)
+    }
+
+    /// Returns this node's address in its last map, if that differs from the configured one.
+    fn previous_addr(&self) -> Option<String> {
+        let mut known = self.book.known_nodes().into_iter();
+        let (_, addr) = known.find(|(node, _)| *node == self.node)?;
+        Some(addr).filter(|addr| *addr != self.peer_addr)
+    }
+
+    /// Greets other nodes until this node has registered.
+    pub(crate) async fn run(&self, registration: &Registration) {
+        // A node without a cluster ID has not been a member.
+        if self.node == 0 || self.peers.cluster_id().is_empty() {
+            return;
+        }
+        let mut hints = BTreeSet::new();
+        // A node that has moved greets at least once, because a running node may know no other placement member.
+        if self.previous_addr().is_some() {
+            hints = self.greet_all(hints).await;
+        }
+        let registered = || timeout(ROUND_INTERVAL, registration.registered());
+        while registered().await.is_err() {
+            hints = self.greet_all(hints).await;
+        }
+    }
+
+    /// Runs one round. Returns the addresses that the responses have listed.
+    async fn greet_all(&self, mut addrs: BTreeSet<String>) -> BTreeSet<String> {
+        addrs.extend(self.seeds.iter().cloned());
+        let known = self.book.known_nodes().into_iter();
+        let others = known.filter(|(node, _)| *node != self.node);
+        addrs.extend(others.filter_map(|(node, _)| self.book.current(node)));
+        addrs.remove(&self.peer_addr);
+        let greetings = futures::stream::iter(addrs).map(|addr| self.greet(addr));
+        let hints = greetings.buffer_unordered(GREETINGS_MAX);
+        hints.flat_map(futures::stream::iter).collect().await
+    }
+
+    async fn greet(&self, addr: String) -> Vec<String> {
+        let request = Greeting {
+            accounts_version: self.last_known.accounts_version(),
+            ..self.own_greeting()
+        };
+        let Some((response, link)) = self.call(&addr, request).await else {
+            return Vec::new();
+        };
+        self.last_known.adopt(response.accounts);
+        // The copy is refused when it registers.
+        _ = self.accept(response.node, response.peer_addr, &link).await;
+        response.announced
+    }
+
+    async fn call(&self, addr: &str, request: Greeting) -> Option<(Greeting, Arc<Link>)> {
+        let exchange = async {
+            let lane = self.peers.peer(addr).lane().await.ok()?;
+            let response = lane.request(Service::Placement, encode(request)).ok()?;
+            let response = GreetingEnvelope::decode(response.await.ok()?).ok()?;
+            Some((response.greeting?, lane.link().clone()))
+        };
+        timeout(TIMEOUT, exchange).await.ok().flatten()
+    }
+
+    fn own_greeting(&self) -> Greeting {
+        Greeting {
+            node: self.node,
+            peer_addr: self.peer_addr.clone(),
+            ..Greeting::default()
+        }
+    }
+
+    /// Returns the encoded response to a member's greeting. `assigned` is this node's ID.
+    pub(crate) fn respond(&self, request: &Greeting, assigned: u32) -> Bytes {
+        let version = request.accounts_version;
+        let accounts = version.map(|version| self.last_known.accounts_after(version));
+        encode(Greeting {
+            node: assigned,
+            announced: self.book.announced(),
+            accounts: accounts.unwrap_or_default(),
+            ..self.own_greeting()
+        })
+    }
+
+    /// Returns the address at which a node is believed to run, if that is not `claimed`.
+    pub(crate) fn other_addr(&self, node: u32, claimed: &str) -> Option<String> {
+        self.book.current(node).filter(|addr| addr != claimed)
+    }
+
+    /// Uses the address that a member has named on `link`, unless the member still runs at another address.
+    pub(crate) async fn accept(
+        &self,
+        node: u32,
+        peer_addr: String,
+        link: &Arc<Link>,
+    ) -> Result<(), String> {
+        if let Some(previous) = self.other_addr(node, &peer_addr) {
+            self.check_left(node, &previous, &peer_addr).await?;
+        }
+        self.announce(node, peer_addr, link);
+        Ok(())
+    }
+
+    /// Uses an address without verifying it.
+    pub(crate) fn announce(&self, node: u32, peer_addr: String, link: &Arc<Link>) {
+        if self.book.announce(node, peer_addr, link) {
+            self.book.teach(&self.client);
+        }
+    }
+
+    /// Fails if a process at `previous` is `node` and does not claim the address `claimed`. Both addresses may lead to the
+    /// same process.
+    async fn check_left(&self, node: u32, previous: &str, claimed: &str) -> Result<(), String> {
+        match self.call(previous, Greeting::default()).await {
+            Some((found, _)) if found.node == node && found.peer_addr != claimed => Err(format!(
+                "node {node} is already running at {previous}, so the node at {claimed} uses a copy of its data \
+                 directory; do not start a copy, and add a node with an empty data directory instead"
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+fn encode(greeting: Greeting) -> Bytes {
+    let greeting = Some(greeting);
+    GreetingEnvelope { greeting }.encode_to_vec().into()
+}

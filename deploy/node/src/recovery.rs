@@ -1,0 +1,214 @@
+//! Executes the steps of a group recovery on this node (protocols.md §13). A router decides which steps to take.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_api::recovery::{
+    ForcedReplica, GroupMember, NodeSurvey, RecoveryRequest, RecoveryResponse, RecoveryStep,
+    ReplicaSurvey, VoterSet,
+};
+use caucus_client::AuthCache;
+use caucus_peer::{Frame, Link, Peers};
+use caucus_planted as planted;
+use caucus_raft::{Group, Host};
+use caucus_ring::{ClusterMap, GroupId};
+use caucus_router::Router;
+use caucus_shard::Shard;
+use prost::Message;
+use tokio::sync::Semaphore;
+
+use crate::fencing::StoredFence;
+use crate::own_placement::OwnPlacement;
+
+/// The maximum number of steps in progress. A recovery sends one at a time.
+const STEPS_MAX: usize = 16;
+/// The time after which a step is abandoned. The router has given up by then.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The components that exist once the node serves.
+#[derive(Clone)]
+pub(crate) struct ServingParts {
+    pub(crate) router: Router,
+    pub(crate) auth_cache: AuthCache,
+    pub(crate) shard: Option<Shard>,
+}
+
+/// The handler of recovery requests.
+pub(crate) struct RecoveryService {
+    storage_id: Bytes,
+    peers: Arc<Peers>,
+    host: Arc<Host>,
+    placement: Arc<OwnPlacement>,
+    pub(crate) fence: Arc<StoredFence>,
+    serving: Mutex<Option<ServingParts>>,
+    steps: Arc<Semaphore>,
+    /// Held during a forced append, so that its precondition stays true.
+    forcing: tokio::sync::Mutex<()>,
+}
+
+impl RecoveryService {
+    pub(crate) fn new(
+        storage_id: Bytes,
+        peers: Arc<Peers>,
+        host: Arc<Host>,
+        placement: Arc<OwnPlacement>,
+        fence: Arc<StoredFence>,
+    ) -> Arc<RecoveryService> {
+        Arc::new(RecoveryService {
+            storage_id,
+            peers,
+            host,
+            placement,
+            fence,
+            serving: Mutex::new(None),
+            steps: Arc::new(Semaphore::new(STEPS_MAX)),
+            forcing: tokio::sync::Mutex::new(()),
+        })
+    }
+
+    pub(crate) fn serving(&self) -> MutexGuard<'_, Option<ServingParts>> {
+        self.serving.lock().expect("the mutex is not poisoned")
+    }
+
+    pub(crate) fn frame(self: &Arc<Self>, link: &Arc<Link>, frame: Frame) {
+        let request = RecoveryRequest::decode(frame.body.clone());
+        let (Ok(request), Ok(permit)) = (request, self.steps.clone().try_acquire_owned()) else {
+            return link.close();
+        };
+        let (this, link) = (self.clone(), link.clone());
+        tokio::spawn(async move {
+            let done = tokio::time::timeout(STEP_TIMEOUT, this.execute(request)).await;
+            let done = done.unwrap_or_else(|_| Err("the step timed out".to_owned()));
+            let response = done.unwrap_or_else(|error| RecoveryResponse {
+                error,
+                ..RecoveryResponse::default()
+            });
+            // The router repeats a step whose link has closed.
+            let _ = link.send_now(frame.reply(response.encode_to_vec().into()));
+            drop(permit);
+        });
+    }
+
+    async fn execute(&self, request: RecoveryRequest) -> Result<RecoveryResponse, String> {
+        let node = self.peers.fence().member();
+        if request.node != node {
+            return Err(format!("the address belongs to another node ({node})"));
+        }
+        let mut response = RecoveryResponse::default();
+        match request.step.ok_or("unknown recovery step")? {
+            RecoveryStep::Inspect(epoch) => response.survey = Some(self.survey(node, epoch)),
+            RecoveryStep::Fence(_) if planted::is(planted::NO_FENCING) => {}
+            RecoveryStep::Fence(lost) => self.fence.add(&lost.nodes).await,
+            RecoveryStep::Seal(forced) => {
+                let _forcing = self.forcing.lock().await;
+                let group = self.replica(&forced)?;
+                let sealed = group.force_commit(forced.term_min, forced.membership_index);
+                sealed.await.map_err(|error| error.to_string())?;
+            }
+            RecoveryStep::Accounts(version) => {
+                let serving = self.serving().clone();
+                let known = serving.and_then(|serving| serving.auth_cache.now().clone());
+                if let Some(known) = known.filter(|known| known.accounts().version() > version) {
+                    response.accounts = known.accounts().delta(0).encode_to_vec().into();
+                }
+            }
+            RecoveryStep::Record(recovery) => {
+                let placement = self.placement.now().clone();
+                let placement = placement.ok_or("the node has no placement replica")?;
+                placement.record_recovery(recovery).await?;
+            }
+            RecoveryStep::Resume(forced) => self.resume(node, forced).await?,
+        }
+        Ok(response)
+    }
+
+    fn replica(&self, forced: &ForcedReplica) -> Result<Group, &'static str> {
+        let group = self.host.group(forced.group, forced.replica);
+        group.ok_or("the replica does not run")
+    }
+
+    async fn resume(&self, node: u32, forced: ForcedReplica) -> Result<(), String> {
+        let _forcing = self.forcing.lock().await;
+        let group = self.replica(&forced)?;
+        if group.id() == GroupId::PLACEMENT.0 {
+            let placement = self.placement.now().clone();
+            let placement = placement.ok_or("the node has no placement replica")?;
+            placement.resume_alone(node, forced).await?;
+        } else {
+            let expected = (forced.term_min, forced.membership_index);
+            let resumed = group.force_sole_voter(node, expected, Vec::new());
+            resumed.await.map_err(|error| error.to_string())?;
+        }
+        let (group, replica) = (group.id(), group.replica());
+        tracing::warn!(
+            group,
+            replica,
+            "the group continues from this replica alone"
+        );
+        Ok(())
+    }
+
+    fn survey(&self, node: u32, known_epoch: u64) -> NodeSurvey {
+        let serving = self.serving().clone();
+        let view = self.placement.now().as_ref().map(|own| own.view().clone());
+        let followed = serving.as_ref().and_then(|serving| serving.router.map());
+        let is_starting = followed
+            .as_ref()
+            .is_none_or(|map| self.lacks_replicas(node, map));
+        let maps = [followed, view.as_ref().and_then(|view| view.map())];
+        let map = maps.into_iter().flatten().max_by_key(|map| map.epoch());
+        let map = map.filter(|map| map.epoch().0 > known_epoch);
+        let seen = serving.as_ref().map(|serving| serving.router.highest());
+        let highest = seen.max(view.map(|view| view.applied().ceiling));
+        let accounts = serving.as_ref().and_then(|s| s.auth_cache.now().clone());
+        let shard = serving.and_then(|serving| serving.shard);
+        let groups = self.host.groups().into_iter();
+        let running = groups.filter(|group| group.progress().stopped.is_none());
+        let describe = |group: Group| self.describe(node, &group, shard.as_ref());
+        NodeSurvey {
+            storage_id: self.storage_id.clone(),
+            map: map.map(|map| map.encode()).unwrap_or_default().into(),
+            highest_revision: highest.unwrap_or_default().0,
+            accounts_version: accounts.map_or(0, |known| known.accounts().version()),
+            is_starting,
+            replicas: running.map(describe).collect(),
+        }
+    }
+
+    /// Whether the map assigns a data replica to this node that has neither started nor turned out to be corrupt.
+    fn lacks_replicas(&self, node: u32, map: &ClusterMap) -> bool {
+        let (started, corrupt) = (self.host.groups(), self.host.corrupt_replicas());
+        let assigned = map
+            .groups()
+            .iter()
+            .filter(|it| it.replica_on(node.into()).is_some());
+        assigned.map(|it| it.id.0).any(|group| {
+            started.iter().all(|it| it.id() != group) && corrupt.iter().all(|it| it.group != group)
+        })
+    }
+
+    fn describe(&self, node: u32, group: &Group, shard: Option<&Shard>) -> ReplicaSurvey {
+        let (contact, end) = (self.host.contact(group), group.log_end());
+        let member = |(replica, node)| GroupMember {
+            group: group.id(),
+            replica,
+            node,
+        };
+        let sets = end.voters.into_iter().map(|voters| VoterSet {
+            members: voters.into_iter().map(member).collect(),
+        });
+        let leader = group.leadership().leader.filter(|_| contact.has_leader);
+        ReplicaSurvey {
+            member: member((group.replica(), node)),
+            term: contact.term,
+            last_term: end.last.term,
+            last_index: end.last.index,
+            applied: group.progress().applied,
+            leader: leader.unwrap_or(0),
+            membership_index: end.membership_index,
+            voters: sets.collect(),
+            data: shard.and_then(|shard| shard.survey(group.id())),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The start of a known node while the placement group has no quorum.
+//!
+//! ```text
+//!   register ─┬─ response ───────────────────────────────────▶ serve
+//!             └─ none in 3 s ─▶ serve from the stored state ─▶ keep registering ─┬─ accepted ─▶ ready
+//!                                                                                └─ refused ──▶ stop
+//! ```
+//!
+//! Such a node runs its replicas and serves whatever a running node serves without the placement group. It does not
+//! report readiness before it has registered.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_client::{AuthCache, Maps};
+use caucus_ring::{ClusterMap, FormatLevel, NodeId};
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{RunningNode, Serving};
+use crate::Error;
+
+/// The time for which a known node waits for its registration before it serves from its stored state.
+const REGISTRATION_GRACE: Duration = Duration::from_secs(3);
+/// The maximum time that clients wait for the local replicas to start. A quarantined replica never starts.
+const REPLICAS_START_WITHIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The state of a start without a registration.
+#[derive(Default)]
+pub(super) struct Provisional {
+    /// The stored map, if the node has started from it.
+    map: OnceLock<Arc<ClusterMap>>,
+    refusal: Arc<Mutex<Option<Error>>>,
+}
+
+impl RunningNode {
+    /// Like [`RunningNode::register`], but a node that has served before waits only briefly. It then returns its known
+    /// IDs, and registers in the background once it serves. A refusal at that stage shuts the node down; see
+    /// [`RunningNode::take_refusal`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`RunningNode::register`].
+    pub fn join(&self) -> BoxFuture<'_, Result<(NodeId, Bytes), Error>> {
+        Box::pin(async {
+            let cluster_id = self.peers.cluster_id();
+            let node = self.settings.node.map(|node| NodeId(node.get()));
+            let map = self.last_known.map();
+            let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
+            // Below this level, an earlier release may have run since, without updating the stored map and accounts.
+            let map = map.filter(|map| map.pending().supports(FormatLevel::Recovery));
+            let Some((node, map)) = node.zip(map) else {
+                return self.register().await;
+            };
+            if let Ok(registered) = timeout(REGISTRATION_GRACE, self.register()).await {
+                return registered;
+            }
+            tracing::warn!(
+                epoch = map.epoch().0,
+                "the placement group does not respond; starting from the stored cluster map, users and roles"
+            );
+            self.provisional.map.get_or_init(|| map);
+            Ok((node, cluster_id))
+        })
+    }
+
+    /// Returns the error if the cluster has refused this node after it began to serve.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Refused`].
+    pub fn take_refusal(&self) -> Result<(), Error> {
+        let refusal = self.provisional.refusal.lock();
+        let refusal = refusal.expect("the mutex is not poisoned").take();
+        refusal.map_or(Ok(()), Err)
+    }
+
+    /// Starts the roles like [`RunningNode::serve`]. After a start without a registration, also waits for the local
+    /// replicas, because the first serializable read chooses a revision that all of them can serve.
+    ///
+    /// # Errors
+    ///
+    /// As for [`RunningNode::serve`].
+    pub async fn start_serving(&self, node: NodeId) -> Result<Serving, Error> {
+        let serving = self.serve(node)?;
+        if let Some((map, shard)) = self.provisional.map.get().zip(serving.shard.as_ref()) {
+            let local = map.groups().iter().filter_map(|it| it.replica_on(node));
+            let (expected, deadline) = (local.count(), Instant::now() + REPLICAS_START_WITHIN);
+            let is_waiting = || Instant::now() < deadline && !self.shutdown.is_cancelled();
+            while shard.replica_count() < expected && is_waiting() {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(serving)
+    }
+
+    /// Persists maps and accounts from now on. Without a registration, also provides the stored ones and keeps
+    /// registering.
+    pub(super) fn connect_last_known(&self, maps: &Maps, auth_cache: &AuthCache) {
+        let (last_known, followed) = (self.last_known.clone(), (maps.clone(), auth_cache.clone()));
+        self.spawn(async move { last_known.follow(followed.0, followed.1).await });
+        let Some(map) = self.provisional.map.get() else {
+            return;
+        };
+        maps.publish(map.clone());
+        self.last_known.enforce_in(auth_cache);
+        let (registration, shutdown) = (self.registration.clone(), self.shutdown.clone());
+        let refusal = self.provisional.refusal.clone();
+        self.spawn(async move {
+            match registration.register().await {
+                Ok(_) => tracing::info!("registered with the placement group"),
+                Err(error) => {
+                    *refusal.lock().expect("the mutex is not poisoned") = Some(error);
+                    shutdown.cancel();
+                }
+            }
+        });
+    }
+
+    /// Runs a task until shutdown.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(shutdown.run_until_cancelled_owned(task));
+    }
+}

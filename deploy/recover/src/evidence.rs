@@ -1,0 +1,139 @@
+//! Finds the cross-group transactions that a replica knows to be committed.
+//!
+//! There are three sources. A coordinator has a decision record until all participants have committed. The change
+//! index lists the transactions that changed the group, until compaction. The retained Raft log covers the changes that
+//! an earlier release has applied, whose index lacks that list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use caucus_api::shard::{Command, Write};
+use caucus_api::{CommandBody, WriteAction};
+use caucus_engine::keys::{self, state_kind};
+use caucus_engine::{Direction, Error, Space};
+use caucus_ring::Vnode;
+use caucus_state::changes::{self, ChangesRecord, CrossGroupCommit};
+use prost::Message;
+
+use crate::error::corrupt;
+use crate::replay::RecoveredGroup;
+
+/// Receives a commit, and the vnodes that it changed in this group if they are known.
+pub(crate) type CommitVisitor<'a> = dyn FnMut(&CrossGroupCommit, &BTreeSet<Vnode>) + 'a;
+
+pub(crate) fn decode(command: Bytes) -> Result<Command, Error> {
+    Command::decode(command).map_err(|_| corrupt("a log entry"))
+}
+
+/// Returns the writes of a command, each with its revision.
+pub(crate) fn writes(command: &Command) -> impl Iterator<Item = (u64, WriteAction)> + '_ {
+    let (first, writes) = match &command.command {
+        Some(CommandBody::Batch(batch)) => (batch.first_revision, &batch.writes[..]),
+        _ => (0, &[][..]),
+    };
+    let action = |encoded: &Bytes| Write::decode(encoded.clone()).ok()?.action;
+    let numbered = writes.iter().zip(first..);
+    numbered.filter_map(move |(encoded, revision)| Some((revision, action(encoded)?)))
+}
+
+impl RecoveredGroup {
+    /// Visits the known commits above a revision. A commit may be visited several times, and older ones may be too.
+    pub(crate) fn commits(&self, after: u64, visit: &mut CommitVisitor<'_>) -> Result<(), Error> {
+        for txn in self.published.prepared().all() {
+            if let Some(prepare) = txn.prepare.as_ref().filter(|_| txn.revision > 0) {
+                let commit = CrossGroupCommit::new(prepare, txn.attempt, txn.revision, &txn.path);
+                visit(&commit, &BTreeSet::new());
+            }
+        }
+        let routing = self.published.scope().routing.clone();
+        self.changes(after, &mut |first, record| {
+            for commit in &record.commits {
+                let own = record.changes.iter();
+                let own = own.filter(|change| first + change.offset == commit.revision);
+                let vnodes = own.filter_map(|change| Some(routing.as_ref()?.vnode(&change.key)));
+                visit(commit, &vnodes.collect());
+            }
+        })?;
+        self.logged_commits(visit);
+        Ok(())
+    }
+
+    /// Visits the records of the change index that may have changes above a revision, newest first.
+    pub(crate) fn changes(
+        &self,
+        after: u64,
+        visit: &mut dyn FnMut(u64, &ChangesRecord),
+    ) -> Result<(), Error> {
+        let end = keys::kind_range(self.storage(), state_kind::CHANGES).end;
+        let start = keys::changes(self.storage(), 1);
+        let reader = self.reader();
+        let mut scan = reader.scan(Space::State, &start, &end, Direction::Reverse)?;
+        while let Some((key, stored)) = scan.next()? {
+            let first = changes::first_revision(self.storage(), &key)?;
+            visit(first, &changes::changed(stored)?);
+            if first <= after {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn logged_commits(&self, visit: &mut CommitVisitor<'_>) {
+        // The attempts in progress. Only a coordinator sets the revision, when it decides.
+        let mut open = BTreeMap::<u64, CrossGroupCommit>::new();
+        let mut report = |commit: Option<CrossGroupCommit>| {
+            if let Some(commit) = commit.filter(|commit| commit.revision > 0) {
+                visit(&commit, &BTreeSet::new());
+            }
+        };
+        for (revision, action) in self.logged_writes() {
+            match action {
+                WriteAction::Prepare(prepare) => {
+                    let is_own = prepare.coordinator == self.id();
+                    let attempt = if is_own { revision } else { prepare.attempt };
+                    open.insert(attempt, CrossGroupCommit::new(&prepare, attempt, 0, &[]));
+                }
+                WriteAction::Settle(settle) => {
+                    let prepare = settle.prepare.unwrap_or_default();
+                    let decided = CrossGroupCommit::new(&prepare, prepare.attempt, revision, &[]);
+                    open.insert(prepare.attempt, decided);
+                }
+                WriteAction::Decide(decide) => {
+                    if let Some(commit) = open.get_mut(&decide.attempt) {
+                        (commit.revision, commit.path) = (revision, decide.path);
+                    }
+                }
+                WriteAction::Commit(commit) => {
+                    report(open.remove(&commit.attempt).map(|known| CrossGroupCommit {
+                        revision: commit.revision,
+                        path: commit.path,
+                        ..known
+                    }));
+                }
+                // A decision may have been rejected. Only its Forget proves that it was applied.
+                WriteAction::Forget(forget) => {
+                    let attempts = forget.others.iter().chain([&forget.attempt]);
+                    attempts.for_each(|attempt| report(open.remove(attempt)));
+                }
+                WriteAction::Abort(abort) => _ = open.remove(&abort.attempt),
+                WriteAction::Put(_)
+                | WriteAction::Delete(_)
+                | WriteAction::Txn(_)
+                | WriteAction::Own(_)
+                | WriteAction::Take(_) => {}
+            }
+        }
+    }
+
+    /// Returns the writes in the retained log. The state does not depend on the applied entries, so a corrupt one only
+    /// ends that part of the log.
+    pub(crate) fn logged_writes(&self) -> impl Iterator<Item = (u64, WriteAction)> + '_ {
+        let log = &self.replica.log;
+        let parts = [log.start..log.applied, log.applied..log.end].into_iter();
+        let scans = parts.filter_map(|range| self.replica.commands(range).ok());
+        let commands = scans.flat_map(|mut scan| {
+            std::iter::from_fn(move || decode(scan.next_command().ok()??.1).ok())
+        });
+        commands.flat_map(|command| writes(&command).collect::<Vec<_>>())
+    }
+}

@@ -1,0 +1,229 @@
+//! Plans a recovery: chooses the replicas and the cut, and refuses a loss that the operator has not accepted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use caucus_engine::{Engine, Error};
+use caucus_ring::{ClusterMap, FormatLevel};
+use caucus_state::VnodeHolding;
+use caucus_state::changes::removed_through;
+
+use crate::cut::{PartialTxn, TxnAudit, complete_transactions};
+use crate::error::RecoverError;
+use crate::ownership::VnodeSources;
+use crate::replay::{RecoveredGroup, RecoveredPlacement};
+use crate::report::{MissingGroup, RecoveryReport};
+use crate::selection::{CheckProgress, SelectedReplicas, Survivor};
+
+/// The choices of the operator.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RecoveryOptions {
+    /// Discards all changes after this revision.
+    pub to_revision: Option<u64>,
+    /// Continues without the groups that have no usable replica.
+    pub allow_missing_groups: bool,
+    /// Keeps all surviving writes, even if some cross-group transactions are then half applied.
+    pub allow_partial_transactions: bool,
+}
+
+/// A consistent state of a cluster, reconstructed from surviving replicas.
+pub struct OfflineRecovery {
+    pub(crate) placement: Option<RecoveredPlacement>,
+    pub(crate) groups: BTreeMap<u32, RecoveredGroup>,
+    pub(crate) sources: VnodeSources,
+    /// The revision at which the replicas are read; `None` for their latest state.
+    pub(crate) cut: Option<u64>,
+    /// The description of the state, and of what it may lack.
+    pub report: RecoveryReport,
+}
+
+impl OfflineRecovery {
+    /// Verifies and replays the best replica of each group. The stores must belong to one cluster, and are only read.
+    /// `scratch` must be empty.
+    ///
+    /// # Errors
+    ///
+    /// See [`RecoverError`].
+    pub fn plan(
+        survivors: &[Survivor],
+        scratch: &Arc<dyn Engine>,
+        options: RecoveryOptions,
+        on_progress: &dyn Fn(CheckProgress),
+    ) -> Result<OfflineRecovery, RecoverError> {
+        let SelectedReplicas {
+            placement,
+            mut groups,
+            warnings,
+        } = SelectedReplicas::load(survivors, scratch, on_progress)?;
+        let causes: String = warnings.iter().map(|why| format!("; {why}")).collect();
+        let ring = |group: &RecoveredGroup| Some(group.published.scope().routing.clone()?.ring);
+        let Some(ring) = groups.values().find_map(ring) else {
+            return Err(RecoverError::NoData { causes });
+        };
+        complete_transactions(&mut groups)?;
+        let mut recovery = OfflineRecovery {
+            sources: VnodeSources::choose(&groups, ring.vnodes()),
+            placement,
+            groups,
+            cut: None,
+            report: RecoveryReport {
+                vnodes: ring.vnodes(),
+                warnings,
+                ..RecoveryReport::default()
+            },
+        };
+        recovery.report.missing_groups = recovery.missing_groups();
+        if !recovery.report.missing_groups.is_empty() && !options.allow_missing_groups {
+            let lost = recovery.report.describe_missing().join(", nor of ");
+            return Err(RecoverError::MissingGroups { lost, causes });
+        }
+        recovery.choose_cut(options)?;
+        recovery.warn_of_unrecorded_transactions();
+        recovery.summarize()?;
+        Ok(recovery)
+    }
+
+    pub(crate) fn map(&self) -> Option<&ClusterMap> {
+        self.placement.as_ref().map(|placement| &*placement.map)
+    }
+
+    /// Returns the groups that at least one vnode is read from.
+    pub(crate) fn source_groups(&self) -> impl Iterator<Item = &RecoveredGroup> {
+        let groups = self.groups.values();
+        groups.filter(|group| self.sources.holdings(group.id()).next().is_some())
+    }
+
+    fn missing_groups(&self) -> Vec<MissingGroup> {
+        let mut missing = BTreeMap::<Option<u32>, u32>::new();
+        if self.placement.is_none() {
+            missing.insert(Some(0), 0);
+        }
+        let map = self.map().filter(|map| map.has_owners());
+        for vnode in self.sources.vnodes(None).iter() {
+            *missing
+                .entry(map.map(|map| map.owner(vnode).0))
+                .or_default() += 1;
+        }
+        let missing = missing.into_iter();
+        missing
+            .map(|(group, vnodes)| MissingGroup { group, vnodes })
+            .collect()
+    }
+
+    fn choose_cut(&mut self, options: RecoveryOptions) -> Result<(), RecoverError> {
+        let oldest = self.oldest_readable()?;
+        if options
+            .to_revision
+            .is_some_and(|revision| revision < oldest)
+        {
+            return Err(RecoverError::Compacted(oldest));
+        }
+        let is_included = |revision: u64| options.to_revision.is_none_or(|to| revision <= to);
+        let partial = self
+            .first_partial()?
+            .filter(|txn| is_included(txn.revision));
+        let unverifiable = self.unverifiable()?;
+        self.cut = options.to_revision;
+        if options.allow_partial_transactions {
+            let bounds = partial.map(|txn| txn.revision - 1).into_iter();
+            let bound = bounds
+                .chain(unverifiable.map(|(revision, ..)| revision))
+                .min();
+            self.report.partial_transactions_after = bound;
+            return Ok(());
+        }
+        let unreadable = partial.filter(|txn| txn.revision - 1 < oldest);
+        let unreadable = unreadable.map(|txn| (txn.revision - 1, txn.group, oldest));
+        if let Some((revision, group, compacted)) = unverifiable.or(unreadable) {
+            return Err(RecoverError::TooFarApart {
+                group,
+                revision,
+                compacted,
+            });
+        }
+        if let Some(PartialTxn { revision, group }) = partial {
+            self.cut = Some(revision - 1);
+            self.report.limited_by_group = Some(group);
+        }
+        Ok(())
+    }
+
+    fn first_partial(&self) -> Result<Option<PartialTxn>, Error> {
+        let missing = &self.report.missing_groups;
+        let is_given_up = |id: u32| {
+            missing
+                .iter()
+                .any(|one| one.group.is_none_or(|group| group == id))
+        };
+        let audit = TxnAudit {
+            groups: &self.groups,
+            sources: &self.sources,
+            map: self.map(),
+            is_given_up: &is_given_up,
+        };
+        audit.first_partial()
+    }
+
+    /// Returns the oldest revision at which all vnodes can be read. Compacted history counts until it is removed.
+    fn oldest_readable(&self) -> Result<u64, Error> {
+        let mut oldest = 0;
+        for group in self.source_groups() {
+            oldest = oldest.max(removed_through(group.reader(), group.storage())?);
+            for holding in self.sources.holdings(group.id()) {
+                if let VnodeHolding::Arrived { compacted, .. } = holding {
+                    oldest = oldest.max(compacted);
+                }
+            }
+        }
+        Ok(oldest)
+    }
+
+    /// Finds a replica that ends before the change index of another replica begins, so that the transactions in between
+    /// are unknown. Returns the replica's revision, its group, and the end of the gap. An idle group has no such gap,
+    /// because it applies every compaction.
+    fn unverifiable(&self) -> Result<Option<(u64, u32, u64)>, Error> {
+        let mut removed = 0;
+        for group in self.groups.values() {
+            removed = removed.max(removed_through(group.reader(), group.storage())?);
+        }
+        let lagging = self.source_groups().filter(|group| {
+            let is_final = group.replica.has_quorum && group.undecided().next().is_none();
+            !is_final && group.resolved() < removed
+        });
+        Ok(lagging
+            .map(|group| (group.resolved(), group.id(), removed))
+            .min())
+    }
+
+    /// Earlier releases record cross-group transactions only in the Raft log, which may have been purged.
+    fn warn_of_unrecorded_transactions(&mut self) {
+        let map = self.map();
+        if map.is_some_and(|map| map.pending().supports(FormatLevel::Recovery)) {
+            return;
+        }
+        let purged = self
+            .groups
+            .values()
+            .filter(|group| group.replica.log.start > 0);
+        let logged_from = |group: &RecoveredGroup| {
+            let first = group.logged_writes().next();
+            (
+                first.map_or(group.highest, |(revision, _)| revision),
+                group.id(),
+            )
+        };
+        let Some((horizon, holder)) = purged.map(logged_from).max() else {
+            return;
+        };
+        let others = self.source_groups();
+        let others = others.filter(|group| !group.replica.has_quorum && group.id() != holder);
+        let oldest = others.map(|group| (group.resolved(), group.id())).min();
+        if let Some((revision, group)) = oldest.filter(|(revision, _)| *revision < horizon) {
+            self.report.warnings.push(format!(
+                "cross-group transactions between the revisions {revision} and {horizon} cannot be verified, because an \
+                 earlier release may have applied them; group {group} is assumed to have been idle in that range, and \
+                 --to-revision {revision} avoids the assumption"
+            ));
+        }
+    }
+}

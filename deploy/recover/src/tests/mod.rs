@@ -1,0 +1,8 @@
+//! Recoveries from handwritten logs.
+
+mod directories;
+mod disk;
+mod moves;
+mod overlay;
+mod replicas;
+mod transactions;

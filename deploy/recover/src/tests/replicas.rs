@@ -1,0 +1,93 @@
+//! The choice and the replay of replicas.
+
+use caucus_engine::{Space, keys};
+
+use super::disk::*;
+use crate::{MissingGroup, RecoverError, RecoveryOptions};
+
+/// Returns a replica of group 1 whose log has a put at each revision.
+fn replica(id: u64, revisions: &[u64]) -> TestDisk {
+    let mut disk = TestDisk::replica(1, id);
+    for revision in revisions {
+        disk.put(*revision, &key(1));
+    }
+    disk
+}
+
+#[test]
+fn entries_beyond_the_commit_index_are_kept_but_prove_nothing() {
+    let mut disks = cluster();
+    disks[0].put(10, &key(1)).flush().put(20, &key(1));
+    let (report, revisions) = recover(&disks);
+    assert_eq!(revisions, [20, 2, 3]);
+    let group = &report.groups[0];
+    assert_eq!((group.complete_through, group.unconfirmed_entries), (10, 1));
+    assert_eq!(caucus_state::highest(&disks[0].engine, STATE), Ok(10));
+}
+
+#[test]
+fn later_term_wins_over_longer_log() {
+    let (deposed, mut current) = (replica(1, &[5, 6, 9]), replica(2, &[5]));
+    current.term = 2;
+    current.put(7, &key(1));
+    let (report, revisions) = recover([&deposed, &current]);
+    assert_eq!((revisions[0], &*report.groups[0].data_dir), (7, "disk 2"));
+    assert!(report.groups[0].has_quorum);
+    assert_eq!(report.groups[0].complete_through, 7);
+    assert!(!recover([&current]).0.groups[0].has_quorum);
+}
+
+#[test]
+fn corrupt_state_falls_back_to_another_replica() {
+    let (mut best, other) = (replica(1, &[5, 6]), replica(2, &[5]));
+    let record = keys::current(STATE, vnode(&key(1)).0, &key(1));
+    assert!(
+        best.flush()
+            .engine
+            .corrupt_detectably(Space::State, &record)
+    );
+    let (report, revisions) = recover([&best, &other]);
+    assert_eq!((revisions[0], report.groups[0].has_quorum), (5, false));
+    assert!(report.warnings[0].contains("group 1 in disk 1 is unusable"));
+    let refused = recover_with([&best], DEFAULTS).unwrap_err().to_string();
+    assert!(refused.contains("no usable replica") && refused.contains("corrupt"));
+}
+
+#[test]
+fn corrupt_log_is_used_up_to_the_damage() {
+    let damaged = replica(1, &[5, 6, 7, 8]);
+    assert!(damaged.engine.rot(Space::Log, &keys::entry(LOG, 3), 200));
+    let (report, revisions) = recover([&damaged, &replica(2, &[5])]);
+    assert_eq!((revisions[0], report.groups[0].has_quorum), (6, false));
+    assert!(report.warnings[0].contains("group 1 in disk 1 is only partly usable"));
+    assert_eq!(recover([&damaged, &replica(2, &[5, 6, 7])]).1[0], 7);
+}
+
+#[test]
+fn missing_group_needs_the_flag() {
+    let disks = cluster();
+    let refused = recover_with(&disks[..2], RecoveryOptions::default()).unwrap_err();
+    assert!(matches!(refused, RecoverError::MissingGroups { .. }));
+    for expected in ["users, roles", "5 of 16 vnodes", "--allow-missing-groups"] {
+        assert!(refused.to_string().contains(expected), "{refused}");
+    }
+    let (report, revisions) = recover(&disks[..2]);
+    let lost = [(None, 5), (Some(0), 0)].map(|(group, vnodes)| MissingGroup { group, vnodes });
+    assert_eq!(
+        (&report.missing_groups[..], revisions),
+        (&lost[..], [1, 2, 0])
+    );
+}
+
+#[test]
+fn backup_revision_covers_discarded_changes() {
+    let mut disks = cluster();
+    disks[0].put(5_000_000_000, &key(1));
+    let options = RecoveryOptions {
+        to_revision: Some(2),
+        ..DEFAULTS
+    };
+    let (report, revisions) = recover_with(&disks, options).unwrap();
+    assert_eq!((report.revision, revisions), (2, [1, 2, 0]));
+    assert_eq!(report.backup_revision, 5_000_000_000);
+}

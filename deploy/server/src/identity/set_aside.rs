@@ -1,0 +1,137 @@
+//! Sets a node's data aside, so that the node rejoins its cluster under a new ID.
+//!
+//! ```text
+//!   write REJOIN ─▶ next start: move the data to set-aside-N/ ─▶ write a new IDENTITY ─▶ delete REJOIN
+//! ```
+//!
+//! No data is deleted: `set-aside-N` is a complete data directory. `REJOIN` stays until the last step, so a start after a
+//! crash resumes the steps. `IDENTITY` moves first, so that the old identity never runs without its store.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use super::{Error, IDENTITY, MARKS, Rejoined, STORE, create, lock, read};
+use crate::config::ValidatedConfig;
+
+/// The request. The file has one additional seed address per line.
+const REJOIN: &str = "REJOIN";
+const PREFIX: &str = "set-aside-";
+/// The directory while it is incomplete.
+const PART: &str = "set-aside.part";
+/// A store that never held a replica, while it is being deleted.
+const UNUSED: &str = "store.unused";
+
+fn system(dir: &Path) -> impl Fn(io::Error) -> Error {
+    move |cause| Error::System {
+        dir: dir.to_owned(),
+        cause,
+    }
+}
+
+fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Treats a missing file as success.
+fn if_present(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Makes the next start set the data aside and rejoin.
+pub(crate) fn request_rejoin(dir: &Path, seeds: &[String]) -> Result<(), Error> {
+    let attempt = || {
+        let temporary = dir.join("REJOIN.new");
+        let mut file = File::create(&temporary)?;
+        seeds.iter().try_for_each(|seed| writeln!(file, "{seed}"))?;
+        file.sync_all()?;
+        fs::rename(&temporary, dir.join(REJOIN))?;
+        sync(dir)
+    };
+    attempt().map_err(system(dir))
+}
+
+/// Fails if a process uses the directory.
+pub(crate) fn check_unused(dir: &Path) -> Result<(), Error> {
+    // A lock file that another user creates here could keep the node from starting.
+    match dir.join(super::LOCK).exists() {
+        true => lock(dir).map(drop),
+        false => Ok(()),
+    }
+}
+
+/// Whether the directory has any file of a node.
+pub(crate) fn has_data(dir: &Path) -> bool {
+    let names = [IDENTITY, MARKS, STORE, PART];
+    names.iter().any(|name| dir.join(name).exists())
+}
+
+/// Returns a directory that was set aside, if there is one.
+pub(crate) fn find(dir: &Path) -> Option<PathBuf> {
+    let mut entries = fs::read_dir(dir).ok()?.flatten();
+    let found = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
+    found.map(|entry| entry.path())
+}
+
+/// Carries out a request of [`request_rejoin`]. The caller holds the lock.
+pub(super) fn rejoin_if_requested(dir: &Path, config: &ValidatedConfig) -> Result<(), Error> {
+    let seeds: Vec<String> = match fs::read_to_string(dir.join(REJOIN)) {
+        Ok(text) => text.lines().map(str::to_owned).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(cause) => return Err(system(dir)(cause)),
+    };
+    let (own, configured) = (config.advertise_peer(), config.placement_addresses());
+    if seeds.iter().chain(&configured).all(|seed| *seed == own) {
+        return Err(Error::NoSeeds(dir.to_owned()));
+    }
+    if has_data(dir) {
+        let aside = move_aside(dir).map_err(system(dir))?;
+        tracing::warn!(
+            directory = %aside.display(),
+            "the node's data was set aside; delete that directory once the cluster is healthy"
+        );
+    }
+    let overrides = config.node_id();
+    create(dir, config, Some(Rejoined { overrides, seeds }))?;
+    let done = fs::remove_file(dir.join(REJOIN)).and_then(|()| sync(dir));
+    done.map_err(system(dir))
+}
+
+fn move_aside(dir: &Path) -> io::Result<PathBuf> {
+    let part = dir.join(PART);
+    fs::create_dir_all(&part)?;
+    for name in [IDENTITY, MARKS, STORE] {
+        if_present(fs::rename(dir.join(name), part.join(name)))?;
+        sync(&part)?;
+        sync(dir)?;
+    }
+    let mut names = (1..u32::MAX).map(|number| dir.join(format!("{PREFIX}{number}")));
+    let free = names.find(|name| !name.exists());
+    let aside = free.ok_or(io::ErrorKind::AlreadyExists)?;
+    fs::rename(part, &aside)?;
+    sync(dir)?;
+    Ok(aside)
+}
+
+/// Deletes the files that a refused start has created, unless the node has ever registered. The caller has verified that
+/// the store holds no replica.
+pub(crate) fn discard_unregistered(dir: &Path) -> Result<(), Error> {
+    let _lock = lock(dir)?;
+    if read(dir)?.is_none_or(|identity| identity.cluster_id.is_some()) {
+        return Ok(());
+    }
+    let attempt = || {
+        // The rename is atomic, so a crash leaves neither part of a store nor a store without an identity.
+        if_present(fs::remove_dir_all(dir.join(UNUSED)))?;
+        if_present(fs::rename(dir.join(STORE), dir.join(UNUSED)))?;
+        if_present(fs::remove_file(dir.join(MARKS)))?;
+        sync(dir)?;
+        fs::remove_file(dir.join(IDENTITY))?;
+        if_present(fs::remove_dir_all(dir.join(UNUSED)))?;
+        sync(dir)
+    };
+    attempt().map_err(system(dir))
+}

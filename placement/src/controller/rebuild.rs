@@ -1,0 +1,36 @@
+//! Automatic rebuilds of corrupt replicas. The health model decides which are safe.
+
+use crate::catalog::{Catalog, Command, Rebuild};
+use crate::metrics;
+use crate::planner::PlannerLimits;
+use crate::reports::Health;
+
+/// Returns the command that starts the next rebuild.
+pub(super) fn next(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {
+    if health.to_rebuild.is_empty() {
+        return None;
+    }
+    let changes = catalog.pending().replicas;
+    let mut commands = health.to_rebuild.iter().filter_map(|&(group, replica)| {
+        let is_due = match changes.get(&group) {
+            // A corrupt learner would block its group's change forever.
+            Some(change) => change.joins == Some(replica),
+            None => changes.len() < limits.replica_changes,
+        };
+        is_due.then_some(Command::Rebuild(Rebuild {
+            group,
+            replica,
+            is_automatic: true,
+        }))
+    });
+    // A command that is rejected at every step would block the other rebuilds and all rebalancing.
+    commands.find(|command| catalog.clone().apply(command.clone()).answer.is_ok())
+}
+
+/// Logs and counts an applied command, if it has started a rebuild.
+pub(super) fn record(command: &Command) {
+    if let Command::Rebuild(Rebuild { group, replica, .. }) = command {
+        tracing::warn!(%group, %replica, "rebuilding a corrupt replica from the other replicas");
+        metrics::count_rebuild();
+    }
+}

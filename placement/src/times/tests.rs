@@ -1,0 +1,188 @@
+//! Tests of the time table, its stored records and its queries.
+
+use std::collections::BTreeMap;
+
+use caucus_api::placement::{TimeMark, TimesQuery};
+use proptest::prelude::*;
+
+use super::query::select;
+use super::table::MarkWrite;
+use super::{PendingMarks, TimeTable};
+
+/// The start of an hour.
+const START: u64 = 1_800_000_000;
+
+fn span(revision: u64, since_s: u64, until_s: u64) -> TimeMark {
+    TimeMark {
+        revision,
+        since_s,
+        until_s,
+    }
+}
+
+fn exact(revision: u64, second: u64) -> TimeMark {
+    span(revision, second, second)
+}
+
+/// Returns a table of these revisions and seconds.
+fn table(marks: &[(u64, u64)]) -> TimeTable {
+    let mut table = TimeTable::default();
+    for (revision, second) in marks {
+        table.append(exact(*revision, *second));
+    }
+    table
+}
+
+fn marks(table: &TimeTable) -> Vec<TimeMark> {
+    table.slices().flatten().copied().collect()
+}
+
+#[test]
+fn a_second_has_one_mark_and_repeated_marks_are_ignored() {
+    let table = table(&[
+        (1, START),
+        (2, START),
+        (5, START),
+        (4, START + 9),
+        (9, START + 1),
+    ]);
+    let expected = [span(1, 0, START), exact(5, START), exact(9, START + 1)];
+    assert_eq!(marks(&table), expected);
+}
+
+#[test]
+fn a_clock_that_steps_back_adds_no_revision_to_a_completed_second() {
+    let now = START + 100;
+    for behind in [now - 30, 5] {
+        let table = table(&[
+            (1, START),
+            (5, now),
+            (6, behind),
+            (7, behind + 1),
+            (8, now + 2),
+        ]);
+        let expected = [exact(5, now), span(7, behind, now + 1), exact(8, now + 2)];
+        assert_eq!(marks(&table)[1..], expected);
+    }
+}
+
+#[test]
+fn marks_of_a_clock_that_was_years_ahead_are_replaced() {
+    let (wrong, now) = (2 * START, START + 60);
+    let table = table(&[
+        (1, START),
+        (5, START + 1),
+        (6, wrong),
+        (7, wrong + 1),
+        (8, now),
+        (9, now + 1),
+    ]);
+    let expected = [
+        exact(5, START + 1),
+        span(8, START + 1, now),
+        exact(9, now + 1),
+    ];
+    assert_eq!(marks(&table)[1..], expected);
+}
+
+#[test]
+fn old_marks_are_merged_into_minutes_and_hours() {
+    let mut table = TimeTable::with_capacities([100, 100, 5]);
+    for second in 0..36_000 {
+        table.append(exact(second + 1, START + second));
+    }
+    let marks = marks(&table);
+    assert_eq!(marks.len(), 205);
+    assert_eq!(marks[0].since_s, 0);
+    assert_eq!(marks[1], span(21_600, START + 18_000, START + 21_599));
+    assert_eq!(marks[103], span(35_880, START + 35_820, START + 35_879));
+    assert_eq!(marks[105], exact(35_901, START + 35_900));
+}
+
+#[test]
+fn queries_include_pending_marks() {
+    let table = table(&[(1, START), (5, START + 1), (9, START + 10)]);
+    let pending = PendingMarks::new(|| 0);
+    for (revision, second) in [(9, 10), (10, 20), (12, 20)] {
+        pending.granted_at(revision, START + second);
+    }
+    let revisions = |query: TimesQuery| -> Vec<u64> {
+        let marks = select(&table, pending.all(), &query);
+        marks.iter().map(|mark| mark.revision).collect()
+    };
+    let query = TimesQuery::default;
+    assert_eq!(
+        revisions(TimesQuery {
+            revisions: vec![13, 10, 5, 2],
+            ..query()
+        }),
+        [5, 12]
+    );
+    assert_eq!(
+        revisions(TimesQuery {
+            after: 5,
+            limit: 9,
+            ..query()
+        }),
+        [9, 12]
+    );
+    assert_eq!(
+        revisions(TimesQuery {
+            after: 0,
+            limit: 2,
+            ..query()
+        }),
+        [1, 5]
+    );
+    let at = |second| {
+        revisions(TimesQuery {
+            second: Some(second),
+            ..query()
+        })
+    };
+    assert_eq!(at(START - 1), [1]);
+    assert_eq!(at(START + 9), [5, 9]);
+    assert_eq!(at(START + 10), [9, 12]);
+    assert_eq!(at(START + 20), [12]);
+}
+
+#[test]
+fn pending_marks_are_bounded() {
+    let pending = PendingMarks::new(|| 0);
+    (1..=5000).for_each(|second| pending.granted_at(second, START + second));
+    let marks = pending.all();
+    assert_eq!(
+        (marks.len(), marks[0]),
+        (3600, span(1401, START + 1, START + 1401))
+    );
+}
+
+proptest! {
+    #[test]
+    fn the_table_is_ordered_bounded_and_equal_to_its_records(
+        steps in prop::collection::vec(prop_oneof![8 => 0..90_i64, 2 => -90..4000_i64, 1 => -300_000..300_000_i64], 1..300),
+    ) {
+        let capacities = [8, 4, 3];
+        let (mut table, mut stored) = (TimeTable::with_capacities(capacities), BTreeMap::new());
+        let mut now = START;
+        for (revision, step) in (1..).zip(steps) {
+            now = now.saturating_add_signed(step);
+            for write in table.append(exact(revision, now)) {
+                match write {
+                    MarkWrite::Put(mark, tier) => _ = stored.insert(mark.revision, (mark, tier)),
+                    MarkWrite::Delete(revision) => prop_assert!(stored.remove(&revision).is_some()),
+                }
+            }
+            let marks = marks(&table);
+            prop_assert!(marks.len() <= 15);
+            prop_assert!(marks.is_sorted_by(|a, b| a.revision < b.revision && a.until_s <= b.until_s));
+            let last = marks[marks.len() - 1];
+            prop_assert!(last.revision == revision && (last.since_s..=last.until_s).contains(&now));
+        }
+        let mut loaded = TimeTable::with_capacities(capacities);
+        for (mark, tier) in stored.into_values() {
+            loaded.load(mark, tier).unwrap();
+        }
+        prop_assert_eq!(loaded, table);
+    }
+}

@@ -1,0 +1,33 @@
+//! Permissions for consistency checks.
+
+use caucus_accounts::ClusterPrivilege;
+use caucus_api::placement::ConsistencyResponse;
+use caucus_client::PlacementError;
+use caucus_ring::GroupId;
+use tokio::time::Instant;
+
+use crate::{AuthAction, Frontend};
+
+impl Frontend {
+    /// Returns the state of a group's consistency checks, which requires the `status` privilege. With `start`, also
+    /// starts a check, which requires the `rebalance` privilege and is audited.
+    pub async fn consistency(
+        &self,
+        group: GroupId,
+        start: bool,
+        deadline: Instant,
+    ) -> Result<ConsistencyResponse, PlacementError> {
+        let (privilege, draft) = match start {
+            true => (
+                ClusterPrivilege::Rebalance,
+                self.draft("operate", || format!("Verify({group})").into()),
+            ),
+            false => (ClusterPrivilege::Status, None),
+        };
+        let allowed = self.allow(AuthAction::ClusterPrivilege(privilege), deadline);
+        let allowed = allowed.await;
+        allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
+        let work = self.shared.router.consistency(group, start, deadline);
+        self.audited(draft, work.await).await
+    }
+}

@@ -1,0 +1,59 @@
+//! Authorization and audit of group recoveries.
+
+use std::collections::BTreeSet;
+
+use caucus_accounts::ClusterPrivilege;
+use caucus_router::{Error, RecoveryError, RecoveryReport};
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::audit::AuditResult;
+use crate::{AuthAction, Frontend};
+
+impl AuditResult for RecoveryError {
+    fn audit_result(&self) -> &'static str {
+        match self {
+            RecoveryError::Interrupted(_) => "unknown",
+            RecoveryError::FormatLevel(_)
+            | RecoveryError::UnknownGroup(_)
+            | RecoveryError::Refused(_)
+            | RecoveryError::Unsettled(_)
+            | RecoveryError::OtherNodes(_) => "failed",
+        }
+    }
+}
+
+impl Frontend {
+    /// Recovers groups without a quorum, or only describes the recovery if `lost_nodes` is `None`. The `admin` privilege
+    /// is checked against the node's own copy of the accounts, so the placement group is not needed.
+    ///
+    /// # Errors
+    ///
+    /// The outer error is a denial, and the inner one comes from the recovery.
+    pub async fn recover_groups(
+        &self,
+        groups: BTreeSet<u32>,
+        lost_nodes: Option<BTreeSet<u32>>,
+        deadline: Instant,
+    ) -> Result<Result<RecoveryReport, RecoveryError>, Error> {
+        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+        self.allow(admin, deadline).await?;
+        let Some(lost_nodes) = lost_nodes else {
+            return Ok(self.shared.router.plan_recovery(&groups).await);
+        };
+        // A client that disconnects neither interrupts the recovery nor suppresses its audit line.
+        let this = self.clone();
+        let recovering = tokio::spawn(async move {
+            let about = || json!({ "groups": groups, "lost_nodes": lost_nodes });
+            let draft = this.draft("recover_groups", about);
+            let done = this.shared.router.recover_groups(&groups, &lost_nodes);
+            this.audited(draft, done.await).await
+        });
+        let stopped = |_| {
+            Err(RecoveryError::Interrupted(
+                "the node is stopping".to_owned(),
+            ))
+        };
+        Ok(recovering.await.unwrap_or_else(stopped))
+    }
+}

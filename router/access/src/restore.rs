@@ -1,0 +1,351 @@
+//! The parts of a restore that need more than ordinary writes: the cluster metadata, lease owners, and an exemption from
+//! quotas.
+//!
+//! ```text
+//!  routing rules ─▶ quotas, sequence offset ─▶ roles ─▶ users ─▶ enable authentication
+//! ```
+//!
+//! A restore only adds what the cluster lacks. It therefore never changes the caller's own credentials, and a repeated
+//! request continues where an interrupted one stopped.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caucus_accounts::{Access, AccountRefusal, Accounts, Change, ClusterPrivilege, ROOT};
+use caucus_api::backup::{ClusterMetadata, Lease};
+use caucus_api::placement::SetRoute;
+use caucus_api::placement::operate::Operation;
+use caucus_api::range::prefix_end;
+use caucus_api::znode;
+use caucus_ring::{ClusterMap, FormatLevel, Revision, RuleEntry, Rules, wire};
+use caucus_router::{Error, LeaseError, Listing, Outcome, Reason};
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::time::Instant;
+
+use crate::accounts::new_secret;
+use crate::passwords::is_verifiable;
+use crate::{AccountChangeError, AuthAction, CallerIdentity, Frontend, Principal};
+
+/// The maximum number of concurrent changes to the accounts.
+const CHANGES_IN_FLIGHT_MAX: usize = 32;
+/// The page size of the check for keys. A page fits the records of a new ZooKeeper tree and one more key.
+const PAGE_KEYS: usize = 8;
+
+/// The result of a metadata restore, or of its dry run.
+#[derive(Default)]
+pub struct RestoredMetadata {
+    /// The rules, quotas, roles and users that the cluster already had with another definition, such as ``user `root` ``.
+    pub kept: Vec<String>,
+    /// The added users whose password hash cannot be verified.
+    pub unusable_passwords: Vec<String>,
+    /// Whether authentication is enabled after the restore.
+    pub auth_enabled: bool,
+    /// A token of `root`, if this request enabled authentication. The caller had every permission until then, and needs
+    /// the token to write the keys.
+    pub token: Option<String>,
+}
+
+/// The changes that add the metadata to a cluster.
+#[derive(Default)]
+struct MetadataPlan {
+    rules: Vec<RuleEntry>,
+    /// The quotas and roles, which precede the users that refer to them.
+    definitions: Vec<Change>,
+    users: Vec<Change>,
+    enables_auth: bool,
+    result: RestoredMetadata,
+}
+
+fn invalid(why: String) -> AccountChangeError {
+    AccountChangeError::Other("invalid_request".to_owned(), why)
+}
+
+fn unavailable(why: String) -> Error {
+    Error {
+        reason: Reason::Unavailable(why),
+        outcome: Outcome::Unknown,
+    }
+}
+
+impl MetadataPlan {
+    /// Plans the changes, and validates them on a copy of the accounts.
+    fn new(
+        metadata: ClusterMetadata,
+        accounts: &Accounts,
+        rules: &Rules,
+    ) -> Result<MetadataPlan, AccountChangeError> {
+        let mut plan = MetadataPlan::default();
+        plan.add_rules(metadata.rules, rules)?;
+        for quota in metadata.quotas {
+            let mut quotas = accounts.quotas().iter();
+            let same = quotas.find(|own| own.prefix == quota.prefix);
+            let name = String::from_utf8_lossy(&quota.prefix);
+            if plan.lacks("quota", &name, same.map(|own| *own == quota)) {
+                plan.definitions.push(Change::SetQuota(quota));
+            }
+        }
+        for role in metadata.roles {
+            let own = accounts.role(&role.name);
+            let is_same = own.map(|own| Some(own) == role.role.as_ref());
+            if plan.lacks("role", &role.name, is_same) {
+                plan.definitions.push(Change::SetRole(role));
+            }
+        }
+        for user in metadata.users {
+            let hash = user.password.as_deref().unwrap_or_default();
+            let own = accounts.user(&user.name);
+            let is_same = own.map(|own| own.password == hash && own.roles == user.roles);
+            if plan.lacks("user", &user.name, is_same) {
+                if !hash.is_empty() && !is_verifiable(hash) {
+                    plan.result.unusable_passwords.push(user.name.clone());
+                }
+                plan.users.push(Change::SetUser(user));
+            }
+        }
+        plan.enables_auth = metadata.auth_enabled && !accounts.is_on();
+        plan.result.auth_enabled = metadata.auth_enabled || accounts.is_on();
+        let enable = plan.enables_auth.then(|| Change::EnableAuth(Bytes::new()));
+        let mut copy = accounts.clone();
+        for change in plan.definitions.iter().chain(&plan.users).chain(&enable) {
+            let refused =
+                |why: AccountRefusal| invalid(format!("cannot restore {change:?}: {why}"));
+            copy.apply(change.clone()).map_err(refused)?;
+        }
+        Ok(plan)
+    }
+
+    fn add_rules(
+        &mut self,
+        saved: Vec<wire::RuleEntry>,
+        rules: &Rules,
+    ) -> Result<(), AccountChangeError> {
+        for rule in saved {
+            let rule = RuleEntry::try_from(rule);
+            let rule = rule.map_err(|_| invalid("unknown routing rule kind".to_owned()))?;
+            let same = rules.entries().iter().find(|own| own.prefix == rule.prefix);
+            let name = String::from_utf8_lossy(&rule.prefix);
+            if self.lacks("routing rule", &name, same.map(|own| *own == rule)) {
+                self.rules.push(rule);
+            }
+        }
+        let all = Rules::new(0, [rules.entries(), &self.rules].concat());
+        all.map(drop).map_err(|error| invalid(error.to_string()))
+    }
+
+    /// Whether the cluster lacks an item. `is_same` is `None` in that case, and otherwise compares the definitions.
+    fn lacks(&mut self, kind: &str, name: &str, is_same: Option<bool>) -> bool {
+        if is_same == Some(false) {
+            self.result.kept.push(format!("{kind} `{name}`"));
+        }
+        is_same.is_none()
+    }
+}
+
+impl Frontend {
+    /// Returns the first key with a prefix. The built-in znodes do not count, because a ZooKeeper client creates them
+    /// merely by connecting.
+    pub async fn first_client_key(
+        &self,
+        prefix: &[u8],
+        deadline: Instant,
+    ) -> Result<(Option<Bytes>, Revision), Error> {
+        let mut listing = Listing {
+            start: Bytes::copy_from_slice(prefix),
+            end: prefix_end(prefix).unwrap_or_default(),
+            limit: PAGE_KEYS,
+            ..Listing::default()
+        };
+        loop {
+            let page = self.list(&listing, Revision(0), deadline).await?;
+            let first = page
+                .items
+                .into_iter()
+                .find(|item| !znode::is_built_in(item));
+            match (first, page.next) {
+                (None, Some(next)) => listing.start = next,
+                (first, _) => return Ok((first.map(|item| item.key), page.revision)),
+            }
+        }
+    }
+
+    /// Whether every node supports the metadata and the create revisions of a full restore.
+    pub fn supports_full_restore(&self) -> bool {
+        let map = self.map();
+        map.is_some_and(|map| map.pending().supports(FormatLevel::Recovery))
+    }
+
+    /// Requires the `admin` privilege, and read and write permission on all keys.
+    pub async fn allow_full_restore(&self, deadline: Instant) -> Result<(), Error> {
+        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+        self.allow(admin, deadline).await?;
+        let all = AuthAction::Range(Access::ReadWrite, &[], &[]);
+        self.allow(all, deadline).await
+    }
+
+    /// Authorizes and audits one request of a full restore. The returned handle is exempt from quotas, because the
+    /// backup may exceed a quota that was lowered later.
+    pub async fn for_full_restore(&self, deadline: Instant) -> Result<Frontend, Error> {
+        self.allow_full_restore(deadline).await?;
+        let draft = self.draft("restore", || serde_json::Value::Null);
+        self.note(draft, "done").await;
+        Ok(self.for_caller(Arc::new(CallerIdentity {
+            principal: Principal::Restore,
+            from: self.caller.from,
+        })))
+    }
+
+    /// Grants a lease of a backup to its original owner. An equal lease counts as granted, so a retry succeeds.
+    pub async fn restore_lease(&self, lease: &Lease, deadline: Instant) -> Result<(), LeaseError> {
+        self.allow_full_restore(deadline).await?;
+        let owner = Some(lease.owner.as_str()).filter(|owner| !owner.is_empty());
+        let router = &self.shared.router;
+        let granted = router.grant_to(owner, Some(lease.id), lease.ttl_s, None, deadline);
+        match granted.await {
+            Err(LeaseError::Exists) => {
+                let own = router.lease(lease.id, deadline).await?;
+                let is_same = own.owner.as_deref() == owner
+                    && own.ttl.as_secs() == lease.ttl_s
+                    && !own.is_session;
+                is_same.then_some(()).ok_or(LeaseError::Exists)
+            }
+            granted => granted.map(drop),
+        }
+    }
+
+    /// The amount by which every sequence has advanced in restores; 0 if the cluster was never restored.
+    pub async fn sequence_offset(&self, deadline: Instant) -> Result<u64, Error> {
+        // This waits until the accounts are loaded.
+        self.allow(AuthAction::SignedIn, deadline).await?;
+        let known = self.shared.auth_cache.now();
+        Ok(known
+            .as_ref()
+            .map_or(0, |known| known.accounts().sequence_offset()))
+    }
+
+    /// Adds the metadata of a backup to the cluster, and raises the sequence offset. Invalid metadata changes nothing.
+    pub async fn restore_metadata(
+        &self,
+        (metadata, sequence_offset): (ClusterMetadata, u64),
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<RestoredMetadata, AccountChangeError> {
+        self.allow_full_restore(deadline).await?;
+        let (known, map) = (self.newest_accounts(deadline).await?, self.known_map()?);
+        let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules())?;
+        if dry_run {
+            return Ok(plan.result);
+        }
+        for rule in &plan.rules {
+            self.restore_rule(rule, deadline).await?;
+        }
+        if sequence_offset > known.accounts().sequence_offset() {
+            let raise = Change::RaiseSequenceOffset(sequence_offset);
+            plan.definitions.push(raise);
+        }
+        for changes in [plan.definitions, plan.users] {
+            let changes = futures::stream::iter(changes);
+            let changes = changes.map(|change| self.change_accounts(change, deadline));
+            let changes = changes.buffer_unordered(CHANGES_IN_FLIGHT_MAX);
+            changes.try_collect::<Vec<u64>>().await?;
+        }
+        if plan.enables_auth {
+            let secret = new_secret()?;
+            let enable = Change::EnableAuth(secret.clone());
+            self.change_accounts(enable, deadline).await?;
+            let known = self.newest_accounts(deadline).await?;
+            // Another secret means that another client enabled authentication first.
+            if *known.accounts().secret() == secret {
+                plan.result.token = self.token(known.accounts(), ROOT).map(|(token, _)| token);
+            }
+        }
+        Ok(plan.result)
+    }
+
+    fn known_map(&self) -> Result<Arc<ClusterMap>, Error> {
+        let missing = || unavailable("the node has no cluster map yet".to_owned());
+        self.map().ok_or_else(missing)
+    }
+
+    /// Sets a rule and waits until it is in effect.
+    async fn restore_rule(
+        &self,
+        rule: &RuleEntry,
+        deadline: Instant,
+    ) -> Result<(), AccountChangeError> {
+        let prefix = String::from_utf8_lossy(&rule.prefix);
+        let failed = |why: &str| format!("cannot set the routing rule for `{prefix}`: {why}");
+        let encoded = wire::RuleEntry::from(rule);
+        let set = Operation::SetRoute(SetRoute {
+            prefix: encoded.prefix.into(),
+            kind: encoded.kind,
+            segments: encoded.segments,
+            version: None,
+        });
+        let operated = self.operate(set, deadline).await;
+        let operated = operated.map_err(|error| unavailable(failed(&error.to_string())))?;
+        if !operated.refusal.is_empty() {
+            return Err(unavailable(failed(&operated.detail)).into());
+        }
+        let silent = || unavailable(failed("a group did not respond in time"));
+        let mut map = self.known_map()?;
+        while map.rules().version() < operated.change {
+            let next = self.map_after(map.epoch(), deadline).await;
+            map = next.ok_or_else(silent)?;
+        }
+        match map.pending().rules.refused.as_deref() {
+            _ if map.rules().entries().contains(rule) => Ok(()),
+            Some(key) if !key.is_empty() => Err(invalid(failed(&format!(
+                "the rule would move `{}`, which exists in the cluster or in its history",
+                String::from_utf8_lossy(key)
+            )))),
+            _ => Err(silent().into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_accounts::UserSpec;
+
+    use super::*;
+
+    fn user(name: &str, hash: &str, roles: &[&str]) -> UserSpec {
+        UserSpec {
+            name: name.to_owned(),
+            password: Some(hash.to_owned()),
+            roles: roles.iter().map(|role| (*role).to_owned()).collect(),
+        }
+    }
+
+    fn plan(own: &[UserSpec], users: Vec<UserSpec>) -> Result<MetadataPlan, AccountChangeError> {
+        let mut accounts = Accounts::default();
+        for user in own {
+            accounts.apply(Change::SetUser(user.clone())).unwrap();
+        }
+        let metadata = ClusterMetadata {
+            auth_enabled: true,
+            users,
+            ..ClusterMetadata::default()
+        };
+        MetadataPlan::new(metadata, &accounts, &Rules::default())
+    }
+
+    #[test]
+    fn existing_users_are_kept_and_differences_are_reported() {
+        let (ann, bob) = (user("ann", "", &[]), user("bob", "plain", &[]));
+        let own = [user(ROOT, "new", &[ROOT]), ann.clone()];
+        let plan = plan(&own, vec![ann, bob.clone(), user(ROOT, "old", &[ROOT])]).unwrap();
+        assert_eq!(plan.users, [Change::SetUser(bob)]);
+        assert_eq!(plan.result.kept, ["user `root`"]);
+        assert_eq!(plan.result.unusable_passwords, ["bob"]);
+        assert!(plan.enables_auth);
+    }
+
+    #[test]
+    fn metadata_that_cannot_be_applied_is_rejected_in_advance() {
+        let root = || user(ROOT, "", &[ROOT]);
+        assert!(plan(&[], vec![root()]).is_ok());
+        assert!(plan(&[], vec![root(), user("ann", "", &["missing"])]).is_err());
+        assert!(plan(&[user(ROOT, "", &[])], vec![root()]).is_err());
+    }
+}

@@ -1,0 +1,85 @@
+//! `POST /v1/restore/metadata`: restores routing rules, quotas, roles, users and the authentication setting.
+
+use caucus_access::Frontend;
+use caucus_api::backup::ClusterMetadata;
+use http::header::CACHE_CONTROL;
+use http::request::Parts;
+use http::{HeaderValue, StatusCode};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::REVISION_MAX;
+use crate::accounts::refused;
+use crate::call::TIMEOUT;
+use crate::openapi::{self, Operation, fields, number, text};
+use crate::params::Params;
+use crate::payload::Payload;
+use crate::problem::{Code, Problem, invalid};
+use crate::reply::{self, Answer};
+
+pub(super) const PATH: &str = "/v1/restore/metadata";
+/// The maximum body size, which fits the maximum number of users.
+const BODY_BYTES_MAX: usize = 128 << 20;
+
+pub(super) fn operation() -> Operation {
+    let summary = "Adds the routing rules, quotas, roles and users of a backup";
+    let result = fields()
+        .list("kept", text())
+        .list("unusable_passwords", text())
+        .booleans("auth_enabled")
+        .texts("token?");
+    let (flag, offset) = (json!({ "type": "boolean" }), number());
+    openapi::post("restore_metadata", PATH, summary)
+        .query(TIMEOUT)
+        .param(
+            "dry_run",
+            flag,
+            "validates the metadata and changes nothing",
+        )
+        .param("sequence_offset", offset, "advances all sequences")
+        .takes_value()
+        .gives(200, result)
+        .fails(&[Code::InvalidRequest, Code::MixedVersions])
+}
+
+/// Fails unless all nodes support a full restore.
+pub(super) fn check_level(frontend: &Frontend) -> Result<(), Problem> {
+    let why = "a restore of cluster metadata requires format level 8; see `caucus cluster upgrade`";
+    match frontend.supports_full_restore() {
+        true => Ok(()),
+        false => Err(Problem::new(Code::MixedVersions, why)),
+    }
+}
+
+/// Handles the request. The body is the cluster metadata as backup entries.
+pub(super) async fn restore(
+    frontend: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    let allowed = &["dry_run", "sequence_offset", "timeout"];
+    let params = Params::parse(parts.uri.query(), allowed)?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let offset = params.number("sequence_offset", 0..=REVISION_MAX as usize)?;
+    let dry_run = params.flag("dry_run")?;
+    // Authorize before reading a large body.
+    frontend.allow_full_restore(deadline).await?;
+    check_level(frontend)?;
+    let metadata = ClusterMetadata::from_stream(payload.read_up_to(BODY_BYTES_MAX).await?);
+    let metadata = metadata.map_err(|error| invalid(error.to_string()))?;
+    let wanted = (metadata, offset.unwrap_or(0) as u64);
+    let restored = frontend.restore_metadata(wanted, dry_run, deadline).await;
+    let restored = restored.map_err(refused)?;
+    let mut body = json!({
+        "kept": restored.kept,
+        "unusable_passwords": restored.unusable_passwords,
+        "auth_enabled": restored.auth_enabled,
+    });
+    if let Some(token) = restored.token {
+        body["token"] = token.into();
+    }
+    let mut answer = reply::json(StatusCode::OK, body.to_string().into_bytes());
+    let no_store = HeaderValue::from_static("no-store");
+    answer.headers_mut().insert(CACHE_CONTROL, no_store);
+    Ok(answer)
+}

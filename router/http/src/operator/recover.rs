@@ -1,0 +1,94 @@
+//! Recovery of groups without a quorum: `POST /v1/cluster/recover`.
+
+use std::collections::BTreeSet;
+
+use caucus_access::Frontend;
+use caucus_router::{RecoveredGroup, RecoveryError, RecoveryReport};
+use http::StatusCode;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::body;
+use crate::openapi::{self, fields, number, or_null};
+use crate::payload::Payload;
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
+
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct GroupsRecover {
+    /// The groups to recover; 0 is the placement group. If omitted, all groups without a quorum are recovered.
+    #[serde(default)]
+    groups: Vec<u32>,
+    /// The `lost_nodes` of the plan, as the confirmation. If omitted, the request only returns the plan.
+    lost_nodes: Option<Vec<u32>>,
+}
+
+pub(super) fn operation() -> openapi::Operation {
+    let group = fields().numbers("group node replica");
+    let group = group.has("complete_revision", or_null(number()));
+    let report = fields()
+        .booleans("recovered")
+        .list("lost_nodes", number())
+        .list("groups", group.named("RecoveredGroup"))
+        .list("partial_transactions", number())
+        .has("consistent_revision", or_null(number()));
+    let summary = "Plans or executes the recovery of groups that have lost their quorum";
+    openapi::post("recover_groups", "/v1/cluster/recover", summary)
+        .takes::<GroupsRecover>()
+        .gives(200, report.named("GroupRecovery"))
+        .fails(&[
+            Code::MixedVersions,
+            Code::GroupNotFound,
+            Code::NotRecoverable,
+            Code::StalePlan,
+            Code::Unavailable,
+        ])
+}
+
+pub(super) async fn handle(
+    frontend: &Frontend,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let body = payload.read().await?;
+    let requested = match body.is_empty() {
+        true => GroupsRecover::default(),
+        false => body::parse(&body)?,
+    };
+    let groups = BTreeSet::from_iter(requested.groups);
+    let lost_nodes = requested.lost_nodes.map(BTreeSet::from_iter);
+    let is_confirmed = lost_nodes.is_some();
+    let done = Box::pin(frontend.recover_groups(groups, lost_nodes, deadline)).await?;
+    let report = done.map_err(|error| Problem::new(code(&error), error.to_string()))?;
+    Ok(described(&report, is_confirmed))
+}
+
+fn code(error: &RecoveryError) -> Code {
+    match error {
+        RecoveryError::FormatLevel(_) => Code::MixedVersions,
+        RecoveryError::UnknownGroup(_) => Code::GroupNotFound,
+        RecoveryError::Refused(_) => Code::NotRecoverable,
+        RecoveryError::OtherNodes(_) => Code::StalePlan,
+        RecoveryError::Unsettled(_) | RecoveryError::Interrupted(_) => Code::Unavailable,
+    }
+}
+
+fn described(report: &RecoveryReport, is_recovered: bool) -> Answer {
+    let group = |it: &RecoveredGroup| {
+        json!({
+            "group": it.group,
+            "node": it.node,
+            "replica": it.replica,
+            "complete_revision": it.complete_revision,
+        })
+    };
+    let body = json!({
+        "recovered": is_recovered,
+        "lost_nodes": report.lost_nodes,
+        "groups": report.groups.iter().map(group).collect::<Vec<_>>(),
+        "partial_transactions": report.partial_transactions,
+        "consistent_revision": report.consistent_revision,
+    });
+    reply::json(StatusCode::OK, body.to_string().into_bytes())
+}

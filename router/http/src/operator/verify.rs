@@ -1,0 +1,85 @@
+//! Consistency checks: `POST /v1/groups/{g}/verify` starts one, and `GET /v1/groups/{g}/consistency` reports the result.
+
+use axum::extract::{Path, State};
+use caucus_access::Frontend;
+use caucus_api::placement::ConsistencyCheck;
+use caucus_ring::GroupId;
+use caucus_router::PlacementError;
+use http::{StatusCode, Uri};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{answer, any_group, no_map};
+use crate::dispatcher::ColdState;
+use crate::openapi::{Operation, fields, get, or_null, word};
+use crate::params::Params;
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
+
+pub(super) fn view() -> Operation {
+    let summary = "Returns the last consistency check of a group";
+    get("get_consistency", "/v1/groups/{group}/consistency", summary)
+        .served_by(consistency)
+        .gives(200, schema())
+        .fails(&[Code::GroupNotFound])
+}
+
+/// Returns the schema of both responses.
+pub(super) fn schema() -> Value {
+    let check = fields()
+        .has("result", word("consistent quarantined mismatch incomplete"))
+        .numbers("index time_ms")
+        .texts("detail");
+    fields()
+        .numbers("group")
+        .booleans("running")
+        .has("last", or_null(check.named("ConsistencyCheck")))
+        .named("Consistency")
+}
+
+/// Responds as soon as the group's leader has accepted the check.
+pub(super) async fn start(
+    frontend: &Frontend,
+    group: u32,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let body = describe(frontend, group, true, deadline).await?;
+    Ok(reply::json(
+        StatusCode::ACCEPTED,
+        body.to_string().into_bytes(),
+    ))
+}
+
+/// Handles `GET /v1/groups/{g}/consistency`.
+async fn consistency(State(cold): State<ColdState>, Path(group): Path<String>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let frontend = &cold.frontend;
+        let group = any_group(&*frontend.map().ok_or_else(no_map)?, &group)?;
+        let deadline = Instant::now() + frontend.options().timeout;
+        describe(frontend, group, false, deadline).await
+    })
+    .await
+}
+
+async fn describe(
+    frontend: &Frontend,
+    group: u32,
+    start: bool,
+    deadline: Instant,
+) -> Result<Value, Problem> {
+    let state = frontend.consistency(GroupId(group), start, deadline).await;
+    let state = state.map_err(|error| match error {
+        PlacementError::Unavailable { last } => Problem::new(Code::Unavailable, last),
+        error => Problem::new(Code::Unavailable, error.to_string()),
+    })?;
+    let last = |check: ConsistencyCheck| {
+        json!({
+            "result": check.outcome().as_str_name().to_lowercase(),
+            "index": check.index,
+            "time_ms": check.time_ms,
+            "detail": check.detail,
+        })
+    };
+    Ok(json!({ "group": group, "running": state.is_checking, "last": state.last.map(last) }))
+}

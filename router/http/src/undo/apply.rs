@@ -1,0 +1,153 @@
+//! Executes the steps of an undo as conditional writes, which pass the usual permission, quota and audit checks.
+
+use std::collections::BTreeSet;
+
+use caucus_access::Frontend;
+use caucus_api::shard::{Condition, Delete, Put, Revisions, Unit, Write};
+use caucus_api::{ConditionKind, OutcomeKind, WriteAction};
+use caucus_ring::Revision;
+use caucus_router::{Error, LeaseError, Op, OpAnswer, Outcome, Reason};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::compare::ChangedKey;
+use super::plan::{LiveLeases, UndoAction, UndoStep, is_same};
+
+/// The maximum number of concurrent requests that cannot be batched.
+const CONCURRENT_MAX: usize = 32;
+
+/// Looks up the leases of the records to restore.
+pub(super) async fn live_leases(
+    frontend: &Frontend,
+    differences: &[ChangedKey],
+    deadline: Instant,
+) -> Result<LiveLeases, Error> {
+    let targets = differences
+        .iter()
+        .filter_map(|difference| difference.target.as_ref());
+    let ids: BTreeSet<u64> = targets
+        .map(|record| record.lease)
+        .filter(|id| *id != 0)
+        .collect();
+    let mut live = LiveLeases::new();
+    for ids in Vec::from_iter(ids).chunks(CONCURRENT_MAX) {
+        for lease in join_all(ids.iter().map(|id| frontend.lease(*id, deadline))).await {
+            match lease {
+                Ok(lease) => _ = live.insert(lease.id, lease.grant.0),
+                Err(LeaseError::NotFound | LeaseError::Exists) => {}
+                Err(LeaseError::Store(error)) => return Err(error),
+            }
+        }
+    }
+    Ok(live)
+}
+
+/// Executes the steps, and changes the action of each step that could not be applied.
+pub(super) async fn execute(
+    frontend: &Frontend,
+    steps: &mut [UndoStep],
+    deadline: Instant,
+) -> Result<(), Error> {
+    // Other steps may have been applied when one fails.
+    let executed = write_all(frontend, steps, deadline).await;
+    executed.map_err(|error| Error {
+        outcome: Outcome::Unknown,
+        ..error
+    })
+}
+
+async fn write_all(
+    frontend: &Frontend,
+    steps: &mut [UndoStep],
+    deadline: Instant,
+) -> Result<(), Error> {
+    let writing = steps.iter_mut().filter(|step| step.action.writes());
+    // A key's group must learn of its lease first, so such a put cannot be batched.
+    let (mut leased, plain): (Vec<_>, Vec<_>) =
+        writing.partition(|step| step.target.as_ref().is_some_and(|record| record.lease != 0));
+    let ops = plain.iter().map(|step| Op::Write(write_of(step))).collect();
+    let mut rejected = Vec::new();
+    for (step, answer) in plain.into_iter().zip(frontend.batch(ops, deadline).await) {
+        if !matches!(answer?, OpAnswer::Written(written) if written.outcome.kind() != OutcomeKind::ConditionFailed)
+        {
+            rejected.push(step);
+        }
+    }
+    for steps in leased.chunks_mut(CONCURRENT_MAX) {
+        let writes = steps
+            .iter_mut()
+            .map(|step| write_leased(frontend, step, deadline));
+        join_all(writes)
+            .await
+            .into_iter()
+            .collect::<Result<(), Error>>()?;
+    }
+    for steps in rejected.chunks_mut(CONCURRENT_MAX) {
+        let checks = steps
+            .iter_mut()
+            .map(|step| check_conflict(frontend, step, deadline));
+        join_all(checks)
+            .await
+            .into_iter()
+            .collect::<Result<(), Error>>()?;
+    }
+    Ok(())
+}
+
+async fn write_leased(
+    frontend: &Frontend,
+    step: &mut UndoStep,
+    deadline: Instant,
+) -> Result<(), Error> {
+    match frontend.write(write_of(step), None, deadline).await {
+        Ok(written) if written.outcome.kind() == OutcomeKind::ConditionFailed => {
+            check_conflict(frontend, step, deadline).await
+        }
+        Err(error) if error.reason == Reason::LeaseNotFound => {
+            step.action = UndoAction::SkipEndedLease;
+            Ok(())
+        }
+        written => written.map(drop),
+    }
+}
+
+/// Handles a failed condition. A key that is already in its target state, as after a retry, is not a conflict.
+async fn check_conflict(
+    frontend: &Frontend,
+    step: &mut UndoStep,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let current = frontend
+        .get(step.key.clone(), false, Revision(0), deadline)
+        .await?;
+    if !is_same(current.record.as_ref(), step.target.as_ref()) {
+        step.action = UndoAction::Conflict;
+    }
+    Ok(())
+}
+
+fn write_of(step: &UndoStep) -> Write {
+    let unchanged = match &step.base {
+        Some(base) => ConditionKind::RevisionIs(Revisions {
+            revisions: vec![base.mod_revision],
+        }),
+        None => ConditionKind::Absent(Unit {}),
+    };
+    let action = match &step.target {
+        Some(record) => WriteAction::Put(Put {
+            value: record.value.clone(),
+            content_type: record.content_type.clone(),
+            lease: record.lease,
+            ..Put::default()
+        }),
+        None => WriteAction::Delete(Delete {}),
+    };
+    Write {
+        key: step.key.clone(),
+        condition: Some(Condition {
+            kind: Some(unchanged),
+        }),
+        action: Some(action),
+        ..Write::default()
+    }
+}

@@ -1,0 +1,92 @@
+//! Recovery of groups that have lost their quorum for good (protocols.md §13).
+//!
+//! ```text
+//!   survey ─▶ plan ─▶ (confirmation) ─▶ fence ─▶ seal data groups ─▶ update the catalog ─▶ report ─▶ resume data groups
+//! ```
+//!
+//! The router keeps no state. Each decision follows from a new survey, and each step is safe to repeat, so a second run
+//! completes an interrupted recovery.
+
+mod ownership;
+mod plan;
+mod steps;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod transactions;
+
+use std::collections::BTreeSet;
+
+use crate::Router;
+
+/// What a recovery does, and what it may lose.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecoveryReport {
+    /// The nodes that do not respond. The recovery fences them permanently.
+    pub lost_nodes: BTreeSet<u32>,
+    /// The recovered groups.
+    pub groups: Vec<RecoveredGroup>,
+    /// The revisions of the transactions that another group has applied and a recovered group lacks.
+    pub partial_transactions: Vec<u64>,
+    /// If a transaction may be partly applied: the last revision at which none is.
+    pub consistent_revision: Option<u64>,
+}
+
+/// A group that continues from one replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecoveredGroup {
+    /// The group.
+    pub group: u32,
+    /// The node of the surviving replica.
+    pub node: u32,
+    /// The surviving replica.
+    pub replica: u64,
+    /// For a data group: all of its writes up to this revision are kept, and later ones may be lost.
+    pub complete_revision: Option<u64>,
+}
+
+/// The reason why a recovery is not done.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RecoveryError {
+    /// The cluster's format level is too low.
+    #[error(
+        "the cluster is at format level {0}, and a group recovery needs level 8; use `caucus recover`"
+    )]
+    FormatLevel(u32),
+    /// A named group does not exist.
+    #[error("there is no group `{0}`")]
+    UnknownGroup(u32),
+    /// The recovery is unnecessary or impossible.
+    #[error("{0}")]
+    Refused(String),
+    /// The state of the cluster is still changing, so a later request may succeed.
+    #[error("{0}")]
+    Unsettled(String),
+    /// The nodes that do not respond are not the confirmed ones.
+    #[error("the nodes that do not respond are now {0:?}; review the new plan")]
+    OtherNodes(BTreeSet<u32>),
+    /// A step has failed.
+    #[error("the recovery was interrupted ({0}); run it again for all remaining groups")]
+    Interrupted(String),
+}
+
+impl Router {
+    /// Describes the recovery of `groups`, or of all groups without a quorum if the set is empty. Changes nothing. The
+    /// survivors may not have applied their whole logs, so the report may overstate the loss.
+    pub async fn plan_recovery(
+        &self,
+        groups: &BTreeSet<u32>,
+    ) -> Result<RecoveryReport, RecoveryError> {
+        let survey = self.first_survey().await?;
+        Ok(plan::plan(&survey, groups)?.report(&survey))
+    }
+
+    /// Executes the recovery that [`Router::plan_recovery`] describes, if exactly `lost_nodes` do not respond.
+    pub async fn recover_groups(
+        &self,
+        groups: &BTreeSet<u32>,
+        lost_nodes: &BTreeSet<u32>,
+    ) -> Result<RecoveryReport, RecoveryError> {
+        Box::pin(self.execute_recovery(groups, lost_nodes)).await
+    }
+}

@@ -1,0 +1,54 @@
+//! The state of all reachable nodes, which is the only input of a recovery plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use caucus_api::recovery::{DataSurvey, NodeSurvey, ReplicaSurvey};
+use caucus_ring::{ClusterMap, GroupId};
+
+/// The responses of the nodes at about one point in time.
+#[derive(Debug, Clone)]
+pub(super) struct ClusterSurvey {
+    /// The newest map of any node.
+    pub(super) map: Arc<ClusterMap>,
+    /// The nodes that have responded.
+    pub(super) nodes: BTreeMap<u32, NodeSurvey>,
+}
+
+impl ClusterSurvey {
+    /// Returns the running replicas of a group.
+    pub(super) fn replicas(&self, group: GroupId) -> impl Iterator<Item = &ReplicaSurvey> {
+        let all = self.nodes.values().flat_map(|node| &node.replicas);
+        all.filter(move |replica| replica.member.group == group.0)
+    }
+
+    /// Returns the replica with the most recent log, by Raft's order. It has every entry that another survivor knows to
+    /// be committed.
+    pub(super) fn best(&self, group: GroupId) -> Option<&ReplicaSurvey> {
+        let replicas = self.replicas(group);
+        replicas.max_by_key(|it| (it.last_term, it.last_index, it.applied))
+    }
+
+    /// Returns the replica that leads a responsive quorum.
+    pub(super) fn leader(&self, group: GroupId) -> Option<&ReplicaSurvey> {
+        let leaders = self
+            .replicas(group)
+            .filter(|it| it.leader == it.member.node);
+        leaders.max_by_key(|it| it.term)
+    }
+
+    /// Returns the state of a data group: that of its leader, or else of its best replica.
+    pub(super) fn data(&self, group: GroupId) -> Option<&DataSurvey> {
+        self.leader(group).or(self.best(group))?.data.as_ref()
+    }
+
+    /// Returns the nodes that have not responded, among those that the map or a current membership lists.
+    pub(super) fn lost_nodes(&self) -> BTreeSet<u32> {
+        let groups = self.map.groups().iter().chain([self.map.placement()]);
+        let sets = groups.filter_map(|group| self.best(group.id));
+        let voters = sets.flat_map(|it| &it.voters).flat_map(|set| &set.members);
+        let listed = self.map.nodes().iter().map(|node| node.id.0);
+        let all = listed.chain(voters.map(|voter| voter.node));
+        all.filter(|node| !self.nodes.contains_key(node)).collect()
+    }
+}

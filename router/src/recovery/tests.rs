@@ -1,0 +1,279 @@
+//! Plans for surveys of a cluster with five nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use caucus_api::recovery::{
+    DataSurvey, GroupMember, NodeSurvey, PartnerCommits, ReplicaSurvey, VoterSet,
+};
+use caucus_ring::{
+    ClusterId, ClusterMap, Epoch, FormatLevel, Group, GroupId, GroupState, MapContent, Node,
+    NodeId, PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, Vnode, VnodeMove,
+    VnodeSet,
+};
+
+use super::plan::plan;
+use super::survey::ClusterSurvey;
+use super::{RecoveryError, RecoveryReport};
+
+/// The nodes of groups 0 to 3. Data group `g` owns the vnodes whose number modulo 3 is `g - 1`.
+const NODES: [[u32; 3]; 4] = [[1, 2, 3], [1, 2, 3], [1, 2, 4], [3, 4, 5]];
+const VNODES: u16 = 9;
+
+fn member(group: u32, node: u32) -> GroupMember {
+    let replica = u64::from(10 * group + node);
+    GroupMember {
+        group,
+        replica,
+        node,
+    }
+}
+
+fn content() -> MapContent {
+    let group = |id: u32| Group {
+        id: GroupId(id),
+        state: GroupState::Active,
+        replicas: Vec::from(NODES[id as usize].map(|node| Replica {
+            id: ReplicaId(member(id, node).replica),
+            node: NodeId(node),
+            role: ReplicaRole::Voter,
+        })),
+    };
+    let node = |id| Node {
+        id: NodeId(id),
+        peer_address: format!("host{id}:1"),
+        client_address: format!("host{id}:2"),
+        zone: String::new(),
+        roles: Roles::ALL,
+    };
+    MapContent {
+        epoch: Epoch(1),
+        cluster_id: ClusterId::default(),
+        vnodes: VNODES.into(),
+        rules: Rules::default(),
+        nodes: (1..=5).map(node).collect(),
+        groups: (1..=3).map(group).collect(),
+        placement: group(0),
+        owners: (0..VNODES)
+            .map(|it| GroupId(u32::from(it % 3 + 1)))
+            .collect(),
+        pending: PendingChanges {
+            level: FormatLevel::Recovery.number(),
+            ..PendingChanges::default()
+        },
+    }
+}
+
+fn owned(group: u32) -> VnodeSet {
+    let vnodes = (0..VNODES).filter(|it| u32::from(it % 3 + 1) == group);
+    vnodes.map(Vnode).collect()
+}
+
+fn survey_of(content: MapContent, living: &[u32]) -> ClusterSurvey {
+    let replica = |group: u32, node| ReplicaSurvey {
+        member: member(group, node),
+        last_term: 1,
+        last_index: 10,
+        applied: 10,
+        voters: vec![VoterSet {
+            members: NODES[group as usize].map(|node| member(group, node)).into(),
+        }],
+        data: (group > 0).then(|| DataSurvey {
+            resolved: 100,
+            owned: owned(group).to_packed().into(),
+            ..DataSurvey::default()
+        }),
+        ..ReplicaSurvey::default()
+    };
+    let node = |id: &u32| {
+        let groups = (0..4).filter(|group| NODES[*group as usize].contains(id));
+        let replicas = groups.map(|group| replica(group, *id)).collect();
+        (
+            *id,
+            NodeSurvey {
+                replicas,
+                ..NodeSurvey::default()
+            },
+        )
+    };
+    ClusterSurvey {
+        map: Arc::new(ClusterMap::new(content).unwrap()),
+        nodes: living.iter().map(node).collect(),
+    }
+}
+
+fn replica_of(survey: &mut ClusterSurvey, group: u32, node: u32) -> &mut ReplicaSurvey {
+    let mut replicas = survey.nodes.get_mut(&node).unwrap().replicas.iter_mut();
+    replicas.find(|it| it.member.group == group).unwrap()
+}
+
+fn data_of(survey: &mut ClusterSurvey, group: u32, node: u32) -> &mut DataSurvey {
+    replica_of(survey, group, node).data.as_mut().unwrap()
+}
+
+fn report(survey: &ClusterSurvey, named: &[u32]) -> Result<RecoveryReport, RecoveryError> {
+    Ok(plan(survey, &named.iter().copied().collect())?.report(survey))
+}
+
+#[track_caller]
+fn assert_refused(survey: &ClusterSurvey, named: &[u32], reason: &str) {
+    let error = report(survey, named).unwrap_err().to_string();
+    assert!(error.contains(reason), "{error}");
+}
+
+#[test]
+fn groups_without_a_quorum_continue_from_their_survivors() {
+    let survey = survey_of(content(), &[3, 4, 5]);
+    let all = report(&survey, &[]).unwrap();
+    let groups = all
+        .groups
+        .iter()
+        .map(|it| (it.group, it.node, it.complete_revision));
+    assert!(groups.eq([(0, 3, None), (1, 3, Some(100)), (2, 4, Some(100))]));
+    assert_eq!(
+        (&all.lost_nodes, all.consistent_revision),
+        (&BTreeSet::from([1, 2]), None)
+    );
+    assert_eq!(report(&survey, &[0, 1, 2]), Ok(all));
+    assert_eq!(report(&survey, &[0]).unwrap().groups.len(), 1);
+    assert_refused(
+        &survey,
+        &[1],
+        "groups 0, 1, 2 have no quorum and must be recovered together",
+    );
+}
+
+#[test]
+fn unnecessary_or_impossible_recovery_is_refused() {
+    assert_refused(
+        &survey_of(content(), &[2, 3, 4, 5]),
+        &[],
+        "every group has a quorum",
+    );
+    assert_refused(
+        &survey_of(content(), &[3, 4, 5]),
+        &[3],
+        "group 3 has a quorum",
+    );
+    assert_refused(&survey_of(content(), &[3, 4, 5]), &[4], "there is no group");
+    assert_refused(
+        &survey_of(content(), &[3, 5]),
+        &[],
+        "group 2 has no surviving replica",
+    );
+    let mut older = content();
+    older.pending.level = FormatLevel::SeparateValues.number();
+    assert_refused(&survey_of(older, &[3, 4, 5]), &[], "format level 7");
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    replica_of(&mut survey, 1, 3).leader = 1;
+    assert_refused(
+        &survey,
+        &[],
+        "node 1 does not respond to this node, but still leads group 1",
+    );
+}
+
+#[test]
+fn stopped_replicas_that_could_form_a_quorum_prevent_a_recovery() {
+    let mut survey = survey_of(content(), &[1, 2, 3, 4, 5]);
+    for node in [4, 5] {
+        let replicas = &mut survey.nodes.get_mut(&node).unwrap().replicas;
+        replicas.retain(|it| it.member.group != 3);
+    }
+    assert_refused(&survey, &[3], "a quorum of stopped replicas");
+    survey.nodes.remove(&5);
+    assert_eq!(report(&survey, &[3]).unwrap().groups[0].node, 3);
+}
+
+#[test]
+fn starting_node_allows_only_the_recovery_of_the_placement_group() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    let starting = survey.nodes.get_mut(&4).unwrap();
+    (starting.is_starting, starting.replicas) = (true, Vec::new());
+    assert_refused(&survey, &[], "recover group 0 first");
+    assert!(report(&survey, &[0]).is_ok());
+}
+
+#[test]
+fn placement_replica_survives_with_an_unapplied_log() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    replica_of(&mut survey, 0, 3).applied = 0;
+    assert!(report(&survey, &[0]).is_ok());
+    replica_of(&mut survey, 0, 3).last_index = 0;
+    assert_refused(&survey, &[0], "no surviving replica");
+}
+
+#[test]
+fn data_replica_survives_with_an_unapplied_log() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    let replica = replica_of(&mut survey, 1, 3);
+    (replica.applied, replica.data) = (0, None);
+    let planned = report(&survey, &[]).unwrap();
+    assert_eq!(planned.groups[1].complete_revision, Some(0));
+    replica_of(&mut survey, 1, 3).applied = 10;
+    assert_refused(&survey, &[], "group 1 has no surviving replica");
+}
+
+#[test]
+fn later_term_beats_a_longer_log() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    replica_of(&mut survey, 3, 3).last_index = 99;
+    replica_of(&mut survey, 3, 4).last_term = 2;
+    assert_eq!(survey.best(GroupId(3)).unwrap().member.node, 4);
+}
+
+#[test]
+fn transactions_that_a_survivor_lacks_are_reported() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    let shared = |group, commits: &[(u64, u64)]| PartnerCommits {
+        group,
+        known_above: 0,
+        commits: commits.iter().copied().collect(),
+    };
+    // Group 1 has applied attempts 80 and 101, has prepared 103, and lacks 105.
+    data_of(&mut survey, 3, 5).partners =
+        vec![shared(1, &[(80, 81), (101, 102), (103, 104), (105, 106)])];
+    let own = data_of(&mut survey, 1, 3);
+    (own.partners, own.attempts) = (vec![shared(3, &[(101, 102)])], vec![103]);
+    let found = report(&survey, &[]).unwrap();
+    assert_eq!(
+        (found.partial_transactions, found.consistent_revision),
+        (vec![106], Some(105))
+    );
+    data_of(&mut survey, 3, 5).partners[0].known_above = 101;
+    assert_eq!(report(&survey, &[]).unwrap().consistent_revision, Some(100));
+}
+
+#[test]
+fn survivor_that_missed_a_move_is_refused() {
+    let mut moved = content();
+    moved.owners[0] = GroupId(3);
+    assert_refused(
+        &survey_of(moved, &[3, 4, 5]),
+        &[],
+        "group 1 and the cluster map disagree",
+    );
+}
+
+#[test]
+fn move_with_a_frozen_source_is_flipped() {
+    let (mut moving, vnodes) = (content(), VnodeSet::single(Vnode(0)));
+    let known = VnodeMove {
+        from: GroupId(1),
+        to: GroupId(3),
+        vnodes: vnodes.clone(),
+        is_flipped: false,
+    };
+    moving.pending.moves.insert(7, known);
+    let mut survey = survey_of(moving, &[3, 4, 5]);
+    assert!(
+        plan(&survey, &BTreeSet::new())
+            .unwrap()
+            .flipped_moves
+            .is_empty()
+    );
+    let source = data_of(&mut survey, 1, 3);
+    source.owned = owned(1).difference(&vnodes).to_packed().into();
+    source.frozen = BTreeMap::from([(7, vnodes.to_packed())]);
+    assert_eq!(plan(&survey, &BTreeSet::new()).unwrap().flipped_moves, [7]);
+}

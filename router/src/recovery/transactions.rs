@@ -1,0 +1,34 @@
+//! Finds the cross-group transactions that other groups have committed and a recovered group lacks.
+
+use std::collections::BTreeSet;
+
+use caucus_ring::GroupId;
+
+use super::survey::ClusterSurvey;
+
+/// Returns the revisions of the partly applied transactions, and the last revision at which every transaction is certain
+/// to be complete. The latter is `None` if that holds for all revisions.
+pub(super) fn partial(survey: &ClusterSurvey, recovered: &[GroupId]) -> (Vec<u64>, Option<u64>) {
+    let (mut partial, mut bounds) = (BTreeSet::new(), Vec::new());
+    for id in recovered {
+        let Some(own) = survey.data(*id) else {
+            continue;
+        };
+        // A prepared transaction is completed from its coordinator's recent commits.
+        let committed = own.partners.iter().flat_map(|it| it.commits.keys());
+        let present: BTreeSet<u64> = committed.chain(&own.attempts).copied().collect();
+        let others = survey.map.groups().iter().filter(|other| other.id != *id);
+        for other in others.filter_map(|other| survey.data(other.id)) {
+            let shared = other.partners.iter().find(|it| it.group == id.0);
+            if shared.map_or(other.commits_known_above, |it| it.known_above) > own.resolved {
+                bounds.push(own.resolved);
+            }
+            let commits = shared.into_iter().flat_map(|it| &it.commits);
+            let missing = commits.filter(|(attempt, _)| !present.contains(*attempt));
+            let revisions = missing.map(|(_, revision)| *revision);
+            partial.extend(revisions.filter(|revision| *revision > own.resolved));
+        }
+    }
+    bounds.extend(partial.first().map(|first| first - 1));
+    (partial.into_iter().collect(), bounds.into_iter().min())
+}

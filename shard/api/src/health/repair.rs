@@ -1,0 +1,151 @@
+//! The repair of corrupt replicas and stores. The placement leader's decision and the operator's advice come from the same
+//! functions, so they cannot disagree.
+
+use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId};
+
+use super::view::View;
+use super::{HealthProblem, Kind, Status, listed};
+use crate::placement::Rebuilds;
+
+/// The way to repair corrupt data, in ascending order of the attention that it needs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Repair {
+    /// The cluster repairs the data from the other replicas.
+    Automatic,
+    /// A repair is safe, but an operator must start it for this reason.
+    Manual(String),
+    /// The data may be the last copy, for this reason.
+    Unsafe(String),
+}
+
+impl<'a> View<'a> {
+    /// The corrupt replicas that the placement leader should rebuild now.
+    pub fn replicas_to_rebuild(&self) -> Vec<(GroupId, ReplicaId)> {
+        let mut found = Vec::new();
+        for group in self.groups() {
+            for replica in &group.replicas {
+                // All replicas of a node share its tables, so a new replica does not repair a corrupt store.
+                let is_corrupt = self.about(replica.node).is_some_and(|about| {
+                    about.corruption.is_empty() && about.corrupt_replicas.contains(&replica.id.0)
+                });
+                if is_corrupt && self.repair(replica.node, Some(group.id)) == Repair::Automatic {
+                    found.push((group.id, replica.id));
+                }
+            }
+        }
+        found
+    }
+
+    /// The way to repair a node's replica of `group`, or its whole store.
+    pub fn repair(&self, node: NodeId, group: Option<GroupId>) -> Repair {
+        let reasons = self.reasons_not_to_rebuild(node, group);
+        if !reasons.is_empty() {
+            return Repair::Unsafe(reasons.join("; "));
+        }
+        let (pending, rebuilds) = (self.map.pending(), self.rebuilds(node));
+        let is_exhausted =
+            |group: GroupId| rebuilds.is_some_and(|r| r.exhausted.contains(&group.0));
+        let obstacle = self.about(node).map_or("", |about| &about.rejoin_obstacle);
+        let reason = if !pending.supports(FormatLevel::Recovery) {
+            "the upgrade is not finalized (`caucus cluster upgrade`)"
+        } else if !rebuilds.is_some_and(|rebuilds| rebuilds.is_automatic) {
+            "`balance.auto_rebuild` is off"
+        } else if pending.draining.contains(&node) {
+            "the node is being drained"
+        } else if group.is_some_and(is_exhausted) {
+            "the replica has reached the limit of automatic rebuilds"
+        } else if group.is_none() && !obstacle.is_empty() {
+            obstacle
+        } else {
+            return Repair::Automatic;
+        };
+        Repair::Manual(reason.to_owned())
+    }
+
+    fn rebuilds(&self, node: NodeId) -> Option<&'a Rebuilds> {
+        self.seen(node)?.rebuilds.as_ref()
+    }
+
+    /// The advice for a node with a corrupt store.
+    pub(super) fn store_advice(&self, node: NodeId) -> String {
+        match self.repair(node, None) {
+            Repair::Automatic => format!(
+                "check the disk of node {node}; the node sets its store aside and rejoins automatically"
+            ),
+            Repair::Manual(reason) => format!(
+                "check the disk, stop the node, run `caucus rejoin --data-dir DIR` on its machine and start it, or \
+                 add a node and run `caucus node replace {node} --with NEW`; the repair is not automatic, because \
+                 {reason}"
+            ),
+            Repair::Unsafe(reason) => keep_data(node, &reason),
+        }
+    }
+
+    /// The advice for a node's replicas of these groups, which have stopped for the same cause.
+    pub(super) fn stopped_advice(&self, node: NodeId, groups: &[u32]) -> String {
+        let about = self.about(node);
+        if about.is_some_and(|about| !about.corruption.is_empty()) {
+            return self.store_advice(node);
+        }
+        let is_corrupt = |group: &GroupId| {
+            let replica = self.map.group(*group).and_then(|it| it.replica_on(node));
+            let both = about.zip(replica);
+            both.is_some_and(|(about, replica)| about.corrupt_replicas.contains(&replica.id.0))
+        };
+        let corrupt = groups.iter().copied().map(GroupId).filter(is_corrupt);
+        match corrupt.map(|id| (self.repair(node, Some(id)), id)).max() {
+            None => format!(
+                "check the log and the disk of node {node}; replace the node if its data is corrupt or incomplete"
+            ),
+            Some((Repair::Automatic, _)) => format!(
+                "check the disk of node {node}; the cluster rebuilds the replicas automatically"
+            ),
+            Some((Repair::Manual(reason), group)) => format!(
+                "check the disk, then run `caucus group rebuild {group} --node {node}`; the repair is not automatic, \
+                 because {reason}"
+            ),
+            Some((Repair::Unsafe(reason), _)) => keep_data(node, &reason),
+        }
+    }
+
+    /// A group lacks a voter until the rebuild is complete.
+    pub(super) fn rebuilding(&self, node: NodeId) -> Option<HealthProblem> {
+        let running = &self.rebuilds(node)?.running;
+        (!running.is_empty()).then(|| HealthProblem {
+            status: Status::Degraded,
+            kind: Kind::ReplicaBehind,
+            problem: format!(
+                "node {node} is rebuilding replicas ({})",
+                listed("group", running.iter().copied())
+            ),
+            advice: "wait until the rebuild is complete before you stop another node".to_owned(),
+        })
+    }
+
+    /// The advice for a silent node.
+    pub(super) fn silence_advice(&self, node: NodeId, address: &str) -> String {
+        let nodes = self.map.nodes().iter().rev();
+        let mut others = nodes.filter(|other| other.id != node && other.peer_address == address);
+        let successor = others.find(|other| self.about(other.id).is_some());
+        match successor.map(|other| other.id) {
+            Some(other) if self.map.pending().heirs.get(&node) == Some(&other) => format!(
+                "node {other} has its address and is replacing it; wait, and keep the other nodes running"
+            ),
+            Some(other) => {
+                format!(
+                    "node {other} has its address now: `caucus node replace {node} --with {other}`"
+                )
+            }
+            None => format!(
+                "start it, or check its log and its network; if its disk is lost, run `caucus rejoin --data-dir DIR` \
+                 on its machine first; if the machine is lost, add a node and run `caucus node remove {node} --dead`"
+            ),
+        }
+    }
+}
+
+fn keep_data(node: NodeId, reason: &str) -> String {
+    format!(
+        "keep the data directory of node {node}, and repair the other nodes first: without this node, {reason}"
+    )
+}

@@ -1,0 +1,96 @@
+//! Tests of the decision to repair corrupt data, and of the matching advice.
+
+use caucus_ring::FormatLevel;
+
+use super::*;
+use crate::health::Repair;
+use crate::placement::Rebuilds;
+
+fn upgraded(nodes: u32) -> ClusterMap {
+    let mut content = map(nodes).content().clone();
+    content.pending.level = FormatLevel::Recovery.number();
+    ClusterMap::new(content).expect("a valid map")
+}
+
+/// The last node's replica of the data group is quarantined.
+fn quarantined(nodes: u32) -> Reports {
+    let (mut reports, last) = (Reports::healthy(nodes), nodes as usize);
+    reports.replica(last).stopped = "quarantined".to_owned();
+    reports.about(last).corrupt_replicas = vec![replica_id(GROUP, nodes)];
+    reports.node(last).rebuilds = Some(Rebuilds {
+        is_automatic: true,
+        ..Rebuilds::default()
+    });
+    reports
+}
+
+fn rebuilds(reports: &mut Reports) -> &mut Rebuilds {
+    reports.node(3).rebuilds.as_mut().expect("a new leader")
+}
+
+fn advice(view: &View<'_>, kind: Kind) -> String {
+    let mut problems = view.problems().into_iter().rev();
+    let problem = problems.find(|problem| problem.kind == kind);
+    problem.expect("a problem of this kind").advice
+}
+
+#[test]
+fn a_corrupt_replica_is_rebuilt_only_from_a_healthy_quorum() {
+    let (automatic, by_hand) = ("automatically", "`caucus group rebuild 1 --node 3`");
+    let cases: [(Fault, &str); 9] = [
+        (|_| {}, automatic),
+        (|r| r.about(2).catching_up = true, automatic),
+        (|r| rebuilds(r).is_automatic = false, by_hand),
+        (|r| rebuilds(r).exhausted = vec![1], by_hand),
+        (|r| r.node(2).silent_ms = 2000, "node 2 is silent"),
+        (|r| r.contact(1).out_of_sync = vec![12], "not in sync"),
+        (|r| r.about(2).corruption = "7.sst".into(), "corrupt store"),
+        (|r| r.replica(2).stopped = "too".into(), "stopped replica"),
+        (|r| r.about(3).corruption = "7.sst".into(), "store aside"),
+    ];
+    let map = upgraded(3);
+    for (change, expected) in cases {
+        let mut reports = quarantined(3);
+        change(&mut reports);
+        let view = View::new(&map, Some(&reports.0));
+        let advice = advice(&view, Kind::ReplicaStopped);
+        assert!(advice.contains(expected), "{advice}");
+        let is_rebuilt = view.replicas_to_rebuild() == [(GROUP, ReplicaId(13))];
+        assert_eq!(is_rebuilt, expected == automatic, "{advice}");
+    }
+}
+
+#[test]
+fn nothing_is_rebuilt_without_a_spare_voter_or_before_the_upgrade() {
+    for (map, nodes) in [(upgraded(1), 1), (upgraded(2), 2), (map(3), 3)] {
+        let reports = quarantined(nodes);
+        let view = View::new(&map, Some(&reports.0));
+        assert_eq!(view.replicas_to_rebuild(), [], "{nodes} nodes");
+        assert_ne!(view.repair(NodeId(nodes), None), Repair::Automatic);
+    }
+}
+
+#[test]
+fn a_store_is_set_aside_only_if_every_group_can_spare_the_node() {
+    let (map, mut reports) = (upgraded(3), quarantined(3));
+    let repair = |reports: &Reports| View::new(&map, Some(&reports.0)).repair(NodeId(3), None);
+    reports.about(3).corruption = "7.sst".to_owned();
+    assert_eq!(repair(&reports), Repair::Automatic);
+    reports.about(3).rejoin_obstacle = "no space".to_owned();
+    assert_eq!(repair(&reports), Repair::Manual("no space".to_owned()));
+    reports.about(2).replicas[0].stopped = "quarantined".to_owned();
+    assert!(matches!(repair(&reports), Repair::Unsafe(why) if why.contains("group 0")));
+}
+
+#[test]
+fn the_cluster_is_degraded_during_a_rebuild() {
+    let mut reports = Reports::healthy(3);
+    reports.node(3).rebuilds = Some(Rebuilds {
+        running: vec![1],
+        ..Rebuilds::default()
+    });
+    let [problem] = &reports.problems()[..] else {
+        panic!("{:?}", reports.problems());
+    };
+    assert_eq!(problem.problem, "node 3 is rebuilding replicas (group 1)");
+}

@@ -1,0 +1,64 @@
+//! Snapshots of a replica's state at a chosen log index, and the quarantine of a replica whose state is wrong.
+//!
+//! Replicas apply and write entries in batches of their own, so their states are rarely at the same index by chance. A
+//! checkpoint ends the batch at the requested index. It needs no log entry.
+
+use std::sync::Arc;
+
+use caucus_engine::{Error, Snapshot, keys};
+use futures::future::{BoxFuture, ready};
+
+use crate::Group;
+use crate::state::Adapter;
+
+/// The state of a replica after exactly one log index.
+pub struct Checkpoint {
+    /// The engine's snapshot, which pins its data on disk until it is dropped.
+    pub snapshot: Arc<dyn Snapshot>,
+    /// The storage id of the state.
+    pub storage: keys::StorageId,
+}
+
+/// Receives a checkpoint, or `None` if the replica has already applied a later entry. The call happens between two
+/// entries, so whatever the state machine has published belongs to the checkpoint. The function must not block.
+pub type CheckpointSink = Box<dyn FnOnce(Option<Checkpoint>) + Send + Sync>;
+
+impl Group {
+    /// Passes the state at `index` to `sink` once this replica has applied that entry. The sink is dropped instead if the
+    /// replica stops, installs a snapshot, or receives another request first.
+    pub fn checkpoint(&self, index: u64, sink: CheckpointSink) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let request = request(index, sink);
+            // An error means that the replica has stopped.
+            _ = self.raft().external_state_machine_request(request).await;
+        })
+    }
+
+    /// Whether the replica has stopped because its state is corrupt. It must not serve reads either.
+    pub fn is_corrupt(&self) -> bool {
+        self.log.stop.is_corruption()
+    }
+
+    /// Stops the replica because its state differs from that of a quorum.
+    pub(crate) async fn stop_diverged(&self, index: u64) {
+        self.log.stop.note_storage(&Error::Corruption {
+            context: format!(
+                "the replica is quarantined: its state at log index {index} differs from that of a quorum"
+            ),
+        });
+        if let Err(error) = self.raft().shutdown().await {
+            let (group, replica) = (self.id(), self.replica());
+            tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
+        }
+    }
+}
+
+fn request(
+    index: u64,
+    sink: CheckpointSink,
+) -> impl for<'a> FnOnce(&'a mut Adapter) -> BoxFuture<'a, ()> + Send + 'static {
+    move |adapter| {
+        adapter.request_checkpoint(index, sink);
+        Box::pin(ready(()))
+    }
+}

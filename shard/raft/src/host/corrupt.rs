@@ -1,0 +1,69 @@
+//! Replicas whose data cannot be trusted. The node reports them, so that the placement leader can have them rebuilt.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use super::Host;
+use crate::{Group, HostError};
+
+/// A replica that is quarantined, or has stopped at corrupt data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CorruptReplica {
+    /// The group.
+    pub group: u32,
+    /// The replica.
+    pub replica: u64,
+    /// The cause, as a message for operators.
+    pub reason: String,
+}
+
+/// The replicas whose last start failed because of their data, with the cause.
+#[derive(Default)]
+pub(super) struct FailedStarts(Mutex<BTreeMap<(u32, u64), String>>);
+
+impl FailedStarts {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), String>> {
+        self.0.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Records the result of a start.
+    pub(super) fn observe(&self, id: (u32, u64), started: &Result<Group, HostError>) {
+        let reason = match started {
+            Err(HostError::Quarantined { reason, .. }) => {
+                Some(format!("the replica is quarantined: {reason}"))
+            }
+            Err(HostError::Engine(error)) if error.is_corruption() => Some(error.to_string()),
+            Ok(_)
+            | Err(HostError::Engine(_) | HostError::Removed { .. } | HostError::Fatal { .. }) => {
+                None
+            }
+        };
+        match reason {
+            Some(reason) => self.lock().insert(id, reason),
+            None => self.lock().remove(&id),
+        };
+    }
+
+    pub(super) fn forget(&self, group: u32, replica: u64) {
+        self.lock().remove(&(group, replica));
+    }
+}
+
+impl Host {
+    /// Returns the replicas that have stopped, or failed to start, because of their data.
+    pub fn corrupt_replicas(&self) -> Vec<CorruptReplica> {
+        let mut found = self.failed_starts.lock().clone();
+        for group in self.groups() {
+            let id = (group.id(), group.replica());
+            if group.log.stop.is_corruption() || self.quarantined.contains(id.0, id.1) {
+                found.extend(group.progress().stopped.map(|reason| (id, reason)));
+            }
+        }
+        let describe = |((group, replica), reason)| CorruptReplica {
+            group,
+            replica,
+            reason,
+        };
+        found.into_iter().map(describe).collect()
+    }
+}

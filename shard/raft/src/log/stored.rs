@@ -1,0 +1,204 @@
+//! Reads the replicas of a stopped node without starting them, for offline recovery.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use caucus_engine::record::{CHAIN_START, Record, decode_record};
+use caucus_engine::{Direction, Error, Reader, Scan, Space, keys};
+use prost::Message;
+
+use super::Marks;
+use super::store::{META_PURGED, META_VOTE, Purged};
+use crate::state::{Position, ReplicaStorage, applied};
+use crate::wire::{self, LogId, WireEntry};
+
+/// The storage of one replica on a stopped node.
+#[derive(Debug, Clone, Copy)]
+pub struct StoredReplica {
+    /// The group.
+    pub group: u32,
+    /// The replica ID.
+    pub replica: u64,
+    /// The storage ID of the state.
+    pub state: keys::StorageId,
+    log: keys::StorageId,
+}
+
+/// The usable part of a stored log. All bounds are exclusive indexes.
+#[derive(Debug, Clone, Default)]
+pub struct LogExtent {
+    /// The first entry that the log is known to share with the group's history.
+    pub start: u64,
+    /// The end of the entries that the stored state includes.
+    pub applied: u64,
+    /// The end of the entries that are known to be committed.
+    pub committed: u64,
+    /// The end of the intact entries.
+    pub end: u64,
+    /// The term of the last intact entry.
+    pub term: u64,
+    /// The voters of the latest membership: one set, or two during joint consensus.
+    pub voters: Vec<BTreeSet<u64>>,
+    /// The reason why the log may lack entries that the replica has acknowledged.
+    pub damage: Option<String>,
+    /// Whether the replica was quarantined because its state differs from that of a quorum.
+    pub has_diverged: bool,
+}
+
+impl StoredReplica {
+    /// Lists the replicas in a store.
+    pub fn list(store: &dyn Reader) -> Result<Vec<StoredReplica>, Error> {
+        let range = keys::kind_range(keys::NODE_STORAGE, keys::node_kind::POINTER);
+        let mut scan = store.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
+        let mut replicas = Vec::new();
+        while let Some((key, value)) = scan.next()? {
+            let parsed = keys::parse_pointer(&key).zip(ReplicaStorage::decode(value).ok());
+            let ((group, replica), ReplicaStorage { log, state }) =
+                parsed.ok_or_else(|| corrupt("a replica's storage pointer is invalid"))?;
+            replicas.push(StoredReplica {
+                group: group as u32,
+                replica,
+                state,
+                log,
+            });
+        }
+        Ok(replicas)
+    }
+
+    /// Verifies the entries that follow the state. A corrupt entry ends the usable log. `marks` is the path of the
+    /// node's synced mark, which records the commit index.
+    pub fn extent(&self, store: &dyn Reader, marks: Option<&Path>) -> Result<LogExtent, Error> {
+        let state = applied::read(store, self.state)?;
+        let applied = state.last.map_or(0, |last| last.index + 1);
+        let mut extent = LogExtent {
+            start: applied,
+            applied,
+            committed: applied,
+            end: applied,
+            term: state.last.map_or(0, |last| last.term),
+            voters: voters(&state.membership),
+            damage: None,
+            has_diverged: false,
+        };
+        let verified = self.verify(store, state.last, &mut extent);
+        let marked = self.compare_with_mark(store, marks, &mut extent);
+        extent.damage = verified.and(marked).err().map(|error| error.to_string());
+        Ok(extent)
+    }
+
+    fn verify(
+        &self,
+        store: &dyn Reader,
+        applied: Option<LogId>,
+        extent: &mut LogExtent,
+    ) -> Result<(), Error> {
+        let purged: Option<Purged> = self.meta(store, META_PURGED)?;
+        let start = purged.map_or(0, |purged| purged.log_id.index + 1);
+        if start > extent.applied {
+            return Err(corrupt("the log begins after the end of the state"));
+        }
+        let mut chain = Some(purged.map_or(CHAIN_START, |purged| purged.chain));
+        if let Some(applied) = applied.filter(|_| start < extent.applied) {
+            // After a crash during a snapshot installation, the log can end before the state or conflict with it.
+            let mut entries = self.commands(store, applied.index..extent.applied)?;
+            chain = match entries.next_entry() {
+                Ok(Some((_, entry))) if entry.log_id != applied => return Ok(()),
+                Ok(Some((record, _))) => {
+                    extent.start = start;
+                    Some(record.chain)
+                }
+                // The state does not need this entry, and each later record has its own checksum.
+                Ok(None) | Err(_) => None,
+            };
+        }
+        let mut entries = self.commands(store, extent.applied..u64::MAX)?;
+        while let Some((record, entry)) = entries.next_entry()? {
+            let LogId { term, index } = entry.log_id;
+            let follows = chain.is_none_or(|chain| record.follows(chain));
+            if index != extent.end || term < extent.term || !follows {
+                return Err(corrupt(format!(
+                    "the log record at {index} does not follow the previous record"
+                )));
+            }
+            (extent.end, extent.term, chain) = (index + 1, term, Some(record.chain));
+            if let Some(membership) = &entry.membership {
+                extent.voters = voters(membership);
+            }
+        }
+        Ok(())
+    }
+
+    fn compare_with_mark(
+        &self,
+        store: &dyn Reader,
+        marks: Option<&Path>,
+        extent: &mut LogExtent,
+    ) -> Result<(), Error> {
+        let marks = Marks::open(marks.map(Path::to_owned))?;
+        let Some(mark) = marks.get(self.group, self.replica) else {
+            return Ok(());
+        };
+        extent.committed = (mark.committed + 1).clamp(extent.applied, extent.end);
+        extent.has_diverged = mark.last == Some(crate::quarantine::DIVERGED);
+        let term = extent.term;
+        let last = extent.end.checked_sub(1).map(|index| LogId { term, index });
+        let missing = mark.missing(self.meta(store, META_VOTE)?, last);
+        missing.map_or(Ok(()), |missing| Err(corrupt(missing)))
+    }
+
+    fn meta<M: Message + Default>(&self, store: &dyn Reader, id: u8) -> Result<Option<M>, Error> {
+        let stored = store.get(Space::Log, &keys::log_meta(self.log, id))?;
+        stored.map(M::decode).transpose().map_err(corrupt)
+    }
+
+    /// Reads the commands of the entries with an index in `range`.
+    pub fn commands<'a>(
+        &self,
+        store: &'a dyn Reader,
+        range: Range<u64>,
+    ) -> Result<StoredCommands<'a>, Error> {
+        let Range { start, end } = keys::entry_range(self.log, range);
+        let scan = store.scan(Space::Log, &start, &end, Direction::Forward)?;
+        Ok(StoredCommands(scan))
+    }
+}
+
+/// A scan of a stored log.
+pub struct StoredCommands<'a>(Box<dyn Scan + Send + 'a>);
+
+impl StoredCommands<'_> {
+    /// Returns the next command. Blank entries and membership changes are skipped.
+    pub fn next_command(&mut self) -> Result<Option<(Position, Bytes)>, Error> {
+        while let Some((_, entry)) = self.next_entry()? {
+            let LogId { term, index } = entry.log_id;
+            if let Some(command) = entry.command {
+                return Ok(Some((Position { term, index }, command)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_entry(&mut self) -> Result<Option<(Record, WireEntry)>, Error> {
+        let Some((_, frame)) = self.0.next()? else {
+            return Ok(None);
+        };
+        let record = decode_record(&frame).map_err(corrupt)?;
+        let entry = WireEntry::decode(record.payload.clone()).map_err(corrupt)?;
+        Ok(Some((record, entry)))
+    }
+}
+
+fn voters(membership: &wire::Membership) -> Vec<BTreeSet<u64>> {
+    let configs = membership.configs.iter();
+    configs
+        .map(|voters| voters.replicas.iter().copied().collect())
+        .collect()
+}
+
+fn corrupt(cause: impl ToString) -> Error {
+    Error::Corruption {
+        context: cause.to_string(),
+    }
+}

@@ -1,0 +1,144 @@
+//! Stores a revision that all local replicas have resolved, for serializable reads after a restart without a quorum.
+//!
+//! A log alone proves only that its group is complete up to its own last change (`read::unconfirmed`). A snapshot of
+//! several groups could therefore be no newer than the last change of the least active one. Within a second of a change
+//! in any local group, the other local replicas resolve its revision with their leaders, and the node stores the result.
+//! An idle node sends and writes nothing.
+//!
+//! A stored position is valid only for a replica that has applied its log entry. After a crash, a replica reapplies its
+//! log up to the synced mark, which lags by a second, so the record keeps several positions for each replica.
+
+use std::time::Duration;
+
+use caucus_engine::{Engine, Space, WriteBatch, keys};
+use caucus_raft::Group;
+use caucus_state::ReplicaView;
+use futures::future::join_all;
+use prost::Message;
+use tokio::time::{Instant, sleep};
+
+use super::handle::ReplicaHandle;
+use super::shard::Shard;
+
+/// The `record` of [`keys::node`] that stores [`ResolvedReplicas`]. This value is persisted and must never change.
+const RESOLVED: u8 = 71;
+/// The pause between rounds, and the timeout of a round.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The number of positions that are kept for each replica.
+const POSITIONS_MAX: usize = 4;
+
+#[derive(Clone, PartialEq, Message)]
+struct ResolvedReplicas {
+    #[prost(message, repeated, tag = "1")]
+    replicas: Vec<ResolvedReplica>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResolvedReplica {
+    #[prost(uint32, tag = "1")]
+    group: u32,
+    #[prost(uint64, tag = "2")]
+    replica: u64,
+    /// In ascending order.
+    #[prost(message, repeated, tag = "3")]
+    positions: Vec<ResolvedPosition>,
+}
+
+/// No log entry after `index` makes a change at or below `revision`.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct ResolvedPosition {
+    #[prost(uint64, tag = "1")]
+    revision: u64,
+    #[prost(uint64, tag = "2")]
+    index: u64,
+}
+
+impl ResolvedReplicas {
+    /// An unreadable record counts as empty, which only makes reads without a quorum older.
+    fn load(engine: &dyn Engine) -> ResolvedReplicas {
+        let stored = engine.get(Space::State, &keys::node(RESOLVED));
+        let decoded = stored.ok().flatten().map(ResolvedReplicas::decode);
+        decoded.and_then(Result::ok).unwrap_or_default()
+    }
+
+    fn positions(&self, group: &Group) -> &[ResolvedPosition] {
+        let id = (group.id(), group.replica());
+        let found = self.replicas.iter().find(|it| (it.group, it.replica) == id);
+        found.map_or(&[], |found| &found.positions)
+    }
+
+    /// Returns the stored positions of a replica together with its current one.
+    fn advanced(&self, handle: &ReplicaHandle) -> ResolvedReplica {
+        let (group, published) = (&handle.replica.group, &handle.replica.published);
+        let mut positions = self.positions(group).to_vec();
+        // Load the revision first, so that the index covers it.
+        let revision = published.feed().position();
+        let index = published.position().index;
+        let known = positions.last().map_or(0, |last| last.revision);
+        if revision > known.max(published.highest()) {
+            positions.push(ResolvedPosition { revision, index });
+            positions.drain(..positions.len().saturating_sub(POSITIONS_MAX));
+        }
+        ResolvedReplica {
+            group: group.id(),
+            replica: group.replica(),
+            positions,
+        }
+    }
+}
+
+/// Raises the resolved revision of a replica that has just started to the best stored position that it has applied.
+pub(super) fn restore(group: &Group, published: &ReplicaView) {
+    let stored = ResolvedReplicas::load(group.view().engine().as_ref());
+    let applied = published.position().index;
+    let mut positions = stored.positions(group).iter();
+    if let Some(position) = positions.rfind(|position| position.index <= applied) {
+        published.feed().resolve_up_to(position.revision);
+    }
+}
+
+impl Shard {
+    /// Returns the number of running replicas.
+    pub fn replica_count(&self) -> usize {
+        self.replicas().len()
+    }
+
+    /// Keeps the stored resolved revisions of the local replicas up to date. Never completes.
+    pub async fn persist_resolved(&self, engine: &dyn Engine) {
+        let mut stored = ResolvedReplicas::load(engine);
+        loop {
+            sleep(INTERVAL).await;
+            let replicas = self.replicas();
+            let mut handles: Vec<&ReplicaHandle> = replicas.values().map(|it| &**it).collect();
+            handles.sort_unstable_by_key(|handle| handle.replica.group.id());
+            resolve_all(&handles).await;
+            let now = ResolvedReplicas {
+                replicas: handles.iter().map(|it| stored.advanced(it)).collect(),
+            };
+            let is_new = |replica| !stored.replicas.contains(replica);
+            if !now.replicas.iter().any(is_new) {
+                continue;
+            }
+            let mut batch = WriteBatch::new();
+            batch.put(Space::State, keys::node(RESOLVED), now.encode_to_vec());
+            match engine.write(batch.essential()) {
+                Ok(()) => {
+                    engine.sync(Box::new(drop));
+                    stored = now;
+                }
+                Err(error) => tracing::debug!(%error, "failed to persist the resolved revisions"),
+            }
+        }
+    }
+}
+
+/// Brings every replica that has a leader up to the highest revision that any of them has applied or compacted.
+async fn resolve_all(handles: &[&ReplicaHandle]) {
+    let views = handles.iter().map(|handle| &handle.replica.published);
+    let highest = views.map(|view| view.highest().max(view.compacted())).max();
+    let (revision, deadline) = (highest.unwrap_or(0), Instant::now() + INTERVAL);
+    let has_leader = |it: &&&ReplicaHandle| it.replica.group.leadership().leader.is_some();
+    let led = handles.iter().filter(has_leader);
+    // The next round retries the replicas that fail.
+    join_all(led.map(|it| it.reading.reach(revision, &it.txns, deadline))).await;
+}

@@ -1,0 +1,71 @@
+//! Runs the commands of a runbook from the disaster recovery page itself.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use crate::process::{self, ChildProcess, Finished};
+use crate::site::Site;
+use crate::sources;
+use crate::wait::LIMIT;
+
+const PAGE: &str = "docs/operate/disaster-recovery.md";
+
+/// The `sh` blocks of one section of the page that have not run yet. A test fails if it drops a runbook with blocks left.
+#[derive(Debug)]
+pub struct Runbook {
+    blocks: VecDeque<String>,
+}
+
+impl Runbook {
+    /// Reads the section with this second-level heading.
+    pub fn section(heading: &str) -> Runbook {
+        let page = std::fs::read_to_string(sources::root().join(PAGE)).expect(PAGE);
+        let found = page.split_once(&format!("\n## {heading}\n"));
+        let (_, rest) = found.unwrap_or_else(|| panic!("{PAGE} has no section `{heading}`"));
+        let section = rest.split("\n## ").next().unwrap_or(rest);
+        let starts = section.split("```sh\n").skip(1);
+        let blocks = starts.filter_map(|rest| rest.split("```").next());
+        let blocks: VecDeque<String> = blocks.map(str::to_owned).collect();
+        assert!(!blocks.is_empty(), "`{heading}` has no commands");
+        Runbook { blocks }
+    }
+
+    /// Replaces an example, such as a path or an ID, in the remaining blocks.
+    #[track_caller]
+    pub fn replace(&mut self, example: &str, actual: &str) -> &mut Runbook {
+        let is_used = self.blocks.iter().any(|block| block.contains(example));
+        assert!(is_used, "no remaining block contains `{example}`");
+        for block in &mut self.blocks {
+            *block = block.replace(example, actual);
+        }
+        self
+    }
+
+    /// Runs the next block in bash, with the site's endpoints and root credentials in the environment. The block stops
+    /// at its first failing command.
+    pub fn run_next(&mut self, site: &Site) -> Finished {
+        let block = self.blocks.pop_front().expect("no block is left");
+        eprintln!("runbook:\n{block}");
+        let binary = process::caucus();
+        let binaries = binary.parent().expect("the binary is in a directory");
+        let inherited = std::env::var("PATH").expect("PATH is set");
+        let args = ["-euo", "pipefail", "-c", &block];
+        let mut bash = process::command_of(Path::new("bash"), &[], &args);
+        site.connect_as_root(&mut bash)
+            .current_dir(site.dir())
+            .env("PATH", format!("{}:{inherited}", binaries.display()));
+        let mut child = ChildProcess::start(bash, site.dir(), "runbook");
+        Finished {
+            code: child.wait(4 * LIMIT),
+            stdout: child.stdout(),
+            stderr: child.stderr(),
+        }
+    }
+}
+
+impl Drop for Runbook {
+    fn drop(&mut self) {
+        let is_done = self.blocks.is_empty() || std::thread::panicking();
+        assert!(is_done, "blocks that did not run: {:?}", self.blocks);
+    }
+}

@@ -1,0 +1,12 @@
+//! Disaster recovery. Each module runs a runbook of `docs/operate/disaster-recovery.md` (`caucus_tests::runbook`) on a
+//! cluster with TLS and users (`caucus_tests::site`).
+
+mod addresses;
+mod corruption;
+mod divergence;
+mod group;
+mod lost_disk;
+mod majority;
+mod survivor;
+mod total_loss;
+mod undo;
