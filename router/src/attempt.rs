@@ -92,13 +92,16 @@ impl Router {
                 match self.submit(target, attempt_input, at_least, wanted, now, deadline) {
                     Err(failed) => failed,
                     Ok((sent, pending)) => {
-                        let ends = deadline.min(now + self.shared.options.attempt_timeout);
-                        let answer = match slow::is_scan(&body) {
-                            true => {
-                                Box::pin(self.await_scan(&sent, pending, &mut retry, deadline))
-                                    .await
+                        let limit = self.shared.options.attempt_timeout;
+                        let extended = match slow::is_scan(&body) {
+                            true => Some(deadline),
+                            false => retry.extended_limit(limit).map(|it| deadline.min(now + it)),
+                        };
+                        let answer = match extended {
+                            Some(ends) => {
+                                Box::pin(self.await_slow(&sent, pending, &mut retry, ends)).await
                             }
-                            false => timeout_at(ends, pending).await,
+                            None => timeout_at(deadline.min(now + limit), pending).await,
                         };
                         match self.judge(&sent, answer, now) {
                             Ok(reply) => return Ok(reply),

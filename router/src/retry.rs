@@ -20,6 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(128);
 /// The maximum number of consecutive attempts without backoff, enough to try each replica of a group.
 const REDIRECTS_MAX: u32 = 4;
+/// The maximum number of times that the time limit of an attempt doubles.
+const DOUBLINGS_MAX: u32 = 5;
 
 /// The failure of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +57,8 @@ pub(crate) struct Retry {
     seed: u64,
     pauses: u32,
     redirects: u32,
+    /// The number of attempts that have timed out.
+    timeouts: u32,
     /// Whether an attempt may have been received without a response.
     unknown: bool,
     /// The reason to report if the deadline passes without another response.
@@ -73,6 +77,7 @@ impl Retry {
             seed,
             pauses: 0,
             redirects: 0,
+            timeouts: 0,
             unknown: false,
             seen: None,
             is_redirected: false,
@@ -105,6 +110,13 @@ impl Retry {
         self.unknown |= is_unknown;
     }
 
+    /// Returns how long the next attempt may wait for a responsive leader, or `None` if no attempt has timed out yet.
+    /// The limit doubles with each timeout, so that a write that takes longer than `attempt_timeout` still succeeds.
+    pub(crate) fn extended_limit(&self, attempt_timeout: Duration) -> Option<Duration> {
+        let factor = 1 << self.timeouts.min(DOUBLINGS_MAX);
+        (self.timeouts > 0).then(|| attempt_timeout.saturating_mul(factor))
+    }
+
     /// Records that the group has a working leader, so that earlier failures no longer explain a missed deadline.
     pub(crate) fn leader_confirmed(&mut self) {
         self.seen = None;
@@ -118,6 +130,7 @@ impl Retry {
         deadline: Instant,
     ) -> RetryStep {
         self.unknown |= may_have_been_applied(&error);
+        self.timeouts += u32::from(error == AttemptError::NoAnswer);
         if let Some(reason) = final_reason(&error) {
             return self.give_up(reason);
         }

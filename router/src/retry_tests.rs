@@ -248,3 +248,18 @@ async fn a_rejected_listing_is_not_retried() {
     };
     assert!(matches!(error.reason, Reason::Busy(_)), "{error:?}");
 }
+
+#[tokio::test]
+async fn each_timeout_doubles_the_limit_of_the_next_attempt() {
+    let (now, second) = (Instant::now(), Duration::from_secs(1));
+    let mut retry = Retry::new(true, 1);
+    let mut limit_after = |error| {
+        retry.step(error, now, now + 60 * second);
+        retry.extended_limit(second).map(|limit| limit.as_secs())
+    };
+    assert_eq!(limit_after(broken()), None);
+    assert_eq!(limit_after(AttemptError::NoAnswer), Some(2));
+    assert_eq!(limit_after(not_leader(Some(3))), Some(2));
+    let limits = [(); 5].map(|()| limit_after(AttemptError::NoAnswer));
+    assert_eq!(limits, [4, 8, 16, 32, 32].map(Some));
+}

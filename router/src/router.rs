@@ -43,7 +43,8 @@ pub struct RouterOptions {
     /// Returns the wall clock time in Unix milliseconds, for informational timestamps.
     pub unix_ms: fn() -> u64,
     /// The timeout of one attempt, after which the router tries another replica. It is longer than an election, so that
-    /// a busy group does not receive duplicate requests. A scan may take longer while its node passes probes.
+    /// a busy group does not receive duplicate requests. A scan, or a retry after a timeout, may take longer while its
+    /// node passes probes.
     pub attempt_timeout: Duration,
 }
 

@@ -1,8 +1,8 @@
-//! Distinguishes a slow scan from a dead node.
+//! Distinguishes a slow request from a dead node.
 //!
-//! An attempt normally ends after the attempt timeout, and the request is retried. Retrying a long scan would multiply
-//! its cost and never finish it. The router therefore keeps waiting while the node confirms its leadership for cheap
-//! reads.
+//! An attempt normally ends after the attempt timeout, and the request is retried. Retries alone would never finish a
+//! long scan, or a write to a group with slow disks. For scans, and for other requests after their first timeout, the
+//! router therefore keeps waiting while the node confirms its leadership for cheap reads.
 
 use std::pin::pin;
 
@@ -43,9 +43,9 @@ pub(crate) fn probe(vnodes: &VnodeSet) -> RequestBody {
 }
 
 impl Router {
-    /// Waits for the response to a scan. A failed node is abandoned after the attempt timeout, as for any other
+    /// Waits for a response until `deadline`. A failed node is abandoned after the attempt timeout, as for any other
     /// request: half of that time passes before a probe, and the probe gets the other half.
-    pub(crate) async fn await_scan(
+    pub(crate) async fn await_slow(
         &self,
         sent: &Sent,
         pending: Pending,
