@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, Instant as _};
+use openraft::{ChangeMembers, Instant as _, RaftMetrics};
 
 use crate::transfer::NEARLY_ENTRIES;
 use crate::types::{LogId, Member, TypeConfig};
@@ -46,6 +46,13 @@ impl Members {
     }
 }
 
+/// Returns whether a replica has recently acknowledged a heartbeat of this leader.
+pub(crate) fn is_responsive(metrics: &RaftMetrics<TypeConfig>, replica: u64) -> bool {
+    let all = metrics.heartbeat.as_ref();
+    let acknowledged = all.and_then(|all| *all.get(&replica)?);
+    acknowledged.is_some_and(|at| at.elapsed() <= RESPONSIVE_WITHIN)
+}
+
 impl Group {
     /// Returns the membership, if this replica is the leader.
     pub fn members(&self) -> Option<Members> {
@@ -74,33 +81,22 @@ impl Group {
             .replication
             .as_ref()
             .and_then(|all| *all.get(&replica)?);
-        let heartbeat_acks = metrics
-            .heartbeat
-            .as_ref()
-            .and_then(|all| *all.get(&replica)?);
-        let is_responsive = heartbeat_acks
-            .is_some_and(|heartbeat_acks| heartbeat_acks.elapsed() <= RESPONSIVE_WITHIN);
         let last = metrics.last_log_index.unwrap_or(0);
-        is_responsive && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
+        is_responsive(&metrics, replica)
+            && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
     }
 
     /// Returns the lag in entries of the slowest recently responsive follower, or 0 if this replica is not the leader.
     pub fn behind(&self) -> u64 {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        let (Some(matched), Some(heartbeat_acks)) = (&metrics.replication, &metrics.heartbeat)
-        else {
+        let Some(matched) = &metrics.replication else {
             return 0;
-        };
-        let is_responsive = |id: &u64| {
-            let heartbeat_acks = heartbeat_acks.get(id).copied().flatten();
-            heartbeat_acks
-                .is_some_and(|heartbeat_acks| heartbeat_acks.elapsed() <= RESPONSIVE_WITHIN)
         };
         let last = metrics.last_log_index.unwrap_or(0);
         let others = matched
             .iter()
-            .filter(|(id, _)| **id != self.replica() && is_responsive(id));
+            .filter(|(id, _)| **id != self.replica() && is_responsive(&metrics, **id));
         let behind = others.map(|(_, matched)| {
             last.saturating_sub(matched.as_ref().map_or(0, |matched| matched.index))
         });

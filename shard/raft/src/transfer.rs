@@ -21,6 +21,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::members::is_responsive;
 use crate::{Group, Leadership, TransferError, metrics};
 
 /// The maximum time that commands are blocked while the target catches up.
@@ -77,6 +78,8 @@ pub struct TransferTarget {
     pub node: u32,
     /// The number of the leader's entries that the replica has not acknowledged.
     pub behind: u64,
+    /// Whether the replica has responded recently. In an idle group, even a dead replica lags by few entries.
+    pub is_responsive: bool,
     /// The disk space of its node, as last reported.
     pub space: SpaceState,
 }
@@ -100,6 +103,7 @@ impl Group {
                     replica: id,
                     node: membership.get_node(&id)?.node,
                     behind: last.saturating_sub(matched.map_or(0, |matched| matched.index)),
+                    is_responsive: is_responsive(&metrics, id),
                     space: self.space_reports.last(id),
                 })
             })
@@ -109,6 +113,7 @@ impl Group {
         transfer_targets.rotate_left(first);
         transfer_targets.sort_by_key(|transfer_target| {
             (
+                !transfer_target.is_responsive,
                 transfer_target.behind.saturating_sub(NEARLY_ENTRIES),
                 transfer_target.space,
             )

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::support::{TEST_TIMEOUT, within};
+use super::support::{TEST_TIMEOUT, until, within};
 use super::support_cluster::{RaftTestCluster, commands, replica};
 use crate::{Group, ProposeError, TransferError};
 
@@ -91,5 +91,30 @@ async fn transfer_to_a_lagging_voter_is_rejected() {
     let follower = &cluster.nodes[&there].group;
     let handed = within("a response", follower.transfer_lead(replica(leader), limit)).await;
     assert_eq!(handed, Err(TransferError::NotLeader));
+    cluster.end().await;
+}
+
+/// Without writes, a stopped voter lags by no entry. Each follower is stopped in turn, so that the tie-break cannot
+/// decide the test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_voter_of_an_idle_group_is_the_last_transfer_target() {
+    let (mut cluster, leader) = RaftTestCluster::three().await;
+    let group = cluster.nodes[&leader].group.clone();
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    for [away, there] in [followers, [followers[1], followers[0]]] {
+        let engine = cluster.stop(away).await;
+        until("the voter is unresponsive", || {
+            !group.keeps_up(replica(away)) && group.keeps_up(replica(there))
+        })
+        .await;
+        let targets = group.transfer_targets();
+        let targets: Vec<_> = targets
+            .iter()
+            .map(|it| (it.node, it.is_responsive))
+            .collect();
+        assert_eq!(targets, [(there, true), (away, false)]);
+        cluster.start(away, engine).await.unwrap();
+        until("the voter responds", || group.keeps_up(replica(away))).await;
+    }
     cluster.end().await;
 }
