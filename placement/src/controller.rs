@@ -4,7 +4,7 @@
 //! controller can therefore stop and resume at any point, and concurrent controllers are harmless, because the catalog
 //! rejects stale commands. A step runs when the catalog or the leadership changes, and once per second.
 
-mod lost;
+pub(crate) mod lost;
 mod rebuild;
 mod takeover;
 

@@ -31,6 +31,9 @@ pub(super) fn change(
             let before = cluster.pending.heirs.insert(node, heir);
             cluster.pending.draining.insert(node) || before != Some(heir)
         }
+        NodeChange::Add | NodeChange::Reinstate if cluster.lost.contains(&node) => {
+            return Err(Refusal::Removed(node));
+        }
         NodeChange::Reinstate => reinstate(cluster, node)?,
         NodeChange::Add => {
             cluster.pending.heirs.remove(&node);

@@ -16,6 +16,7 @@ use caucus_ring::{ClusterMap, GroupId, NodeId};
 use caucus_router::{RecoveryError, RecoveryReport, Router};
 use serde_json::json;
 
+use crate::host::SimDiskDamage;
 use crate::ledger;
 use crate::nemesis::Cut;
 use crate::plan::SimFaultKind;
@@ -262,6 +263,18 @@ pub(crate) fn judge(world: &mut SimWorld) {
             "recovery: {group:?} was not brought back to full replication"
         ));
     }
+    if !world.wait(LIMIT, |world| listed_lost_node(world).is_none()) {
+        let node = listed_lost_node(world);
+        world.fail(format!("recovery: the lost node {node:?} was not removed"));
+    }
+}
+
+/// Returns a lost node that is still in the map. `caucus group recover --wait` waits until there is none.
+fn listed_lost_node(world: &SimWorld) -> Option<NodeId> {
+    let map = newest_map(world);
+    let is_lost = |host: HostId| world.hosts[host].damage() == Some(SimDiskDamage::Lost);
+    let mut nodes = map.nodes().iter().map(|node| node.id);
+    nodes.find(|node| host_of(world, &map, *node).is_some_and(is_lost))
 }
 
 /// Returns a data group with fewer living voters than the remaining nodes allow.

@@ -4,6 +4,7 @@ use caucus_api::recovery::{CatalogRecovery, GroupMember, NodeStorage};
 use caucus_ring::{FormatLevel, GroupId, Revision};
 
 use super::*;
+use crate::controller::lost;
 
 fn recoverable() -> Catalog {
     let mut catalog = grouped();
@@ -94,4 +95,53 @@ fn lagging_catalog_adopts_the_newest_map_and_skips_used_numbers() {
     assert!(catalog.epoch().0 > lost.epoch().0 + 1000);
     assert!(catalog.next_replica().0 > lost.next_replica().0 + 1000);
     assert_eq!(Catalog::decode(&catalog.encode(), Revision(0)), Ok(catalog));
+}
+
+/// Returns a catalog in which node 1 is lost, and every group has kept its quorum.
+fn with_one_lost_node() -> Catalog {
+    let mut catalog = recoverable();
+    apply(&mut catalog, Command::ActivateGroup(GroupId(2)));
+    let recovery = CatalogRecovery {
+        lost_nodes: vec![1],
+        ..CatalogRecovery::default()
+    };
+    assert!(
+        apply(&mut catalog, Command::Recover(recovery))
+            .answer
+            .is_ok()
+    );
+    catalog
+}
+
+#[test]
+fn lost_node_cannot_be_added_again() {
+    let mut catalog = with_one_lost_node();
+    let added = apply(
+        &mut catalog,
+        Command::ChangeNode(NodeId(1), NodeChange::Add),
+    );
+    assert_eq!(added.answer, Err(Refusal::Removed(NodeId(1))));
+    assert!(catalog.pending().draining.contains(&NodeId(1)));
+}
+
+#[test]
+fn lost_voters_are_removed_only_if_no_node_can_replace_them() {
+    let mut catalog = with_one_lost_node();
+    let mut with_spare = catalog.clone();
+    apply(&mut with_spare, joins(4));
+    assert_eq!(lost::next(&with_spare), None);
+    while let Some(command) = lost::next(&catalog) {
+        let answer = apply(&mut catalog, command.clone()).answer.unwrap();
+        if let (Command::ChangeReplicas(change), CommandOutput::Changing(number)) =
+            (command, answer)
+        {
+            let group = change.group;
+            apply(
+                &mut catalog,
+                Command::EndReplicas(ChangeId { group, number }),
+            );
+        }
+    }
+    assert_eq!(catalog.node(NodeId(1)), None);
+    assert_eq!(catalog.placement().unwrap().replicas.len(), 2);
 }
