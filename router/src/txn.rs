@@ -83,7 +83,7 @@ impl Router {
     /// Like [`txn`](Self::txn), but a single-group transaction that changes nothing gets no revision of its own and is
     /// served at the last granted revision. `no_op_mode` selects how a no-op is detected first. `next` returns the
     /// deadline for the transaction, or for each chunk of a large deletion.
-    pub fn txn_no_op_mode<'a>(
+    pub fn txn_unless_no_op<'a>(
         &'a self,
         txn: Txn,
         no_op_mode: NoOpMode,

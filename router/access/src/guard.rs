@@ -181,7 +181,7 @@ impl Frontend {
     }
 
     /// Like [`txn`](Self::txn), but a transaction in one group that changes nothing consumes no revision.
-    pub async fn txn_no_op_mode(
+    pub async fn txn_unless_no_op(
         &self,
         mut txn: Txn,
         no_op_mode: NoOpMode,
@@ -191,7 +191,7 @@ impl Frontend {
         self.allow_leases_of_txn(&mut txn, next()).await?;
         self.check_quota_for_txn(&txn, next()).await?;
         let draft = self.draft_of(&txn);
-        let work = self.shared.router.txn_no_op_mode(txn, no_op_mode, next);
+        let work = self.shared.router.txn_unless_no_op(txn, no_op_mode, next);
         self.audited(draft, work.await).await
     }
 

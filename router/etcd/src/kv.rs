@@ -185,7 +185,7 @@ impl EtcdServices {
         self.learn_term(call_deadlines.next()).await?;
         let transacted = self
             .frontend
-            .txn_no_op_mode(tree::txn(&request), no_op_mode, &|| call_deadlines.next())
+            .txn_unless_no_op(tree::txn(&request), no_op_mode, &|| call_deadlines.next())
             .await
             .map_err(refused)?;
         if let Some(problem) = &transacted.done.problem {

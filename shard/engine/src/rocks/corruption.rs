@@ -134,7 +134,7 @@ impl CorruptionRecord {
 fn log(corruption: &str) {
     tracing::error!(
         corruption,
-        "the store is corrupt; replace this node, because a restart does not repair it"
+        "the store is corrupt and must be rebuilt from other nodes; a restart does not repair it"
     );
 }
 
