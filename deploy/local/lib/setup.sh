@@ -276,6 +276,11 @@ for caucus_crate in caucus-{etcd,placement,raft,router,shard,state}; do
     caucus_assertions+=(--config "profile.release.package.$caucus_crate.debug-assertions=true")
 done
 
+# Builds the optimized programs that the tests start.
+caucus_build_binaries() {
+    cargo build --release --workspace --bins "${caucus_assertions[@]}"
+}
+
 # Cargo options for the test binaries and `caucus-planted`. Unoptimized code compiles in half the time, and is fast enough
 # because unit tests are short and nodes under test mostly wait.
 caucus_quick=(--features caucus/planted "${caucus_assertions[@]}")

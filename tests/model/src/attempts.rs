@@ -290,6 +290,7 @@ impl TransitionSystem for Attempts {
     }
 
     fn next(&self, s: &State, out: &mut Vec<(Action, State)>) {
+        let first = out.len();
         if s.bad != 0 || s.index > 11 || s.granted > 9 {
             return;
         }
@@ -304,7 +305,7 @@ impl TransitionSystem for Attempts {
             n.recorded = 0;
             out.push((Action::Forget { name: s.recorded }, n));
         }
-        for (_, n) in out {
+        for (_, n) in &mut out[first..] {
             if self.name != AttemptIdSource::Index {
                 n.index = 0;
             }

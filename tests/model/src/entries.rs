@@ -361,12 +361,13 @@ impl TransitionSystem for Entries {
     }
 
     fn next(&self, s: &State, out: &mut Vec<(Action, State)>) {
+        let first = out.len();
         if s.bad == 0 {
             self.clients(s, out);
             self.leader(s, out);
             self.log(s, out);
         }
-        for (_, n) in out {
+        for (_, n) in &mut out[first..] {
             Self::forget(n);
         }
     }

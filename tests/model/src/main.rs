@@ -6,6 +6,7 @@ mod case;
 mod checker;
 mod entries;
 mod feed;
+mod fingerprint;
 mod history;
 mod lease;
 mod marks;
@@ -20,8 +21,13 @@ mod revoke;
 mod routing_rules;
 mod settle;
 mod store;
+mod visited;
 
 use case::ModelCase;
+
+/// This allocator uses huge pages, which make the random accesses to the visited states faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Declares the model families, and generates one test for each.
 macro_rules! families {

@@ -389,6 +389,7 @@ impl TransitionSystem for Ranges {
     }
 
     fn next(&self, s: &State, out: &mut Vec<(Action, State)>) {
+        let first = out.len();
         if s.bad != 0 {
             return;
         }
@@ -400,7 +401,7 @@ impl TransitionSystem for Ranges {
         if self.snapshot {
             self.snapshot(s, out);
         }
-        for (_, n) in out {
+        for (_, n) in &mut out[first..] {
             Self::renumber(n);
         }
     }

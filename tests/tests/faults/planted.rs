@@ -11,16 +11,20 @@ fn names() -> impl Iterator<Item = &'static str> {
     bugs.chain(caucus_planted::POINTS.iter().map(|point| point.name))
 }
 
+/// `str::contains` would be compiled into this unoptimized test, and take a minute on the binary.
+fn contains(bytes: &[u8], text: &str) -> bool {
+    memchr::memmem::find(bytes, text.as_bytes()).is_some()
+}
+
 #[test]
 fn release_binary_has_no_planted_bug() {
     let binary = std::fs::read(process::shipped()).expect("failed to read the release binary");
-    let text = String::from_utf8_lossy(&binary);
     assert!(
-        text.contains(IN_ANY_BINARY),
+        contains(&binary, IN_ANY_BINARY),
         "the control string was not found in the binary"
     );
     let mut found: Vec<&str> = names().collect();
-    found.retain(|name| text.contains(name));
+    found.retain(|name| contains(&binary, name));
     assert!(found.is_empty(), "planted in the binary: {found:?}");
 }
 
@@ -36,7 +40,7 @@ fn each_planted_bug_appears_in_the_product_source() {
         let reference = format!("planted::{constant}");
         !product
             .iter()
-            .any(|source| source.text.contains(&reference))
+            .any(|source| contains(source.text.as_bytes(), &reference))
     });
     assert!(
         missing.is_empty(),

@@ -11,7 +11,7 @@ use super::super::{WriteRejection, WriteVerdict};
 use super::harness::StateHarness;
 use super::history::{GeneratedHistory, acts};
 use super::model::ModelFault;
-use super::random::{crash, items_max, matches_model, search, survives};
+use super::random::{crash, has_counterexample, items_max, matches_model, search, survives};
 
 const SEED: u64 = 5;
 /// The number of histories within which each fault must be detected.
@@ -58,7 +58,7 @@ fn same_seed_shrinks_to_the_same_case() {
 #[test]
 fn replay_that_skips_an_entry_is_detected() {
     let strategy = (acts(), items_max(), crash());
-    let found = search(SEED, 100, &strategy, |(acts, items_max, crash)| {
+    let found = has_counterexample(SEED, 100, &strategy, |(acts, items_max, crash)| {
         survives(
             &GeneratedHistory::of(&acts, items_max),
             items_max,
@@ -66,7 +66,7 @@ fn replay_that_skips_an_entry_is_detected() {
             1,
         )
     });
-    assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
+    assert!(found);
 }
 
 /// A snapshot that lacks one kind of record is detected by later reads and results, without comparing stored bytes.
@@ -88,7 +88,7 @@ fn incomplete_snapshot_is_detected() {
     ];
     for kind in kinds {
         let strategy = (acts(), items_max());
-        let found = search(SEED, CASES, &strategy, |(acts, items_max)| {
+        let found = has_counterexample(SEED, CASES, &strategy, |(acts, items_max)| {
             let history = GeneratedHistory::of(&acts, items_max);
             let half = history.entries.len() / 2;
             let mut straight = StateHarness::memory(items_max);
@@ -105,14 +105,14 @@ fn incomplete_snapshot_is_detected() {
                 || (silent && super::check::check_history(&lacking, &history).is_err());
             if differs { Err(String::new()) } else { Ok(()) }
         });
-        assert!(matches!(found, Err(TestError::Fail(..))), "kind {kind}");
+        assert!(found, "kind {kind}");
     }
 }
 
 #[test]
 fn reordered_entries_are_detected() {
     let strategy = (acts(), items_max());
-    let found = search(SEED, 100, &strategy, |(acts, items_max)| {
+    let found = has_counterexample(SEED, 100, &strategy, |(acts, items_max)| {
         let history = GeneratedHistory::of(&acts, items_max);
         let mut rig = StateHarness::memory(items_max);
         let mut swapped = history.entries.clone();
@@ -124,7 +124,7 @@ fn reordered_entries_are_detected() {
         rig.one_by_one(&swapped);
         super::check::check(&rig, &history)
     });
-    assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
+    assert!(found);
 }
 
 /// The histories cover every verdict and rejection, except the one that requires thousands of transactions.

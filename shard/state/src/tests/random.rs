@@ -44,12 +44,31 @@ pub(super) fn search<S: Strategy>(
     strategy: &S,
     test: impl Fn(S::Value) -> Result<(), String>,
 ) -> Result<(), TestError<S::Value>> {
-    let config = ProptestConfig {
+    let mut runner = TestRunner::new(config(seed, cases));
+    runner.run(strategy, |value| test(value).map_err(TestCaseError::fail))
+}
+
+/// Returns whether a counterexample exists. Unlike [`search`], this spends no time on shrinking.
+pub(super) fn has_counterexample<S: Strategy>(
+    seed: u64,
+    cases: u32,
+    strategy: &S,
+    test: impl Fn(S::Value) -> Result<(), String>,
+) -> bool {
+    let mut runner = TestRunner::new(ProptestConfig {
+        max_shrink_iters: 0,
+        ..config(seed, cases)
+    });
+    let found = runner.run(strategy, |value| test(value).map_err(TestCaseError::fail));
+    matches!(found, Err(TestError::Fail(..)))
+}
+
+fn config(seed: u64, cases: u32) -> ProptestConfig {
+    ProptestConfig {
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(seed),
         ..ProptestConfig::with_cases(cases)
-    };
-    TestRunner::new(config).run(strategy, |value| test(value).map_err(TestCaseError::fail))
+    }
 }
 
 /// Capacities of the de-duplication table: two that evict early, and one that never fills.
