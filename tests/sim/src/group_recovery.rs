@@ -201,7 +201,11 @@ async fn operate(router: Router, lost: BTreeSet<u32>, outcome: RecoveryOutcome) 
     for _ in 0..ATTEMPTS_MAX {
         let plan = router.plan_recovery(&all).await;
         let result = match plan.clone() {
-            Ok(_) => router.recover_groups(&all, &lost).await,
+            // A recovery of the placement group may already have removed the lost nodes that had no data replicas.
+            Ok(plan) if plan.lost_nodes.is_subset(&lost) => {
+                router.recover_groups(&all, &plan.lost_nodes).await
+            }
+            Ok(plan) => Err(RecoveryError::OtherNodes(plan.lost_nodes)),
             Err(error) => Err(error),
         };
         match &result {
