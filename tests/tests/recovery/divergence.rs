@@ -13,6 +13,10 @@ const SETTINGS: &str = "cluster.groups = 1\nbalance.auto = false";
 
 /// Stops a node, changes the stored value `intact` of a key to another of the same length, and starts the node.
 fn falsify(site: &mut Site, node: u32, wrong: &[u8; 6]) {
+    replace_value(site, node, b"intact", wrong);
+}
+
+fn replace_value(site: &mut Site, node: u32, old: &[u8; 6], wrong: &[u8; 6]) {
     site.stop(node);
     let store = site.data_dir(node).join("store");
     let engine = RocksEngine::open(store, Options::default()).expect("the store");
@@ -22,10 +26,7 @@ fn falsify(site: &mut Site, node: u32, wrong: &[u8; 6]) {
         .expect("a scan");
     while let Some((key, record)) = scan.next().expect("a record") {
         let is_current = key[size_of::<keys::StorageId>()] == state_kind::CURRENT;
-        if let Some(at) = record
-            .windows(6)
-            .position(|it| is_current && it == b"intact")
-        {
+        if let Some(at) = record.windows(6).position(|it| is_current && it == old) {
             batch.put(
                 Space::State,
                 key,
@@ -129,6 +130,11 @@ fn periodic_checks_report_a_mismatch_without_a_quorum_and_stop_nothing() {
             .stdout
             .contains("the replicas of group 1 differ")
     );
+    // A copy of a wrong replica does not outvote the correct one.
+    replace_value(&mut site, 3, b"broken", b"forged");
+    let (_, result) = verify(&site);
+    assert_eq!(result["result"], "mismatch", "{result}");
+    await_problem(&site, "the data on node 1 differs from that of a quorum");
     assert!(
         !site
             .run("cluster status -o json")

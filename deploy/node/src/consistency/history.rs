@@ -5,6 +5,7 @@ use std::time::Duration;
 use caucus_api::placement::ConsistencyCheck;
 use caucus_api::placement::consistency_check::Outcome;
 use caucus_engine::{Engine, Space, WriteBatch, keys};
+use caucus_raft::Group;
 use prost::Message;
 
 use super::{Checker, lock};
@@ -36,22 +37,33 @@ impl CheckHistory {
         self.last.iter().find(|check| check.group == group)
     }
 
+    pub(super) fn has_mismatch(&self, group: u32) -> bool {
+        self.mismatches.iter().any(|check| check.group == group)
+    }
+
     /// Whether the periodic check of a group is due. A result from the distant future counts as old.
     pub(super) fn is_due(
         &self,
-        group: u32,
+        leader: &Group,
         interval: Duration,
         now_ms: u64,
         uptime: Duration,
     ) -> bool {
         let soon = interval.min(RETRY_AFTER);
-        let Some(last) = self.last(group) else {
+        let Some(last) = self.last(leader.id()) else {
             return uptime >= soon;
         };
         let age = Duration::from_millis(now_ms.abs_diff(last.time_ms));
+        // While a voter is down, an early retry would hash the other replicas without a result.
+        let voters = || leader.members().into_iter().flat_map(|it| it.voters);
         match last.outcome() {
-            Outcome::Consistent | Outcome::Quarantined | Outcome::Mismatch => age >= interval,
-            Outcome::Incomplete => age >= soon,
+            Outcome::Incomplete if age >= soon && voters().all(|voter| leader.keeps_up(voter)) => {
+                true
+            }
+            Outcome::Incomplete
+            | Outcome::Consistent
+            | Outcome::Quarantined
+            | Outcome::Mismatch => age >= interval,
         }
     }
 }

@@ -164,10 +164,10 @@ impl Checker {
         let (interval, now_ms) = (self.parts.options.interval, (self.parts.unix_ms)());
         let (replicas, history) = (self.parts.host.groups(), lock(&self.history));
         let led = replicas.iter().filter(|it| it.leadership().here);
-        let due = led.map(Group::id).filter(|group| {
-            !interval.is_zero() && history.is_due(*group, interval, now_ms, uptime)
-        });
-        due.min_by_key(|group| history.last(*group).map(|last| last.time_ms))
+        let due =
+            led.filter(|it| !interval.is_zero() && history.is_due(it, interval, now_ms, uptime));
+        due.map(Group::id)
+            .min_by_key(|group| history.last(*group).map(|last| last.time_ms))
     }
 }
 

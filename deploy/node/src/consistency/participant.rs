@@ -186,7 +186,9 @@ impl Checker {
         // The verdict applies only to the state that was hashed, which a Raft snapshot may have replaced.
         let is_hashed =
             |job: &DigestJob| job.digest().is_some() && job.storage == replica.view().storage();
-        if !job.as_ref().is_some_and(is_hashed) {
+        // After a mismatch, the quorum may include a new copy of the wrong replica, and this one may be the last correct one.
+        let is_disputed = lock(&self.history).has_mismatch(replica.id());
+        if is_disputed || !job.as_ref().is_some_and(is_hashed) {
             return response(State::Absent);
         }
         self.parts

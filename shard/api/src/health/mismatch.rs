@@ -1,4 +1,4 @@
-//! Groups whose replicas differ while no quorum agrees.
+//! Groups whose replicas differ, and that no check has repaired.
 
 use super::view::View;
 use super::{HealthProblem, Kind, Status};
@@ -16,8 +16,8 @@ impl View<'_> {
                 kind: Kind::ReplicasDiffer,
                 problem: format!("the replicas of group {id} differ: {}", check.detail),
                 advice: format!(
-                    "start all of its replicas and run `caucus group verify {id}`; if no quorum agrees then, keep \
-                     the data directories and restore a backup"
+                    "start all of its replicas and run `caucus group verify {id}`; find out which replicas are \
+                     correct, and rebuild the others with `caucus group rebuild`, or restore a backup"
                 ),
             })
         })
