@@ -120,6 +120,16 @@ impl Router {
         }
     }
 
+    /// Probes every active data group, and returns one that does not respond.
+    pub(crate) async fn probe_active_groups(&self, deadline: Instant) -> Result<(), GroupId> {
+        let Some(table) = self.table() else {
+            return Ok(());
+        };
+        let groups = table.groups().iter().filter(|group| group.can_serve());
+        let probes = groups.map(|group| self.probe(&table, group.id(), deadline));
+        futures::future::try_join_all(probes).await.map(drop)
+    }
+
     /// Sends the cheapest possible read to a group.
     async fn probe(
         &self,

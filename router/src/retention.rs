@@ -2,11 +2,17 @@
 //!
 //! As in etcd, it is disabled unless a limit is set. Only the node that leads the placement group compacts. The other
 //! nodes sample revisions too, so that the next leader knows their age.
+//!
+//! A recovery needs the history of all groups since the loss of a quorum. Compaction therefore pauses while a group is
+//! unavailable, and for some hours after a group recovery.
 
+use std::collections::BTreeSet;
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use caucus_ring::{NodeId, Revision};
 use futures::future::BoxFuture;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::timeline::{AgeLookup, Timeline};
@@ -19,10 +25,10 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const CHECKS_PER_PERIOD: u32 = 20;
 /// The timeout of one compaction.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Writes cannot use this many revisions between two checks, so such a jump is the skip of a group recovery.
-const SKIP_MIN: u64 = 1 << 39;
+/// The time within which every group must respond before a compaction.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for which an operator can still undo the partly applied transactions of a group recovery.
-const PAUSE_AFTER_SKIP: Duration = Duration::from_secs(4 * 3600);
+const PAUSE_AFTER_RECOVERY: Duration = Duration::from_secs(4 * 3600);
 
 /// The history retention policy. A revision is kept if either limit retains it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,48 +69,79 @@ impl Retention {
     }
 }
 
-/// Detects a skip of revisions, after which retention by count would discard all earlier history at once.
+/// The state of automatic compaction on this node.
 #[derive(Default)]
-struct SkipGuard {
-    last: Option<Revision>,
-    skipped_at: Option<Instant>,
+pub(crate) struct AutoCompaction {
+    keeps: Retention,
+    paused_until: Option<Instant>,
 }
 
-impl SkipGuard {
-    /// Records the newest revision, and returns whether compaction must pause.
-    fn pauses(&mut self, now: Instant, newest: Revision) -> bool {
-        let last = self.last.replace(newest).unwrap_or(newest);
-        if newest.0.saturating_sub(last.0) >= SKIP_MIN {
-            self.skipped_at = Some(now);
-        }
-        self.skipped_at
-            .is_some_and(|skipped_at| now < skipped_at + PAUSE_AFTER_SKIP)
+impl AutoCompaction {
+    fn is_paused(&self, now: Instant) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
+    }
+
+    fn revisions_kept(&self, now: Instant) -> Option<u64> {
+        let is_by_count = self.keeps.revisions > 0 && self.keeps.age.is_zero();
+        (is_by_count && !self.is_paused(now)).then_some(self.keeps.revisions)
     }
 }
 
 impl Router {
-    /// Compacts according to `keeps` while this node leads the placement group. Runs until the future is dropped.
-    pub fn compact_by(self, keeps: Retention, own: NodeId) -> BoxFuture<'static, ()> {
-        Box::pin(self.compact_all(keeps, own))
+    /// Compacts according to `keeps` while this node leads the placement group. A change of `lost_nodes` signals a group
+    /// recovery. Runs until the future is dropped.
+    pub fn compact_by(
+        self,
+        keeps: Retention,
+        own: NodeId,
+        mut lost_nodes: watch::Receiver<BTreeSet<u32>>,
+    ) -> BoxFuture<'static, ()> {
+        self.auto_compaction().keeps = keeps;
+        Box::pin(async move {
+            let pause_after_recoveries = async {
+                while lost_nodes.changed().await.is_ok() {
+                    self.auto_compaction().paused_until =
+                        Some(Instant::now() + PAUSE_AFTER_RECOVERY);
+                }
+            };
+            tokio::join!(pause_after_recoveries, self.compact_all(keeps, own));
+        })
     }
 
-    async fn compact_all(self, keeps: Retention, own: NodeId) {
-        let (mut done, mut guard) = (Revision(0), SkipGuard::default());
+    /// Returns the number of revisions that automatic compaction keeps, if new writes alone can make it discard history.
+    pub fn revisions_kept(&self) -> Option<u64> {
+        self.auto_compaction().revisions_kept(Instant::now())
+    }
+
+    fn auto_compaction(&self) -> MutexGuard<'_, AutoCompaction> {
+        let state = self.shared.auto_compaction.lock();
+        state.expect("the mutex is not poisoned")
+    }
+
+    async fn compact_all(&self, keeps: Retention, own: NodeId) {
+        let mut done = Revision(0);
         loop {
             sleep(keeps.turn()).await;
             let deadline = Instant::now() + LIMIT;
             let Ok(newest) = self.granted(deadline).await else {
                 continue;
             };
-            // With an age limit, the age protects the history.
-            if keeps.age.is_zero() && guard.pauses(Instant::now(), newest) {
-                continue;
-            }
             let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
             let Some(due) = due.filter(|due| *due > done) else {
                 continue;
             };
             if self.placement_facts().leader != u64::from(own.0) {
+                continue;
+            }
+            if let Err(group) = self
+                .probe_active_groups(Instant::now() + PROBE_TIMEOUT)
+                .await
+            {
+                tracing::warn!(%group, "compaction is paused while a group is unavailable");
+                continue;
+            }
+            // The probes can outlast the start of a recovery, so this check follows them.
+            if self.auto_compaction().is_paused(Instant::now()) {
                 continue;
             }
             match self.compact(due, deadline).await {
@@ -132,13 +169,21 @@ mod tests {
     }
 
     #[test]
-    fn compaction_pauses_after_a_skip_of_revisions() {
-        let (now, mut guard) = (Instant::now(), SkipGuard::default());
-        assert!(!guard.pauses(now, Revision(1 << 41)));
-        assert!(!guard.pauses(now, Revision((1 << 41) + 1_000_000_000)));
-        assert!(guard.pauses(now, Revision(1 << 42)));
-        assert!(guard.pauses(now + PAUSE_AFTER_SKIP / 2, Revision(1 << 42)));
-        assert!(!guard.pauses(now + PAUSE_AFTER_SKIP, Revision(1 << 42)));
+    fn only_an_active_limit_by_count_threatens_an_undo() {
+        let (now, hour) = (Instant::now(), Duration::from_secs(3600));
+        let kept = |revisions, age, paused_until| {
+            let keeps = Retention { revisions, age };
+            AutoCompaction {
+                keeps,
+                paused_until,
+            }
+            .revisions_kept(now)
+        };
+        assert_eq!(kept(50, Duration::ZERO, None), Some(50));
+        assert_eq!(kept(50, Duration::ZERO, Some(now)), Some(50));
+        assert_eq!(kept(50, Duration::ZERO, Some(now + hour)), None);
+        assert_eq!(kept(50, hour, None), None);
+        assert_eq!(kept(0, Duration::ZERO, None), None);
     }
 
     #[test]

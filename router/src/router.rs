@@ -24,6 +24,7 @@ use crate::granted::OracleBatcher;
 use crate::leases::{OPENINGS_MAX, Opened, is_not_open};
 use crate::metrics::RouterMetrics;
 use crate::near::Near;
+use crate::retention::AutoCompaction;
 use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::session::SequenceAllocator;
@@ -80,6 +81,7 @@ pub(crate) struct RouterShared {
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
+    pub(crate) auto_compaction: Mutex<AutoCompaction>,
     table: ArcSwapOption<RoutingTable>,
     /// Held while a table is built, so that each map's table is built once.
     making: Mutex<()>,
@@ -177,6 +179,7 @@ impl Router {
                 metrics: RouterMetrics::new(),
                 is_leaving: AtomicBool::new(false),
                 is_catching_up: AtomicBool::new(false),
+                auto_compaction: Mutex::default(),
                 created_at: Instant::now(),
             }),
         }

@@ -338,12 +338,7 @@ impl RunningNode {
     fn start_auto_compaction(&self, node: NodeId, router: &Router) {
         let keeps = self.settings.keeps;
         if keeps.is_on() {
-            let (router, shutdown) = (router.clone(), self.shutdown.clone());
-            self.tasks.spawn(async move {
-                shutdown
-                    .run_until_cancelled(router.compact_by(keeps, node))
-                    .await;
-            });
+            self.spawn(router.clone().compact_by(keeps, node, self.lost_nodes()));
         }
     }
 

@@ -445,6 +445,11 @@ impl Frontend {
         self.shared.router.health(deadline).await
     }
 
+    /// The number of revisions that automatic compaction keeps, if new writes alone can make it discard history.
+    pub fn revisions_kept(&self) -> Option<u64> {
+        self.shared.router.revisions_kept()
+    }
+
     /// Whether the node is about to shut down.
     #[inline]
     pub fn is_leaving(&self) -> bool {

@@ -238,3 +238,24 @@ fn piped_history_has_times_only_on_request(run: &dyn Fn(&str) -> Finished) {
         "content_type create_revision key revision time value version"
     );
 }
+
+#[test]
+fn undo_is_refused_if_its_writes_would_compact_its_history() {
+    let cluster = DevCluster::start(Options::nodes(1).set("history.keep_revisions=20"));
+    let run = |command: &str| caucus_tests::process::run_at(&cluster.endpoints(), command);
+    let puts = (0..30).map(|key| run(&format!("kv put /app/{key} value -o json")).json());
+    let revision = puts.last().expect("a put")["revision"].to_string();
+    run("kv del --prefix /app/").succeeds();
+    run(&format!(
+        "kv undo --prefix /app/ --to-revision {revision} --yes"
+    ))
+    .assert_stderr(
+        2,
+        &["nothing was changed", "`history.keep_revisions` is 20"],
+    );
+    run(&format!(
+        "kv undo --prefix /app/2 --to-revision {revision} --yes"
+    ))
+    .succeeds();
+    assert_eq!(run("kv get /app/29").succeeds(), "value");
+}

@@ -72,7 +72,7 @@ pub(super) fn operations() -> Vec<Operation> {
         )
         .texts("lease?");
     let page = fields()
-        .numbers("to_revision revision")
+        .numbers("to_revision revision keep_revisions?")
         .texts("to_time? cursor?")
         .list("changes", change.named("UndoChange"));
     vec![
@@ -140,6 +140,9 @@ pub(super) async fn handle(
             object.text("to_time", &times::format(moment.second));
         }
         object.number("revision", comparison.base.0);
+        if let Some(kept) = frontend.revisions_kept() {
+            object.number("keep_revisions", kept);
+        }
         object.objects("changes", &steps, write_step);
         if let Some(next) = next {
             object.text("cursor", &next.encode());

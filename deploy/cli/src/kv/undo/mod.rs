@@ -82,6 +82,7 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     if args.dry_run || writes == 0 {
         return args.target.output.print(&preview);
     }
+    preview.check_retention()?;
     if !args.yes {
         let text = serde_json::value::to_raw_value(&preview).map_err(Fatal::failed)?;
         eprintln!("{}", OutputFormat::Table.text(&text));

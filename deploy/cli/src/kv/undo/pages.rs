@@ -34,6 +34,7 @@ pub(super) struct UndoPage {
     pub(super) to_revision: u64,
     pub(super) to_time: Option<String>,
     pub(super) revision: u64,
+    pub(super) keep_revisions: Option<u64>,
     pub(super) changes: Vec<KeyChange>,
     cursor: Option<String>,
 }

@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::pages::UndoPage;
+use crate::fatal::Fatal;
 
 const WRITES: [&str; 3] = ["recreate", "revert", "delete"];
 const ENDED_LEASE: &str = "skip_ended_lease";
@@ -35,6 +36,8 @@ pub(super) struct UndoSummary {
     changes: Vec<KeyChange>,
     #[serde(skip)]
     shown_max: u64,
+    #[serde(skip)]
+    keep_revisions: Option<u64>,
 }
 
 impl UndoSummary {
@@ -49,6 +52,7 @@ impl UndoSummary {
             counts: actions.map(|action| (action.to_owned(), 0)).collect(),
             changes: Vec::new(),
             shown_max,
+            keep_revisions: None,
         }
     }
 
@@ -64,6 +68,7 @@ impl UndoSummary {
     pub(super) fn add(&mut self, page: UndoPage) {
         (self.to_revision, self.preview_revision) = (page.to_revision, page.revision);
         self.to_time = page.to_time.or(self.to_time.take());
+        self.keep_revisions = page.keep_revisions;
         for change in page.changes {
             let count = self.counts.entry(change.action.clone()).or_default();
             *count += 1;
@@ -76,6 +81,18 @@ impl UndoSummary {
     /// Returns the number of keys that are written or deleted.
     pub(super) fn writes(&self) -> u64 {
         WRITES.iter().map(|action| self.counts[*action]).sum()
+    }
+
+    /// Rejects an undo whose own writes would cause the compaction of the history that it reads.
+    pub(super) fn check_retention(&self) -> Result<(), Fatal> {
+        let needed = self.preview_revision.saturating_sub(self.to_revision) + self.writes();
+        match self.keep_revisions.filter(|kept| *kept < needed) {
+            Some(kept) => Err(Fatal::setup(format!(
+                "nothing was changed: the undo needs {needed} revisions of history, and `history.keep_revisions` is {kept}; \
+                 stop all writers, raise that setting, restart the nodes one by one, and run the command again"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn conflicts(&self) -> u64 {
