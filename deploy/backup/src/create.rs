@@ -316,17 +316,16 @@ impl BackupWriter<'_> {
     async fn continue_backup(
         &mut self,
         claim: &mut Claim<'_>,
-        mut begun: PartialBackup,
+        begun: PartialBackup,
         contents: Contents,
     ) -> Result<Manifest, Error> {
-        // An earlier release may have started the backup.
-        begun.manifest.format = FORMAT;
         let mut parts = PartSplitter::new(contents, self.backup_options.key.clone(), begun);
         let before = parts.begun.manifest.parts.len();
         let written = self.write_parts(claim, &mut parts).await;
         self.begun = (parts.begun.manifest.parts.len() > before).then(|| parts.begun.clone());
         written?;
         let mut manifest = parts.begun.manifest;
+        manifest.settle_format();
         manifest.times = BackupTimes::read(self.source, &manifest).await?;
         let name = format!("{}/{}", manifest.id, manifest::FILE);
         let file = manifest.finish(self.backup_options.key.as_deref());
@@ -434,6 +433,7 @@ pub async fn write_tar(
         parts.written(file);
     }
     let mut manifest = parts.begun.manifest;
+    manifest.settle_format();
     manifest.times = BackupTimes::read(source, &manifest).await?;
     let file = manifest.finish(backup_options.key.as_deref());
     let name = format!("{}/{}", manifest.id, manifest::FILE);

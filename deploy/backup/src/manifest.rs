@@ -12,7 +12,7 @@ use crate::{BackupName, BackupTimes, Error, Key};
 
 /// The file name of the manifest. No part has this name.
 pub(crate) const FILE: &str = "manifest.json";
-/// The highest format that this release reads, and the one that it writes.
+/// The highest format that this release reads and writes.
 pub(crate) const FORMAT: u32 = caucus_api::backup::FORMAT;
 
 /// The kind of a backup. At the same revision, the incremental backup precedes the full one.
@@ -154,6 +154,11 @@ impl Manifest {
     pub(crate) fn is_signed_by(&self, key: &Key) -> bool {
         let mac = self.mac.as_ref();
         mac.is_some_and(|mac| key.verifies(&mac.text, &mac.digits))
+    }
+
+    /// Sets the lowest format that describes the parts, so that earlier releases can read a backup without metadata.
+    pub(crate) fn settle_format(&mut self) {
+        self.format = if self.metadata.is_some() { FORMAT } else { 1 };
     }
 
     /// Completes the manifest: adds the MAC if there is a key, and returns the file.

@@ -231,6 +231,7 @@ impl Frontend {
     ) -> Result<RestoredMetadata, AccountChangeError> {
         self.allow_full_restore(deadline).await?;
         let (known, map) = (self.newest_accounts(deadline).await?, self.known_map()?);
+        let sequence_offset = sequence_offset.max(metadata.sequence_offset);
         let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules())?;
         if dry_run {
             return Ok(plan.result);

@@ -111,6 +111,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let (keys, last) = (args.keys.read()?, chain.last());
     let source = format!("the backup {}", last.id);
     let is_whole = args.prefix.is_empty() && args.to_prefix.is_none();
+    // Later backups show which revisions the cluster granted after the restored state.
+    let revisions = inventory.of(&last.cluster).iter().map(|it| it.revision);
+    let highest = revisions.fold(chain.highest(), u64::max);
     let restoration = Restoration {
         source: &source,
         wanted: KeySelection {
@@ -118,7 +121,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
             to: args.to_prefix.clone().map(Into::into),
             znode_gap: 0,
         },
-        known: is_whole.then(|| chain.highest()),
+        known: is_whole.then_some(highest),
         revision: chain.until(),
         backup_ms: Some(last.time_ms),
         skip_users: args.skip_users,

@@ -365,7 +365,11 @@ impl BackupSource for LocalCluster {
                 revision: request.revision.map(Revision),
                 after: request.after.map(Revision),
                 from: request.from,
-                format: caucus_api::backup::FORMAT,
+                // Until the upgrade is finalized, a node of an earlier release may have to list this destination.
+                format: match self.0.supports_full_restore() {
+                    true => caucus_api::backup::FORMAT,
+                    false => 1,
+                },
             };
             let deadline = Instant::now() + self.0.options().timeout;
             let refused = |problem: ContentsError| match problem.is_compacted() {

@@ -44,6 +44,9 @@ pub struct ClusterMetadata {
     /// The users with their password hashes, sorted by name. An empty hash means that the user has no password.
     #[prost(message, repeated, tag = "8")]
     pub users: Vec<UserSpec>,
+    /// The amount by which earlier restores have advanced all sequences. A sequence applies it at its next allocation.
+    #[prost(uint64, tag = "9")]
+    pub sequence_offset: u64,
 }
 
 /// A part of the encoded [`ClusterMetadata`], the payload of [`Kind::Metadata`].
@@ -105,6 +108,7 @@ impl ClusterMetadata {
             users_omitted: !accounts.users().is_empty() || !accounts.roles().is_empty(),
             roles: Vec::new(),
             users: Vec::new(),
+            sequence_offset: accounts.sequence_offset(),
         }
     }
 
