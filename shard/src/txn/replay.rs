@@ -6,6 +6,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::TxnCoordinator;
+use super::attempt::unknown;
 use crate::write::job::WriteJob;
 
 impl TxnCoordinator {
@@ -19,7 +20,8 @@ impl TxnCoordinator {
         };
         match answer {
             Ok(done) => job.caller.answer(ReplyBody::Txn(done), revision),
-            Err(failure) => job.caller.fail(failure),
+            // The transaction has been executed, so the failure must not say that nothing was applied.
+            Err(failure) => job.caller.fail(unknown(failure)),
         }
     }
 
