@@ -4,7 +4,7 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use caucus_cli::endpoints::listed;
 use caucus_cli::fatal::Fatal;
@@ -75,7 +75,9 @@ pub(crate) struct Rejoiner {
     stop: Stop,
     /// The engine, while the node runs.
     engine: Mutex<Option<Arc<dyn Engine>>>,
-    has_begun: AtomicBool,
+    /// The seeds of an automatic rejoin that has begun. The request is stored only just before the restart, because after
+    /// an interruption the other nodes may no longer be healthy.
+    seeds: OnceLock<Vec<String>>,
     is_signalled: AtomicBool,
     /// Whether the cluster has refused a node whose store holds no replica.
     is_unused: AtomicBool,
@@ -87,7 +89,7 @@ impl Rejoiner {
             dir,
             stop,
             engine: Mutex::default(),
-            has_begun: AtomicBool::new(false),
+            seeds: OnceLock::new(),
             is_signalled: AtomicBool::new(false),
             is_unused: AtomicBool::new(false),
         })
@@ -129,9 +131,11 @@ impl Rejoiner {
         {
             tracing::warn!(%error, "failed to delete the files of the refused start");
         }
-        if !self.has_begun.load(Ordering::Relaxed) || self.is_signalled.load(Ordering::Relaxed) {
+        let is_signalled = self.is_signalled.load(Ordering::Relaxed);
+        let Some(seeds) = self.seeds.get().filter(|_| !is_signalled) else {
             return ended;
-        }
+        };
+        set_aside::request_rejoin(&self.dir, seeds)?;
         // The process keeps its ID, so a supervisor is neither needed nor disturbed.
         let error = std::env::current_exe().map(|program| {
             let mut command = std::process::Command::new(program);
@@ -161,11 +165,8 @@ impl AutoRejoin for Rejoiner {
         if self.stop.leave.is_cancelled() || self.stop.now.is_cancelled() {
             return;
         }
-        if let Err(error) = set_aside::request_rejoin(&self.dir, seeds) {
-            return tracing::warn!(%error, "failed to request the replacement of the corrupt store");
-        }
         tracing::warn!("restarting to set the corrupt store aside and rejoin under a new ID");
-        self.has_begun.store(true, Ordering::Relaxed);
+        self.seeds.get_or_init(|| seeds.to_vec());
         self.stop.leave.cancel();
     }
 }

@@ -1,7 +1,7 @@
 //! Stores a revision that all local replicas have resolved, for serializable reads after a restart without a quorum.
 //!
 //! A log alone proves only that its group is complete up to its own last change (`read::unconfirmed`). A snapshot of
-//! several groups could therefore be no newer than the last change of the least active one. Within a second of a change
+//! several groups could therefore be no newer than the last change of the least active one. Within seconds of a change
 //! in any local group, the other local replicas resolve its revision with their leaders, and the node stores the result.
 //! An idle node sends and writes nothing.
 //!
@@ -22,8 +22,10 @@ use super::shard::Shard;
 
 /// The `record` of [`keys::node`] that stores [`ResolvedReplicas`]. This value is persisted and must never change.
 const RESOLVED: u8 = 71;
-/// The pause between rounds, and the timeout of a round.
+/// The minimum pause between rounds, and the timeout of a round.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A round costs a request for each idle replica, so the pause grows by one interval for this many replicas.
+const REPLICAS_PER_INTERVAL: usize = 32;
 /// The number of positions that are kept for each replica.
 const POSITIONS_MAX: usize = 4;
 
@@ -107,7 +109,7 @@ impl Shard {
     pub async fn persist_resolved(&self, engine: &dyn Engine) {
         let mut stored = ResolvedReplicas::load(engine);
         loop {
-            sleep(INTERVAL).await;
+            sleep(INTERVAL * (1 + self.replica_count() / REPLICAS_PER_INTERVAL) as u32).await;
             let replicas = self.replicas();
             let mut handles: Vec<&ReplicaHandle> = replicas.values().map(|it| &**it).collect();
             handles.sort_unstable_by_key(|handle| handle.replica.group.id());
