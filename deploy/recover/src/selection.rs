@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use caucus_engine::{Direction, Engine, Error, Snapshot, Space, keys};
 use caucus_raft::{LogExtent, StateView, StoredCommands, StoredReplica};
+use caucus_ring::{GroupId, ReplicaId};
 
 use crate::overlay::Overlay;
 use crate::replay::{RecoveredGroup, RecoveredPlacement};
@@ -89,7 +90,8 @@ impl SelectedReplicas {
             replicas.sort_by_key(|one| one.log.has_diverged);
             for (rank, replica) in replicas.iter().enumerate() {
                 let replica = SurvivingReplica {
-                    has_quorum: is_quorum(&replicas[rank..], &replica.log),
+                    has_quorum: is_quorum(&replicas[rank..], &replica.log)
+                        && selected.is_member(&replica.stored),
                     ..replica.clone()
                 };
                 let verified = replica.verify(&mut |bytes| {
@@ -111,6 +113,14 @@ impl SelectedReplicas {
             on_progress(progress);
         }
         Ok(selected)
+    }
+
+    /// Whether the catalog, which is loaded first, lists a replica. Former members can be a quorum by their own logs,
+    /// although the group has continued without them.
+    fn is_member(&self, stored: &StoredReplica) -> bool {
+        let placement = self.placement.as_ref();
+        let group = placement.and_then(|it| it.map.group(GroupId(stored.group)));
+        group.is_none_or(|group| group.replica(ReplicaId(stored.replica)).is_some())
     }
 
     fn candidates(&mut self, survivors: &[Survivor]) -> BTreeMap<u32, Vec<SurvivingReplica>> {

@@ -29,6 +29,17 @@ const TERMS_SKIPPED: u64 = 1_000_000;
 /// The number of revisions that a recovered placement group skips: twelve days at a million per second.
 const REVISIONS_SKIPPED: u64 = 1 << 40;
 
+/// Corrects the remedy of a refusal that only the sealed logs have revealed.
+fn after_fence(error: RecoveryError) -> RecoveryError {
+    match error {
+        RecoveryError::Refused(why) => RecoveryError::Refused(format!(
+            "{why}; the lost nodes are already fenced and cannot be started, but `caucus recover` can still read their data \
+             directories"
+        )),
+        error => error,
+    }
+}
+
 impl Router {
     /// Sends a step, and repeats it after transport errors until `limit` has passed.
     async fn send_step(
@@ -134,10 +145,10 @@ impl Router {
         try_join_all(survey.nodes.keys().map(send)).await?;
         // Only the fence has made the survivors' logs final.
         let survey = self.survey_survivors(lost).await?;
-        let fenced = plan(&survey, &named)?;
+        let fenced = plan(&survey, &named).map_err(after_fence)?;
         self.force_data_groups(&fenced, RecoveryStep::Seal).await?;
         let survey = self.survey_survivors(lost).await?;
-        let sealed = plan(&survey, &named)?;
+        let sealed = plan(&survey, &named).map_err(after_fence)?;
         self.update_catalog(&sealed, lost).await?;
         // Transactions that waited for the oracle have ended by now, and the recovered data groups are still unchanged.
         let waited = self.granted(Instant::now() + STEP_TIMEOUT).await;

@@ -34,7 +34,7 @@ pub struct GroupRecoverArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
-    /// Wait until the replicas of the lost nodes are replaced. This needs enough remaining nodes.
+    /// Wait until the replicas of the lost nodes are replaced, as far as the remaining nodes allow.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -90,14 +90,27 @@ fn confirm() -> Result<(), Fatal> {
 }
 
 /// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack
-/// compared with `before`.
+/// compared with `before` and that the remaining nodes can host.
 fn missing(cluster: &Value, before: &Value, report: &Value) -> u64 {
     let is_lost = |node: &&Value| items(&report["lost_nodes"]).any(|id| *id == node["node"]);
     let lost = items(&cluster["nodes"]).filter(is_lost).count();
-    let replication = items(&before["groups"]).map(voters).min().unwrap_or(0);
+    let hosts = |role: &str| {
+        let nodes = items(&cluster["nodes"]).filter(|node| !is_lost(node));
+        nodes
+            .filter(|node| node["roles"][role] == true && node["state"] != "draining")
+            .count()
+    };
+    let replication = items(&before["groups"])
+        .map(voters)
+        .min()
+        .unwrap_or(0)
+        .min(hosts("shard"));
     let lacks = |group| replication.saturating_sub(voters(group));
     let data: usize = items(&cluster["groups"]).map(lacks).sum();
-    let placement = voters(&before["placement"]).min(PLACEMENT_VOTERS);
+    let placement = match hosts("placement") {
+        PLACEMENT_VOTERS.. => voters(&before["placement"]).min(PLACEMENT_VOTERS),
+        _ => 1,
+    };
     (lost + data + placement.saturating_sub(voters(&cluster["placement"]))) as u64
 }
 
@@ -158,4 +171,29 @@ fn text(report: &Value) -> String {
         None => "  No cross-group transaction is partly applied.".to_owned(),
     });
     lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a cluster whose two groups have this many voters.
+    fn cluster(nodes: std::ops::RangeInclusive<u32>, voters: usize) -> Value {
+        let roles = json!({ "shard": true, "placement": true });
+        let nodes: Vec<Value> = nodes
+            .map(|id| json!({ "node": id, "roles": roles }))
+            .collect();
+        let group = json!({ "replicas": vec![json!({ "role": "voter" }); voters] });
+        json!({ "nodes": nodes, "groups": [group], "placement": group })
+    }
+
+    #[test]
+    fn the_wait_ends_when_the_remaining_nodes_have_their_replicas() {
+        let (before, report) = (cluster(1..=7, 5), json!({ "lost_nodes": [1, 2, 3] }));
+        let missing = |nodes, voters| missing(&cluster(nodes, voters), &before, &report);
+        assert_eq!(missing(3..=7, 4), 1);
+        assert_eq!(missing(4..=7, 1), 3 + 2);
+        assert_eq!(missing(4..=7, 4), 0);
+        assert_eq!(missing(7..=7, 1), 0);
+    }
 }
