@@ -44,6 +44,34 @@ fn retention_keeps_the_configured_number_of_revisions() {
 }
 
 #[test]
+fn automatic_compaction_pauses_while_a_group_is_unavailable() {
+    let options = Options::nodes(3).set("history.keep_revisions=5");
+    let mut cluster = DevCluster::start(options.set("cluster.replication=1"));
+    let mut client = cluster.client(1);
+    let is_on_node_1 = |key: &String| {
+        let group = client.get(&format!("/v1/ring?key={key}")).done()["group"].clone();
+        client.get(&format!("/v1/groups/{group}")).done()["replicas"][0]["node"] == 1
+    };
+    let mut keys = (0..100).map(|number| format!("/past/{number}/key"));
+    let key = keys.find(is_on_node_1).expect("a key on node 1");
+    cluster.kill(3);
+    let first = kv::put(&mut client, &key, &json!(0))["revision"].clone();
+    for number in 1..20 {
+        kv::put(&mut client, &key, &json!(number));
+    }
+    wait_until("compaction to pause", 2 * LIMIT, || {
+        let mut logs = [1, 2].into_iter().map(|node| cluster.log_output(node));
+        logs.any(|log| log.contains("compaction is paused"))
+    });
+    let target = format!("{}?revision={first}", kv::path(&key));
+    assert_eq!(client.get(&target).done()["value"], 0);
+    cluster.revive(3);
+    wait_until("compaction to resume", 2 * LIMIT, || {
+        client.get(&target).status == 410
+    });
+}
+
+#[test]
 fn compaction_by_age_keeps_newer_history() {
     let mut cluster = DevCluster::start(Options::nodes(1));
     let (endpoints, mut client) = (cluster.endpoints(), cluster.client(1));

@@ -242,9 +242,11 @@ fn piped_history_has_times_only_on_request(run: &dyn Fn(&str) -> Finished) {
 #[test]
 fn undo_is_refused_if_its_writes_would_compact_its_history() {
     let cluster = DevCluster::start(Options::nodes(1).set("history.keep_revisions=20"));
-    let run = |command: &str| caucus_tests::process::run_at(&cluster.endpoints(), command);
-    let puts = (0..30).map(|key| run(&format!("kv put /app/{key} value -o json")).json());
-    let revision = puts.last().expect("a put")["revision"].to_string();
+    let run = |command: &str| run_at(&cluster.endpoints(), command);
+    let mut revision = Value::Null;
+    for key in 0..30 {
+        revision = run(&format!("kv put /app/{key} value -o json")).json()["revision"].clone();
+    }
     run("kv del --prefix /app/").succeeds();
     run(&format!(
         "kv undo --prefix /app/ --to-revision {revision} --yes"

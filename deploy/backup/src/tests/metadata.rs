@@ -48,6 +48,18 @@ async fn changed_metadata_is_saved_even_if_no_key_has_changed() {
 }
 
 #[tokio::test]
+async fn only_a_backup_with_metadata_has_format_2() {
+    let ((_folder, place), mut store) = (temporary(), FakeStore::default());
+    for metadata in [None, Some(version(1))] {
+        store.metadata = metadata;
+        advance(&place, &mut store, &backup_options(false, None)).await;
+    }
+    let inventory = place.list().await.unwrap();
+    let formats: Vec<u32> = inventory.backups().iter().map(|one| one.format).collect();
+    assert_eq!(formats, [1, 2]);
+}
+
+#[tokio::test]
 async fn incremental_backup_without_users_keeps_the_earlier_ones() {
     let (_folder, place) = temporary();
     let mut store = FakeStore::default();
