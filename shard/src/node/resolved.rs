@@ -15,6 +15,7 @@ use caucus_raft::Group;
 use caucus_state::ReplicaView;
 use futures::future::join_all;
 use prost::Message;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::handle::ReplicaHandle;
@@ -26,6 +27,9 @@ const RESOLVED: u8 = 71;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A round costs a request for each idle replica, so the pause grows by one interval for this many replicas.
 const REPLICAS_PER_INTERVAL: usize = 32;
+/// The pause between syncs of the record, as a multiple of the last sync's duration. On a slow disk, frequent syncs would
+/// double the latency of the Raft log, whose own syncs cover the record anyway.
+const SYNC_PAUSE_FACTOR: u32 = 20;
 /// The number of positions that are kept for each replica.
 const POSITIONS_MAX: usize = 4;
 
@@ -108,6 +112,7 @@ impl Shard {
     /// Keeps the stored resolved revisions of the local replicas up to date. Never completes.
     pub async fn persist_resolved(&self, engine: &dyn Engine) {
         let mut stored = ResolvedReplicas::load(engine);
+        let (mut needs_sync, mut next_sync) = (false, Instant::now());
         loop {
             sleep(INTERVAL * (1 + self.replica_count() / REPLICAS_PER_INTERVAL) as u32).await;
             let replicas = self.replicas();
@@ -118,20 +123,30 @@ impl Shard {
                 replicas: handles.iter().map(|it| stored.advanced(it)).collect(),
             };
             let is_new = |replica| !stored.replicas.contains(replica);
-            if !now.replicas.iter().any(is_new) {
-                continue;
-            }
-            let mut batch = WriteBatch::new();
-            batch.put(Space::State, keys::node(RESOLVED), now.encode_to_vec());
-            match engine.write(batch.essential()) {
-                Ok(()) => {
-                    engine.sync(Box::new(drop));
-                    stored = now;
+            if now.replicas.iter().any(is_new) {
+                let mut batch = WriteBatch::new();
+                batch.put(Space::State, keys::node(RESOLVED), now.encode_to_vec());
+                match engine.write(batch.essential()) {
+                    Ok(()) => (stored, needs_sync) = (now, true),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to persist the resolved revisions")
+                    }
                 }
-                Err(error) => tracing::debug!(%error, "failed to persist the resolved revisions"),
+            }
+            if needs_sync && Instant::now() >= next_sync {
+                let took = timed_sync(engine).await;
+                (needs_sync, next_sync) = (false, Instant::now() + SYNC_PAUSE_FACTOR * took);
             }
         }
     }
+}
+
+/// Syncs the engine and returns the duration. A failed sync stops the node elsewhere, so the result is ignored.
+async fn timed_sync(engine: &dyn Engine) -> Duration {
+    let (begun, (sender, synced)) = (Instant::now(), oneshot::channel());
+    engine.sync(Box::new(move |result| drop(sender.send(result))));
+    drop(synced.await);
+    begun.elapsed()
 }
 
 /// Brings every replica that has a leader up to the highest revision that any of them has applied or compacted.
