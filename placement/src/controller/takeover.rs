@@ -29,7 +29,7 @@ struct Takeover {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The old node has reported recently: it has just stopped, or the two nodes are misconfigured.
+    /// The old node has reported recently, or the new one has not. A replica on the new node would prevent the replacement.
     Undecided,
     /// The old node is silent, and the new node is empty.
     Due,
@@ -90,16 +90,18 @@ fn takeovers<'a>(catalog: &'a Catalog, health: &'a Health) -> impl Iterator<Item
             Some(new) if !health.silent.contains(&new) => new,
             Some(_) | None => newest[&*node.peer_address],
         };
-        if old == new || health.silent.contains(&new) {
+        if old == new {
             return None;
         }
         let is_recorded = heirs.get(&old) == Some(&new);
+        let is_new_silent = health.silent.contains(&new);
         let stage = match (health.silent.contains(&old), is_recorded) {
+            (_, true) if is_new_silent => return None,
             (true, true) => Stage::Replacing,
             (false, true) => return None,
             (_, false) if has_replicas(catalog, new) => return None,
-            (true, false) => Stage::Due,
-            (false, false) => Stage::Undecided,
+            (true, false) if !is_new_silent => Stage::Due,
+            (_, false) => Stage::Undecided,
         };
         Some(Takeover { old, new, stage })
     })

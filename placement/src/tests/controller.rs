@@ -386,3 +386,23 @@ fn corrupt_replicas_are_rebuilt_within_the_limit_of_changes() {
     let limit = PlannerLimits::default().replica_changes;
     assert_eq!(catalog.pending().replicas.len(), limit);
 }
+
+/// A replica on the new node would keep it from replacing the old one.
+#[test]
+fn balancing_skips_a_silent_node_that_may_replace_another() {
+    let gets_a_replica = |address_of: u32| {
+        let mut catalog = grown();
+        let drain = Command::ChangeNode(NodeId(4), NodeChange::Drain);
+        catalog.apply(drain).answer.unwrap();
+        register_at(&mut catalog, 5, address_of, Roles::ALL);
+        let limits = PlannerLimits {
+            is_auto: true,
+            ..PlannerLimits::default()
+        };
+        let health = silent(&catalog, &[2, 5]);
+        let command = controller::decide(&catalog, &health, &beginning(), limits);
+        matches!(command, Some(Command::ChangeReplicas(_)))
+    };
+    assert!(gets_a_replica(5));
+    assert!(!gets_a_replica(2));
+}
