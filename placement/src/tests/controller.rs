@@ -394,6 +394,7 @@ fn balancing_skips_a_silent_node_that_may_replace_another() {
         let mut catalog = grown();
         let drain = Command::ChangeNode(NodeId(4), NodeChange::Drain);
         catalog.apply(drain).answer.unwrap();
+        catalog.apply(Command::Pause(false)).answer.unwrap();
         register_at(&mut catalog, 5, address_of, Roles::ALL);
         let limits = PlannerLimits {
             is_auto: true,
