@@ -167,6 +167,11 @@ async fn next(
     if *looks < CAUGHT_UP_CHECKS {
         return Ok(());
     }
+    if seen.voters.is_disjoint(&voters) {
+        // Only a voter can take over the leadership, so the successor of a sole voter is promoted first.
+        let set = group.set_voters(&seen.voters | &voters, seen).await;
+        return set.map_err(|error| error.to_string());
+    }
     if !voters.contains(&group.replica()) {
         // The next leader continues the change.
         let transfer_targets = group.transfer_targets();

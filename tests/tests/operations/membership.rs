@@ -312,3 +312,25 @@ fn all_initial_nodes_can_be_replaced() {
     let shown = cluster.client(6).get("/v1/locks/trip").done();
     assert_eq!(shown["holders"][0]["token"], held["token"]);
 }
+
+#[test]
+fn the_only_replica_of_a_group_moves_to_another_node() {
+    let options = Options::nodes(3).set("cluster.replication=1");
+    let cluster = DevCluster::start(options.set("cluster.groups=1"));
+    let mut client = cluster.client(1);
+    let run = |command: &str| run_at(&cluster.endpoints(), command);
+    run("kv put /key value").succeeds();
+    let mut nodes = || -> Vec<u64> {
+        let group = client.get("/v1/groups/1").done();
+        let replicas = group["replicas"].as_array().expect("replicas").iter();
+        replicas.filter_map(|it| it["node"].as_u64()).collect()
+    };
+    let from = nodes()[0];
+    let to = from % 3 + 1;
+    run(&format!(
+        "group move-replica 1 --from {from} --to {to} --wait"
+    ))
+    .succeeds();
+    wait_until("the new map", LIMIT, || nodes() == [to]);
+    assert_eq!(run("kv get /key").succeeds(), "value");
+}
