@@ -15,8 +15,9 @@ use crate::scene::RunContext;
 use crate::{LIMIT, bank, ending, join, lockers, spawn};
 
 const LOST: [u32; 2] = [1, 2];
-/// The links between the lost nodes and the node that lags.
-const LAGGING: [(u32, u32); 4] = [(1, 3), (3, 1), (2, 3), (3, 2)];
+/// The node that lags. It is cut off from all nodes: otherwise it could keep leading a group without reaching the oracle,
+/// and the transactions of that group would block all accounts.
+const LAGGING: u32 = 3;
 
 #[test]
 fn bank_survives_the_recovery_of_groups_on_five_nodes() {
@@ -34,10 +35,12 @@ fn bank_survives_the_recovery_of_groups_on_five_nodes() {
     let actors: Vec<_> = banks.chain(locks).collect();
     make_progress(&scene, 3);
     scene.set_members(4..=5);
-    servers.wires().cut(&LAGGING);
+    let others = servers.nodes().filter(|node| *node != LAGGING);
+    let links = Vec::from_iter(others.flat_map(|node| [(node, LAGGING), (LAGGING, node)]));
+    servers.wires().cut(&links);
     make_progress(&scene, 0);
     LOST.iter().for_each(|_| servers.kill_first_member());
-    servers.wires().reset(&LAGGING);
+    servers.wires().reset(&links);
     servers.wires().heal();
 
     let recover = "group recover --all --yes --wait --output json";

@@ -43,10 +43,15 @@ fn run<T>(work: impl Future<Output = T>) -> T {
 /// including the event's order relative to the responses.
 #[test]
 fn responses_match_zookeeper() {
-    let Some(zookeeper) = real::Server::start() else {
+    // Each server deletes empty containers on its own timer, which must not fire during the test.
+    const DAY_MS: u64 = 86_400_000;
+    let interval = format!("znode.container.checkIntervalMs={DAY_MS}");
+    let Some(zookeeper) = real::Server::start_with(&[&interval]) else {
         return;
     };
-    let options = Options::nodes(3).set(&format!("zookeeper.super_digest={SUPER}"));
+    let options = Options::nodes(3)
+        .set(&format!("zookeeper.super_digest={SUPER}"))
+        .set(&format!("zookeeper.expiry_interval_ms={DAY_MS}"));
     let cluster = DevCluster::start(options);
     let theirs = || [zookeeper.address(), zookeeper.address()];
     let mut differences = Vec::new();
