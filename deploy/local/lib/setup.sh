@@ -296,7 +296,7 @@ for caucus_crate in caucus caucus-sim $(sed -n 's/^\(caucus-[a-z-]*\) = { path =
     # These crates are CPU-bound in tests, or their optimized build can be reused.
     caucus-history | caucus-metrics | caucus-power | caucus-ring) ;;
     # The property tests of these crates take minutes without optimization.
-    caucus-engine | caucus-state) caucus_quick+=(--config "profile.release.package.$caucus_crate.opt-level=1") ;;
+    caucus-engine | caucus-placement | caucus-state) caucus_quick+=(--config "profile.release.package.$caucus_crate.opt-level=1") ;;
     *) caucus_quick+=(--config "profile.release.package.$caucus_crate.opt-level=0") ;;
     esac
 done

@@ -9,11 +9,12 @@ use crate::sandbox::{Sandbox, ScriptRun};
 
 /// The test binaries of the fake workspace, sorted. Two of the names contain the name of a background target as a
 /// substring.
-const BINARIES: [&str; 7] = [
+const BINARIES: [&str; 8] = [
     "caucus",
     "caucus_model",
     "consistency",
     "consistency_checks",
+    "faults",
     "recovery",
     "simulation",
     "zookeeper",
