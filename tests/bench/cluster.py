@@ -47,13 +47,14 @@ class Cluster(System):
     def start(self) -> None:
         count = len(self.roles)
         addresses = [f"{HOST}:{port}" for port in free_ports(2 * count)]
-        self.endpoints, self.peers = addresses[:count], addresses[count:]
+        self.endpoints, listening = addresses[:count], addresses[count:]
+        self.peers = [self.advertise(address) for address in listening]
         founders = ", ".join(f'{{ id = {node}, peer = "{peer}" }}' for node, peer in enumerate(self.peers[:NODES], 1))
         self.directory.mkdir(parents=True)
-        for node, (client, peer, roles) in enumerate(zip(self.endpoints, self.peers, self.roles, strict=True), 1):
+        for node, (client, peer, roles) in enumerate(zip(self.endpoints, listening, self.roles, strict=True), 1):
             (self.directory / f"n{node}.toml").write_text(
                 f'[node]\nid = {node}\ndata_dir = "n{node}"\nroles = {json.dumps(roles)}\n'
-                f'[listen]\nclient = "{client}"\npeer = "{peer}"\n'
+                f'[listen]\nclient = "{client}"\npeer = "{peer}"\nadvertise_peer = "{self.peers[node - 1]}"\n'
                 f"[cluster]\ninitial_placement = [{founders}]\n")
             self.launch(node)
         for node in self.nodes:

@@ -85,6 +85,8 @@ class System:
         self.directory = directory / name
         self.endpoints: list[str] = []
         self.processes: list[subprocess.Popen[bytes]] = []
+        # Maps the address on which a node listens for peers to the one that it advertises. `Etcd` and `Cluster` use it.
+        self.advertise: Callable[[str], str] = lambda address: address
 
     def start(self) -> None:
         """Starts the nodes, and waits until they serve."""
@@ -163,7 +165,8 @@ class Etcd(System):
     def start(self) -> None:
         ports = free_ports(2 * self.members)
         clients, peers = ports[:self.members], ports[self.members:]
-        cluster = ",".join(f"n{i}=http://{HOST}:{peer}" for i, peer in enumerate(peers))
+        advertised = [f"http://{self.advertise(f'{HOST}:{peer}')}" for peer in peers]
+        cluster = ",".join(f"n{i}={url}" for i, url in enumerate(advertised))
         environment = {"GOGC": self.COLLECT_PERCENT} if self.tuned else {}
         environment |= {"GOMAXPROCS": str(self.threads)} if self.threads else {}
         for i in range(self.members):
@@ -171,7 +174,7 @@ class Etcd(System):
             log = self.spawn(f"n{i}", [
                 str(self.program), "--name", f"n{i}", "--data-dir", str(self.directory / f"n{i}"),
                 "--listen-client-urls", client, "--advertise-client-urls", client,
-                "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+                "--listen-peer-urls", peer, "--initial-advertise-peer-urls", advertised[i],
                 "--initial-cluster", cluster, "--initial-cluster-state", "new", *self.quota,
                 *(self.TUNING if self.tuned else ())], environment)
         self.endpoints = [f"{HOST}:{port}" for port in clients]
