@@ -8,8 +8,10 @@ mod entries;
 mod feed;
 mod fingerprint;
 mod follower_reads;
+mod global_reads;
 mod history;
 mod lease;
+mod lock_waits;
 mod marks;
 mod moved_leases;
 mod moves;
@@ -23,6 +25,7 @@ mod routing_rules;
 mod settle;
 mod splits;
 mod store;
+mod unnumbered_steps;
 mod visited;
 
 use case::ModelCase;
@@ -48,7 +51,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
