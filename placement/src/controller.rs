@@ -30,6 +30,10 @@ use crate::view::CatalogView;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After running a new release for this long, a cluster is not expected to be downgraded.
 const RAISE_LEVEL_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// A new leader stays this long before it moves to the preferred zone, so that it has every node's report. The delay also
+/// limits the disruption if nodes disagree on the zone.
+const ZONE_TRANSFER_AFTER: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Controller {
     group: Group,
@@ -111,7 +115,10 @@ impl Controller {
 
     async fn step(&self) -> ControllerStepResult {
         // Check locally first, because confirming leadership costs a quorum round.
-        if self.next(self.group.leadership().term).is_none() {
+        let (catalog, term) = (self.view.catalog(), self.group.leadership().term);
+        let health = self.reports.health(term, &catalog);
+        if decide(&catalog, &health, &self.beginning, self.limits).is_none() {
+            self.move_to_preferred_zone(&health).await;
             return ControllerStepResult::Idle;
         }
         let Confirmed { term, .. } = match self.group.confirm().await {
@@ -143,6 +150,20 @@ impl Controller {
                 tracing::debug!(?error, "controller step failed; retrying");
                 ControllerStepResult::Idle
             }
+        }
+    }
+
+    /// Transfers the leadership of the placement group if another voter is in the preferred zone and this one is not.
+    async fn move_to_preferred_zone(&self, health: &Health) {
+        let is_preferred = |node: NodeId| health.preferred_leaders.contains(&node);
+        if health.led_for < ZONE_TRANSFER_AFTER || health.oracle.is_none_or(is_preferred) {
+            return;
+        }
+        let mut targets = self.group.transfer_targets().into_iter();
+        if let Some(target) = targets.find(|it| it.is_responsive && is_preferred(NodeId(it.node))) {
+            let result = self.group.transfer_lead(target.replica, TRANSFER_TIMEOUT);
+            let (result, to) = (result.await, target.node);
+            tracing::info!(to, ?result, "moving the oracle to the preferred zone");
         }
     }
 

@@ -180,6 +180,12 @@ impl Oracle {
         self.stock.grant(&mut grants, wanted, Duration::ZERO)
     }
 
+    /// Returns the term and the last revision of this replica's grants, without a leadership confirmation.
+    pub(crate) fn unconfirmed_last(&self) -> Option<(u64, u64)> {
+        let grants = self.stock.grants();
+        grants.term().zip(grants.last_granted())
+    }
+
     /// Queues a request without blocking.
     pub(crate) fn request_revisions(&self, wanted: OracleRequest, answer: OracleCallback) {
         let question = QueuedOracleRequest {

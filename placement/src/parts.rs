@@ -29,6 +29,8 @@ pub struct PlacementParts {
     pub liveness: liveness::Options,
     /// The limits on concurrent moves.
     pub limits: PlannerLimits,
+    /// The preferred zone of leaders, or empty for none.
+    pub leader_zone: String,
     /// The monotonic clock.
     pub clock: PlacementClock,
     /// The wall clock in Unix milliseconds, used only for the times of revisions.

@@ -1,5 +1,6 @@
 //! The node reports that this replica received as leader. They are kept only in memory, so a new leader starts empty.
 
+mod leader_zone;
 mod repairs;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use caucus_api::health::View;
 use caucus_api::placement::{HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported};
-use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
+use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, ReplicaRole, Vnode};
 use tokio::sync::Notify;
 
 use crate::catalog::{Catalog, SplitTarget};
@@ -33,6 +34,8 @@ pub(crate) struct Reports {
     clock: PlacementClock,
     options: liveness::Options,
     limits: PlannerLimits,
+    /// The preferred zone of leaders, or empty for none.
+    leader_zone: String,
     /// The state of the last term in which this replica was the leader.
     current: Mutex<Option<(u64, NodeLiveness, LoadTracker)>>,
     /// The latest self-description of each node in the catalog.
@@ -71,6 +74,8 @@ pub(crate) struct Health {
     pub(crate) move_bytes: planner::RangeMoveBytes,
     /// The node of the placement leader.
     pub(crate) oracle: Option<NodeId>,
+    /// The nodes in the preferred zone of leaders that can lead now.
+    pub(crate) preferred_leaders: BTreeSet<NodeId>,
     /// The number of groups that the cluster should now change to.
     pub(crate) group_target: Option<GroupTarget>,
 }
@@ -90,6 +95,7 @@ impl Reports {
         clock: PlacementClock,
         options: liveness::Options,
         limits: PlannerLimits,
+        leader_zone: String,
     ) -> Reports {
         Reports {
             view,
@@ -97,6 +103,7 @@ impl Reports {
             clock,
             options,
             limits,
+            leader_zone,
             current: Mutex::new(None),
             about: Mutex::default(),
             summary: Mutex::default(),
@@ -266,6 +273,10 @@ impl Reports {
         // A node that is low on disk space declines leadership, and takes no keys.
         let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
         let able = health.live().into_iter().filter(has_room).collect();
+        if self.limits.is_auto && !catalog.pending().is_paused {
+            let zone = &self.leader_zone;
+            health.preferred_leaders = leader_zone::preferred_nodes(catalog, zone, &able, &known);
+        }
         self.plan_balance(catalog, &mut health, &able, (liveness, work), now);
         health
     }
@@ -294,10 +305,21 @@ impl Reports {
         let leaders = leaders
             .map(|(group, leader)| (group, leader.node))
             .collect();
+        let voters = |group| {
+            let replicas = catalog.group(group).into_iter().flat_map(|it| &it.replicas);
+            let voters = replicas.filter(|replica| replica.role == ReplicaRole::Voter);
+            voters.map(|replica| replica.node).collect()
+        };
+        let preferred = &health.preferred_leaders;
+        work.zone_transfers = leader_zone::transfers(&leaders, voters, preferred);
         work.check_leader_balance(
             catalog,
             &leaders,
-            able,
+            if preferred.is_empty() {
+                able
+            } else {
+                preferred
+            },
             (health.oracle, &health.weights),
             now,
         );

@@ -56,6 +56,7 @@ impl Placement {
             parts.clock.clone(),
             parts.liveness,
             parts.limits,
+            parts.leader_zone.clone(),
         ));
         let pending_marks = Arc::new(PendingMarks::new(parts.unix_ms));
         let oracle = Oracle::start(&parts, pending_marks.clone(), &tasks);
@@ -112,6 +113,13 @@ impl Placement {
     pub fn backing(&self) -> Option<Backing> {
         let caucus_raft::Backing { term, replica } = self.group.backing()?;
         Some(Backing { term, replica })
+    }
+
+    /// Returns the oracle's term and its last granted revision, if this replica believes that it leads. The revision was
+    /// granted, but a newer leader may have granted higher ones.
+    pub fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
+        let leads = self.group.leadership().here;
+        leads.then(|| self.oracle.unconfirmed_last())?
     }
 
     /// Returns this replica's Raft group.

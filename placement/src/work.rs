@@ -43,6 +43,8 @@ pub(crate) struct LoadTracker {
     rules_since: Option<(u64, Duration)>,
     /// The pending leadership transfer, with the node that is currently the leader.
     pending_transfer: Option<(NodeId, HandOver)>,
+    /// The transfers into the preferred zone, by the current leader. They have no delay and no cooldown.
+    pub(crate) zone_transfers: BTreeMap<NodeId, HandOver>,
 }
 
 /// A vnode's load, as last reported by the leader of its group.
@@ -199,6 +201,9 @@ impl LoadTracker {
 
     /// Returns the leadership transfer that a node should perform. Each transfer is returned once.
     pub(crate) fn advice(&mut self, node: NodeId, now: Duration) -> Option<HandOver> {
+        if let Some(transfer) = self.zone_transfers.remove(&node) {
+            return Some(transfer);
+        }
         let (_, pending_transfer) = self
             .pending_transfer
             .take_if(|(leader, _)| *leader == node)?;

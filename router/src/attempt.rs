@@ -249,7 +249,7 @@ impl Router {
         now: Instant,
     ) -> Result<Reply, AttemptError> {
         let judged = self.judged(sent, answer, now);
-        trace::note(sent, now, &judged);
+        trace::record((sent.group, sent.node), now, judged.as_ref());
         judged
     }
 

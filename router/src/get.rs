@@ -63,26 +63,34 @@ impl Router {
             beside,
             ..shard::Get::default()
         });
-        let mut local = None;
-        if let Some(table) = self.table() {
-            let group = table.map().locate(&key).1;
-            let read = self.read_locally((&table, group), &body, mode, at_least, deadline);
-            local = read.await;
-        }
-        let mut reply = match local {
-            Some(reply) => reply,
-            None => {
-                let retry = Retry::new(false, key.len() as u64);
-                let call = self.run(RouteTarget::Key(&key), &body, at_least.0, retry, deadline);
-                // This rare path is boxed to keep the common future small.
-                Box::pin(call).await?
-            }
-        };
+        let mut reply = self.send_get(&key, &body, mode, at_least, deadline).await?;
         let beside = match &mut reply.body {
             Some(ReplyBody::Found(found)) => found.beside.take(),
             Some(_) | None => None,
         };
         Ok((read(reply)?, beside.map(|beside| *beside)))
+    }
+
+    /// Sends a get of the latest state to the replica that `mode` selects, and to the leader if that replica fails.
+    pub(crate) async fn send_get(
+        &self,
+        key: &Bytes,
+        body: &RequestBody,
+        mode: ReadMode,
+        at_least: Revision,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
+        if let Some(table) = self.table() {
+            let group = table.map().locate(key).1;
+            let read = self.read_locally((&table, group), body, mode, at_least, deadline);
+            if let Some(reply) = read.await {
+                return Ok(reply);
+            }
+        }
+        let retry = Retry::new(false, key.len() as u64);
+        let call = self.run(RouteTarget::Key(key), body, at_least.0, retry, deadline);
+        // This path is boxed to keep the common future small.
+        Box::pin(call).await
     }
 
     /// Reads a key at a revision from any replica that has caught up to that revision.

@@ -4,7 +4,7 @@
 //! request. A router therefore has at most one such request in flight, however many reads it serves.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use caucus_api::placement::{GrantRequest, LastGranted, LastGrantedRevision};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
@@ -22,13 +22,22 @@ const BLOCK_MAX: u64 = 1 << 20;
 /// The maximum number of concurrent block requests.
 const BLOCKS: usize = 64;
 
-type RevisionWaiter = oneshot::Sender<Result<Revision, Error>>;
+type RevisionWaiter = oneshot::Sender<Result<OracleRevision, Error>>;
+
+/// A granted revision, with the term of the oracle that reported it. The term is 0 if the source was another one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OracleRevision {
+    pub(crate) revision: Revision,
+    pub(crate) term: u64,
+}
 
 /// The waiting callers, and the applied index of the oracle's replica in its last response.
 #[derive(Default)]
 pub(crate) struct OracleBatcher {
     waiting: Mutex<OracleWaiters>,
     applied: AtomicU64,
+    /// Whether the oracle's last response had a revision that this router had not seen.
+    pub(crate) was_news: AtomicBool,
     /// Samples of the last granted revision over time.
     pub(crate) timeline: Timeline,
 }
@@ -54,6 +63,11 @@ pub struct PlacementFacts {
 impl Router {
     /// Returns the last revision granted in the cluster, confirmed by the oracle after this call began.
     pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
+        Ok(self.granted_in_term(deadline).await?.revision)
+    }
+
+    /// Like [`granted`](Self::granted), with the oracle's term.
+    pub(crate) async fn granted_in_term(&self, deadline: Instant) -> Result<OracleRevision, Error> {
         let (reply_sender, answer) = oneshot::channel();
         let begins = {
             let mut queue = self.queue();
@@ -142,12 +156,18 @@ impl Router {
         }
     }
 
-    async fn call_oracle(&self, deadline: Instant) -> Result<Revision, Error> {
+    async fn call_oracle(&self, deadline: Instant) -> Result<OracleRevision, Error> {
+        let seen = self.highest().0;
         let last = self.last_granted(deadline).await?;
         self.note(&last);
+        let was_news = &self.shared.granted.was_news;
+        was_news.store(last.revision > seen, Ordering::Relaxed);
         // A read at this revision then needs no check that the revision was granted.
         self.observe_revision(last.revision);
-        Ok(Revision(last.revision))
+        Ok(OracleRevision {
+            revision: Revision(last.revision),
+            term: last.term,
+        })
     }
 
     /// Sends one request to the oracle, without any effect on this router's reads.

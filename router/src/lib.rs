@@ -44,6 +44,7 @@ mod consistency;
 mod cross_group;
 mod error;
 mod get;
+mod global_read;
 mod granted;
 mod idempotency_key;
 mod leases;

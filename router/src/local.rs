@@ -7,9 +7,9 @@ use caucus_api::{ReplyBody, RequestBody};
 use caucus_ring::{FormatLevel, GroupId, Revision};
 use tokio::time::{Instant, timeout_at};
 
-use crate::Router;
 use crate::attempt::locate_position;
 use crate::route::RoutingTable;
+use crate::{Router, trace};
 
 /// The timeout for a replica on another node.
 const REMOTE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -51,6 +51,7 @@ impl Router {
         if let Some(ReplyBody::Error(_)) = reply.body {
             return None;
         }
+        trace::record((group, node), now, Ok(&reply));
         self.observe_revision(reply.revision);
         locate_position(&mut reply, table, group);
         Some(reply)

@@ -20,7 +20,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(128);
 /// The number of retries at the initial backoff while keys are moving. A freeze is short, and a doubled backoff would
 /// outlast it.
-const MOVE_POLLS_MAX: u32 = 12;
+const MOVE_POLLS_MAX: u32 = 24;
 /// The maximum number of consecutive attempts without backoff, enough to try each replica of a group.
 const REDIRECTS_MAX: u32 = 4;
 /// The maximum number of times that the time limit of an attempt doubles.

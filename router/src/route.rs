@@ -144,6 +144,12 @@ impl RoutingTable {
         self.node(local.unwrap_or(group.replicas[turn]))
     }
 
+    /// Whether this node has a voter of the group that owns a key.
+    pub(crate) fn has_local_replica(&self, key: &[u8]) -> bool {
+        let local = self.local.zip(self.route(key));
+        local.is_some_and(|(node, group)| group.replicas.contains(&node))
+    }
+
     pub(crate) fn is_local(&self, node: NodeId) -> bool {
         self.local == Some(node)
     }

@@ -9,7 +9,6 @@ use caucus_api::shard::{Reply, Timing};
 use caucus_ring::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::attempt::Sent;
 use crate::retry::AttemptError;
 
 /// The maximum number of attempts recorded per request. Later attempts are dropped.
@@ -108,7 +107,11 @@ impl Drop for Pause {
 }
 
 /// Records an attempt that was sent at `sent_at`.
-pub(crate) fn note(sent: &Sent, sent_at: Instant, came: &Result<Reply, AttemptError>) {
+pub(crate) fn record(
+    (group, node): (GroupId, NodeId),
+    sent_at: Instant,
+    came: Result<&Reply, &AttemptError>,
+) {
     _ = TRACE.try_with(|trace| {
         let took = sent_at.elapsed();
         let mut seen = trace.lock();
@@ -116,13 +119,13 @@ pub(crate) fn note(sent: &Sent, sent_at: Instant, came: &Result<Reply, AttemptEr
         if took < trace.least && came.is_ok() || seen.attempts.len() >= ATTEMPTS_MAX {
             return;
         }
-        let timing = came.as_ref().ok().and_then(|reply| reply.timing);
+        let timing = came.ok().and_then(|reply| reply.timing);
         seen.attempts.push(Attempt {
-            group: sent.group,
-            node: sent.node,
+            group,
+            node,
             begun: sent_at.saturating_duration_since(trace.begun),
             took,
-            failure: came.as_ref().err().map(AttemptError::label),
+            failure: came.err().map(AttemptError::label),
             timing: timing.unwrap_or_default(),
         });
     });

@@ -116,3 +116,16 @@ fn micros(since: Instant, now: Instant) -> u32 {
 pub(crate) fn queue_is_full(of: &str) -> Failure {
     Failure::Busy(format!("the group's queue of {of}"))
 }
+
+/// Returns the failure for a request whose deadline has passed while it waited for a lock.
+pub(crate) fn blocked_by_transaction() -> Failure {
+    Failure::Unavailable {
+        reason: "blocked by an undecided cross-group transaction".to_owned(),
+        unknown: false,
+    }
+}
+
+/// Returns the failure for a write that cannot wait for a lock, because too many others do.
+pub(crate) fn too_many_blocked() -> Failure {
+    Failure::Busy("writes blocked by locks".to_owned())
+}

@@ -267,6 +267,14 @@ impl Servers {
         self.await_ready(node);
     }
 
+    /// Sets the zone of a node, which takes effect at its next start.
+    pub fn set_zone(&self, node: u32, zone: &str) {
+        let file = self.config_file(node);
+        let config = std::fs::read_to_string(&file).expect("failed to read the configuration file");
+        let config = config.replace("[node]\n", &format!("[node]\nzone = \"{zone}\"\n"));
+        std::fs::write(file, config).expect("failed to write the configuration file");
+    }
+
     /// Returns the exit status of a node that has exited on its own.
     pub fn ended(&mut self, node: u32) -> Option<std::process::ExitStatus> {
         self.running[node as usize - 1].as_mut()?.ended()

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use caucus_tests::process::program;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The first seed. The seeds are fixed, so that the result for a commit is reproducible. A product change produces
 /// different histories from the same seeds. A separate command runs fresh seeds.
@@ -154,4 +154,20 @@ fn watch_traffic_per_node_stays_flat_from_12_to_24_nodes() {
         let count = |name: &str| phases[name].as_u64().expect("a count");
         assert!(count("watch_events") > 10 * count("operations"), "{phases}");
     }
+}
+
+/// For each number of round trips, the result counts the pairs of a node and a group. The protocols page has the means.
+#[test]
+fn operations_take_the_documented_round_trips() {
+    let (is_ok, output) = sim(&["--census", "3", "--round-trips"]);
+    assert!(is_ok, "the census failed");
+    let counts: Value = serde_json::from_str(&output).expect("the census is JSON");
+    let expected = json!({
+        "put": {"2": 3, "3": 6},
+        "get": {"1": 3, "2": 6},
+        "global_get": {"1": 8, "2": 1},
+        "global_get_with_writers": {"1": 2, "2": 7},
+        "cross_group_txn": {"4": 3, "5": 6},
+    });
+    assert_eq!(counts, expected);
 }

@@ -5,17 +5,18 @@
 //!   the map lacks the local replica 9 ──▶ is 9 a member? ─ no ─▶ stop and remove it
 //! ```
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwapOption, Guard};
-use caucus_api::placement::{FindMember, MemberStatus};
+use caucus_api::placement::{Backing, FindMember, MemberStatus, Request, Response};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::PlacementClient;
+use caucus_client::{LocalPlacement, PlacementClient};
 use caucus_placement::Placement;
 use caucus_raft::Host;
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
 use caucus_shard::{PlacementReporter, follow_changes};
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -40,12 +41,31 @@ impl OwnPlacement {
 
     /// Makes the current local replica back the client's requests to the oracle.
     pub(crate) fn back(self: &Arc<Self>, client: &PlacementClient) {
-        let own = Arc::downgrade(self);
-        client.back_by(move || own.upgrade()?.now().as_ref()?.backing());
+        client.set_local(WeakOwnPlacement(Arc::downgrade(self)));
     }
 
     pub(crate) fn set(&self, placement: Option<Arc<Placement>>) {
         self.0.store(placement);
+    }
+}
+
+/// The client's reference to the local replica. It is weak, because the replica's tasks hold the client.
+struct WeakOwnPlacement(Weak<OwnPlacement>);
+
+impl LocalPlacement for WeakOwnPlacement {
+    fn backing(&self) -> Option<Backing> {
+        self.0.upgrade()?.now().as_ref()?.backing()
+    }
+
+    fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
+        self.0.upgrade()?.now().as_ref()?.unconfirmed_last_granted()
+    }
+
+    fn call_if_leader(&self, request: &Request) -> Option<BoxFuture<'static, Response>> {
+        let own = self.0.upgrade()?.now().clone();
+        let own = own.filter(|own| own.group().leadership().here)?;
+        let request = request.clone();
+        Some(Box::pin(async move { own.handle(request).await }))
     }
 }
 

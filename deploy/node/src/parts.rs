@@ -76,6 +76,8 @@ pub struct NodeSettings {
     pub consistency: crate::ConsistencyOptions,
     /// The limits on concurrent moves.
     pub limits: PlannerLimits,
+    /// The preferred zone of leaders, or empty for none.
+    pub leader_zone: String,
 }
 
 /// A function that fills a slice with random bytes or returns an error.

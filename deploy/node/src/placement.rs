@@ -61,6 +61,7 @@ pub(crate) async fn start(
         random,
         liveness: settings.liveness,
         limits: settings.limits,
+        leader_zone: settings.leader_zone.clone(),
         clock: monotonic(),
         unix_ms: settings.router.unix_ms,
         // A child token, because the replica may be removed before the node stops.

@@ -30,11 +30,13 @@ pub enum FormatLevel {
     Splits = 9,
     /// ZooKeeper requests have a zxid each and may be larger, users can have SASL credentials, and alarms can be raised.
     Zxids = 10,
+    /// The steps of a cross-group transaction, except its decision, need no revision.
+    UnnumberedSteps = 11,
 }
 
 impl FormatLevel {
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::Zxids;
+    pub const LATEST: FormatLevel = FormatLevel::UnnumberedSteps;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {

@@ -133,6 +133,7 @@ impl PlacementTestNode {
             random: [node as u8; 16],
             liveness: liveness::Options::default(),
             limits: PlannerLimits::default(),
+            leader_zone: String::new(),
             clock: Arc::new(move || began.elapsed()),
             unix_ms: super::times::unix_ms,
             shutdown: stop.clone(),

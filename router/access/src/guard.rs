@@ -78,6 +78,18 @@ impl Frontend {
         self.shared.router.get(key, head, at_least, deadline).await
     }
 
+    /// Reads one key, strictly serializably. The read requires read permission.
+    pub async fn get_global(
+        &self,
+        key: Bytes,
+        head: bool,
+        deadline: Instant,
+    ) -> Result<Read, Error> {
+        self.enter(AuthAction::Key(Access::Read, &key), deadline)
+            .await?;
+        self.shared.router.get_global(key, head, deadline).await
+    }
+
     /// Reads one key, optionally at a past revision. The read requires read permission.
     pub async fn get_at(
         &self,

@@ -77,6 +77,10 @@ impl EtcdServices {
         call_deadlines: CallDeadlines,
     ) -> Result<RangeResponse, Status> {
         check::range(&request)?;
+        if request.range_end.is_empty() && request.revision <= 0 && !request.serializable {
+            let read = range::latest(&self.frontend, &request, call_deadlines.next());
+            return Ok(self.range_response(read.await?));
+        }
         let spans = [tree::span(&request.key, &request.range_end)];
         let read_mode = (request.revision, request.serializable);
         let moment = self
@@ -101,10 +105,13 @@ impl EtcdServices {
             true => range::one(&self.frontend, request, moment, call_deadlines.next()).await,
             false => Box::pin(range::many(&self.frontend, request, moment, call_deadlines)).await,
         };
-        let (ranged, revision) = ranged?;
+        Ok(self.range_response(ranged?))
+    }
+
+    fn range_response(&self, (ranged, revision): (shard::Ranged, Revision)) -> RangeResponse {
         let mut response = reply::range(ranged);
         response.header = Some(self.header(revision));
-        Ok(response)
+        response
     }
 
     async fn put_key(&self, request: PutRequest, deadline: Instant) -> Result<PutResponse, Status> {

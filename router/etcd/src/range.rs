@@ -4,7 +4,7 @@ use caucus_access::Frontend;
 use caucus_api::arrange::{arrange, cuts_first};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::range_read::{Order, Target};
-use caucus_api::shard::{Item, RangeRead, Ranged};
+use caucus_api::shard::{Item, RangeRead, Ranged, Record};
 use caucus_etcd::etcdserverpb::RangeRequest;
 use caucus_ring::Revision;
 use caucus_router::{Listing, ReadAhead};
@@ -31,28 +31,42 @@ pub(super) async fn one(
     let read = match moment.near {
         true => {
             let at = moment.revision();
-            frontend.get_near(key.clone(), head, at, deadline).await
+            frontend.get_near(key, head, at, deadline).await
         }
         false => {
             let at = (moment.at > 0).then_some(Revision(moment.at));
-            let read = frontend.get_at(key.clone(), head, at, moment.current, deadline);
+            let read = frontend.get_at(key, head, at, moment.current, deadline);
             read.await
         }
     };
     let read = read.map_err(refused)?;
-    let record = read.record;
-    let count = u64::from(record.is_some());
-    let items = record.map(|record| Item {
-        key,
-        record: Some(record),
-    });
-    let range_read = tree::range(request);
-    let ranged = arrange(&range_read, items.into_iter().collect(), count);
     let revision = match moment.near {
         true => moment.current,
         false => read.revision,
     };
-    Ok((ranged, revision))
+    Ok((of_record(request, read.record), revision))
+}
+
+/// Reads the latest state of one key linearizably, and returns it with the revision for the header.
+pub(super) async fn latest(
+    frontend: &Frontend,
+    request: &RangeRequest,
+    deadline: Instant,
+) -> Result<(Ranged, Revision), Status> {
+    let head = request.keys_only || request.count_only;
+    let read = frontend.get_global(request.key.clone(), head, deadline);
+    let read = read.await.map_err(refused)?;
+    Ok((of_record(request, read.record), read.revision))
+}
+
+/// Returns the result of a request for one key.
+fn of_record(request: &RangeRequest, record: Option<Record>) -> Ranged {
+    let count = u64::from(record.is_some());
+    let items = record.map(|record| Item {
+        key: request.key.clone(),
+        record: Some(record),
+    });
+    arrange(&tree::range(request), items.into_iter().collect(), count)
 }
 
 /// Reads a range across all groups at one revision. That is the header's revision, unless the request names an older

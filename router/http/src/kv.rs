@@ -170,19 +170,18 @@ async fn get(
     let condition = ReadConditions::parse(&parts.headers)?;
     let raw = params.flag("raw")?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
-    let at_least = if params.wants_global()? {
-        frontend.granted(deadline).await?
+    let (is_global, at) = (params.wants_global()?, params.revision()?);
+    let read = if params.wants_serializable() {
+        Box::pin(serializable::get(frontend, key.clone(), head, at, deadline)).await?
+    } else if is_global && at.is_none() {
+        Box::pin(frontend.get_global(key.clone(), head, deadline)).await?
     } else {
-        Revision(0)
-    };
-    let at = params.revision()?;
-    let read = match params.wants_serializable() {
-        true => Box::pin(serializable::get(frontend, key.clone(), head, at, deadline)).await?,
-        false => {
-            frontend
-                .get_at(key.clone(), head, at, at_least, deadline)
-                .await?
-        }
+        let at_least = match is_global {
+            true => frontend.granted(deadline).await?,
+            false => Revision(0),
+        };
+        let read = frontend.get_at(key.clone(), head, at, at_least, deadline);
+        read.await?
     };
     let found = read.record.as_ref().map(|record| record.mod_revision);
     let mut answer = match (condition.judge(found), read.record) {

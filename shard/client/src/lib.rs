@@ -56,5 +56,5 @@ pub use leading::Leading;
 pub use links::{NodeHandle, NodeLinks, Pending};
 pub use maps::{MapFollower, MapFollowerOptions, Maps};
 pub use options::LinksOptions;
-pub use placement::{PlacementClient, PlacementOptions};
+pub use placement::{LocalPlacement, PlacementClient, PlacementOptions};
 pub use progress::SessionWatermark;

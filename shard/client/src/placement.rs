@@ -10,6 +10,7 @@ use caucus_api::placement::{Backing, GrantRequest, LastGranted, Request, Respons
 use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -47,7 +48,19 @@ struct Inner {
     seeds: Vec<String>,
     known: Mutex<KnownReplicas>,
     leading: Latest,
-    backer: OnceLock<Box<dyn Fn() -> Option<Backing> + Send + Sync>>,
+    local: OnceLock<Box<dyn LocalPlacement>>,
+}
+
+/// The placement replica on the client's node. All methods return `None` while the node has no replica.
+pub trait LocalPlacement: Send + Sync + 'static {
+    /// Returns the replica's current vote, which saves the oracle a quorum round.
+    fn backing(&self) -> Option<Backing>;
+
+    /// Returns the term and the last granted revision of the replica's oracle, if the replica believes that it leads.
+    fn unconfirmed_last_granted(&self) -> Option<(u64, u64)>;
+
+    /// Sends a request to the replica within the process, if the replica believes that it leads.
+    fn call_if_leader(&self, request: &Request) -> Option<BoxFuture<'static, Response>>;
 }
 
 #[derive(Default)]
@@ -97,17 +110,22 @@ impl PlacementClient {
                 seeds,
                 known: Mutex::default(),
                 leading: Latest::default(),
-                backer: OnceLock::new(),
+                local: OnceLock::new(),
             }),
         };
         client.learn(std::iter::empty());
         client
     }
 
-    /// Attaches the result of `backer` to every later oracle request. This confirmation from the local placement
-    /// replica saves the oracle a quorum round. Only the first call has an effect.
-    pub fn back_by(&self, backer: impl Fn() -> Option<Backing> + Send + Sync + 'static) {
-        self.shared.backer.get_or_init(|| Box::new(backer));
+    /// Registers the node's own replica, whose vote is attached to every later oracle request. Only the first call has an
+    /// effect.
+    pub fn set_local(&self, local: impl LocalPlacement) {
+        self.shared.local.get_or_init(|| Box::new(local));
+    }
+
+    /// Calls [`LocalPlacement::unconfirmed_last_granted`].
+    pub fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
+        self.shared.local.get()?.unconfirmed_last_granted()
     }
 
     /// Sends a request to the leader, following redirects and retrying until `deadline`.
@@ -119,9 +137,13 @@ impl PlacementClient {
         if let PlacementRequestBody::GrantRequest(GrantRequest { backing, .. })
         | PlacementRequestBody::LastGranted(LastGranted { backing, .. }) = &mut body
         {
-            *backing = self.shared.backer.get().and_then(|backer| backer());
+            *backing = self.shared.local.get().and_then(|local| local.backing());
         }
-        let request_body = Bytes::from(Request { body: Some(body) }.encode_to_vec());
+        let request = Request { body: Some(body) };
+        if let Some(last) = self.read_local_oracle(&request, deadline).await {
+            return Ok(last);
+        }
+        let request_body = Bytes::from(request.encode_to_vec());
         let mut search = LeaderSearch {
             pending_addr: None,
             last: "no address is known".to_owned(),
@@ -140,6 +162,20 @@ impl PlacementClient {
             let last = pending_addr.unwrap_or(search.last);
             Err(PlacementError::Unavailable { last })
         })
+    }
+
+    /// Serves a request for the last granted revision without a link, if this node leads.
+    async fn read_local_oracle(
+        &self,
+        request: &Request,
+        deadline: Instant,
+    ) -> Option<PlacementResponseBody> {
+        let is_read = matches!(request.body, Some(PlacementRequestBody::LastGranted(_)));
+        let local = self.shared.local.get().filter(|_| is_read)?;
+        let response = local.call_if_leader(request)?;
+        let deadline = deadline.min(Instant::now() + self.shared.options.attempt_timeout);
+        let body = timeout_at(deadline, response).await.ok()?.body;
+        body.filter(|body| matches!(body, PlacementResponseBody::LastGranted(_)))
     }
 
     /// Sends a request that any replica can serve to one replica, without retries. A node without a replica may

@@ -172,6 +172,8 @@ pub struct Stats {
     pub pending_compaction_bytes: u64,
     /// The number of level 0 files. A high number slows down reads and eventually writes.
     pub level0_files: u64,
+    /// The number of flushes and compactions in progress.
+    pub background_jobs: u64,
     /// The number of errors in flushes and compactions.
     pub background_errors: u64,
     /// The number of open snapshots. The memory engine also counts scans.

@@ -30,6 +30,8 @@ const SMALL_PASS_BYTES: usize = 16 << 10;
 /// A group that serves writes freezes only after this many consecutive quick passes, with this interval between them.
 const QUICK_PASSES: usize = 3;
 const QUICK_PASS_INTERVAL: Duration = Duration::from_millis(20);
+/// Once little remains to be copied, passes do not count toward [`PASSES_MAX`] for this long. A flush can take a second.
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The time for which the requests that waited during the freeze have the nodes to themselves, before the source group
 /// starts to delete the moved keys.
 const DROP_DELAY: Duration = Duration::from_millis(100);
@@ -218,11 +220,8 @@ impl<'a> Sender<'a> {
         // A gentle copy may have failed because it outlasted the history, so a repeated one runs at full speed.
         let is_repeated =
             self.mover.last_copied.swap(self.number, Ordering::Relaxed) == self.number;
-        let (mut before, mut quick) = (usize::MAX, 0);
-        for number in 0..PASSES_MAX {
-            if number > 0 {
-                self.next_pass(&mut copy, false)?;
-            }
+        let (mut before, mut quick, mut number, mut short_since) = (usize::MAX, 0, 0, None);
+        loop {
             self.pace.iter_mut().for_each(CopyPace::begin_pass);
             let bytes;
             (copy, bytes) = self
@@ -234,19 +233,35 @@ impl<'a> Sender<'a> {
             // The frozen pass copies what changes during the last served one, so passes continue while they shrink.
             let is_short = bytes <= SMALL_PASS_BYTES || bytes <= LAST_BYTES && bytes > before / 2;
             before = bytes;
-            quick = if is_short && is_quick { quick + 1 } else { 0 };
             let highest = published.highest();
             self.is_busy = (self.pace.as_mut()).is_some_and(|it| it.is_serving_writes(highest));
-            if !is_registered {
+            let is_quiet = is_short && is_quick && !self.is_flushing_under_load().await;
+            quick = if is_quiet { quick + 1 } else { 0 };
+            let short_for =
+                is_short.then(|| short_since.get_or_insert_with(Instant::now).elapsed());
+            number += usize::from(short_for.is_none_or(|time| time >= QUIET_WAIT_MAX));
+            let quick_min = if self.is_busy { QUICK_PASSES } else { 1 };
+            if is_registered && quick >= quick_min || number == PASSES_MAX {
+                return Ok(copy);
+            } else if !is_registered {
                 // The keys of leases that are ending will be deleted soon.
                 sleep(RETRY_DELAY).await;
-            } else if quick >= if self.is_busy { QUICK_PASSES } else { 1 } {
-                break;
             } else if bytes <= SMALL_PASS_BYTES {
                 sleep(QUICK_PASS_INTERVAL).await;
             }
+            self.next_pass(&mut copy, false)?;
         }
-        Ok(copy)
+    }
+
+    /// Whether the group serves writes while its node flushes or compacts, which would prolong a freeze.
+    async fn is_flushing_under_load(&self) -> bool {
+        if !self.is_busy {
+            return false;
+        }
+        let engine = self.mover.replica.group.view().engine();
+        let shared = engine.clone();
+        let jobs = run_blocking(engine.as_ref(), move || shared.stats().background_jobs);
+        jobs.await.is_ok_and(|jobs| jobs > 0)
     }
 
     /// Whether a recent copy of the same vnodes has fallen behind. The ranges of a split move one after another.
@@ -281,11 +296,27 @@ impl<'a> Sender<'a> {
         self.mover.settle(self.term, freeze).await?;
         planted::at(planted::MOVE_FROZEN);
         self.next_pass(&mut copy, true)?;
-        let (copy, _) = self.pass(copy, false).await?;
+        // The last part also marks the copy as complete, which saves a log entry.
+        let mut last = None;
+        loop {
+            let part;
+            (copy, part) = self.read_part(copy, false).await?;
+            let Some(part) = part else { break };
+            if let Some(earlier) = last.replace(part) {
+                self.send(earlier).await?;
+            }
+        }
         if !self.register(&copy).await {
             return Err(Failure::Conflict);
         }
-        self.send(copy.end().map_err(engine_failure)?).await?;
+        let end = copy.end().map_err(engine_failure)?;
+        self.send(Content {
+            compacted: end.compacted,
+            request_floor: end.request_floor,
+            complete: end.complete,
+            ..last.unwrap_or_default()
+        })
+        .await?;
         self.arrived(0).await
     }
 
@@ -299,7 +330,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Runs one pass and returns the number of bytes sent.
+    /// Runs one pass before the freeze, and returns the number of bytes sent.
     async fn pass(
         &mut self,
         mut copy: Departure,
@@ -312,18 +343,12 @@ impl<'a> Sender<'a> {
                 tracing::info!(number, to_group, copied_bytes = bytes, "moving vnodes");
                 report_at = Instant::now() + REPORT_EVERY;
             }
-            let engine = self.mover.replica.group.view().engine().clone();
             let highest = self.mover.replica.published.highest();
             let yields = |pace: &mut CopyPace| pace.is_serving_writes(highest) && !pace.is_behind();
             let is_gentle = may_yield && self.pace.as_mut().is_some_and(yields);
-            let read = move || {
-                let part = copy.read(is_gentle);
-                (copy, part)
-            };
-            let read = run_blocking(engine.as_ref(), read).await;
             let part;
-            (copy, part) = read.map_err(|error| Failure::Internal(error.to_string()))?;
-            let Some(content) = part.map_err(engine_failure)? else {
+            (copy, part) = self.read_part(copy, is_gentle).await?;
+            let Some(content) = part else {
                 return Ok((copy, bytes));
             };
             bytes += unpacked_bytes(&content);
@@ -333,6 +358,22 @@ impl<'a> Sender<'a> {
                 pace.is_halved = is_halved;
             }
         }
+    }
+
+    /// Reads the next part, or `None` at the end of the pass.
+    async fn read_part(
+        &self,
+        mut copy: Departure,
+        is_gentle: bool,
+    ) -> Result<(Departure, Option<Content>), Failure> {
+        let engine = self.mover.replica.group.view().engine().clone();
+        let read = move || {
+            let part = copy.read(is_gentle);
+            (copy, part)
+        };
+        let read = run_blocking(engine.as_ref(), read).await;
+        let (copy, part) = read.map_err(|error| Failure::Internal(error.to_string()))?;
+        Ok((copy, part.map_err(engine_failure)?))
     }
 
     /// Sends the next part as soon as the in-flight window allows.

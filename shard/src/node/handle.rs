@@ -3,21 +3,24 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::shard::{Hashed, ReadMode, Request};
+use caucus_api::shard::{Hashed, NoOpMode, ReadMode, Request, Unit};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_raft::Leadership;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::Options;
 use crate::caller::{Caller, queue_is_full};
 use crate::lease::Lessor;
 use crate::node::requests::read_job;
+use crate::node::space;
 use crate::read::{LocalReads, ReadJob, Reads};
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
-use crate::write::job::WriteJob;
+use crate::write::job::{Step, WriteJob};
+use crate::write::no_op::changes_nothing;
 
 /// The queues and handlers through which requests reach one replica.
 pub(crate) struct ReplicaHandle {
@@ -35,6 +38,62 @@ pub(crate) struct ReplicaHandle {
 }
 
 impl ReplicaHandle {
+    /// Validates and queues a write.
+    pub(crate) fn write(
+        &self,
+        encoded: Bytes,
+        no_op_mode: NoOpMode,
+        options: &Options,
+        deadline: Instant,
+        caller: Caller,
+    ) {
+        let (group, published) = (&self.replica.group, &self.replica.published);
+        let checked = match space::admit(group, &encoded) {
+            Ok(checked) => checked,
+            Err(failure) => return caller.fail(failure),
+        };
+        let write = checked.write;
+        // The log would reject the write too. Its retries would delay the move, and the request would learn late of the
+        // new owner.
+        if checked.step.is_none() && published.is_frozen(&write.key, write.rules_version) {
+            return caller.fail(Failure::Moved { epoch: 0 });
+        }
+        let keys_max = options.idempotency_keys_max;
+        if checked.is_named && !self.replica.has_room_for_idempotency_key(keys_max) {
+            return caller.fail(queue_is_full("idempotency keys"));
+        }
+        let may_skip = no_op_mode == NoOpMode::Skip;
+        if (may_skip || checked.is_guess) && changes_nothing(group, published, &write) {
+            return caller.answer(ReplyBody::Skipped(Unit {}), 0);
+        }
+        let at_least = caller.at_least;
+        let job = WriteJob {
+            caller,
+            keys: checked.keys,
+            step: checked.step.clone(),
+            session: checked.session,
+            term: None,
+            encoded,
+            revisions: caucus_state::txn::revision_count(&write),
+            deadline,
+            queue_place: None,
+        };
+        // The no-op check of a cross-group transaction needs the other groups too.
+        if may_skip && job.step == Some(Step::Drive) {
+            return self.txns.guess(job, write);
+        }
+        // Evaluate at a revision that is known to be granted. Without one, the request goes through the log.
+        let unsure = !checked.reads_only;
+        if (!unsure || no_op_mode == NoOpMode::Evaluate) && at_least > 0 {
+            return self.txns.read_only(job, unsure);
+        }
+        self.txns.execute(job, write);
+        if let Some(Step::End { attempt, .. }) = checked.step {
+            // The commit or abort is queued, so writes that wait for its locks may be queued after it.
+            published.prepared().ends(attempt, true);
+        }
+    }
+
     /// Queues a read that requires leadership confirmation.
     pub(crate) fn read(&self, request: Request, deadline: Instant, caller: Caller) {
         if let Some(job) = read_job(request, deadline, caller) {

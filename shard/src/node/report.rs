@@ -130,7 +130,7 @@ impl Shard {
         let transfer_targets = group.transfer_targets();
         let heir = transfer_targets.iter().find(|heir| heir.node == wanted.to);
         // A node that is short of disk space would transfer the leadership away again.
-        if let Some(heir) = heir.filter(|heir| heir.space == SpaceState::Ok) {
+        if let Some(heir) = heir.filter(|heir| heir.is_responsive && heir.space == SpaceState::Ok) {
             let handed = group.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await;
             tracing::info!(
                 group = wanted.group,

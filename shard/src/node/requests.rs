@@ -67,7 +67,8 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Validate
             (WriteKeys::Nothing, Some(end(commit.attempt, true)))
         }
         Some(WriteAction::Abort(abort)) => (WriteKeys::Nothing, Some(end(abort.attempt, false))),
-        Some(WriteAction::Decide(_) | WriteAction::Forget(_) | WriteAction::Take(_)) => {
+        Some(WriteAction::Forget(_)) => (WriteKeys::Nothing, Some(Step::Forget)),
+        Some(WriteAction::Decide(_) | WriteAction::Take(_)) => {
             (WriteKeys::Nothing, Some(Step::Follow))
         }
         // Only the coordinator's leader creates Settle.

@@ -6,10 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
-use caucus_api::shard::{
-    FindMember, MemberFound, NoOpMode, ReadMode, Request, SessionProgress, Unit,
-};
+use caucus_api::shard::{FindMember, MemberFound, ReadMode, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_planted as planted;
 use caucus_raft::{Group, Host};
@@ -32,17 +29,14 @@ use crate::node::begin::{RETRY_AFTER, begin, bootstrap, members};
 use crate::node::handle::ReplicaHandle;
 use crate::node::lead;
 use crate::node::replicas::{find_member, follow_changes, removes_replica_early};
-use crate::node::space;
 use crate::read::{self, LocalReads, Reads, Scans};
 use crate::replica::LocalReplica;
 use crate::txn::{OtherGroups, TxnCoordinator};
 use crate::watch::{FollowJob, WatchServer};
 use crate::write::adaptive_timeout::AdaptiveTimeout;
 use crate::write::idempotency_clock::{IdempotencyClock, MonotonicClock};
-use crate::write::job::{Step as TxnStep, WriteJob};
-use crate::write::no_op::changes_nothing;
 use crate::write::revisions::Revisions;
-use crate::write::sequencer::{Sequencer, Sessions};
+use crate::write::sequencer::{LockQueue, Sequencer, Sessions};
 use crate::{Options, RevisionSource};
 
 /// The timeout for checking whether a replica is still a member of its group.
@@ -311,6 +305,7 @@ impl Shard {
         let sequencer = Sequencer {
             replica: replica.clone(),
             queue: write_queue,
+            locks: LockQueue::new(replica.clone()),
             txns: txns.clone(),
             revisions: self.inner.revisions.clone(),
             sessions: self.inner.sessions.clone(),
@@ -448,7 +443,8 @@ impl Shard {
                 caller.fail(Failure::NotLeader { leader });
             }
             Some(RequestBody::Write(encoded)) => {
-                self.write(handle, encoded, no_op_mode, deadline, caller);
+                let options = &self.inner.parts.options;
+                handle.write(encoded, no_op_mode, options, deadline, caller);
             }
             Some(RequestBody::Follow(follow)) => {
                 let job = FollowJob {
@@ -487,60 +483,6 @@ impl Shard {
                 self.spawn(receive(replica, txns, body, deadline, caller));
             }
             _ => handle.read(request, deadline, caller),
-        }
-    }
-
-    /// Validates and queues a write.
-    fn write(
-        &self,
-        handle: &ReplicaHandle,
-        encoded: Bytes,
-        no_op_mode: NoOpMode,
-        deadline: Instant,
-        caller: Caller,
-    ) {
-        let checked = match space::admit(&handle.replica.group, &encoded) {
-            Ok(checked) => checked,
-            Err(failure) => return caller.fail(failure),
-        };
-        let keys_max = self.inner.parts.options.idempotency_keys_max;
-        if checked.is_named && !handle.replica.has_room_for_idempotency_key(keys_max) {
-            return caller.fail(queue_is_full("idempotency keys"));
-        }
-        if (no_op_mode == NoOpMode::Skip || checked.is_guess)
-            && changes_nothing(
-                &handle.replica.group,
-                &handle.replica.published,
-                &checked.write,
-            )
-        {
-            return caller.answer(ReplyBody::Skipped(Unit {}), 0);
-        }
-        let at_least = caller.at_least;
-        let job = WriteJob {
-            caller,
-            keys: checked.keys,
-            step: checked.step,
-            session: checked.session,
-            term: None,
-            encoded,
-            revisions: caucus_state::txn::revision_count(&checked.write),
-            deadline,
-        };
-        // The no-op check of a cross-group transaction needs the other groups too.
-        if no_op_mode == NoOpMode::Skip && matches!(job.step, Some(TxnStep::Drive)) {
-            return handle.txns.guess(job, checked.write);
-        }
-        // Evaluate at a revision that is known to be granted. Without one, the request goes through the log.
-        let unsure = !checked.reads_only;
-        if (!unsure || no_op_mode == NoOpMode::Evaluate) && at_least > 0 {
-            return handle.txns.read_only(job, unsure);
-        }
-        let step = job.step;
-        handle.txns.execute(job, checked.write);
-        if let Some(TxnStep::End { attempt, .. }) = step {
-            // The commit or abort is queued, so writes that wait for its locks may be queued after it.
-            handle.replica.published.prepared().ends(attempt, true);
         }
     }
 

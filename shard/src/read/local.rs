@@ -177,11 +177,26 @@ pub(crate) async fn read_index(
     if let Err(failure) = confirmed.unwrap_or(Err(Failure::Deadline { unknown: false })) {
         return caller.fail(failure);
     }
+    count_reads(&replica, &request);
     let position = replica.published.position();
     if position.index > request.applied {
         replica.group.announce_commit();
     }
     caller.answer_at(Some(position), ReplyBody::Outcome(Outcome::default()), 0);
+}
+
+/// Counts a follower's point reads toward the group's load, which only the leader reports.
+fn count_reads(replica: &LocalReplica, request: &ReadIndex) {
+    let scope = replica.published.scope();
+    let Some(routing) = &scope.routing else {
+        return;
+    };
+    for key in &request.keys {
+        let vnode = routing.vnode(key);
+        if scope.owned.contains(vnode, key) {
+            replica.published.load().read(vnode, key);
+        }
+    }
 }
 
 async fn confirm(replica: &LocalReplica, request: &ReadIndex) -> Result<(), Failure> {

@@ -35,7 +35,7 @@ use tokio::time::Instant;
 pub(crate) use self::local::{LocalReads, read_index};
 pub(crate) use self::scans::Scans;
 use self::scans::{Class, Permit};
-use crate::caller::Caller;
+use crate::caller::{Caller, blocked_by_transaction};
 use crate::replica::LocalReplica;
 use crate::watch;
 use crate::write::inflight::{InFlightWait, Settled};
@@ -256,11 +256,7 @@ impl Reads {
                 .await
                 .is_err()
             {
-                let failure = Failure::Unavailable {
-                    reason: "blocked by an undecided cross-group transaction".to_owned(),
-                    unknown: false,
-                };
-                return self.fail(job, failure);
+                return self.fail(job, blocked_by_transaction());
             }
         }
     }

@@ -6,6 +6,7 @@ mod idempotency_keys;
 mod impossible;
 mod leaders;
 mod limits;
+mod lock_queue;
 mod no_op;
 mod oracle;
 mod order;

@@ -380,8 +380,8 @@ async fn fail_coordinator(level: u32, moment: FailurePoint) {
     let pending = cluster.send(leader, cluster.prepared(write.clone(), txn.clone()));
     let mut held = None;
     if moment == FailurePoint::Deciding {
-        // Grant the attempt id and the revision of the participant's entry.
-        for _ in 0..2 {
+        // Grant the attempt id, and the revision of the participant's entry if it needs one.
+        for _ in 0..=u32::from(level < FormatLevel::UnnumberedSteps.number()) {
             within("an oracle request", cluster.oracle_requests.recv())
                 .await
                 .unwrap()
@@ -457,12 +457,8 @@ async fn participant_waits_while_the_coordinator_is_deciding() {
         ..Txn::default()
     };
     let pending = cluster.send(1, cluster.over_both(&mine, txn));
-    for _ in 0..2 {
-        within("an oracle request", cluster.oracle_requests.recv())
-            .await
-            .unwrap()
-            .grant();
-    }
+    let attempt_id = within("an oracle request", cluster.oracle_requests.recv());
+    attempt_id.await.unwrap().grant();
     let last = within("the last oracle request", cluster.oracle_requests.recv())
         .await
         .unwrap();
@@ -541,27 +537,6 @@ async fn all_happen_once(level: u32) {
         let other = cluster.send(second_leader, other).reply().await;
         assert_eq!(value(other), expected, "at {revision}");
     }
-    cluster.end().await;
-}
-
-/// Every write in the log takes a revision, even a rejected one.
-#[tokio::test]
-async fn waiters_for_one_key_do_not_all_reenter_the_log() {
-    const WAITERS: u64 = 64;
-    let cluster = TestShardCluster::one().await;
-    let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
-    let txn = Txn {
-        then: vec![add(&mine, 1), add(&theirs, 1)],
-        ..Txn::default()
-    };
-    let send = |_| cluster.send(1, cluster.over_both(&mine, txn.clone()));
-    for pending in (0..WAITERS).map(send).collect::<Vec<_>>() {
-        assert!(done(pending.reply().await).problem.is_none());
-    }
-    assert_eq!(cluster.read_of(2, &theirs).await, text("64"));
-    // Each transaction takes an attempt id, four steps, and some rejections among concurrent entries.
-    let granted = cluster.oracle.last();
-    assert!(granted <= 10 * WAITERS, "{granted} revisions");
     cluster.end().await;
 }
 

@@ -1,5 +1,4 @@
-//! Two-phase commit: the coordinator's leader drives a cross-group transaction from Prepare to the response. This
-//! module also parks writes that wait for a lock.
+//! Two-phase commit: the coordinator's leader drives a cross-group transaction from Prepare to the response.
 //!
 //! ```text
 //!  attempt id ─▶ remote Prepare ─▶ local Settle ─▶ respond ─▶ remote Commit ─▶ local Forget
@@ -32,7 +31,7 @@ use bytes::Bytes;
 use caucus_api::shard::{Outcome, Reply, RequestId, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
-use caucus_ring::ClusterMap;
+use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::WriteKeys;
 use caucus_state::{PreparedTxns, txn};
 use futures::future::BoxFuture;
@@ -44,13 +43,13 @@ use self::attempt_ids::AttemptIds;
 use self::forget::Forgetting;
 use self::live::AttemptGuard;
 pub(crate) use self::live::LiveAttempts;
-use crate::caller::{Caller, queue_is_full};
+use crate::caller::{Caller, blocked_by_transaction, queue_is_full, too_many_blocked};
 use crate::read::{ReadJob, ReadRequest};
 use crate::replica::LocalReplica;
 use crate::write::job::{Step, WriteJob};
 use crate::write::revisions::Revisions;
 
-/// The maximum number of writes per group that wait for locks.
+/// The maximum number of transactions per group that wait for a no-op check, or for an earlier attempt of their request.
 const WAITING_MAX: usize = 4096;
 /// The maximum number of cross-group transactions that a leader drives at a time.
 const DRIVING_MAX: usize = 4096;
@@ -123,37 +122,20 @@ impl TxnCoordinator {
         }
     }
 
-    /// Queues a write once an attempt has released its locks. The write has no revision while it waits.
-    pub(crate) fn when_unlocked(&self, job: WriteJob, attempt: u64) {
-        let replica = self.parts.replica.clone();
-        self.send_after(job, async move {
-            let prepared = replica.published.prepared();
-            prepared.unlocked_for_writes(attempt).await;
-        });
-    }
-
-    /// Queues a write once `over` completes. The write fails if its deadline passes first or too many writes are
-    /// waiting.
-    pub(crate) fn send_after(
-        &self,
-        job: WriteJob,
-        over: impl Future<Output = ()> + Send + 'static,
-    ) {
+    /// Queues a duplicate request once its running attempt has released its locks. The request fails if its deadline
+    /// passes first or too many requests are waiting.
+    fn when_unlocked(&self, job: WriteJob, attempt: u64) {
         let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
-            return job
-                .caller
-                .fail(Failure::Busy("writes blocked by locks".to_owned()));
+            return job.caller.fail(too_many_blocked());
         };
         let this = self.clone();
         tokio::spawn(async move {
-            let in_time = timeout_at(job.deadline, over).await.is_ok();
+            let unlocked = this.prepared().unlocked_for_writes(attempt);
+            let in_time = timeout_at(job.deadline, unlocked).await.is_ok();
             drop(place);
             match in_time {
                 true => this.send(job),
-                false => job.caller.fail(Failure::Unavailable {
-                    reason: "blocked by an undecided cross-group transaction".to_owned(),
-                    unknown: false,
-                }),
+                false => job.caller.fail(blocked_by_transaction()),
             }
         });
     }
@@ -169,6 +151,13 @@ impl TxnCoordinator {
         self.parts.replica.published.prepared()
     }
 
+    /// Whether the cluster has reached a format level.
+    pub(crate) fn supports(&self, level: FormatLevel) -> bool {
+        let map = self.parts.maps.borrow();
+        map.as_ref()
+            .is_some_and(|map| map.pending().supports(level))
+    }
+
     fn take(&self, attempt: u64) -> Option<AttemptGuard> {
         self.parts.replica.driven.take(attempt)
     }
@@ -179,7 +168,11 @@ impl TxnCoordinator {
         write: Write,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
-        let (encoded, step) = (write.encode_to_vec().into(), Some(Step::Follow));
+        let step = match &write.action {
+            Some(WriteAction::Forget(_)) => Step::Forget,
+            Some(_) | None => Step::Follow,
+        };
+        let (encoded, step) = (write.encode_to_vec().into(), Some(step));
         self.propose(encoded, WriteKeys::Nothing, step, None, deadline)
             .await
     }
@@ -203,6 +196,7 @@ impl TxnCoordinator {
             encoded,
             revisions: 1,
             deadline,
+            queue_place: None,
         };
         // Wait for queue space, because the step finishes work that is already in the state.
         let sent = timeout_at(deadline, self.parts.writes.send(job)).await;

@@ -27,8 +27,11 @@ use super::attempt::{
 use super::evaluate::refused;
 use super::live::AttemptGuard;
 use super::{TxnCoordinator, replay};
-use crate::write::job::{Step, WriteJob};
+use crate::write::job::{KEY_ORDERED, Step, WriteJob};
 use crate::write::no_op::fails_here;
+
+/// After this many conflicts, a transaction of two groups waits by age. In the order of home keys, it could starve.
+const KEY_ORDERED_ATTEMPTS_MAX: u32 = 4;
 
 impl TxnCoordinator {
     /// Executes a write, which may be a cross-group transaction.
@@ -43,9 +46,7 @@ impl TxnCoordinator {
 
     /// Whether the cluster's format level supports Settle.
     pub(super) fn settles(&self) -> bool {
-        let map = self.parts.maps.borrow();
-        map.as_ref()
-            .is_some_and(|map| map.pending().supports(FormatLevel::Settle))
+        self.supports(FormatLevel::Settle)
     }
 
     /// Executes a cross-group transaction. With `guess`, a failed compare makes the transaction a no-op that is not
@@ -83,11 +84,14 @@ impl TxnCoordinator {
         guess: bool,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
+        let waits = prepare.participants.len() == 2;
         let mut requested = Prepare {
             guess,
-            waits: prepare.participants.len() == 2,
+            waits,
+            priority: if waits { KEY_ORDERED } else { 0 },
             ..prepare
         };
+        let mut conflicts = 0;
         loop {
             let replica = &self.parts.replica;
             let rules_version = write.rules_version;
@@ -104,6 +108,10 @@ impl TxnCoordinator {
             match self.settle_once(write, &mut requested, deadline).await {
                 Some(AttemptOutcome::Failed(Failure::Conflict)) => {
                     replica.meters.conflicts.increment(1);
+                    conflicts += 1;
+                    if waits && conflicts == KEY_ORDERED_ATTEMPTS_MAX {
+                        requested.priority = requested.attempt;
+                    }
                     if deadline <= Instant::now() + CONFLICT_PAUSE {
                         return Some(AttemptOutcome::Failed(Failure::Deadline { unknown: false }));
                     }
@@ -229,7 +237,8 @@ impl TxnCoordinator {
             parts,
         });
         let encoded = step(write, settled).encode_to_vec().into();
-        let step = Some(Step::Settle { priority });
+        let home = write.key.clone();
+        let step = Some(Step::Settle { priority, home });
         let answered = self.propose(encoded, keys, step, Some(term), deadline);
         match answered.await {
             Ok(ReplyBody::Txn(done)) if done.problem.is_none() && !done.forgotten => {

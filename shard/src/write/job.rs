@@ -19,20 +19,45 @@ pub(crate) struct WriteJob {
     /// The number of consecutive revisions that the write takes.
     pub(crate) revisions: u32,
     pub(crate) deadline: Instant,
+    /// The write's place in the group's lock queue, once it has waited there.
+    pub(crate) queue_place: Option<u64>,
+}
+
+/// The priority of an attempt that waits for locks in the order of home keys, and not by age. It counts as the youngest
+/// toward all attempts that have an age (protocols.md §6).
+pub(crate) const KEY_ORDERED: u64 = u64::MAX;
+
+impl WriteJob {
+    /// Whether the write takes locks.
+    pub(crate) fn is_prepare(&self) -> bool {
+        matches!(self.step, Some(Step::Drive | Step::Join { .. }))
+    }
+
+    /// Whether the write completes a transaction whose outcome is known. Usually no client waits for it.
+    pub(crate) fn is_cleanup(&self) -> bool {
+        matches!(self.step, Some(Step::End { .. } | Step::Forget))
+    }
+
+    /// Whether the write uses its revision. A participant's Prepare changes no key, and a Commit brings its own.
+    pub(crate) fn needs_revision(&self) -> bool {
+        !self.is_cleanup() && !matches!(self.step, Some(Step::Join { .. }))
+    }
 }
 
 /// A transaction or a step of one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     /// The coordinator's Prepare, or a single-group transaction. This leader drives the remaining steps.
     Drive,
     /// A participant's Prepare, with its request's wait-die priority: the older of two transactions waits. Priority 0
     /// means that the transaction holds no locks elsewhere and always waits.
     Join { attempt: u64, priority: u64 },
-    /// The decision of a coordinator that has not prepared, with its request's priority.
-    Settle { priority: u64 },
+    /// The decision of a coordinator that has not prepared, with its request's priority and home key.
+    Settle { priority: u64, home: Bytes },
     /// A participant's Commit or Abort.
     End { attempt: u64, commits: bool },
+    /// The removal of decision records.
+    Forget,
     /// Any other step.
     Follow,
 }

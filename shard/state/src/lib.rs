@@ -92,7 +92,7 @@ mod write;
 mod write_cache;
 
 pub use idempotency_keys::IdempotencyKeys;
-pub use machine::GroupState;
+pub use machine::{GroupState, NO_REVISION};
 pub use moves::{MoveStep, last_left};
 pub use offline::VnodeHolding;
 pub use prepared::{PreparedTxns, WriteKeys};

@@ -76,6 +76,9 @@ pub struct GroupState {
     pub(super) needs_response: bool,
 }
 
+/// The first revision of a batch whose writes have none (protocols.md §6).
+pub const NO_REVISION: u64 = 0;
+
 impl GroupState {
     /// Creates an empty state machine and its read side.
     pub fn new() -> (GroupState, Arc<ReplicaView>) {
@@ -183,7 +186,10 @@ impl GroupState {
                 Some(write) => self.write(txn, at, write, block_end)?,
                 None => WriteVerdict::Refused(WriteRejection::Malformed),
             });
-            block_end = block_end.saturating_add(write.as_ref().map_or(1, revision_count).into());
+            if batch.first_revision != NO_REVISION {
+                let count = write.as_ref().map_or(1, revision_count);
+                block_end = block_end.saturating_add(count.into());
+            }
         }
         self.packed.clear();
         changes::index(

@@ -239,6 +239,16 @@ impl ReplicaView {
             .clone()
     }
 
+    /// Whether a move has frozen the home of a request, given its smallest key or its lease key.
+    pub fn is_frozen(&self, key: &[u8], rules_version: u64) -> bool {
+        let moves = self.moves.lock().expect("the mutex is not poisoned");
+        moves.frozen.values().any(|frozen| {
+            let scope = self.scope();
+            let routing = scope.routing(rules_version);
+            !key.is_empty() && routing.is_ok_and(|routing| routing.has_home(frozen, key))
+        })
+    }
+
     pub(super) fn set_moves(&self, taken: u64, moves: LocalMoves) {
         self.taken.store(taken, Ordering::Release);
         *self.moves.lock().expect("the mutex is not poisoned") = moves;

@@ -21,7 +21,7 @@ use caucus_raft::Txn;
 use caucus_ring::{VnodeRanges, VnodeSet};
 
 use super::leases::LeaseChanges;
-use super::machine::GroupState;
+use super::machine::{GroupState, NO_REVISION};
 use super::replica_view::Routing;
 use super::txn::{self, ExecError, LocalStore, ReadWriteSet, View};
 use super::verdict::{WriteRejection, WriteVerdict};
@@ -291,12 +291,17 @@ impl GroupState {
             0 => attempt,
             priority => priority,
         };
+        // A participant's Prepare changes no key, so it only needs a position after the applied writes.
+        let position = match revision == NO_REVISION && prepare.coordinator != self.group {
+            true => self.highest.saturating_add(1),
+            false => revision,
+        };
         let is_new = self.attempts.get(attempt).is_none();
         let set = txn::read_write_set(tree);
-        if is_new && let Some(verdict) = self.prepare_blocker(write, prepare, &set, revision) {
+        if is_new && let Some(verdict) = self.prepare_blocker(write, prepare, &set, position) {
             return Ok(verdict);
         }
-        let part = match self.look(txn, &routing, &vnodes, tree, revision) {
+        let part = match self.look(txn, &routing, &vnodes, tree, position) {
             Ok(part) => part,
             Err(ExecError::Engine(error)) => return Err(error),
             Err(ExecError::Problem(problem)) => {
@@ -317,7 +322,7 @@ impl GroupState {
             };
             let prepared = self.published.prepared();
             self.attempts.prepare(txn, record, set, prepared);
-            self.highest = revision;
+            self.highest = self.highest.max(revision);
         }
         Ok(WriteVerdict::Prepared {
             attempt,

@@ -149,6 +149,8 @@ bugs! {
     FOLLOWER_READS_BEHIND = "follower-reads-behind", breaks [4], seen by ["replay", "windows"];
     /// The leader names a follower's read index without waiting for in-flight writes of the keys.
     READ_INDEX_PASSES_WRITES = "read-index-passes-writes", breaks [4], seen by ["replay"];
+    /// A read that overlaps the oracle request is returned, although the oracle has granted more than was predicted.
+    PREDICTION_NOT_CHECKED = "prediction-not-checked", breaks [4], seen by ["plain"];
     /// A cached record is not invalidated when it changes.
     KNOWN_RECORD_KEPT = "known-record-kept", breaks [4], seen by ["replay"];
     /// A read at a revision does not wait for outstanding grants below it.

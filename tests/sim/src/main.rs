@@ -106,6 +106,9 @@ struct Args {
     #[arg(long, value_name = "MS", default_value_t = 2000, requires = "census")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     phase_ms: u64,
+    /// Count the sequential round trips of single requests in the census, instead of the frames
+    #[arg(long, requires = "census", conflicts_with_all = ["phases", "phase_ms"])]
+    round_trips: bool,
 }
 
 /// The seed of a census without `--seed`.
@@ -139,6 +142,7 @@ fn main() -> ExitCode {
             groups: args.groups.unwrap_or(nodes),
             phases: args.phases,
             phase_ms: args.phase_ms,
+            round_trips: args.round_trips,
         });
     }
     #[cfg(feature = "planted")]

@@ -3,6 +3,7 @@
 //! directory.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use caucus_api::{OutcomeKind, WriteAction};
 use caucus_history::history::{Line, Process, Type};
 use caucus_history::record::line;
 use caucus_ring::Revision;
-use caucus_router::{Listing, Outcome, Router};
+use caucus_router::{Error, Listing, Outcome, Read, Router};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -54,6 +55,8 @@ async fn get(scene: &Scene, router: &Router, key: &str) {
     let bytes = Bytes::copy_from_slice(key.as_bytes());
     let read = if process.is_multiple_of(2) {
         router.get(bytes, false, Revision(0), deadline()).await
+    } else if process % 4 == 1 {
+        get_global(scene, router, bytes).await
     } else {
         let keys = (bytes, Bytes::new());
         let read = router.get_with_sibling(keys, ReadMode::Local, Revision(0), deadline());
@@ -80,6 +83,19 @@ async fn get(scene: &Scene, router: &Router, key: &str) {
     });
 }
 
+/// Reads one key as etcd's API does. The response must not be older than any that a client has received.
+async fn get_global(scene: &Scene, router: &Router, key: Bytes) -> Result<Read, Error> {
+    let received = scene.highest_received.load(Relaxed);
+    let read = router.get_global(key, false, deadline()).await?;
+    let revision = read.revision.0;
+    assert!(
+        revision >= received,
+        "a global read at revision {revision} followed a response at revision {received}"
+    );
+    scene.highest_received.fetch_max(revision, Relaxed);
+    Ok(read)
+}
+
 async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
     let by = Process::Client(scene.recorder.process());
     let value = scene.recorder.value();
@@ -104,6 +120,7 @@ async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
         }
         Ok(written) => {
             let at = place(written.position);
+            (scene.highest_received).fetch_max(written.outcome.revision, Relaxed);
             (Type::Ok, Some(written.outcome.revision), at, None)
         }
         Err(error) if error.outcome == Outcome::NotApplied => {
@@ -179,7 +196,7 @@ pub(crate) async fn list_directory(scene: &Scene, router: &Router, prefix: &str)
     recorder.record_event_at(Type::Ok, &by, "list", value, Some(page.revision.0));
 }
 
-async fn listed(router: &Router, near: bool) -> Result<(Vec<Value>, u64), caucus_router::Error> {
+async fn listed(router: &Router, near: bool) -> Result<(Vec<Value>, u64), Error> {
     let deadline = deadline();
     let span = below(&PREFIX.into());
     let revision = match near {

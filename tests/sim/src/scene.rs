@@ -25,6 +25,8 @@ pub(crate) struct Scene {
     pub(crate) until: AtomicU64,
     /// The number of watchers that have reached the final revision.
     pub(crate) arrived: AtomicU64,
+    /// The highest revision that a client of the plain workload has received.
+    pub(crate) highest_received: AtomicU64,
     /// The backup so far. It is `None` while a client is extending it.
     pub(crate) saved: Mutex<Option<Saved>>,
     /// The writes that a run with a group recovery checks.
@@ -41,6 +43,7 @@ impl Scene {
             recorder: Recorder::with_clock(Box::new(clock)),
             until: AtomicU64::new(0),
             arrived: AtomicU64::new(0),
+            highest_received: AtomicU64::new(0),
             saved: Mutex::default(),
             ledger: crate::ledger::Ledger::default(),
             split_writers: Arc::default(),

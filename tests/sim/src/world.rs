@@ -249,5 +249,6 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
         keeps: Retention::default(),
         liveness: caucus_placement::liveness::Options::default(),
         limits: caucus_placement::planner::PlannerLimits::default(),
+        leader_zone: String::new(),
     }
 }

@@ -4,6 +4,7 @@ mod backup;
 mod bootstrap;
 mod deployment;
 mod health;
+mod leader_zone;
 mod membership;
 mod metrics;
 mod monitoring;

@@ -284,6 +284,8 @@ pub(crate) struct Balance {
     pub(crate) auto: bool,
     /// Whether corrupt replicas and stores are rebuilt automatically.
     pub(crate) auto_rebuild: bool,
+    /// The preferred zone of leaders, or empty for none.
+    pub(crate) leader_zone: String,
     /// The maximum number of concurrent vnode moves.
     pub(crate) moves: usize,
     /// The maximum number of groups that change their replicas concurrently.

@@ -135,8 +135,9 @@ impl Backup {
 }
 
 impl Balance {
-    /// Validates the concurrency and rate limits.
+    /// Validates the zone, and the concurrency and rate limits.
     fn work(&self) -> Result<(), String> {
+        short_name("balance.leader_zone", &self.leader_zone)?;
         within("balance.moves", self.moves, 1, 64)?;
         within("balance.replica_changes", self.replica_changes, 1, 64)?;
         // Slower moves would never finish.
@@ -507,6 +508,7 @@ mod tests {
             ("node.roles=[]", "node.roles"),
             ("node.roles=router,shard", "node.roles"),
             ("node.zone=a b", "node.zone"),
+            ("balance.leader_zone=a b", "balance.leader_zone"),
             ("listen.client=127.0.0.1:0", "listen.client"),
             ("listen.peer=127.0.0.1:7400", "listen.peer"),
             ("listen.peer=127.0.0.1:7402", "cluster.initial_placement"),

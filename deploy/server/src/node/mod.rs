@@ -472,6 +472,7 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
         },
         liveness: config.balance.liveness(),
         limits: config.balance.limits(),
+        leader_zone: config.balance.leader_zone.clone(),
     }
 }
 

@@ -415,6 +415,8 @@ impl RocksStore {
             stats.disk_bytes += number(properties::TOTAL_SST_FILES_SIZE.as_c_str());
             // These properties are database-wide, whichever family is queried.
             stats.background_errors = number(properties::BACKGROUND_ERRORS.as_c_str());
+            stats.background_jobs = number(properties::NUM_RUNNING_FLUSHES.as_c_str())
+                + number(properties::NUM_RUNNING_COMPACTIONS.as_c_str());
             stats.snapshots = number(properties::NUM_SNAPSHOTS.as_c_str());
             stats.writes_stopped = number(properties::IS_WRITE_STOPPED.as_c_str()) > 0;
             stats.delayed_write_bytes = number(properties::ACTUAL_DELAYED_WRITE_RATE.as_c_str());

@@ -1,42 +1,58 @@
 //! Orders a batch so that its writes do not conflict with locks that the same entry takes.
 //!
-//! When a cross-group transaction releases a key, all its waiters are requeued at once. The first Prepare among them
-//! locks the key again, and every replica would reject the rest, so n waiters would cost n² writes. All writes of a
-//! batch arrive before any gets a reply, so any order is valid.
+//! The first Prepare on a key locks it, and every replica would reject the writes that follow it. All writes of a batch
+//! arrive before any gets a reply, so any order is valid.
 
 use caucus_state::WriteKeys;
 use caucus_state::txn::ReadWriteSet;
 
-use crate::write::job::{Step, WriteJob};
+use crate::write::job::WriteJob;
 
-/// Moves the Prepares of a batch to its end, earliest deadline first, because those have usually waited longest.
-/// Removes and returns the Prepares that would conflict with an earlier one.
-pub(super) fn arrange(jobs: &mut Vec<WriteJob>) -> Vec<WriteJob> {
-    let locks = |job: &mut WriteJob| matches!(job.step, Some(Step::Drive | Step::Join { .. }));
-    let mut prepares: Vec<WriteJob> = jobs.extract_if(.., locks).collect();
-    prepares.sort_by_key(|job| job.deadline);
-    let mut claimed = ReadWriteSet::with_capacity(2 * prepares.len());
-    let has_turn = |job: &mut WriteJob| match &job.keys {
-        WriteKeys::Many(set) if set.conflicts_with(&claimed) => false,
-        WriteKeys::Many(set) => {
-            claimed.extend(set);
-            true
+/// The keys that the Prepares of one entry lock.
+#[derive(Debug, Default)]
+pub(super) struct ClaimedKeys(ReadWriteSet);
+
+impl ClaimedKeys {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0 == ReadWriteSet::default()
+    }
+
+    /// Whether a transaction conflicts with these keys.
+    pub(super) fn blocks(&self, job: &WriteJob) -> bool {
+        matches!(&job.keys, WriteKeys::Many(set) if set.conflicts_with(&self.0))
+    }
+
+    /// Adds the keys of a Prepare, unless it conflicts with an earlier one. Returns whether it was added.
+    pub(super) fn claim(&mut self, job: &WriteJob) -> bool {
+        let is_free = !self.blocks(job);
+        if is_free && let WriteKeys::Many(set) = &job.keys {
+            self.0.extend(set);
         }
-        WriteKeys::Key(_) | WriteKeys::Nothing => true,
-    };
-    jobs.extend(prepares.extract_if(.., has_turn));
-    prepares
+        is_free
+    }
+}
+
+/// Moves the steps that release locks to the start of a batch, and its Prepares to the end, in the order of the lock
+/// queue. Returns the keys that the batch locks, and removes the Prepares that would conflict with an earlier one.
+pub(super) fn arrange(jobs: &mut Vec<WriteJob>) -> (ClaimedKeys, Vec<WriteJob>) {
+    let mut prepares: Vec<WriteJob> = jobs.extract_if(.., |job| job.is_prepare()).collect();
+    if jobs.iter().any(WriteJob::is_cleanup) {
+        jobs.sort_by_key(|job| !job.is_cleanup());
+    }
+    prepares.sort_by_key(|job| job.queue_place.unwrap_or(u64::MAX));
+    let mut claimed = ClaimedKeys::default();
+    jobs.extend(prepares.extract_if(.., |job| claimed.claim(job)));
+    (claimed, prepares)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use bytes::Bytes;
     use tokio::time::Instant;
 
     use super::*;
     use crate::caller::Caller;
+    use crate::write::job::Step;
 
     const JOIN: Option<Step> = Some(Step::Join {
         attempt: 1,
@@ -47,29 +63,30 @@ mod tests {
         commits: true,
     });
 
-    /// Arranges a batch of (step, key, whether it writes, seconds left). Returns the indices of the writes that stay
-    /// and of those held back.
+    /// Arranges a batch of (step, key, whether it writes, place in the queue). Returns the indices of the writes that
+    /// stay and of those held back.
     fn arranged(batch: &[(Option<Step>, &'static str, bool, u64)]) -> [Vec<u64>; 2] {
         let now = Instant::now();
         let jobs = batch
             .iter()
             .zip(0..)
-            .map(|(&(step, key, writes, left), place)| {
+            .map(|(&(ref step, key, writes, queue_place), place)| {
                 let mut set = ReadWriteSet::default();
                 set.key(&Bytes::from_static(key.as_bytes()), writes);
                 WriteJob {
                     caller: Caller::here().0,
                     keys: WriteKeys::Many(set),
-                    step,
+                    step: step.clone(),
                     session: place,
                     term: None,
                     encoded: Bytes::new(),
                     revisions: 1,
-                    deadline: now + Duration::from_secs(left),
+                    deadline: now,
+                    queue_place: Some(queue_place),
                 }
             });
         let mut jobs = jobs.collect();
-        let behind = arrange(&mut jobs);
+        let (_, behind) = arrange(&mut jobs);
         [jobs, behind].map(|jobs| jobs.iter().map(|job| job.session).collect())
     }
 
@@ -77,15 +94,15 @@ mod tests {
     fn non_locking_writes_come_first_in_their_original_order() {
         let batch = [
             (JOIN, "a", true, 1),
-            (COMMIT, "a", true, 9),
             (None, "a", true, 5),
+            (COMMIT, "a", true, 9),
             (None, "a", true, 2),
         ];
-        assert_eq!(arranged(&batch), [vec![1, 2, 3, 0], vec![]]);
+        assert_eq!(arranged(&batch), [vec![2, 1, 3, 0], vec![]]);
     }
 
     #[test]
-    fn most_urgent_of_conflicting_prepares_goes_first() {
+    fn longest_waiting_of_conflicting_prepares_goes_first() {
         let batch = [
             (JOIN, "a", true, 3),
             (Some(Step::Drive), "a", false, 2),

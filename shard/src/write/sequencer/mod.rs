@@ -10,16 +10,19 @@
 //! the term of the request. Everything that carries a revision is proposed by this task, in one order. The next batch
 //! accumulates while a request or an entry is in flight; there is no other batching.
 //!
+//! A batch of transaction steps that need no revision skips the oracle (protocols.md §6).
+//!
 //! A write that was not proposed fails definitely. A write that was proposed without a result has an unknown outcome,
 //! and its sender retries with the same id. A write whose deadline passes fails immediately if it is in a batch, and
 //! when it is dequeued otherwise.
 
 mod batch_order;
+mod lock_queue;
 #[cfg(feature = "planted")]
 mod planted;
 mod replies;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use caucus_api::limits::ZNODE_BYTES_MAX;
@@ -27,16 +30,17 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Batch, Command, SessionProgress};
 use caucus_api::{CommandBody, Failure, znode};
 use caucus_engine::SpaceState;
-use caucus_state::WriteKeys;
+use caucus_ring::FormatLevel;
 use caucus_state::packing::pack_write;
 use caucus_state::txn::ReadWriteSet;
-use caucus_state::{Holder, WriteRejection};
+use caucus_state::{NO_REVISION, WriteKeys};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 
-use self::replies::{answered, finish, refuse};
+pub(crate) use self::lock_queue::LockQueue;
+use self::replies::{answered, finish};
 use crate::Options;
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
@@ -81,14 +85,15 @@ impl Sessions {
 /// An in-flight slot, which an entry holds until it is applied or has failed.
 struct Slot {
     _place: OwnedSemaphorePermit,
-    /// Releases the Prepares that wait for this entry.
-    _behind: Option<DropGuard>,
+    /// Releases the writes that wait for this entry in the lock queue.
+    _claim: Option<DropGuard>,
 }
 
 /// The sequencer task and its dependencies.
 pub(crate) struct Sequencer {
     pub(crate) replica: Arc<LocalReplica>,
     pub(crate) queue: mpsc::Receiver<WriteJob>,
+    pub(crate) locks: LockQueue,
     pub(crate) txns: TxnCoordinator,
     pub(crate) revisions: Revisions,
     pub(crate) sessions: Arc<Sessions>,
@@ -101,71 +106,80 @@ impl Sequencer {
     pub(crate) async fn run(mut self) {
         let slots = Arc::new(Semaphore::new(self.options.entries_in_flight_max));
         let mut jobs = Vec::new();
-        let mut held = None;
+        // The writes that precede the queue: those that a lock has released, and one that did not fit its batch.
+        let mut ready = VecDeque::new();
+        let mut follows_cleanup = false;
         loop {
             let Ok(slot) = slots.clone().acquire_owned().await else {
                 return;
             };
-            if !self.gather(&slots, &mut jobs, &mut held).await {
+            let Some(first) = self.next_write(&mut ready).await else {
                 return;
-            }
+            };
+            let gathered = Gathered::new(first, &mut jobs, &mut ready);
+            self.gather(&slots, gathered, follows_cleanup).await;
+            fail_late(&mut jobs, || Failure::Deadline { unknown: false });
             let leadership = self.replica.group.leadership();
             if !leadership.here {
                 let leader = leadership.leader;
-                for job in jobs.drain(..) {
+                for job in jobs.drain(..).chain(self.locks.drain()) {
                     job.caller.fail(Failure::NotLeader { leader });
                 }
                 continue;
             }
-            let batch = of_term(std::mem::take(&mut jobs), leadership.term);
-            let mut batch = self.without_locked(batch);
-            if batch.is_empty() {
-                continue;
-            }
+            let mut batch = of_term(std::mem::take(&mut jobs), leadership.term);
             let slot = Slot {
                 _place: slot,
-                _behind: self.hold_back(batch_order::arrange(&mut batch)),
+                _claim: self.locks.admit(&mut batch),
             };
-            self.sequence(leadership.term, batch, slot).await;
+            if !batch.is_empty() {
+                follows_cleanup = batch.iter().all(WriteJob::is_cleanup);
+                self.sequence(leadership.term, batch, slot).await;
+            }
         }
     }
 
-    /// Takes all queued writes, up to the limits of an entry. Returns `false` if the queue is closed.
+    /// Waits for the first write of a batch. Returns `None` if the queue is closed.
+    async fn next_write(&mut self, ready: &mut VecDeque<WriteJob>) -> Option<WriteJob> {
+        loop {
+            self.locks.release(ready);
+            if let Some(job) = ready.pop_front() {
+                return Some(job);
+            }
+            tokio::select! {
+                biased;
+                job = self.queue.recv() => return job,
+                () = self.locks.changed() => {}
+            }
+        }
+    }
+
+    /// Takes all queued writes, up to the limits of an entry.
     ///
     /// While an entry is in flight, a small batch waits until that entry completes or the batch has grown. An entry's
     /// cost is mostly fixed, so a few large entries give more throughput than many small ones (like Nagle's algorithm,
-    /// RFC 896, for packets).
+    /// RFC 896, for packets). A batch does not wait for an entry that only cleans up after transactions, because that
+    /// would add a round trip to the next request of a single client.
     async fn gather(
         &mut self,
         slots: &Semaphore,
-        jobs: &mut Vec<WriteJob>,
-        held: &mut Option<WriteJob>,
-    ) -> bool {
-        let first = match held.take() {
-            Some(job) => job,
-            None => match self.queue.recv().await {
-                Some(job) => job,
-                None => return false,
-            },
-        };
-        let mut gathered = Gathered {
-            bytes: first.encoded.len(),
-            jobs,
-            held,
-        };
-        gathered.jobs.push(first);
+        mut gathered: Gathered<'_>,
+        follows_cleanup: bool,
+    ) {
         let others = self.options.entries_in_flight_max.saturating_sub(1) as u32;
-        let mut alone = false;
+        let mut alone = follows_cleanup;
         loop {
             // Yield so that runnable tasks can add their writes to this batch.
             tokio::task::yield_now().await;
+            self.locks.release(gathered.ready);
             while !gathered.is_full(&self.options)
-                && let Ok(job) = self.queue.try_recv()
+                && let Some(job) =
+                    (gathered.ready.pop_front()).or_else(|| self.queue.try_recv().ok())
             {
                 gathered.take(job, &self.options);
             }
             if alone || gathered.is_worth_an_entry(&self.options) {
-                break;
+                return;
             }
             let deadline = gathered.next_deadline();
             tokio::select! {
@@ -174,59 +188,24 @@ impl Sequencer {
                 _ = slots.acquire_many(others) => alone = true,
                 job = self.queue.recv() => match job {
                     Some(job) => gathered.take(job, &self.options),
-                    None => break,
+                    None => return,
                 },
-                () = tokio::time::sleep_until(deadline) => break,
+                () = tokio::time::sleep_until(deadline) => return,
             }
         }
-        fail_late(jobs, || Failure::Deadline { unknown: false });
-        true
-    }
-
-    /// Removes the writes that a lock would reject; they wait or abort without a log entry. This view of the locks may
-    /// lag behind the log, which is authoritative.
-    fn without_locked(&self, jobs: Vec<WriteJob>) -> Vec<WriteJob> {
-        let prepared = self.txns.prepared();
-        if prepared.is_empty() {
-            return jobs;
-        }
-        let mut free = Vec::with_capacity(jobs.len());
-        for job in jobs {
-            // A repeated Prepare finds its own locks, and must get its vote again.
-            let is_own = |holder: &Holder| match job.step {
-                Some(Step::Join { attempt, .. }) => attempt == holder.attempt,
-                Some(_) | None => false,
-            };
-            match prepared.conflicting_holder(&job.keys) {
-                None => free.push(job),
-                Some(holder) if is_own(&holder) => free.push(job),
-                Some(holder) => {
-                    refuse(
-                        job,
-                        WriteRejection::Locked(holder),
-                        &self.txns,
-                        &self.replica.meters,
-                    );
-                }
-            }
-        }
-        free
-    }
-
-    /// Requeues writes when the returned guard is dropped. They wait for an entry rather than a lock, so this cannot
-    /// cause a deadlock.
-    fn hold_back(&self, jobs: Vec<WriteJob>) -> Option<DropGuard> {
-        let over = (!jobs.is_empty()).then(CancellationToken::new)?;
-        for job in jobs {
-            self.txns.send_after(job, over.clone().cancelled_owned());
-        }
-        Some(over.drop_guard())
     }
 
     /// Gets revisions for a batch and proposes it.
     async fn sequence(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Slot) {
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.taken(now));
+        if !jobs.iter().any(WriteJob::needs_revision)
+            && self.txns.supports(FormatLevel::UnnumberedSteps)
+        {
+            jobs.iter_mut().for_each(|job| job.caller.ordered(now));
+            let granted = (NO_REVISION, self.replica.inflight.open(touched(&jobs)));
+            return self.propose(term, jobs, granted, Some(slot)).await;
+        }
         let Some(granted) = self.request_revisions(term, &mut jobs).await else {
             let leader = self.replica.group.leadership().leader;
             for job in jobs {
@@ -243,7 +222,7 @@ impl Sequencer {
 
     /// Proposes an entry with its granted revisions. `slot` is its in-flight slot.
     async fn propose(
-        &self,
+        &mut self,
         term: u64,
         jobs: Vec<WriteJob>,
         (first_revision, ticket): (u64, InFlightTicket),
@@ -397,20 +376,44 @@ fn touched(jobs: &[WriteJob]) -> ReadWriteSet {
 struct Gathered<'a> {
     jobs: &'a mut Vec<WriteJob>,
     bytes: usize,
-    /// A write that did not fit and starts the next batch.
-    held: &'a mut Option<WriteJob>,
+    /// The writes that precede the queue.
+    ready: &'a mut VecDeque<WriteJob>,
+    /// Whether a write did not fit. That write starts the next batch.
+    has_overflowed: bool,
+    /// Whether the batch holds a step such as Take, for which many other requests wait.
+    is_urgent: bool,
 }
 
-impl Gathered<'_> {
+impl<'a> Gathered<'a> {
+    fn new(
+        first: WriteJob,
+        jobs: &'a mut Vec<WriteJob>,
+        ready: &'a mut VecDeque<WriteJob>,
+    ) -> Gathered<'a> {
+        let mut gathered = Gathered {
+            jobs,
+            bytes: 0,
+            ready,
+            has_overflowed: false,
+            is_urgent: false,
+        };
+        gathered.push(first);
+        gathered
+    }
+
+    fn push(&mut self, job: WriteJob) {
+        self.bytes += job.encoded.len();
+        self.is_urgent |= job.step == Some(Step::Follow);
+        self.jobs.push(job);
+    }
+
     /// Adds a write. Must not be called on a full batch.
     fn take(&mut self, job: WriteJob, options: &Options) {
-        let bytes = self.bytes + job.encoded.len();
-        if bytes > options.batch_bytes_max {
-            *self.held = Some(job);
-            return;
+        self.has_overflowed = self.bytes + job.encoded.len() > options.batch_bytes_max;
+        match self.has_overflowed {
+            true => self.ready.push_front(job),
+            false => self.push(job),
         }
-        self.bytes = bytes;
-        self.jobs.push(job);
     }
 
     /// Returns the earliest deadline, which may belong to any write in the batch.
@@ -420,11 +423,12 @@ impl Gathered<'_> {
     }
 
     fn is_full(&self, options: &Options) -> bool {
-        self.held.is_some() || self.jobs.len() >= options.batch_writes_max
+        self.has_overflowed || self.jobs.len() >= options.batch_writes_max
     }
 
     fn is_worth_an_entry(&self, options: &Options) -> bool {
         self.is_full(options)
+            || self.is_urgent
             || self.jobs.len() >= options.pipelined_writes_min
             || self.bytes >= options.pipelined_bytes_min
     }

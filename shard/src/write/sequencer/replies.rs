@@ -1,4 +1,4 @@
-//! Handles the verdicts of an entry: each write gets a reply, is requeued for a new revision, or waits for a lock.
+//! Handles the verdicts of an entry: each write gets a reply, or is requeued.
 
 use caucus_api::shard::{Answer, Outcome, TxnDone};
 use caucus_api::{Failure, OutcomeKind, ReplyBody};
@@ -117,8 +117,7 @@ fn answer(
                 part,
             } => match job.step {
                 Some(Step::Drive) => txns.drive(job, attempt, priority, part),
-                Some(Step::Join { .. } | Step::Settle { .. } | Step::End { .. } | Step::Follow)
-                | None => {
+                Some(_) | None => {
                     planted::at(planted::TXN_PARTICIPANT_PREPARED);
                     job.caller.answer(ReplyBody::Prepared(part), 0)
                 }
@@ -134,13 +133,7 @@ fn answer(
                 reply_committed(job, revision, path, answers);
             }
             WriteVerdict::Stepped => job.caller.answer(ReplyBody::Outcome(Outcome::default()), 0),
-            WriteVerdict::Refused(refusal) => {
-                if let WriteRejection::Locked(holder) = refusal {
-                    // The holder's commit or abort did not precede this write after all.
-                    txns.prepared().ends(holder.attempt, false);
-                }
-                refuse(job, refusal, txns, meters);
-            }
+            WriteVerdict::Refused(refusal) => refuse(job, refusal, txns, meters),
         }
     }
 }
@@ -158,25 +151,13 @@ fn reply_committed(job: WriteJob, revision: u64, path: Vec<bool>, answers: Optio
     job.caller.answer(ReplyBody::Txn(done), revision);
 }
 
-pub(super) fn refuse(
-    job: WriteJob,
-    refusal: WriteRejection,
-    txns: &TxnCoordinator,
-    meters: &Meters,
-) {
+fn refuse(job: WriteJob, refusal: WriteRejection, txns: &TxnCoordinator, meters: &Meters) {
     let failure = match refusal {
         WriteRejection::Overtaken | WriteRejection::Later => return txns.send(job),
         WriteRejection::Locked(holder) => {
-            meters.write_locked.increment(1);
-            match job.step {
-                // Wait-die: the transaction holds locks elsewhere, so the younger one aborts to prevent a deadlock.
-                Some(Step::Join { priority, .. } | Step::Settle { priority })
-                    if priority >= holder.priority =>
-                {
-                    Failure::Conflict
-                }
-                Some(_) | None => return txns.when_unlocked(job, holder.attempt),
-            }
+            // The holder's commit or abort did not precede this write after all, so the write goes to the lock queue.
+            txns.prepared().ends(holder.attempt, false);
+            return txns.send(job);
         }
         WriteRejection::Problem(problem) => {
             let done = TxnDone {

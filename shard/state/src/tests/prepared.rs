@@ -14,7 +14,7 @@ use caucus_ring::VnodeSet;
 use prost::Message;
 
 use super::super::replica_view::ReplicaView;
-use super::super::{Holder, WriteRejection, WriteVerdict};
+use super::super::{Holder, NO_REVISION, WriteRejection, WriteVerdict};
 use super::check::{check, check_history};
 use super::harness::{StateHarness, TestLogEntry};
 use super::history::{GeneratedHistory, KEYS, VNODES, command, owned, rules};
@@ -132,6 +132,48 @@ impl CheckedHistory {
         assert_eq!(check(rig, &self.history), Ok(()));
         assert_eq!(check_history(rig, &self.history), Ok(()));
         verdicts[0].clone()
+    }
+}
+
+/// Format level 11 converts nothing: a transaction that was prepared with a revision commits without one, and the next
+/// transaction takes none.
+#[test]
+fn steps_without_revisions_continue_an_earlier_log() {
+    let prepared = |attempt| write((0, 0), 0, prepare(txn([place(keys().0)]), 6, attempt));
+    let commit = |attempt, revision| {
+        let commit = Commit {
+            attempt,
+            revision,
+            path: vec![true],
+        };
+        write((0, 0), 0, WriteAction::Commit(commit))
+    };
+    let mut scenario = CheckedHistory::new();
+    scenario.one(5, prepared(3));
+    scenario.restart();
+    scenario.batch(Batch {
+        first_revision: NO_REVISION,
+        writes: vec![commit(3, 7), prepared(4)],
+        ..Batch::default()
+    });
+    scenario.restart();
+    let published = scenario.rig().published.clone();
+    assert_eq!(published.highest(), 7);
+    assert_eq!(published.prepared().get(4).map(|it| it.floor), Some(7));
+    scenario.one(NO_REVISION, commit(4, 9));
+    // Delayed duplicates change nothing.
+    scenario.one(NO_REVISION, prepared(3));
+    let repeated = scenario.one(NO_REVISION, commit(3, 7));
+    assert!(matches!(
+        repeated,
+        WriteVerdict::Committed { answers: None, .. }
+    ));
+    assert_eq!(published.highest(), 9);
+    // All other writes need a revision.
+    let tree = || txn([place(keys().0)]);
+    for action in [WriteAction::Own(tree()), prepare(tree(), 5, 0)] {
+        let verdict = scenario.one(NO_REVISION, write((1, 1), 0, action));
+        assert_eq!(verdict, WriteVerdict::Refused(WriteRejection::Overtaken));
     }
 }
 

@@ -14,8 +14,8 @@ use crate::trace::{self, Trace};
 use crate::wire::{HostId, LinkConditions, SimNetwork};
 use crate::world;
 
-/// The length of a step, which is also the delay of a link and the latency of a sync, in ms.
-const STEP_MS: u64 = 1;
+/// The length of a step, which is also the shortest delay of a link and the latency of a sync, in ms.
+pub(super) const STEP_MS: u64 = 1;
 /// The time within which all groups must be active, in ms.
 const START_LIMIT_MS: u64 = 60_000;
 /// The interval between readiness checks, in ms.
@@ -30,11 +30,11 @@ pub(super) struct CensusCluster {
 }
 
 impl CensusCluster {
-    /// Starts the cluster and runs it until it is ready and idle.
-    pub(super) fn start(options: &CensusOptions) -> Result<CensusCluster, String> {
+    /// Starts the cluster and runs it until it is ready and idle. `delay_ms` is the one-way delay between nodes.
+    pub(super) fn start(options: &CensusOptions, delay_ms: u64) -> Result<CensusCluster, String> {
         let links = LinkConditions {
-            delay_min: STEP_MS,
-            delay_max: STEP_MS,
+            delay_min: delay_ms,
+            delay_max: delay_ms,
             loss: 0,
         };
         let wire = SimNetwork::new(options.nodes, links, options.seed, Trace::new(false));

@@ -35,7 +35,7 @@ pub(crate) enum CensusPhase {
     Idle,
     /// Puts through every node, spread evenly over the groups
     Puts,
-    /// Linearizable gets that first fetch the last granted revision, as in etcd's API
+    /// Strictly serializable gets, as in etcd's API
     Gets,
     /// Puts, and one watch over all groups on every node
     Watch,
@@ -142,7 +142,7 @@ impl PhaseLoad {
 }
 
 /// Returns the same number of keys in each group, so that the variance of the hash does not skew the counts.
-fn even_keys(map: &ClusterMap) -> Vec<Bytes> {
+pub(super) fn even_keys(map: &ClusterMap) -> Vec<Bytes> {
     let mut by_group: BTreeMap<GroupId, Vec<Bytes>> = BTreeMap::new();
     for directory in 0..CANDIDATES_PER_GROUP * map.groups().len() {
         let key = format!("{PREFIX}{directory}/key");
@@ -156,7 +156,7 @@ fn even_keys(map: &ClusterMap) -> Vec<Bytes> {
 }
 
 /// Writes a key, and returns whether the request succeeded.
-async fn put(router: &Router, key: Bytes) -> bool {
+pub(super) async fn put(router: &Router, key: Bytes) -> bool {
     let write = Write {
         key,
         action: Some(WriteAction::Put(Put {
@@ -169,9 +169,6 @@ async fn put(router: &Router, key: Bytes) -> bool {
 }
 
 /// Reads a key as the etcd server does, and returns whether the request succeeded.
-async fn get(router: &Router, key: Bytes) -> bool {
-    let Ok(granted) = router.granted(deadline()).await else {
-        return false;
-    };
-    router.get(key, false, granted, deadline()).await.is_ok()
+pub(super) async fn get(router: &Router, key: Bytes) -> bool {
+    router.get_global(key, false, deadline()).await.is_ok()
 }

@@ -6,6 +6,7 @@ mod cluster;
 mod frames;
 mod load;
 mod rates;
+mod round_trips;
 
 use std::panic;
 use std::process::{self, ExitCode};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use clap::ValueEnum as _;
 use serde_json::{Map, Value, json};
 
-use self::cluster::CensusCluster;
+use self::cluster::{CensusCluster, STEP_MS};
 pub(crate) use self::frames::FrameCounter;
 pub(crate) use self::load::CensusPhase;
 use self::load::{CLIENTS_PER_NODE, PhaseLoad};
@@ -31,6 +32,8 @@ pub(crate) struct CensusOptions {
     /// The phases to measure. An empty list selects all of them.
     pub(crate) phases: Vec<CensusPhase>,
     pub(crate) phase_ms: u64,
+    /// Whether to count the round trips of single requests instead.
+    pub(crate) round_trips: bool,
 }
 
 /// Takes the census and prints it as one line of JSON.
@@ -42,7 +45,11 @@ pub(crate) fn run(options: &CensusOptions) -> ExitCode {
         print_panic(info);
         process::exit(1);
     }));
-    match measure_all(options) {
+    let census = match options.round_trips {
+        true => round_trips::measure_all(options),
+        false => measure_all(options),
+    };
+    match census {
         Ok(census) => {
             println!("{census}");
             ExitCode::SUCCESS
@@ -55,7 +62,7 @@ pub(crate) fn run(options: &CensusOptions) -> ExitCode {
 }
 
 fn measure_all(options: &CensusOptions) -> Result<Value, String> {
-    let mut cluster = CensusCluster::start(options)?;
+    let mut cluster = CensusCluster::start(options, STEP_MS)?;
     let mut phases = Map::new();
     // The order is fixed, because a workload causes background traffic for a few seconds after its end.
     for phase in CensusPhase::value_variants() {

@@ -169,7 +169,10 @@ impl GroupModel {
         self.ids.begin(batch, fault);
         let mut verdicts = Vec::new();
         for (offset, bytes) in batch.writes.iter().enumerate() {
-            let revision = batch.first_revision.saturating_add(offset as u64);
+            let revision = match batch.first_revision {
+                crate::NO_REVISION => crate::NO_REVISION,
+                first => first.saturating_add(offset as u64),
+            };
             verdicts.push(match Write::decode(bytes.clone()) {
                 Ok(write) => self.write(&write, revision),
                 Err(_) => WriteVerdict::Refused(WriteRejection::Malformed),

@@ -186,6 +186,10 @@ impl GroupModel {
         } else {
             prepare.priority
         };
+        let (granted, revision) = match revision {
+            crate::NO_REVISION if !coordinates => (revision, self.highest + 1),
+            _ => (revision, revision),
+        };
         let stands = self.attempts.contains_key(&attempt);
         if !stands {
             let id = write.id.unwrap_or_default();
@@ -220,7 +224,7 @@ impl GroupModel {
                 fingerprint: write.fingerprint,
             };
             self.attempts.insert(attempt, prepared);
-            self.highest = self.highest.max(revision);
+            self.highest = self.highest.max(granted);
         }
         Ok(WriteVerdict::Prepared {
             attempt,

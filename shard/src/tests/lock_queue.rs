@@ -1,0 +1,169 @@
+//! Tests of transactions that contend for keys, and of the revisions that their steps take.
+
+use bytes::Bytes;
+use caucus_api::shard::{Abort, Participant, Prepare, Request, Txn};
+use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
+use caucus_ring::FormatLevel;
+use prost::Message;
+
+use super::oracle::OracleMode;
+use super::support::{TestShardCluster, failure, until, without_oracle_timeout};
+use super::transactions::{add, done, text};
+use crate::write::job::KEY_ORDERED;
+
+fn increments(keys: [&Bytes; 2]) -> Txn {
+    Txn {
+        then: keys.map(|key| add(key, 1)).into(),
+        ..Txn::default()
+    }
+}
+
+impl TestShardCluster {
+    /// Builds a step that the other group, as the coordinator, sends to `group`.
+    fn step(&self, group: u32, home: &Bytes, action: WriteAction) -> Request {
+        let write = self.write(home, action).encode_to_vec();
+        Request {
+            group,
+            ..self.request(RequestBody::Write(write.into()))
+        }
+    }
+
+    /// Builds a Prepare that locks `key` in `group`.
+    fn lock(&self, group: u32, [home, key]: [&Bytes; 2], attempt: u64, priority: u64) -> Request {
+        let participants = [1, 2].map(|group| Participant {
+            group,
+            vnodes: self.vnodes(group).to_packed().into(),
+        });
+        let prepare = Prepare {
+            txn: Some(Txn {
+                then: vec![add(key, 1)],
+                ..Txn::default()
+            }),
+            coordinator: 3 - group,
+            participants: participants.into(),
+            attempt,
+            priority,
+            waits: true,
+            ..Prepare::default()
+        };
+        self.step(group, home, WriteAction::Prepare(prepare))
+    }
+
+    /// Keeps participants from learning that no coordinator knows the attempts of [`lock`](Self::lock).
+    fn block_status_queries(&self) {
+        (self.reach).gate(|_, body| !matches!(body, RequestBody::CheckTxn(_)));
+    }
+
+    async fn unlock(&self, group: u32, home: &Bytes, attempt: u64) {
+        let abort = self.step(group, home, WriteAction::Abort(Abort { attempt }));
+        self.send(1, abort).reply().await;
+    }
+
+    async fn log_index(&self, group: u32) -> u64 {
+        let read = self.send(1, self.get_of(group, &self.key(group, 9), 0));
+        read.reply().await.position.expect("a position").index
+    }
+}
+
+#[tokio::test]
+async fn waiters_get_a_lock_in_arrival_order_without_the_oracle() {
+    const WAITERS: u64 = 16;
+    let cluster = TestShardCluster::one().await;
+    let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+    cluster.leader(2).await;
+    cluster.block_status_queries();
+    cluster.oracle.set(OracleMode::Refuse);
+    let before = cluster.log_index(2).await;
+    // Neither the attempt IDs nor the deadlines are in arrival order.
+    let send = |number: u64| {
+        let attempt = 1000 + number * 7 % WAITERS;
+        let mut request = cluster.lock(2, [&home, &key], attempt, KEY_ORDERED);
+        request.deadline_ms = 60_000 - 100 * number as u32;
+        (attempt, cluster.send(1, request))
+    };
+    for (attempt, pending) in (0..WAITERS).map(send).collect::<Vec<_>>() {
+        let vote = pending.reply().await.body;
+        assert!(matches!(vote, Some(ReplyBody::Prepared(_))), "{vote:?}");
+        cluster.unlock(2, &home, attempt).await;
+    }
+    let entries = cluster.log_index(2).await - before;
+    assert!(entries <= 2 * WAITERS + 2, "{entries} entries");
+    assert_eq!(cluster.oracle.refused(), 0);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn waiter_fails_at_its_deadline_and_the_next_one_proceeds() {
+    let cluster = TestShardCluster::one().await;
+    let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+    cluster.leader(2).await;
+    cluster.block_status_queries();
+    let lock = |attempt| cluster.lock(2, [&home, &key], attempt, KEY_ORDERED);
+    cluster.send(1, lock(1000)).reply().await;
+    let hasty = Request {
+        deadline_ms: 50,
+        ..lock(1001)
+    };
+    let (hasty, patient) = (cluster.send(1, hasty), cluster.send(1, lock(1002)));
+    let refused = failure(hasty.reply().await);
+    assert!(
+        !refused.is_unknown() && refused != Failure::Conflict,
+        "{refused:?}"
+    );
+    cluster.unlock(2, &home, 1000).await;
+    let vote = patient.reply().await.body;
+    assert!(matches!(vote, Some(ReplyBody::Prepared(_))), "{vote:?}");
+    cluster.end().await;
+}
+
+/// A decision waits for a holder with a smaller home key. It restarts for a larger one, which might wait for it.
+#[tokio::test]
+async fn decision_waits_only_in_the_order_of_home_keys() {
+    for (holder_home, waits) in [("/", true), ("~", false)] {
+        let cluster = TestShardCluster::one().await;
+        let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+        let holder_home = Bytes::from_static(holder_home.as_bytes());
+        cluster.leader(2).await;
+        cluster.block_status_queries();
+        let lock = cluster.lock(1, [&holder_home, &mine], 1_000_000, KEY_ORDERED);
+        cluster.send(1, lock).reply().await;
+        let txn = cluster.send(1, cluster.over_both(&mine, increments([&mine, &theirs])));
+        // In both cases, the transaction ends up waiting with its participant's lock: at once, or by age.
+        let holder = || cluster.nodes[&1].shard.prepared(2).pop();
+        until("the transaction to wait", || {
+            holder().is_some_and(|it| (it.priority == KEY_ORDERED) == waits)
+        })
+        .await;
+        let attempt = holder().map(|it| it.attempt);
+        assert_eq!(cluster.read_of(1, &cluster.key(1, 1)).await, None);
+        assert_eq!(holder().map(|it| it.attempt), attempt);
+        cluster.unlock(1, &holder_home, 1_000_000).await;
+        assert!(done(txn.reply().await).problem.is_none());
+        assert_eq!(cluster.read_of(2, &theirs).await, text("1"));
+        cluster.end().await;
+    }
+}
+
+/// Below format level 11, every write in the log takes a revision, even a rejected one.
+#[tokio::test]
+async fn waiters_for_one_key_do_not_all_reenter_the_log() {
+    const WAITERS: u64 = 64;
+    // Each transaction takes up to two attempt IDs from the doubling blocks, and a revision for each numbered step.
+    for (level, steps) in [(FormatLevel::Zxids, 4), (FormatLevel::UnnumberedSteps, 2)] {
+        let options = without_oracle_timeout();
+        let cluster = TestShardCluster::start_at(level.number(), 1, options).await;
+        let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+        let txn = increments([&mine, &theirs]);
+        let send = |_| cluster.send(1, cluster.over_both(&mine, txn.clone()));
+        for pending in (0..WAITERS).map(send).collect::<Vec<_>>() {
+            assert!(done(pending.reply().await).problem.is_none());
+        }
+        assert_eq!(cluster.read_of(2, &theirs).await, text("64"));
+        let granted = cluster.oracle.last();
+        assert!(
+            granted <= (2 + steps) * WAITERS + 8,
+            "{granted} revisions at {level:?}"
+        );
+        cluster.end().await;
+    }
+}

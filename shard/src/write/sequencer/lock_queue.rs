@@ -1,0 +1,199 @@
+//! The writes of one group that wait for the locks of cross-group transactions, in arrival order (protocols.md §6).
+//!
+//! A waiting write has no revision and no log entry. When a lock is released, the queue passes on all writes that take no
+//! lock, and the first Prepare on each key. The queue's view of the locks may lag behind the log, which is authoritative.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use caucus_api::Failure;
+use caucus_state::Holder;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::batch_order::{ClaimedKeys, arrange};
+use crate::caller::{blocked_by_transaction, too_many_blocked};
+use crate::replica::LocalReplica;
+use crate::write::job::{KEY_ORDERED, Step, WriteJob};
+
+/// The maximum number of writes per group that wait for locks.
+const WAITING_MAX: usize = 4096;
+
+/// The waiting writes of one group.
+pub(crate) struct LockQueue {
+    replica: Arc<LocalReplica>,
+    /// Sorted by `queue_place`.
+    waiting: VecDeque<WriteJob>,
+    next_place: u64,
+    /// The earliest deadline of a waiting write.
+    deadline: Option<Instant>,
+    /// The keys that in-flight entries will lock, oldest first. The token is cancelled when the entry has a result.
+    in_flight: VecDeque<(ClaimedKeys, CancellationToken)>,
+    lock_changes: watch::Receiver<u64>,
+    /// Whether a waiting write may have become able to proceed.
+    is_changed: bool,
+    /// Whether a Prepare was released for the batch that is being gathered.
+    has_released: bool,
+}
+
+/// The action for a write, given the current locks.
+enum LockDecision {
+    Proceed,
+    Wait,
+    /// Waiting could cause a deadlock, so the write's transaction restarts.
+    Abort,
+}
+
+impl LockQueue {
+    pub(crate) fn new(replica: Arc<LocalReplica>) -> LockQueue {
+        LockQueue {
+            lock_changes: replica.published.prepared().watch(),
+            replica,
+            waiting: VecDeque::new(),
+            next_place: 0,
+            deadline: None,
+            in_flight: VecDeque::new(),
+            is_changed: false,
+            has_released: false,
+        }
+    }
+
+    /// Orders a batch, and keeps the writes that a lock would reject. The caller holds the returned guard until the
+    /// batch's entry has a result.
+    pub(super) fn admit(&mut self, jobs: &mut Vec<WriteJob>) -> Option<DropGuard> {
+        // A released Prepare may have failed before it reached this batch. Nothing else would then release the next one.
+        self.is_changed |= std::mem::take(&mut self.has_released);
+        self.remove_finished_entries();
+        if !self.in_flight.is_empty() || !self.replica.published.prepared().is_empty() {
+            for job in std::mem::take(jobs) {
+                match self.decide(&job) {
+                    LockDecision::Proceed => jobs.push(job),
+                    LockDecision::Wait => self.enqueue(job),
+                    LockDecision::Abort => self.abort(job),
+                }
+            }
+        }
+        let (claimed, later) = arrange(jobs);
+        later.into_iter().for_each(|job| self.enqueue(job));
+        let finished = (!claimed.is_empty()).then(CancellationToken::new)?;
+        self.in_flight.push_back((claimed, finished.clone()));
+        Some(finished.drop_guard())
+    }
+
+    /// Appends the writes that can proceed to `ready`, and fails those whose deadline has passed. Scans the queue only
+    /// if something has changed.
+    pub(super) fn release(&mut self, ready: &mut VecDeque<WriteJob>) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        self.remove_finished_entries();
+        self.is_changed |= self.lock_changes.borrow_and_update().has_changed();
+        let now = Instant::now();
+        if !std::mem::take(&mut self.is_changed) && self.deadline.is_some_and(|at| at > now) {
+            return;
+        }
+        let mut claimed = ClaimedKeys::default();
+        for job in std::mem::take(&mut self.waiting) {
+            match self.decide(&job) {
+                _ if job.deadline <= now => job.caller.fail(blocked_by_transaction()),
+                LockDecision::Proceed if !job.is_prepare() || claimed.claim(&job) => {
+                    self.has_released |= job.is_prepare();
+                    ready.push_back(job);
+                }
+                LockDecision::Proceed | LockDecision::Wait => self.waiting.push_back(job),
+                LockDecision::Abort => self.abort(job),
+            }
+        }
+        self.deadline = self.waiting.iter().map(|job| job.deadline).min();
+    }
+
+    /// Removes all waiting writes.
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = WriteJob> + '_ {
+        self.deadline = None;
+        self.waiting.drain(..)
+    }
+
+    /// Completes when [`release`](Self::release) may have work to do.
+    pub(super) async fn changed(&mut self) {
+        let Some(deadline) = self.deadline else {
+            return std::future::pending().await;
+        };
+        let entry_finished = async {
+            match self.in_flight.front() {
+                Some((_, finished)) => finished.cancelled().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = self.lock_changes.changed() => {}
+            () = entry_finished => {}
+            () = sleep_until(deadline) => {}
+        }
+        self.is_changed = true;
+    }
+
+    fn remove_finished_entries(&mut self) {
+        let before = self.in_flight.len();
+        self.in_flight
+            .retain(|(_, finished)| !finished.is_cancelled());
+        self.is_changed |= self.in_flight.len() < before;
+    }
+
+    fn decide(&self, job: &WriteJob) -> LockDecision {
+        let prepared = self.replica.published.prepared();
+        let Some(holder) = prepared.conflicting_holder(&job.keys) else {
+            // An entry always finishes, so this wait cannot cause a deadlock.
+            return match self.in_flight.iter().any(|(keys, _)| keys.blocks(job)) {
+                true => LockDecision::Wait,
+                false => LockDecision::Proceed,
+            };
+        };
+        match job.step {
+            // A repeated Prepare finds its own locks, and must get its vote again.
+            Some(Step::Join { attempt, .. }) if attempt == holder.attempt => LockDecision::Proceed,
+            _ if self.may_wait(job, holder) => LockDecision::Wait,
+            _ => LockDecision::Abort,
+        }
+    }
+
+    /// Whether a write may wait for a lock. A transaction that holds locks elsewhere waits only for those that follow it
+    /// in one total order, so the waits cannot form a cycle.
+    fn may_wait(&self, job: &WriteJob, holder: Holder) -> bool {
+        match &job.step {
+            Some(Step::Settle {
+                priority: KEY_ORDERED,
+                home,
+            }) if holder.priority == KEY_ORDERED => {
+                let holder = self.replica.published.prepared().get(holder.attempt);
+                holder.is_none_or(|holder| holder.key < *home)
+            }
+            Some(Step::Join { priority, .. } | Step::Settle { priority, .. }) => {
+                *priority < holder.priority
+            }
+            Some(_) | None => true,
+        }
+    }
+
+    /// Adds a write to the queue. A write that has waited before keeps its place.
+    fn enqueue(&mut self, mut job: WriteJob) {
+        if job.queue_place.is_none() {
+            if self.waiting.len() >= WAITING_MAX {
+                return job.caller.fail(too_many_blocked());
+            }
+            self.replica.meters.write_locked.increment(1);
+            job.queue_place = Some(self.next_place);
+            self.next_place += 1;
+        }
+        self.deadline = Some(job.deadline.min(self.deadline.unwrap_or(job.deadline)));
+        let earlier = |other: &WriteJob| other.queue_place < job.queue_place;
+        let at = self.waiting.partition_point(earlier);
+        self.waiting.insert(at, job);
+    }
+
+    fn abort(&self, job: WriteJob) {
+        self.replica.meters.refused.increment(1);
+        job.caller.fail(Failure::Conflict);
+    }
+}
