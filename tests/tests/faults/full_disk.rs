@@ -4,11 +4,13 @@ use std::io::Write;
 use std::time::Duration;
 
 use caucus_tests::http::{Client, HttpResponse};
-use caucus_tests::wait::{wait_for, wait_until};
+use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
 use caucus_tests::{DevCluster, Options, kv, report_skip};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
+/// The time within which a node that is low on disk space flushes its earlier writes.
+const FLUSHES_END_WITHIN: Duration = Duration::from_secs(5);
 const DISK: &str = "24m";
 /// The size of a ballast file, which the test deletes to free space.
 const BALLAST_BYTES: usize = 6 << 20;
@@ -147,8 +149,8 @@ fn block(number: u64) -> serde_json::Value {
     text.into()
 }
 
-/// Grows a node's ballast so that `free_bytes` are left on its disk.
-fn leave_free(cluster: &DevCluster, node: u32, free_bytes: u64) {
+/// Grows a node's ballast so that `free_bytes` are left on its disk. Returns whether more was free.
+fn leave_free(cluster: &DevCluster, node: u32, free_bytes: u64) -> bool {
     let directory = cluster.node_dir(node);
     let mut options = std::fs::OpenOptions::new();
     let ballast = options
@@ -156,6 +158,7 @@ fn leave_free(cluster: &DevCluster, node: u32, free_bytes: u64) {
         .append(true)
         .open(directory.join("ballast"));
     let mut ballast = ballast.expect("failed to open the ballast file");
+    let mut has_grown = false;
     // Grow the file in small steps, because the node may write concurrently.
     while rustix::fs::statvfs(&directory)
         .is_ok_and(|disk| disk.f_bavail * disk.f_frsize > free_bytes)
@@ -163,7 +166,9 @@ fn leave_free(cluster: &DevCluster, node: u32, free_bytes: u64) {
         ballast
             .write_all(&[1; BLOCK_BYTES])
             .expect("failed to grow the ballast file");
+        has_grown = true;
     }
+    has_grown
 }
 
 fn remove_ballast(cluster: &DevCluster, node: u32) {
@@ -221,17 +226,19 @@ fn writes_succeed_with_one_full_disk_of_three() {
     await_metric(&cluster, full, "caucus_raft_led_groups", 0.0);
 
     // If the node received these writes, they would fill the rest of its disk and stop the node.
+    let mut unchanged = Stopwatch::start();
     wait_until("replication to pause", LIMIT, || {
-        // A flush may free space in between.
-        leave_free(&cluster, full, 5 * MIB);
+        // A late flush would free space and resume replication, so the pending flushes must come first.
+        if leave_free(&cluster, full, 5 * MIB) {
+            unchanged = Stopwatch::start();
+        }
         let log = cluster.log_output(second) + &cluster.log_output(healthy);
         let paused = || {
             log.lines()
                 .filter(|line| line.contains("pausing replication"))
         };
-        ["group=1", "group=2"]
-            .iter()
-            .all(|group| paused().any(|line| line.contains(group)))
+        let is_paused = |group: &&str| paused().any(|line| line.contains(group));
+        unchanged.elapsed() > FLUSHES_END_WITHIN && ["group=1", "group=2"].iter().all(is_paused)
     });
     put_all(&mut client, 0..96);
     assert_eq!(

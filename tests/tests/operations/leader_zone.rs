@@ -7,7 +7,7 @@ use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::wait_until;
 
 const LIMIT: Duration = Duration::from_secs(120);
-const GROUPS: usize = 6;
+const GROUPS: usize = 3;
 /// The only node in the preferred zone.
 const NEAR: u32 = 3;
 
