@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::{Prepare, Put, Request, Txn, Write};
-use caucus_api::{Failure, FullNodes, RequestBody, WriteAction, limits};
+use caucus_api::{Failure, FullNodes, RequestBody, TxnOp, WriteAction, limits};
 use caucus_engine::SpaceState;
 use caucus_planted as planted;
 use caucus_state::WriteKeys;
@@ -166,7 +166,19 @@ fn check_prepare(prepare: &Prepare) -> Result<Step, Failure> {
                 true => 0,
                 false => prepare.priority,
             },
+            needs_revision: prepare.txn.as_ref().is_some_and(may_depend_on_revision),
         },
+    })
+}
+
+/// Whether a transaction's trial run may depend on its revision. A historical read, for example, must be below it.
+fn may_depend_on_revision(tree: &Txn) -> bool {
+    let mut operations = tree.then.iter().chain(&tree.otherwise);
+    operations.any(|operation| match &operation.operation {
+        Some(TxnOp::Place(_) | TxnOp::Remove(_) | TxnOp::Change(_)) | None => false,
+        Some(TxnOp::Range(range)) => range.revision != 0,
+        Some(TxnOp::Txn(inner)) => may_depend_on_revision(inner),
+        Some(TxnOp::Lease(_) | TxnOp::Sequence(_) | TxnOp::Znodes(_)) => true,
     })
 }
 

@@ -1,8 +1,9 @@
 //! Tests of transactions that contend for keys, and of the revisions that their steps take.
 
 use bytes::Bytes;
-use caucus_api::shard::{Abort, Participant, Prepare, Request, Txn};
-use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
+use caucus_api::shard::{Abort, Participant, Prepare, RangeRead, Request, Txn};
+use caucus_api::txn::only;
+use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::FormatLevel;
 use prost::Message;
 
@@ -142,6 +143,26 @@ async fn decision_waits_only_in_the_order_of_home_keys() {
         assert_eq!(cluster.read_of(2, &theirs).await, text("1"));
         cluster.end().await;
     }
+}
+
+#[tokio::test]
+async fn idle_participant_reads_at_a_revision_of_another_group() {
+    let cluster = TestShardCluster::one().await;
+    let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+    cluster.call(cluster.put(&mine, "1")).await;
+    let revision = cluster.call(cluster.put(&mine, "2")).await.revision;
+    let read = TxnOp::Range(RangeRead {
+        span: Some(only(&theirs)),
+        revision: revision as i64,
+        ..RangeRead::default()
+    });
+    let txn = Txn {
+        then: vec![add(&mine, 1), read.into()],
+        ..Txn::default()
+    };
+    let answer = done(cluster.call(cluster.over_both(&mine, txn)).await);
+    assert_eq!((answer.problem, answer.answers.len()), (None, 2));
+    cluster.end().await;
 }
 
 /// Below format level 11, every write in the log takes a revision, even a rejected one.

@@ -38,9 +38,12 @@ impl WriteJob {
         matches!(self.step, Some(Step::End { .. } | Step::Forget))
     }
 
-    /// Whether the write uses its revision. A participant's Prepare changes no key, and a Commit brings its own.
+    /// Whether the write uses its revision. A Commit brings its own, and a participant's Prepare changes no key.
     pub(crate) fn needs_revision(&self) -> bool {
-        !self.is_cleanup() && !matches!(self.step, Some(Step::Join { .. }))
+        match self.step {
+            Some(Step::Join { needs_revision, .. }) => needs_revision,
+            Some(_) | None => !self.is_cleanup(),
+        }
     }
 }
 
@@ -51,7 +54,12 @@ pub(crate) enum Step {
     Drive,
     /// A participant's Prepare, with its request's wait-die priority: the older of two transactions waits. Priority 0
     /// means that the transaction holds no locks elsewhere and always waits.
-    Join { attempt: u64, priority: u64 },
+    Join {
+        attempt: u64,
+        priority: u64,
+        /// Whether the vote may depend on the entry's revision.
+        needs_revision: bool,
+    },
     /// The decision of a coordinator that has not prepared, with its request's priority and home key.
     Settle { priority: u64, home: Bytes },
     /// A participant's Commit or Abort.

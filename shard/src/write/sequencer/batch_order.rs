@@ -57,6 +57,7 @@ mod tests {
     const JOIN: Option<Step> = Some(Step::Join {
         attempt: 1,
         priority: 0,
+        needs_revision: false,
     });
     const COMMIT: Option<Step> = Some(Step::End {
         attempt: 2,
