@@ -65,6 +65,7 @@ mod stall;
 mod stopped;
 mod store;
 mod syncer;
+mod threads;
 mod verify;
 mod wal;
 

@@ -74,6 +74,7 @@ impl RocksStore {
         let opening = format::prepare(path)?;
         let (_, total) = file_system(path)?;
         let options = &options.fitted(total);
+        super::threads::start_background_pools(options.background_jobs);
         let cache = options.cache();
         let mut database = options.database();
         database.create_if_missing(opening.is_new());
