@@ -4,6 +4,7 @@
 mod attempts;
 mod case;
 mod checker;
+mod early_grants;
 mod entries;
 mod feed;
 mod fingerprint;
@@ -51,7 +52,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
