@@ -29,6 +29,8 @@ caucus_metrics::table! {
     CONFIRM_ROUNDS = describe_counter "caucus_raft_confirm_rounds_total" in Count;
     /// Latency of one leadership confirmation round
     CONFIRM_SECONDS = describe_histogram "caucus_raft_confirm_seconds" in Seconds;
+    /// Time without contact after which followers replace their leader (`raft.election_timeout_ms_max`)
+    pub(crate) ELECTION_TIMEOUT = describe_gauge "caucus_raft_election_timeout_seconds" in Seconds;
     /// Leader changes seen by the replicas on this node
     LEADER_CHANGES = describe_counter "caucus_raft_leader_changes_total" in Count;
     /// Time a group was paused for a leadership transfer, by result

@@ -70,6 +70,7 @@ pub(crate) async fn beat(
     each_group: impl Fn(&mut dyn FnMut(&Group)),
     shutdown: CancellationToken,
 ) {
+    ::metrics::gauge!(crate::metrics::ELECTION_TIMEOUT).set(options.lease().as_secs_f64());
     let heartbeat_every = Duration::from_millis(options.heartbeat_interval_ms);
     let quiet = Duration::from_millis(options.election_timeout_ms_min / 2);
     let period = quiet.min(heartbeat_every) / 4;

@@ -10,6 +10,7 @@ mod cluster;
 mod conversion;
 mod finding;
 mod history;
+mod links;
 mod machine;
 mod nodes;
 mod samples;

@@ -34,6 +34,12 @@ impl Samples {
         sample.map(|sample| sample.value)
     }
 
+    /// Returns the labels and the value of each series of a metric.
+    pub(super) fn series(&self, name: &str) -> impl Iterator<Item = (&str, f64)> {
+        let samples = self.0.iter().filter(move |sample| sample.name == name);
+        samples.map(|sample| (&*sample.labels, sample.value))
+    }
+
     /// Returns the sum of all series of a metric whose labels match.
     pub(super) fn sum(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> f64 {
         let samples = self.0.iter().filter(|sample| sample.name == name);

@@ -94,6 +94,7 @@ pub(super) fn examine(nodes: &[ScrapedNode], is_whole: bool) -> Vec<Finding> {
     let samples = metrics
         .iter()
         .map(|(number, metrics)| (*number, &metrics.span.now));
+    found.extend(super::links::examine(samples.clone()));
     found.extend(super::history::examine(samples));
     let samples = metrics.iter().map(|(_, metrics)| &metrics.span.now);
     found.extend(super::conversion::examine(samples));
