@@ -23,6 +23,7 @@
 
 pub mod catalog;
 mod controller;
+mod early_grant;
 mod grants;
 pub mod liveness;
 mod machine;

@@ -13,7 +13,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::retry::{AttemptError, Retry, RetryStep};
-use crate::route::RoutingTable;
+use crate::route::{GroupRoute, RoutingTable};
 use crate::{Error, Router, slow, trace};
 
 /// The destination of a request.
@@ -206,6 +206,10 @@ impl Router {
         };
         let mut request = self.request(&table, group.id(), body, at_least, now, deadline);
         request.set_no_op_mode(no_op_mode);
+        // A read-only transaction names its revision, and needs no grant.
+        if matches!(body, RequestBody::Write(_)) && at_least == 0 && !table.is_local(node) {
+            self.attach_early_grant(&mut request, group);
+        }
         let submitted = handle.submit(request);
         let group = group.id();
         let sent = Sent { table, group, node };
@@ -213,6 +217,17 @@ impl Router {
             Ok(pending) => Ok((sent, pending)),
             Err(error) => Err((Some(sent), AttemptError::Call(error))),
         }
+    }
+
+    /// Lets the hop to the leader carry half of the oracle round, if the leader has invited that (protocols.md §2).
+    fn attach_early_grant(&self, request: &mut Request, group: &GroupRoute) {
+        let Some(mark) = group.take_read_mark() else {
+            return;
+        };
+        // A write that may be skipped must not consume a revision.
+        let may_grant = request.no_op_mode() == NoOpMode::Execute;
+        let offer = self.shared.placement.offer_early_grant(may_grant);
+        (request.read_mark, request.early_grant) = (Some(Box::new(mark)), offer.map(Box::new));
     }
 
     /// Builds the wire request. The link fills in the call number.
@@ -273,6 +288,9 @@ impl Router {
         }
         if let Some(group) = sent.table.group(sent.group) {
             group.answered(sent.node, self.age_ms(now));
+            if let Some(mark) = reply.read_mark.take() {
+                group.keep_read_mark(*mark);
+            }
         }
         locate_position(&mut reply, &sent.table, sent.group);
         Ok(reply)

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use arc_swap::ArcSwapOption;
+use caucus_api::shard::ReadMark;
 use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 
@@ -27,6 +29,8 @@ pub(crate) struct GroupRoute {
     answered_ms: AtomicU64,
     /// The time until which all reads go to the leader, on the same clock.
     leader_only_until_ms: AtomicU64,
+    /// The leader's latest invitation to send an early grant, which serves one write.
+    read_mark: ArcSwapOption<ReadMark>,
 }
 
 impl RoutingTable {
@@ -49,6 +53,7 @@ impl RoutingTable {
                     leader: AtomicU32::new(known.map_or(0, |known| known.leader_number())),
                     answered_ms: AtomicU64::new(known.map_or(0, GroupRoute::answered_ms)),
                     leader_only_until_ms: AtomicU64::new(0),
+                    read_mark: ArcSwapOption::empty(),
                 }
             })
             .collect();
@@ -197,6 +202,16 @@ impl GroupRoute {
         if self.answered_ms() != now_ms {
             self.answered_ms.store(now_ms, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn keep_read_mark(&self, mark: ReadMark) {
+        self.read_mark.store(Some(Arc::new(mark)));
+    }
+
+    pub(crate) fn take_read_mark(&self) -> Option<ReadMark> {
+        // Most writes find no mark, and a load is cheaper than a swap.
+        self.read_mark.load().as_ref()?;
+        self.read_mark.swap(None).map(|mark| *mark)
     }
 
     /// Clears the leader hint if it names the failed node, so that other requests skip that node.

@@ -1,6 +1,6 @@
 //! The reply handle of a request.
 
-use caucus_api::shard::{Position, Reply, Request, Timing};
+use caucus_api::shard::{EarlyGrant, Position, ReadMark, Reply, Request, Timing};
 use caucus_api::{Failure, ReplyBody, ReplyTo, ScanGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -18,6 +18,10 @@ pub(crate) struct Caller {
     reply: ReplyTo,
     /// Cancelled when the sender of a scan no longer waits.
     pub(crate) gone: Option<CancellationToken>,
+    /// Returned with the reply, to save the caller's next write an oracle round.
+    pub(crate) read_mark: Option<Box<ReadMark>>,
+    /// Returned with a participant's vote, to save the decision an oracle round.
+    pub(crate) early_grant: Option<Box<EarlyGrant>>,
 }
 
 impl Caller {
@@ -29,6 +33,8 @@ impl Caller {
             timed_from_us: request.timed_from_us,
             reply,
             gone: None,
+            read_mark: None,
+            early_grant: None,
         }
     }
 
@@ -68,6 +74,8 @@ impl Caller {
             timed_from_us: 0,
             reply,
             gone: None,
+            read_mark: None,
+            early_grant: None,
         };
         (caller, answer)
     }
@@ -90,6 +98,8 @@ impl Caller {
             revision,
             body: Some(body),
             position,
+            read_mark: self.read_mark,
+            early_grant: self.early_grant,
             timing: self.timing.and_then(|(since, timing)| {
                 let answered_us = micros(since, Instant::now());
                 let timing = Timing {

@@ -47,6 +47,8 @@ caucus_metrics::table! {
     ORACLE_REQUEST_SECONDS = describe_histogram "caucus_shard_ask_seconds" in Seconds;
     /// Oracle requests abandoned after a timeout
     VOID_ORACLE_REQUESTS = describe_counter "caucus_shard_void_asks_total" in Count;
+    /// Writes that got their revision without a request to the oracle
+    EARLY_GRANTS = describe_counter "caucus_shard_early_grants_total" in Count;
     /// Oracle requests that failed
     FAILED_ORACLE_REQUESTS = describe_counter "caucus_shard_failed_asks_total" in Count;
     /// Writes waiting in the fullest sequencer queue
@@ -96,6 +98,7 @@ pub(crate) struct Meters {
     pub(crate) txn_seconds: Histogram,
     pub(crate) oracle_request_seconds: Histogram,
     pub(crate) void_requests: Counter,
+    pub(crate) early_grants: Counter,
     pub(crate) entry_seconds: Histogram,
     pub(crate) moved_vnodes: Counter,
     pub(crate) moved_bytes: Counter,
@@ -135,6 +138,7 @@ impl Meters {
             txn_seconds: metrics::histogram!(TXN_SECONDS),
             oracle_request_seconds: metrics::histogram!(ORACLE_REQUEST_SECONDS),
             void_requests: metrics::counter!(VOID_ORACLE_REQUESTS),
+            early_grants: metrics::counter!(EARLY_GRANTS),
             entry_seconds: metrics::histogram!(ENTRY_SECONDS),
             moved_vnodes: metrics::counter!(MOVED_VNODES),
             moved_bytes: metrics::counter!(MOVED_BYTES),

@@ -78,6 +78,14 @@ fn simulated_seeds_pass_with_oracle_minorities_new_rules_and_backups() {
     }
 }
 
+/// Only these runs write through the routers of nodes, which attach early grants.
+#[test]
+fn simulated_seeds_pass_with_slow_links() {
+    let seeds = ["--from", FIRST, "--seeds", "8", "--length", "30"];
+    let (holds, output) = sim(&[&seeds[..], &["--with", "slow-links"]].concat());
+    assert!(holds && output.contains("slow-links"), "{output}");
+}
+
 #[test]
 fn simulated_seeds_pass_with_a_group_recovery() {
     let seeds = ["--from", FIRST, "--seeds", "12", "--length", "20"];
@@ -163,11 +171,11 @@ fn operations_take_the_documented_round_trips() {
     assert!(is_ok, "the census failed");
     let counts: Value = serde_json::from_str(&output).expect("the census is JSON");
     let expected = json!({
-        "put": {"2": 3, "3": 6},
+        "put": {"2": 7, "3": 2},
         "get": {"1": 3, "2": 6},
         "global_get": {"1": 8, "2": 1},
         "global_get_with_writers": {"1": 2, "2": 7},
-        "cross_group_txn": {"4": 3, "5": 6},
+        "cross_group_txn": {"3": 2, "4": 5, "5": 2},
     });
     assert_eq!(counts, expected);
 }

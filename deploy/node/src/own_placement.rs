@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwapOption, Guard};
 use caucus_api::placement::{Backing, FindMember, MemberStatus, Request, Response};
+use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{LocalPlacement, PlacementClient};
 use caucus_placement::Placement;
@@ -59,6 +60,11 @@ impl LocalPlacement for WeakOwnPlacement {
 
     fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
         self.0.upgrade()?.now().as_ref()?.unconfirmed_last_granted()
+    }
+
+    fn offer_early_grant(&self, may_grant: bool) -> Option<EarlyGrant> {
+        let own = self.0.upgrade()?.now().clone()?;
+        own.offer_early_grant(may_grant)
     }
 
     fn call_if_leader(&self, request: &Request) -> Option<BoxFuture<'static, Response>> {

@@ -10,6 +10,7 @@ use caucus_api::placement::{
     AccountsSince, Activate, ChangeReport, ChangeStatus, GrantRequest, MoveReport, Request, Retire,
     RulesReport,
 };
+use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{AuthCache, Leading, PlacementClient, PlacementError};
 use caucus_placement::{Placement, PlacementParts};
@@ -177,6 +178,14 @@ impl RevisionSource for PlacementProxy {
                 }
             }
         })
+    }
+
+    fn offer_early_grant(&self) -> Option<EarlyGrant> {
+        self.own.now().as_ref()?.offer_early_grant(true)
+    }
+
+    fn complete_early_grant(&self, offer: &EarlyGrant) -> Option<u64> {
+        self.own.now().as_ref()?.complete_early_grant(offer)
     }
 }
 

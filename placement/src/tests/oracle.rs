@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use caucus_api::placement::{FollowMap, GrantRequest, LastGranted};
+use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
@@ -70,6 +71,48 @@ async fn restarted_replica_resumes_above_its_ceiling() {
         1,
         "the cluster was initialized exactly once"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn early_grant_needs_two_voters_in_the_oracles_term() {
+    let engines: Vec<MemoryEngine> = (0..3).map(|_| MemoryEngine::new()).collect();
+    let members = start(&engines, 3).await;
+    let client = client(&members);
+    // An early grant fails until all replicas know the leader, and during an election.
+    let complete_both = async || loop {
+        let before = block(&client, 1).await;
+        let leading = leader(&members).await;
+        let (oracle, follower) = (
+            &members[&leading].placement,
+            &members[&(leading % 3 + 1)].placement,
+        );
+        let offers = oracle
+            .offer_early_grant(true)
+            .zip(follower.offer_early_grant(false));
+        if let Some((revision, vote)) = offers
+            && let Some(first) = follower.complete_early_grant(&revision)
+            && let Some(second) = oracle.complete_early_grant(&vote)
+        {
+            assert!(
+                before < first && first < second,
+                "{before} {first} {second}"
+            );
+            return [(follower, revision), (oracle, vote)];
+        }
+    };
+    let halves = tokio::time::timeout(LIMIT, complete_both()).await;
+    for (receiver, offer) in halves.expect("no early grant succeeded") {
+        let of_earlier_term = EarlyGrant {
+            term: offer.term - 1,
+            ..offer.clone()
+        };
+        assert_eq!(receiver.complete_early_grant(&of_earlier_term), None);
+        let without_quorum = EarlyGrant {
+            replicas: vec![replica(9)],
+            ..offer
+        };
+        assert_eq!(receiver.complete_early_grant(&without_quorum), None);
+    }
 }
 
 /// Requests blocks sequentially and returns them in order.

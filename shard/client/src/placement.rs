@@ -8,6 +8,7 @@ use bytes::Bytes;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{Backing, GrantRequest, LastGranted, Request, Response};
 use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
+use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
 use futures::future::BoxFuture;
@@ -58,6 +59,9 @@ pub trait LocalPlacement: Send + Sync + 'static {
 
     /// Returns the term and the last granted revision of the replica's oracle, if the replica believes that it leads.
     fn unconfirmed_last_granted(&self) -> Option<(u64, u64)>;
+
+    /// Returns the replica's half of an oracle round. The oracle's half consumes a revision, and requires `may_grant`.
+    fn offer_early_grant(&self, may_grant: bool) -> Option<EarlyGrant>;
 
     /// Sends a request to the replica within the process, if the replica believes that it leads.
     fn call_if_leader(&self, request: &Request) -> Option<BoxFuture<'static, Response>>;
@@ -126,6 +130,11 @@ impl PlacementClient {
     /// Calls [`LocalPlacement::unconfirmed_last_granted`].
     pub fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
         self.shared.local.get()?.unconfirmed_last_granted()
+    }
+
+    /// Calls [`LocalPlacement::offer_early_grant`].
+    pub fn offer_early_grant(&self, may_grant: bool) -> Option<EarlyGrant> {
+        self.shared.local.get()?.offer_early_grant(may_grant)
     }
 
     /// Sends a request to the leader, following redirects and retrying until `deadline`.

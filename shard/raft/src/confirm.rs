@@ -97,6 +97,15 @@ impl Confirmer {
         is_backed.then_some(Confirmed { term })
     }
 
+    pub(crate) fn partners(&self, term: u64) -> Vec<u64> {
+        let members = self.members();
+        let others = members.membership().voter_ids();
+        let others = others.filter(|replica| *replica != self.replica);
+        others
+            .filter(|&replica| self.confirm_by(Backing { term, replica }).is_some())
+            .collect()
+    }
+
     fn members(&self) -> Arc<StoredMembership> {
         // Clone immediately, because a held borrow can block openraft's core.
         let metrics = self.raft.server_metrics();

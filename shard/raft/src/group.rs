@@ -227,6 +227,11 @@ impl Group {
         self.confirmer.confirm_by(backing)
     }
 
+    /// Returns the voters whose backing alone would confirm this replica as the leader of `term` now.
+    pub fn partners(&self, term: u64) -> Vec<u64> {
+        self.confirmer.partners(term)
+    }
+
     /// Returns the last known leader. This is only a hint; [`Group::confirm`] gives proof.
     pub fn leadership(&self) -> Leadership {
         *self.leadership.borrow()

@@ -19,7 +19,7 @@ use crate::read::{LocalReads, ReadJob, Reads};
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
-use crate::write::job::{Step, WriteJob};
+use crate::write::job::{MarkedGrant, Step, WriteJob};
 use crate::write::no_op::changes_nothing;
 
 /// The queues and handlers through which requests reach one replica.
@@ -43,6 +43,7 @@ impl ReplicaHandle {
         &self,
         encoded: Bytes,
         no_op_mode: NoOpMode,
+        early_grant: Option<MarkedGrant>,
         options: &Options,
         deadline: Instant,
         caller: Caller,
@@ -77,6 +78,7 @@ impl ReplicaHandle {
             revisions: caucus_state::txn::revision_count(&write),
             deadline,
             queue_place: None,
+            early_grant,
         };
         // The no-op check of a cross-group transaction needs the other groups too.
         if may_skip && job.step == Some(Step::Drive) {

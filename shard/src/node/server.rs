@@ -185,5 +185,6 @@ fn without_answers(reply: &Reply) -> Reply {
         revision: reply.revision,
         position: reply.position,
         timing: reply.timing,
+        ..Reply::default()
     }
 }

@@ -311,6 +311,7 @@ impl Shard {
             sessions: self.inner.sessions.clone(),
             options: options.clone(),
             oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout),
+            last_revision: 0,
         };
         let reading = Reads {
             pages: Arc::default(),
@@ -444,7 +445,8 @@ impl Shard {
             }
             Some(RequestBody::Write(encoded)) => {
                 let options = &self.inner.parts.options;
-                handle.write(encoded, no_op_mode, options, deadline, caller);
+                let early_grant = request.early_grant.zip(request.read_mark);
+                handle.write(encoded, no_op_mode, early_grant, options, deadline, caller);
             }
             Some(RequestBody::Follow(follow)) => {
                 let job = FollowJob {

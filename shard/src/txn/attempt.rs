@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_api::shard::{Answer, Commit, Part, Prepare, Problem, TxnDone, Write};
+use caucus_api::shard::{Answer, Commit, EarlyGrant, Part, Prepare, Problem, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use caucus_state::txn;
@@ -28,6 +28,13 @@ pub(super) enum AttemptOutcome {
     Failed(Failure),
     /// The outcome is unknown here; another leader resolves the attempt.
     Lost(Failure),
+}
+
+/// A participant's yes vote.
+pub(super) struct YesVote {
+    pub(super) part: Part,
+    /// Offered after the participant had prepared.
+    pub(super) early_grant: Option<Box<EarlyGrant>>,
 }
 
 /// The reason a participant did not prepare.
@@ -66,10 +73,12 @@ impl TxnCoordinator {
         group: u32,
         encoded: bytes::Bytes,
         deadline: Instant,
-    ) -> Result<Part, PrepareFailure> {
-        let body = RequestBody::Write(encoded);
-        match self.call_group(group, body, deadline).await {
-            Ok(ReplyBody::Prepared(part)) => Ok(part),
+    ) -> Result<YesVote, PrepareFailure> {
+        let reply = self.call_leader(group, RequestBody::Write(encoded), deadline);
+        let mut reply = reply.await.map_err(PrepareFailure::Failure)?;
+        let early_grant = reply.early_grant.take();
+        match super::body(Some(reply)) {
+            Ok(ReplyBody::Prepared(part)) => Ok(YesVote { part, early_grant }),
             // The group could not evaluate a compare, and did not prepare.
             Ok(ReplyBody::Txn(TxnDone {
                 problem: Some(problem),

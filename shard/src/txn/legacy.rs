@@ -21,8 +21,8 @@ use tokio::time::{Instant, sleep};
 
 use super::TxnCoordinator;
 use super::attempt::{
-    AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, definite, reserve, split_prepare,
-    step, unknown,
+    AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, YesVote, definite, reserve,
+    split_prepare, step, unknown,
 };
 use super::live::AttemptGuard;
 use crate::write::job::WriteJob;
@@ -89,9 +89,9 @@ impl TxnCoordinator {
         let others = self
             .prepare_others(write, prepare, attempt, priority, deadline)
             .await;
-        for part in others {
-            match part {
-                Ok(part) => parts.push(part),
+        for vote in others {
+            match vote {
+                Ok(vote) => parts.push(vote.part),
                 Err(PrepareFailure::Problem(problem)) => {
                     return self.refuse(write, prepare, attempt, problem).await;
                 }
@@ -145,7 +145,7 @@ impl TxnCoordinator {
         attempt: u64,
         priority: u64,
         deadline: Instant,
-    ) -> Vec<Result<Part, PrepareFailure>> {
+    ) -> Vec<Result<YesVote, PrepareFailure>> {
         let joined = step(
             write,
             WriteAction::Prepare(Prepare {

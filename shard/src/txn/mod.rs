@@ -46,7 +46,7 @@ pub(crate) use self::live::LiveAttempts;
 use crate::caller::{Caller, blocked_by_transaction, queue_is_full, too_many_blocked};
 use crate::read::{ReadJob, ReadRequest};
 use crate::replica::LocalReplica;
-use crate::write::job::{Step, WriteJob};
+use crate::write::job::{MarkedGrant, Step, WriteJob};
 use crate::write::revisions::Revisions;
 
 /// The maximum number of transactions per group that wait for a no-op check, or for an earlier attempt of their request.
@@ -173,7 +173,7 @@ impl TxnCoordinator {
             Some(_) | None => Step::Follow,
         };
         let (encoded, step) = (write.encode_to_vec().into(), Some(step));
-        self.propose(encoded, WriteKeys::Nothing, step, None, deadline)
+        self.propose(encoded, WriteKeys::Nothing, step, None, None, deadline)
             .await
     }
 
@@ -184,6 +184,7 @@ impl TxnCoordinator {
         keys: WriteKeys,
         step: Option<Step>,
         term: Option<u64>,
+        early_grant: Option<MarkedGrant>,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
         let (caller, answer) = Caller::here();
@@ -197,6 +198,7 @@ impl TxnCoordinator {
             revisions: 1,
             deadline,
             queue_place: None,
+            early_grant,
         };
         // Wait for queue space, because the step finishes work that is already in the state.
         let sent = timeout_at(deadline, self.parts.writes.send(job)).await;
@@ -216,7 +218,7 @@ impl TxnCoordinator {
     ) -> Result<TxnDone, Failure> {
         let keys = WriteKeys::Many(txn::read_write_set(&tree));
         let encoded: Bytes = self.local_write(tree)?.encode_to_vec().into();
-        let answered = self.propose(encoded.clone(), keys, None, Some(term), deadline);
+        let answered = self.propose(encoded.clone(), keys, None, Some(term), None, deadline);
         match answered.await {
             Err(Failure::NotLeader { .. }) if planted::is(planted::LEASE_STEP_OF_OLD_TERM) => {
                 let group = self.this_group();

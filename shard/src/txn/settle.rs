@@ -21,13 +21,13 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::{
-    AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, definite, reserve, split_prepare,
-    step, unknown,
+    AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, YesVote, definite, reserve,
+    split_prepare, step, unknown,
 };
 use super::evaluate::refused;
 use super::live::AttemptGuard;
 use super::{TxnCoordinator, replay};
-use crate::write::job::{KEY_ORDERED, Step, WriteJob};
+use crate::write::job::{KEY_ORDERED, MarkedGrant, Step, WriteJob};
 use crate::write::no_op::fails_here;
 
 /// After this many conflicts, a transaction of two groups waits by age. In the order of home keys, it could starve.
@@ -147,9 +147,16 @@ impl TxnCoordinator {
         }
         planted::at(planted::TXN_COORDINATOR_PREPARED);
         let mut parts = Vec::with_capacity(prepare.participants.len());
-        for part in self.prepare_each(write, prepare, deadline).await {
-            match part {
-                Ok(part) => parts.push(part),
+        // With several voters, no single vote follows all Prepares.
+        let mark = (prepare.participants.len() == 2)
+            .then(|| self.parts.replica.inflight.recent_reads().mark(led.term));
+        let mut early_grant = None;
+        for vote in self.prepare_each(write, prepare, deadline).await {
+            match vote {
+                Ok(vote) => {
+                    parts.push(vote.part);
+                    early_grant = vote.early_grant.and_then(|it| Some((it, Box::new(mark??))));
+                }
                 Err(no) => {
                     self.abort_others(write, prepare, live.attempt);
                     return match no {
@@ -174,8 +181,14 @@ impl TxnCoordinator {
         );
         planted::at(planted::TXN_ALL_PREPARED);
         Some(
-            self.decide(write, prepare, parts, (live, led.term), deadline)
-                .await,
+            self.decide(
+                write,
+                prepare,
+                (parts, early_grant),
+                (live, led.term),
+                deadline,
+            )
+            .await,
         )
     }
 
@@ -185,7 +198,7 @@ impl TxnCoordinator {
         write: &Write,
         prepare: &Prepare,
         deadline: Instant,
-    ) -> Vec<Result<Part, PrepareFailure>> {
+    ) -> Vec<Result<YesVote, PrepareFailure>> {
         let deadline = deadline - reserve(deadline);
         let requests = self.others_of(prepare).map(|group| async move {
             let part = self
@@ -217,7 +230,7 @@ impl TxnCoordinator {
         &self,
         write: &Write,
         prepare: &Prepare,
-        parts: Vec<Part>,
+        (parts, early_grant): (Vec<Part>, Option<MarkedGrant>),
         (live, term): (AttemptGuard, u64),
         deadline: Instant,
     ) -> AttemptOutcome {
@@ -239,7 +252,7 @@ impl TxnCoordinator {
         let encoded = step(write, settled).encode_to_vec().into();
         let home = write.key.clone();
         let step = Some(Step::Settle { priority, home });
-        let answered = self.propose(encoded, keys, step, Some(term), deadline);
+        let answered = self.propose(encoded, keys, step, Some(term), early_grant, deadline);
         match answered.await {
             Ok(ReplyBody::Txn(done)) if done.problem.is_none() && !done.forgotten => {
                 self.finish(write, prepare, live.attempt, done, deadline)

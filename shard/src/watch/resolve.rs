@@ -13,7 +13,7 @@ use crate::write::inflight::Settled;
 
 /// Returns once the feed has reached `revision`, which must have been granted before this call.
 pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Result<(), Failure> {
-    let wait = replica.inflight.on_everything();
+    let wait = replica.inflight.up_to(revision);
     if !planted::is(planted::MARK_NOT_CONFIRMED) {
         let confirmed = replica.group.confirm().await;
         confirmed.map_err(crate::read::failure)?;

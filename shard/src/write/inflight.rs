@@ -10,6 +10,8 @@ use caucus_api::shard::{ReadIndex, Span};
 use caucus_state::txn::ReadWriteSet;
 use tokio::sync::watch;
 
+use super::recent_reads::RecentReads;
+
 /// The outcome of a ticket's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Settled {
@@ -23,6 +25,9 @@ pub(crate) enum Settled {
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     open: Mutex<Vec<OpenTicket>>,
+    /// A read is recorded before it checks the tickets, and a write with an early grant opens its ticket before it checks
+    /// the reads. At least one of them therefore sees the other.
+    recent_reads: Mutex<RecentReads>,
 }
 
 #[derive(Debug)]
@@ -52,6 +57,10 @@ impl InFlight {
         self.open.lock().expect("the mutex is not poisoned")
     }
 
+    pub(crate) fn recent_reads(&self) -> MutexGuard<'_, RecentReads> {
+        self.recent_reads.lock().expect("the mutex is not poisoned")
+    }
+
     /// Opens a ticket for writes to these keys. Must be called before their revisions are requested.
     pub(crate) fn open(self: &Arc<Self>, touched: ReadWriteSet) -> InFlightTicket {
         let (settled, seen) = watch::channel(None);
@@ -71,20 +80,21 @@ impl InFlight {
 
     /// Returns the writes that a read of `key` must wait for.
     pub(crate) fn on_key(&self, key: &[u8]) -> InFlightWait {
-        self.matching(|touched| touched.writes_key(key))
+        self.on_keys(key, b"")
     }
 
     /// Like `on_key`, with an optional second key; an empty key means none.
     pub(crate) fn on_keys(&self, key: &[u8], beside: &[u8]) -> InFlightWait {
-        match beside.is_empty() {
-            true => self.on_key(key),
-            false => self.matching(|touched| touched.writes_key(key) || touched.writes_key(beside)),
-        }
+        self.recent_reads().read([key, beside], false);
+        self.matching(|touched| {
+            touched.writes_key(key) || !beside.is_empty() && touched.writes_key(beside)
+        })
     }
 
     /// Returns the writes that a read of `start..end` and an optional extra key must wait for. An empty `end` is
     /// unbounded, and an empty extra key means none.
     pub(crate) fn on_range(&self, (start, end): (&[u8], &[u8]), beside: &[u8]) -> InFlightWait {
+        self.recent_reads().read([beside], true);
         self.matching(|touched| {
             touched.writes_in(start, end) || !beside.is_empty() && touched.writes_key(beside)
         })
@@ -92,6 +102,8 @@ impl InFlight {
 
     /// Returns the writes that a follower's reads must wait for.
     pub(crate) fn on_read_index(&self, reads: &ReadIndex) -> InFlightWait {
+        let keys = reads.keys.iter().map(|key| &key[..]);
+        self.recent_reads().read(keys, !reads.ranges.is_empty());
         self.matching(|touched| {
             let is_written = |range: &Span| touched.writes_in(&range.start, &range.end);
             reads.keys.iter().any(|key| touched.writes_key(key))
@@ -99,13 +111,21 @@ impl InFlight {
         })
     }
 
-    /// Returns all in-flight writes. Once they are settled, no write with an earlier revision can follow.
+    /// Returns all in-flight writes. Once they are settled, no write at or below `revision`, a granted one, can follow.
+    pub(crate) fn up_to(&self, revision: u64) -> InFlightWait {
+        self.recent_reads().resolving(revision);
+        self.on_everything()
+    }
+
+    /// Returns all in-flight writes.
     pub(crate) fn on_everything(&self) -> InFlightWait {
         self.matching(|_| true)
     }
 
     /// Returns the writes that a read of a transaction's keys must wait for.
     pub(crate) fn on_all(&self, reads: &ReadWriteSet) -> InFlightWait {
+        let keys = reads.keys().map(|key| &key[..]);
+        self.recent_reads().read(keys, reads.has_ranges());
         self.matching(|touched| touched.conflicts_with_reads(reads))
     }
 

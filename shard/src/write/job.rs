@@ -1,6 +1,7 @@
 //! A write that is queued for a log entry.
 
 use bytes::Bytes;
+use caucus_api::shard::{EarlyGrant, ReadMark};
 use caucus_state::WriteKeys;
 use tokio::time::Instant;
 
@@ -21,7 +22,11 @@ pub(crate) struct WriteJob {
     pub(crate) deadline: Instant,
     /// The write's place in the group's lock queue, once it has waited there.
     pub(crate) queue_place: Option<u64>,
+    pub(crate) early_grant: Option<MarkedGrant>,
 }
+
+/// An early grant, with a read mark of this leader that is older than it.
+pub(crate) type MarkedGrant = (Box<EarlyGrant>, Box<ReadMark>);
 
 /// The priority of an attempt that waits for locks in the order of home keys, and not by age. It counts as the youngest
 /// toward all attempts that have an age (protocols.md §6).

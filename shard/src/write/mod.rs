@@ -5,5 +5,6 @@ pub(crate) mod idempotency_clock;
 pub(crate) mod inflight;
 pub(crate) mod job;
 pub(crate) mod no_op;
+pub(crate) mod recent_reads;
 pub(crate) mod revisions;
 pub(crate) mod sequencer;

@@ -5,22 +5,40 @@
 //! which makes revisions follow real time (protocols.md §1, §2).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use caucus_api::shard::EarlyGrant;
 use caucus_planted as planted;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics;
 
 /// The capacity of a node's request queue: one request per group, plus some abandoned ones.
 const QUEUED_REQUESTS_MAX: usize = 4096;
+/// The oracle counts as distant if each of the last [`DISTANT_AFTER`] grants took at least this long.
+const DISTANT_FROM: Duration = Duration::from_micros(1500);
+const DISTANT_AFTER: u64 = 16;
 
 /// The source of revisions.
 pub trait RevisionSource: Send + Sync + 'static {
     /// Requests `count` consecutive revisions from the oracle. Returns the first, or `None` if the request failed. A
     /// block is granted only after a quorum round that began after this call.
     fn request_revisions(&self, count: u32) -> BoxFuture<'static, Option<u64>>;
+
+    /// Returns this node's half of an oracle round, for a write that another node will sequence. A node without a
+    /// placement replica has none.
+    fn offer_early_grant(&self) -> Option<EarlyGrant> {
+        None
+    }
+
+    /// Completes another node's half without a message. Returns a revision above all that were granted before the offer.
+    fn complete_early_grant(&self, _offer: &EarlyGrant) -> Option<u64> {
+        None
+    }
 }
 
 struct BlockRequest {
@@ -32,18 +50,28 @@ struct BlockRequest {
 #[derive(Clone)]
 pub(crate) struct Revisions {
     queue: mpsc::Sender<BlockRequest>,
+    pub(crate) source: Arc<dyn RevisionSource>,
+    /// The number of consecutive grants that took at least [`DISTANT_FROM`].
+    slow_grants: Arc<AtomicU64>,
 }
 
 impl Revisions {
     /// Starts the request task, which runs until `shutdown`.
     pub(crate) fn start(source: Arc<dyn RevisionSource>, shutdown: CancellationToken) -> Revisions {
         let (queue, block_requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-        tokio::spawn(async move {
-            shutdown
-                .run_until_cancelled(run(source, block_requests))
-                .await;
-        });
-        Revisions { queue }
+        let slow_grants = Arc::new(AtomicU64::new(0));
+        let requesting = run(source.clone(), block_requests, slow_grants.clone());
+        tokio::spawn(async move { shutdown.run_until_cancelled(requesting).await });
+        Revisions {
+            queue,
+            source,
+            slow_grants,
+        }
+    }
+
+    /// Whether an oracle round is slow enough to justify early grants, which waste a revision when they fail.
+    pub(crate) fn is_oracle_distant(&self) -> bool {
+        self.slow_grants.load(Ordering::Relaxed) >= DISTANT_AFTER
     }
 
     /// Returns the first of `count` consecutive revisions, or `None` if the request failed. Dropping the future
@@ -59,7 +87,11 @@ impl Revisions {
     }
 }
 
-async fn run(source: Arc<dyn RevisionSource>, mut queue: mpsc::Receiver<BlockRequest>) {
+async fn run(
+    source: Arc<dyn RevisionSource>,
+    mut queue: mpsc::Receiver<BlockRequest>,
+    slow_grants: Arc<AtomicU64>,
+) {
     let mut block_requests = Vec::new();
     while queue
         .recv_many(&mut block_requests, QUEUED_REQUESTS_MAX)
@@ -71,12 +103,17 @@ async fn run(source: Arc<dyn RevisionSource>, mut queue: mpsc::Receiver<BlockReq
         if count == 0 {
             continue;
         }
+        let started = Instant::now();
         let Some(mut next) = source.request_revisions(count).await else {
             metrics::count_oracle_failure();
             // The requesters see their channel close and retry.
             block_requests.clear();
             continue;
         };
+        match started.elapsed() >= DISTANT_FROM {
+            true => _ = slow_grants.fetch_add(1, Ordering::Relaxed),
+            false => slow_grants.store(0, Ordering::Relaxed),
+        }
         for request in block_requests.drain(..) {
             let first = next;
             next += u64::from(request.count);

@@ -315,7 +315,7 @@ impl GroupState {
                 prepare: Some(prepare.clone()),
                 attempt,
                 priority,
-                floor: self.highest,
+                floor: planted::unless(planted::PREPARE_WITHOUT_FLOOR, self.highest, revision),
                 revision: 0,
                 path: Vec::new(),
                 fingerprint: write.fingerprint,
@@ -454,7 +454,11 @@ impl GroupState {
         }
         let answers = self.execute(txn, &attempt, &commit.path, commit.revision)?;
         self.attempts.remove(txn, commit.attempt);
-        self.highest = self.highest.max(commit.revision);
+        self.highest = self.highest.max(planted::unless(
+            planted::COMMIT_LEAVES_HIGHEST,
+            commit.revision,
+            0,
+        ));
         if let Some(prepare) = &attempt.prepare {
             let recent = self.published.prepared().recent();
             recent.note(self.group, prepare, commit.revision, &commit.path);

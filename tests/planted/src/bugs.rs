@@ -130,6 +130,12 @@ bugs! {
     /// Writes join a revision request that is already in flight, so a write can be ordered before one that completed
     /// before it started.
     JOINS_AFTER_ASK = "joins-after-ask", breaks [4], seen by ["replay"];
+    /// An early grant from the oracle's node is used although the receiver has voted in a later term.
+    EARLY_GRANT_NOT_CONFIRMED = "early-grant-not-confirmed", breaks [1, 4], seen by ["replay"];
+    /// An early grant is used although a read of its keys has arrived since the read mark.
+    EARLY_GRANT_PASSES_READS = "early-grant-passes-reads", breaks [4, 7], seen by ["replay", "plain"];
+    /// An early grant is used although the leader has resolved its revision.
+    EARLY_GRANT_BELOW_RESOLVED = "early-grant-below-resolved", breaks [8], seen by ["watched", "replay"];
     /// A write is applied although its group has already applied a higher revision.
     OVERTAKEN_IS_APPLIED = "overtaken-is-applied", breaks [2, 8], seen by ["replay", "watched"];
     /// The deduplication table keeps only a few entries, and does not record what it has evicted.
@@ -162,6 +168,12 @@ bugs! {
 
     /// A single-key write ignores the locks of prepared transactions.
     LOCKS_IGNORED = "locks-ignored", breaks [4], seen by ["replay", "elle"];
+    /// A decision waits for a lock regardless of the order of home keys, so two transactions deadlock.
+    WAITS_OUT_OF_KEY_ORDER = "waits-out-of-key-order", breaks [12], seen by ["deadlocks"];
+    /// A Commit without a revision of its own does not raise the group's highest revision.
+    COMMIT_LEAVES_HIGHEST = "commit-leaves-highest", breaks [2, 8], seen by ["replay", "watched"];
+    /// A Prepare does not record the group's highest revision, so a delayed duplicate commits again.
+    PREPARE_WITHOUT_FLOOR = "prepare-without-floor", breaks [2, 5], seen by ["replay", "watched"];
     /// Prepared transactions survive a restart, but their locks do not.
     LOCKS_FORGOTTEN_ON_RESTART = "locks-forgotten-on-restart", breaks [4, 11], seen by ["hash", "replay"];
     /// A replica loses its prepared transactions on restart, and so misses their writes when they commit.

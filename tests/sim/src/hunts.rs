@@ -34,6 +34,8 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::PARTS_BY_OTHER_RULES, SimFaultKind::SlowDisk),
     (planted::BACKED_BY_TOO_FEW, SimFaultKind::OracleMinority),
     (planted::BACKED_IN_ANY_TERM, SimFaultKind::DelayedStepDown),
+    (planted::EARLY_GRANT_PASSES_READS, SimFaultKind::SlowLinks),
+    (planted::EARLY_GRANT_BELOW_RESOLVED, SimFaultKind::SlowLinks),
     (planted::DECISION_FORGOTTEN_EARLY, SimFaultKind::NoMajority),
     (planted::TOLD_BEFORE_DECIDED, SimFaultKind::NoMajority),
     (planted::KEEPALIVE_NOT_CONFIRMED, SimFaultKind::Deposed),
@@ -48,6 +50,14 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         "tests/tests/faults/corruption.rs",
     ),
     (planted::CONTENT_NOT_FENCED, "model N"),
+    (
+        planted::EARLY_GRANT_NOT_CONFIRMED,
+        "placement/src/tests/oracle.rs",
+    ),
+    (
+        planted::PREPARE_WITHOUT_FLOOR,
+        "shard/state/src/tests/prepared.rs",
+    ),
 ];
 
 /// Returns the faults to include in every run that searches for this bug.

@@ -48,7 +48,7 @@ pub(crate) fn end(world: &mut SimWorld) {
         .expect("the router was just seen serving")
         .router;
     let scene = world.scene.clone();
-    world.hosts[front].spawn(close(scene, router));
+    world.hosts[front].spawn(close(scene, router.clone()));
     let is_closed = |world: &SimWorld| world.scene.until.load(Ordering::Relaxed) > 0;
     if !world.wait(LIMIT, is_closed) {
         let standing = standing(world);
@@ -65,6 +65,7 @@ pub(crate) fn end(world: &mut SimWorld) {
     if let Some(why) = splits::unfinished(world) {
         return world.fail(why);
     }
+    crate::deadlocks::check(world, router);
     let end = world.now + LIMIT;
     while let Some(why) = crate::repairs::missing(world).or_else(|| differences(world)) {
         if world.now >= end {

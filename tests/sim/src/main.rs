@@ -13,6 +13,7 @@
 mod backups;
 mod census;
 mod clients;
+mod deadlocks;
 mod entropy;
 mod group_recovery;
 mod host;

@@ -183,6 +183,7 @@ impl Nemesis {
             SimFaultKind::Deposed => self.depose(world),
             SimFaultKind::NoMajority => self.sever(world),
             SimFaultKind::DelayedStepDown => self.delay_leader_and_transfer(world),
+            SimFaultKind::SlowLinks => self.delay_links_from_oracle(world),
             SimFaultKind::OracleMinority => self.isolate_oracle(world),
             // `group_recovery` runs this fault alone.
             SimFaultKind::RecoverGroup => None,
@@ -251,7 +252,7 @@ impl Nemesis {
             BackUp => back_up(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
             Rot | LostVotes | YoungLeader | Deposed | NoMajority | OracleMinority
-            | DelayedStepDown | RecoverGroup => {
+            | DelayedStepDown | SlowLinks | RecoverGroup => {
                 unreachable!("targeted faults are started by `begin`")
             }
         }
@@ -332,6 +333,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             | SimFaultKind::CutPair
             | SimFaultKind::Isolate
             | SimFaultKind::DelayedStepDown
+            | SimFaultKind::SlowLinks
             | SimFaultKind::OracleMinority
             | SimFaultKind::Storm
             | SimFaultKind::Reset

@@ -23,6 +23,8 @@ use crate::scene::{Scene, deadline, place, put};
 const PREFIX: &str = "/p/";
 /// A page limit that exceeds the number of keys.
 const LIMIT: usize = 10_000;
+const WRITER_BURST: usize = 6;
+const WRITER_PAUSE_MS_MAX: u64 = 2000;
 
 /// Runs the plain workload. If `reads` is set, the client only reads single keys.
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, reads: bool) {
@@ -42,6 +44,18 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, reads: 
         }
         let pause = random.u64(0..scene.plan.think_max);
         sleep(Duration::from_millis(pause)).await;
+    }
+}
+
+/// Only writes single keys, in bursts: a write needs the read mark of its predecessor for an early grant.
+pub(crate) async fn play_writer(scene: Arc<Scene>, router: Router, number: u64) {
+    let mut random = fastrand::Rng::with_seed(scene.plan.seed.rotate_left(23) ^ number);
+    while !scene.recorder.is_over() {
+        let key = register(&scene.plan, &mut random);
+        for _ in 0..WRITER_BURST {
+            write(&scene, &router, &key, false).await;
+        }
+        sleep(Duration::from_millis(random.u64(0..WRITER_PAUSE_MS_MAX))).await;
     }
 }
 

@@ -84,6 +84,8 @@ pub(crate) enum SimFaultKind {
     SetRule,
     /// An incremental backup is taken and compared with the store.
     BackUp,
+    /// The oracle's node reaches other nodes more slowly than clients, and nodes have writers too. No seed draws this fault.
+    SlowLinks,
     /// A machine loses power, and states are recovered offline from copies of disks. No seed draws this fault.
     OfflineRecover,
     /// A group loses a majority of its nodes and is recovered, once per run. No seed draws this fault.
@@ -149,7 +151,11 @@ impl SimFaultKind {
 
     /// Parses a fault name. The error lists the valid names.
     pub(crate) fn named(name: &str) -> Result<SimFaultKind, String> {
-        let on_request = [SimFaultKind::RecoverGroup, SimFaultKind::OfflineRecover];
+        let on_request = [
+            SimFaultKind::RecoverGroup,
+            SimFaultKind::OfflineRecover,
+            SimFaultKind::SlowLinks,
+        ];
         let all = || SimFaultKind::all().chain(on_request);
         all().find(|kind| kind.name() == name).ok_or_else(|| {
             let names: Vec<&str> = all().map(SimFaultKind::name).collect();
@@ -188,6 +194,7 @@ impl SimFaultKind {
             SimFaultKind::Split => "split",
             SimFaultKind::SetRule => "set-rule",
             SimFaultKind::BackUp => "back-up",
+            SimFaultKind::SlowLinks => "slow-links",
             SimFaultKind::OfflineRecover => "offline-recover",
             SimFaultKind::RecoverGroup => "recover-group",
         }
@@ -336,6 +343,7 @@ impl SimPlan {
         if !self.kinds.contains(&kind) {
             self.kinds.push(kind);
         }
+        self.has_plain |= kind == SimFaultKind::SlowLinks;
         self.large_enough()
     }
 

@@ -16,6 +16,9 @@ const PARTITION_MS: std::ops::Range<u64> = 4_000..12_000;
 /// The maximum sync latency while transactions should pile up half finished, in ms. It is too short to make
 /// participants query the outcome.
 const SLOW_SYNC_MS: u64 = 300;
+/// The extra one-way delay of slow links between nodes.
+const SLOW_LINK_MS: std::ops::Range<u64> = 50..250;
+const SLOW_LINK_PHASE_MS: u64 = 20_000;
 /// The duration of the slow syncs before two nodes are isolated, in ms.
 const SLOW_SYNC_PHASE_MS: std::ops::Range<u64> = 1_500..3_000;
 /// The total duration of that fault, in ms. It exceeds the timeout of a transaction step.
@@ -208,6 +211,19 @@ impl Nemesis {
             cuts,
             lasts: Some(self.random.u64(QUORUM_LOSS_MS)),
             next: Some((self.random.u64(SLOW_SYNC_PHASE_MS), FaultStage::Cut)),
+            ..StartedFault::default()
+        })
+    }
+
+    /// Delays the messages from the oracle's node to other nodes, so that a client's read can overtake an early grant.
+    pub(crate) fn delay_links_from_oracle(&mut self, world: &SimWorld) -> Option<StartedFault> {
+        let (_, oracle) = world.leaders.newest(GroupId::PLACEMENT.0)?;
+        let others = world.nodes().filter(|host| *host != oracle);
+        let ways: Vec<Cut> = others.map(|host| (oracle, host)).collect();
+        world.wire.delay_all(&ways, self.random.u64(SLOW_LINK_MS));
+        Some(StartedFault {
+            cuts: ways,
+            lasts: Some(SLOW_LINK_PHASE_MS),
             ..StartedFault::default()
         })
     }

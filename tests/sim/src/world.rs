@@ -12,7 +12,7 @@ use caucus_router::{Retention, Router, RouterOptions};
 use crate::clients::Client;
 use crate::host::{Host, Program, unix_ms};
 use crate::leaders::Leaders;
-use crate::plan::SimPlan;
+use crate::plan::{SimFaultKind, SimPlan};
 use crate::scene::Scene;
 use crate::splits::SplitProgress;
 use crate::trace::{self, Trace};
@@ -62,6 +62,7 @@ impl SimWorld {
         for id in 0..count {
             let is_last = id + 1 == count;
             let program: Program = match id < plan.nodes {
+                true if plan.kinds.contains(&SimFaultKind::SlowLinks) => node_writer(&scene, id),
                 true => Arc::new(|_| ()),
                 false if plan.has_quiet && is_last => quiet_front(&scene, id),
                 false => {
@@ -149,6 +150,14 @@ impl SimWorld {
             .record_event(self.now, format!("violation: {why}"));
         self.wrong.push(why);
     }
+}
+
+/// Returns the workload of a node. Only the routers of placement voters attach early grants to writes.
+fn node_writer(scene: &Arc<Scene>, id: HostId) -> Program {
+    let scene = scene.clone();
+    Arc::new(move |router: &Router| {
+        tokio::spawn(plain::play_writer(scene.clone(), router.clone(), id as u64));
+    })
 }
 
 /// Returns the workloads of a front.

@@ -84,6 +84,7 @@ mod tests {
                     revisions: 1,
                     deadline: now,
                     queue_place: Some(queue_place),
+                    early_grant: None,
                 }
             });
         let mut jobs = jobs.collect();

@@ -168,6 +168,7 @@ impl LockQueue {
             }) if holder.priority == KEY_ORDERED => {
                 let holder = self.replica.published.prepared().get(holder.attempt);
                 holder.is_none_or(|holder| holder.key < *home)
+                    || caucus_planted::is(caucus_planted::WAITS_OUT_OF_KEY_ORDER)
             }
             Some(Step::Join { priority, .. } | Step::Settle { priority, .. }) => {
                 *priority < holder.priority

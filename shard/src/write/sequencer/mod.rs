@@ -10,13 +10,15 @@
 //! the term of the request. Everything that carries a revision is proposed by this task, in one order. The next batch
 //! accumulates while a request or an entry is in flight; there is no other batching.
 //!
-//! A batch of transaction steps that need no revision skips the oracle (protocols.md §6).
+//! A batch of transaction steps that need no revision skips the oracle (protocols.md §6), and so does a single write
+//! with a valid early grant (`early_grant`).
 //!
 //! A write that was not proposed fails definitely. A write that was proposed without a result has an unknown outcome,
 //! and its sender retries with the same id. A write whose deadline passes fails immediately if it is in a batch, and
 //! when it is dequeued otherwise.
 
 mod batch_order;
+mod early_grant;
 mod lock_queue;
 #[cfg(feature = "planted")]
 mod planted;
@@ -99,6 +101,8 @@ pub(crate) struct Sequencer {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) options: Options,
     pub(crate) oracle_timeout: AdaptiveTimeout,
+    /// The highest revision that this task has assigned.
+    pub(crate) last_revision: u64,
 }
 
 impl Sequencer {
@@ -206,7 +210,11 @@ impl Sequencer {
             let granted = (NO_REVISION, self.replica.inflight.open(touched(&jobs)));
             return self.propose(term, jobs, granted, Some(slot)).await;
         }
-        let Some(granted) = self.request_revisions(term, &mut jobs).await else {
+        let granted = match self.use_early_grant(term, &mut jobs) {
+            Some(granted) => Some(granted),
+            None => self.request_revisions(term, &mut jobs).await,
+        };
+        let Some(granted) = granted else {
             let leader = self.replica.group.leadership().leader;
             for job in jobs {
                 job.caller.fail(Failure::NotLeader { leader });
@@ -267,8 +275,14 @@ impl Sequencer {
         let meters = self.replica.meters.clone();
         match answer {
             Ok(answer) => {
+                let invitation = self.invitation(term, &jobs);
                 tokio::spawn(async move {
-                    let (jobs, result) = answered(jobs, answer).await;
+                    let (mut jobs, result) = answered(jobs, answer).await;
+                    if let (Some(invitation), [Some(job)], Ok(_)) =
+                        (invitation, &mut jobs[..], &result)
+                    {
+                        invitation.attach_to(job);
+                    }
                     meters
                         .entry_seconds
                         .record(proposed.elapsed().as_secs_f64());
@@ -300,7 +314,7 @@ impl Sequencer {
             }
             let ticket = self.replica.inflight.open(touched(jobs));
             let started = Instant::now();
-            let count = jobs.iter().map(|job| job.revisions).sum();
+            let count: u32 = jobs.iter().map(|job| job.revisions).sum();
             let pending = self.revisions.request_revisions(count);
             let granted = timeout(self.oracle_timeout.now(), pending).await;
             match granted {
@@ -316,6 +330,8 @@ impl Sequencer {
                         .meters
                         .oracle_request_seconds
                         .record(started.elapsed().as_secs_f64());
+                    self.replica.inflight.recent_reads().granted(term, first);
+                    self.last_revision = first + u64::from(count) - 1;
                     #[cfg(feature = "planted")]
                     self.join_late(jobs);
                     return Some((first, ticket));

@@ -45,6 +45,11 @@ impl ReadWriteSet {
         !self.ranges.is_empty()
     }
 
+    /// Returns the single keys that are read or written.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.keys()
+    }
+
     /// Creates an empty set with room for this many keys.
     pub fn with_capacity(keys: usize) -> ReadWriteSet {
         ReadWriteSet {

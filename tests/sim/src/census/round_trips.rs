@@ -21,8 +21,8 @@ use crate::scene::{self, deadline};
 const DELAY_MS: u64 = 20;
 /// The pause before each request, in which the background steps of the previous one end.
 const IDLE_MS: u64 = 200;
-/// The number of unmeasured passes. They open the links, find the leaders and fetch attempt IDs.
-const WARM_UP_PASSES: usize = 2;
+/// The number of unmeasured passes. They open the links, find the leaders, fetch attempt IDs and enable early grants.
+const WARM_UP_PASSES: usize = 6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CountedOperation {
