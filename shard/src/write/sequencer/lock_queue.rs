@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::batch_order::{ClaimedKeys, arrange};
+use super::waiters::Waiters;
 use crate::caller::{blocked_by_transaction, too_many_blocked};
 use crate::replica::LocalReplica;
 use crate::write::job::{KEY_ORDERED, Step, WriteJob};
@@ -23,10 +24,9 @@ const WAITING_MAX: usize = 4096;
 /// The waiting writes of one group.
 pub(crate) struct LockQueue {
     replica: Arc<LocalReplica>,
-    /// Sorted by `queue_place`.
-    waiting: VecDeque<WriteJob>,
+    waiting: Waiters,
     next_place: u64,
-    /// The earliest deadline of a waiting write.
+    /// No waiting write has an earlier deadline.
     deadline: Option<Instant>,
     /// The keys that in-flight entries will lock, oldest first. The token is cancelled when the entry has a result.
     in_flight: VecDeque<(ClaimedKeys, CancellationToken)>,
@@ -50,7 +50,7 @@ impl LockQueue {
         LockQueue {
             lock_changes: replica.published.prepared().watch(),
             replica,
-            waiting: VecDeque::new(),
+            waiting: Waiters::default(),
             next_place: 0,
             deadline: None,
             in_flight: VecDeque::new(),
@@ -93,25 +93,42 @@ impl LockQueue {
         if !std::mem::take(&mut self.is_changed) && self.deadline.is_some_and(|at| at > now) {
             return;
         }
-        let mut claimed = ClaimedKeys::default();
-        for job in std::mem::take(&mut self.waiting) {
-            match self.decide(&job) {
-                _ if job.deadline <= now => job.caller.fail(blocked_by_transaction()),
-                LockDecision::Proceed if !job.is_prepare() || claimed.claim(&job) => {
-                    self.has_released |= job.is_prepare();
-                    ready.push_back(job);
-                }
-                LockDecision::Proceed | LockDecision::Wait => self.waiting.push_back(job),
-                LockDecision::Abort => self.abort(job),
+        let mut waiting = std::mem::take(&mut self.waiting);
+        if self.deadline.is_some_and(|at| at <= now) {
+            let (expired, next) = waiting.remove_expired(now);
+            self.deadline = next;
+            for job in expired {
+                job.caller.fail(blocked_by_transaction());
             }
         }
-        self.deadline = self.waiting.iter().map(|job| job.deadline).min();
+        let mut claimed = ClaimedKeys::default();
+        let leaving = waiting.remove_first(|lane| {
+            let prepared = self.replica.published.prepared();
+            if let Some(holder) = prepared.conflicting_holder(&lane.first().keys) {
+                lane.promote(holder.attempt);
+            }
+            let job = lane.first();
+            match self.decide(job) {
+                LockDecision::Proceed if !job.is_prepare() || claimed.claim(job) => Some(true),
+                LockDecision::Proceed | LockDecision::Wait => None,
+                LockDecision::Abort => Some(false),
+            }
+        });
+        for (job, proceeds) in leaving {
+            self.has_released |= proceeds && job.is_prepare();
+            match proceeds {
+                true => ready.push_back(job),
+                false => self.abort(job),
+            }
+        }
+        self.deadline = self.deadline.filter(|_| !waiting.is_empty());
+        self.waiting = waiting;
     }
 
     /// Removes all waiting writes.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = WriteJob> + '_ {
         self.deadline = None;
-        self.waiting.drain(..)
+        self.waiting.drain()
     }
 
     /// Completes when [`release`](Self::release) may have work to do.
@@ -188,9 +205,7 @@ impl LockQueue {
             self.next_place += 1;
         }
         self.deadline = Some(job.deadline.min(self.deadline.unwrap_or(job.deadline)));
-        let earlier = |other: &WriteJob| other.queue_place < job.queue_place;
-        let at = self.waiting.partition_point(earlier);
-        self.waiting.insert(at, job);
+        self.waiting.insert(job);
     }
 
     fn abort(&self, job: WriteJob) {

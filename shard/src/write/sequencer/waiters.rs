@@ -1,0 +1,184 @@
+//! The writes in a lock queue, arranged so that a lock handoff does not examine every waiter.
+//!
+//! Prepares that lock the same keys exclusively, and may always wait, share a *lane*. Only the first of them can proceed.
+//! Every other write has a lane of its own.
+
+use std::collections::VecDeque;
+
+use caucus_state::WriteKeys;
+use tokio::time::Instant;
+
+use crate::write::job::{Step, WriteJob};
+
+/// The waiting writes of one group.
+#[derive(Default)]
+pub(super) struct Waiters {
+    /// No lane is empty.
+    lanes: Vec<WaiterLane>,
+    count: usize,
+}
+
+/// Writes that proceed one at a time, in order.
+pub(super) struct WaiterLane(VecDeque<WriteJob>);
+
+impl Waiters {
+    pub(super) fn len(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Adds a write according to its `queue_place`.
+    pub(super) fn insert(&mut self, job: WriteJob) {
+        self.count += 1;
+        let same = |lane: &&mut WaiterLane| share_a_lane(lane.first(), &job);
+        let Some(WaiterLane(jobs)) = self.lanes.iter_mut().find(same) else {
+            return self.lanes.push(WaiterLane(VecDeque::from([job])));
+        };
+        let at = jobs.partition_point(|other| other.queue_place < job.queue_place);
+        jobs.insert(at, job);
+    }
+
+    /// Visits each lane in the order of arrival, and removes its first write if `select` returns a value.
+    pub(super) fn remove_first<T>(
+        &mut self,
+        mut select: impl FnMut(&mut WaiterLane) -> Option<T>,
+    ) -> Vec<(WriteJob, T)> {
+        self.lanes.sort_by_key(|lane| lane.first().queue_place);
+        let mut removed = Vec::new();
+        self.lanes.retain_mut(|lane| {
+            removed.extend(select(lane).and_then(|it| Some((lane.0.pop_front()?, it))));
+            !lane.0.is_empty()
+        });
+        self.count -= removed.len();
+        removed
+    }
+
+    /// Removes the writes whose deadline has passed, and returns them with the earliest remaining deadline.
+    pub(super) fn remove_expired(&mut self, now: Instant) -> (Vec<WriteJob>, Option<Instant>) {
+        let mut expired = Vec::new();
+        self.lanes.retain_mut(|WaiterLane(jobs)| {
+            if jobs.iter().any(|job| job.deadline <= now) {
+                let mut all = Vec::from(std::mem::take(jobs));
+                expired.extend(all.extract_if(.., |job| job.deadline <= now));
+                *jobs = all.into();
+            }
+            !jobs.is_empty()
+        });
+        self.count -= expired.len();
+        let remaining = self.lanes.iter().flat_map(|lane| &lane.0);
+        (expired, remaining.map(|job| job.deadline).min())
+    }
+
+    /// Removes all writes.
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = WriteJob> + '_ {
+        self.count = 0;
+        self.lanes.drain(..).flat_map(|lane| lane.0)
+    }
+}
+
+impl WaiterLane {
+    pub(super) fn first(&self) -> &WriteJob {
+        &self.0[0]
+    }
+
+    /// Moves a repeated Prepare of the lock's holder to the front. Its coordinator needs the vote to release the lock.
+    pub(super) fn promote(&mut self, holder: u64) {
+        let is_repeated = |job: &WriteJob| matches!(job.step, Some(Step::Join { attempt, .. }) if attempt == holder);
+        let at = self.0.iter().position(is_repeated);
+        if let Some(job) = at.and_then(|at| self.0.remove(at)) {
+            self.0.push_front(job);
+        }
+    }
+}
+
+fn share_a_lane(one: &WriteJob, other: &WriteJob) -> bool {
+    let always_waits = |job: &WriteJob| matches!(job.step, Some(Step::Join { priority: 0, .. }));
+    let (WriteKeys::Many(keys), WriteKeys::Many(others)) = (&one.keys, &other.keys) else {
+        return false;
+    };
+    always_waits(one) && always_waits(other) && keys == others && keys.conflicts_with(others)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use caucus_state::txn::ReadWriteSet;
+
+    use super::*;
+    use crate::caller::Caller;
+
+    /// A Prepare whose attempt is its place in the queue.
+    fn prepare(place: u64, key: &'static str, writes: bool, priority: u64) -> WriteJob {
+        let mut set = ReadWriteSet::default();
+        set.key(&Bytes::from_static(key.as_bytes()), writes);
+        WriteJob {
+            caller: Caller::here().0,
+            keys: WriteKeys::Many(set),
+            step: Some(Step::Join {
+                attempt: place,
+                priority,
+                needs_revision: false,
+            }),
+            session: 0,
+            term: None,
+            encoded: Bytes::new(),
+            revisions: 1,
+            deadline: Instant::now() + Duration::from_secs(3600 * (1 + place % 2)),
+            queue_place: Some(place),
+            early_grant: None,
+        }
+    }
+
+    /// Removes the first write of each lane, and returns their places.
+    fn examined(waiters: &mut Waiters, holder: Option<u64>) -> Vec<u64> {
+        let removed = waiters.remove_first(|lane| {
+            holder.into_iter().for_each(|it| lane.promote(it));
+            lane.first().queue_place
+        });
+        removed.into_iter().map(|(_, place)| place).collect()
+    }
+
+    #[test]
+    fn handoff_examines_one_waiter_per_key() {
+        let mut waiters = Waiters::default();
+        for place in 0..1000 {
+            waiters.insert(prepare(place, ["a", "b"][place as usize % 2], true, 0));
+        }
+        assert_eq!(examined(&mut waiters, None), [0, 1]);
+        // A write that returns to the queue keeps its place.
+        waiters.insert(prepare(1, "b", true, 0));
+        assert_eq!(examined(&mut waiters, None), [1, 2]);
+        assert_eq!(examined(&mut waiters, Some(501)), [501, 4]);
+        assert_eq!(examined(&mut waiters, None), [3, 6]);
+        assert_eq!(waiters.len(), 993);
+        assert_eq!(waiters.drain().count(), 993);
+    }
+
+    #[test]
+    fn readers_and_prepares_with_an_age_are_all_examined() {
+        let mut waiters = Waiters::default();
+        for place in 0..6 {
+            let writes = place >= 3;
+            waiters.insert(prepare(place, "a", writes, u64::from(writes)));
+        }
+        assert_eq!(examined(&mut waiters, None), [0, 1, 2, 3, 4, 5]);
+        assert!(waiters.is_empty());
+    }
+
+    #[test]
+    fn writes_expire_anywhere_in_a_lane() {
+        let mut waiters = Waiters::default();
+        (0..4).for_each(|place| waiters.insert(prepare(place, "a", true, 0)));
+        let now = Instant::now() + Duration::from_secs(3600);
+        let (expired, next) = waiters.remove_expired(now);
+        let places: Vec<_> = expired.iter().map(|job| job.queue_place).collect();
+        assert_eq!(places, [Some(0), Some(2)]);
+        assert!(next.is_some_and(|next| next > now));
+        assert_eq!((examined(&mut waiters, None), waiters.len()), (vec![1], 1));
+    }
+}
