@@ -276,12 +276,11 @@ impl Shard {
     }
 
     fn start_tasks(&self, group: Group, published: Arc<ReplicaView>) {
-        let options = &self.inner.parts.options;
+        let (clock, options) = (&self.inner.parts.clock, &self.inner.parts.options);
         let (writes, write_queue) = mpsc::channel(options.queue_writes_max);
         let (reads, read_queue) = mpsc::channel(options.queue_reads_max);
         let (follows, follow_queue) = mpsc::channel(options.queue_reads_max);
-        let time =
-            IdempotencyClock::new(self.inner.parts.clock.clone(), options.idempotency_window);
+        let time = IdempotencyClock::new(clock.clone(), options.idempotency_window);
         let replica = Arc::new(LocalReplica {
             group,
             published,
