@@ -36,6 +36,11 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::BACKED_IN_ANY_TERM, SimFaultKind::DelayedStepDown),
     (planted::EARLY_GRANT_PASSES_READS, SimFaultKind::SlowLinks),
     (planted::EARLY_GRANT_BELOW_RESOLVED, SimFaultKind::SlowLinks),
+    (
+        planted::EARLY_GRANT_NOT_CONFIRMED,
+        SimFaultKind::StaleOracle,
+    ),
+    (planted::PREPARE_WITHOUT_FLOOR, SimFaultKind::DuplicateSteps),
     (planted::DECISION_FORGOTTEN_EARLY, SimFaultKind::NoMajority),
     (planted::TOLD_BEFORE_DECIDED, SimFaultKind::NoMajority),
     (planted::KEEPALIVE_NOT_CONFIRMED, SimFaultKind::Deposed),
@@ -50,14 +55,6 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         "tests/tests/faults/corruption.rs",
     ),
     (planted::CONTENT_NOT_FENCED, "model N"),
-    (
-        planted::EARLY_GRANT_NOT_CONFIRMED,
-        "placement/src/tests/oracle.rs",
-    ),
-    (
-        planted::PREPARE_WITHOUT_FLOOR,
-        "shard/state/src/tests/prepared.rs",
-    ),
 ];
 
 /// Returns the faults to include in every run that searches for this bug.

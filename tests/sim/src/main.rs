@@ -14,6 +14,7 @@ mod backups;
 mod census;
 mod clients;
 mod deadlocks;
+mod duplicates;
 mod entropy;
 mod group_recovery;
 mod host;

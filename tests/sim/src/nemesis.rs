@@ -184,6 +184,8 @@ impl Nemesis {
             SimFaultKind::NoMajority => self.sever(world),
             SimFaultKind::DelayedStepDown => self.delay_leader_and_transfer(world),
             SimFaultKind::SlowLinks => self.delay_links_from_oracle(world),
+            SimFaultKind::StaleOracle => self.delay_step_down(world, GroupId::PLACEMENT.0),
+            SimFaultKind::DuplicateSteps => Some(self.duplicate_steps(world)),
             SimFaultKind::OracleMinority => self.isolate_oracle(world),
             // `group_recovery` runs this fault alone.
             SimFaultKind::RecoverGroup => None,
@@ -252,7 +254,7 @@ impl Nemesis {
             BackUp => back_up(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
             Rot | LostVotes | YoungLeader | Deposed | NoMajority | OracleMinority
-            | DelayedStepDown | SlowLinks | RecoverGroup => {
+            | DelayedStepDown | SlowLinks | StaleOracle | DuplicateSteps | RecoverGroup => {
                 unreachable!("targeted faults are started by `begin`")
             }
         }
@@ -334,6 +336,8 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             | SimFaultKind::Isolate
             | SimFaultKind::DelayedStepDown
             | SimFaultKind::SlowLinks
+            | SimFaultKind::StaleOracle
+            | SimFaultKind::DuplicateSteps
             | SimFaultKind::OracleMinority
             | SimFaultKind::Storm
             | SimFaultKind::Reset
@@ -347,10 +351,17 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             | SimFaultKind::BackUp => {}
         }
     }
-    if fault.kind == SimFaultKind::Storm {
+    restore_network(world, fault.kind);
+    record_event(world, fault.kind, "end", &fault.hosts);
+}
+
+fn restore_network(world: &SimWorld, kind: SimFaultKind) {
+    if kind == SimFaultKind::Storm {
         world.wire.set_link_conditions(world.plan.link_conditions);
     }
-    record_event(world, fault.kind, "end", &fault.hosts);
+    if kind == SimFaultKind::DuplicateSteps {
+        world.wire.duplicate_steps(None);
+    }
 }
 
 /// After a failed sync, any part of the unsynced data may be on disk.

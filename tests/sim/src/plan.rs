@@ -86,6 +86,11 @@ pub(crate) enum SimFaultKind {
     BackUp,
     /// The oracle's node reaches other nodes more slowly than clients, and nodes have writers too. No seed draws this fault.
     SlowLinks,
+    /// The oracle transfers leadership, and keeps offering early grants until it learns of its successor. Nodes have
+    /// writers, and fronts have no watches, which would invalidate those grants. No seed draws this fault.
+    StaleOracle,
+    /// Participants receive delayed duplicates of the steps of transactions. No seed draws this fault.
+    DuplicateSteps,
     /// A machine loses power, and states are recovered offline from copies of disks. No seed draws this fault.
     OfflineRecover,
     /// A group loses a majority of its nodes and is recovered, once per run. No seed draws this fault.
@@ -155,6 +160,8 @@ impl SimFaultKind {
             SimFaultKind::RecoverGroup,
             SimFaultKind::OfflineRecover,
             SimFaultKind::SlowLinks,
+            SimFaultKind::StaleOracle,
+            SimFaultKind::DuplicateSteps,
         ];
         let all = || SimFaultKind::all().chain(on_request);
         all().find(|kind| kind.name() == name).ok_or_else(|| {
@@ -195,6 +202,8 @@ impl SimFaultKind {
             SimFaultKind::SetRule => "set-rule",
             SimFaultKind::BackUp => "back-up",
             SimFaultKind::SlowLinks => "slow-links",
+            SimFaultKind::StaleOracle => "stale-oracle",
+            SimFaultKind::DuplicateSteps => "duplicate-steps",
             SimFaultKind::OfflineRecover => "offline-recover",
             SimFaultKind::RecoverGroup => "recover-group",
         }

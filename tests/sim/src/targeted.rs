@@ -29,6 +29,8 @@ const EXTRA_DELAY_MS: std::ops::Range<u64> = 350..600;
 const TRANSFER_AFTER_MS: std::ops::Range<u64> = 500..1_500;
 /// The total duration of the delay, in ms.
 const DELAY_PHASE_MS: std::ops::Range<u64> = 2_000..4_000;
+/// The delay of a duplicated step, in ms. Most transactions have finished by then.
+const DUPLICATE_DELAY_MS: std::ops::Range<u64> = 50..2_000;
 
 /// The target of a fault: the next leader of a group.
 pub(crate) struct FaultTarget {
@@ -228,8 +230,14 @@ impl Nemesis {
         })
     }
 
-    /// Delays all messages from other nodes to a group's leader, and then transfers its leadership. The successor
-    /// serves clients before the old leader learns of the change.
+    /// Repeats each step that a transaction's participant receives.
+    pub(crate) fn duplicate_steps(&mut self, world: &SimWorld) -> StartedFault {
+        let delay = self.random.u64(DUPLICATE_DELAY_MS);
+        world.wire.duplicate_steps(Some(delay));
+        StartedFault::default()
+    }
+
+    /// Applies [`delay_step_down`](Self::delay_step_down) to a random group.
     pub(crate) fn delay_leader_and_transfer(
         &mut self,
         world: &mut SimWorld,
@@ -238,6 +246,12 @@ impl Nemesis {
             true => GroupId::PLACEMENT.0,
             false => self.random.u32(1..=world.plan.groups),
         };
+        self.delay_step_down(world, group)
+    }
+
+    /// Delays all messages from other nodes to a group's leader, and then transfers its leadership. The successor
+    /// serves clients before the old leader learns of the change.
+    pub(crate) fn delay_step_down(&mut self, world: &SimWorld, group: u32) -> Option<StartedFault> {
         let (_, leader) = world.leaders.newest(group)?;
         // Skip a host that already has a fault.
         self.host(world, leader..leader + 1)?;

@@ -9,24 +9,30 @@
 //! Hosts run in turns, each for one step of simulated time (`world.rs`). Delivery takes at least one step, so the order
 //! within a step does not matter.
 
+mod interface;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
 use bytes::Bytes;
-use caucus_peer::{Listener, Net, Socket};
-use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use self::interface::HostNet;
 use crate::census::FrameCounter;
+use crate::duplicates::StepDuplicator;
 use crate::socket::SimSocket;
 use crate::trace::Trace;
 
 /// The index of a host.
 pub(crate) type HostId = usize;
 
+/// The size of the length field that starts a [`caucus_peer::Frame`]. The service follows it.
+pub(crate) const LENGTH_BYTES: usize = 4;
+/// The size of the length, the service and the ID. The body follows them.
+pub(crate) const HEADER_BYTES: usize = LENGTH_BYTES + 1 + 8;
 /// The maximum number of bytes in flight in one direction of a stream.
 pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 /// The retransmission timeout of a lost packet, in ms.
@@ -118,6 +124,8 @@ pub(crate) struct Inner {
     trace: Trace,
     /// The counter that receives the packets of a census in place of the trace.
     pub(crate) census: Option<FrameCounter>,
+    /// Present in runs with duplicated transaction steps.
+    pub(crate) duplicator: Option<StepDuplicator>,
 }
 
 /// The network of a simulation. Cloning is cheap.
@@ -145,6 +153,7 @@ impl SimNetwork {
             names: 0,
             trace,
             census: None,
+            duplicator: None,
         })))
     }
 
@@ -194,6 +203,13 @@ impl SimNetwork {
     pub(crate) fn delay_all(&self, pairs: &[(HostId, HostId)], ms: u64) {
         let longer = pairs.iter().map(|pair| (*pair, ms));
         self.lock().extra_delays.extend(longer);
+    }
+
+    /// Delivers a copy of each transaction step after this delay in ms, or stops copying.
+    pub(crate) fn duplicate_steps(&self, delay: Option<u64>) {
+        if let Some(duplicator) = &mut self.lock().duplicator {
+            duplicator.delay = delay;
+        }
     }
 
     /// Restores a link and retransmits its stalled segments.
@@ -389,7 +405,11 @@ impl Inner {
                     None => self.trace.packet(now, pipe.from, pipe.to, &data),
                 }
                 pipe.in_flight -= data.len();
+                // Requests travel on the connecting side's pipe, which has the lower ID.
+                let duplicator = self.duplicator.as_mut().filter(|_| name < pipe.twin);
+                let copy = duplicator.and_then(|it| it.packet(name, now, &data));
                 pipe.inbox.push_back(data);
+                pipe.inbox.extend(copy);
             }
             Segment::End => pipe.is_ended = true,
         }
@@ -534,61 +554,7 @@ impl Pipe {
     }
 }
 
-/// A host's network interface.
-#[derive(Clone)]
-pub(crate) struct HostNet {
-    wire: SimNetwork,
-    host: HostId,
-}
-
 /// Returns the peer address of a host.
 pub(crate) fn address(host: HostId) -> String {
     format!("host-{host}:1")
-}
-
-fn host(address: &str) -> Option<HostId> {
-    address
-        .strip_prefix("host-")?
-        .strip_suffix(":1")?
-        .parse()
-        .ok()
-}
-
-impl Net for HostNet {
-    fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
-        let (connected, answer) = oneshot::channel();
-        let mut inner = self.wire.lock();
-        let to = host(&addr).filter(|host| *host < inner.machines.len());
-        if let Some(to) = to {
-            let due = inner.local_now() + inner.delay();
-            inner.plan(due, NetworkEvent::Syn(self.host, to, connected));
-        }
-        Box::pin(async move {
-            let answer = answer.await.map_err(|_| io::ErrorKind::NotFound)?;
-            Ok(Box::new(answer?) as Box<dyn Socket>)
-        })
-    }
-}
-
-impl HostNet {
-    /// Opens the peer port.
-    pub(crate) fn listen(&self) -> Box<dyn Listener> {
-        let (sender, arrived) = mpsc::unbounded_channel();
-        self.wire.lock().machines[self.host].listener = Some(sender);
-        Box::new(SimListener { arrived })
-    }
-}
-
-struct SimListener {
-    arrived: mpsc::UnboundedReceiver<SimSocket>,
-}
-
-impl Listener for SimListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, String)>> {
-        Box::pin(async move {
-            let socket = self.arrived.recv().await;
-            let socket = socket.ok_or(io::ErrorKind::NotConnected)?;
-            Ok((Box::new(socket) as Box<dyn Socket>, "a host".to_owned()))
-        })
-    }
 }

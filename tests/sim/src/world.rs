@@ -25,6 +25,8 @@ use crate::{lessees, lockers, plain, takers};
 const PLAIN: u64 = 3;
 /// The number of clients on a quiet front that only renew leases.
 const TRUSTING: u64 = 6;
+/// The number of writers per node in runs with a stale oracle.
+const NODE_WRITERS: u64 = 3;
 
 pub(crate) struct SimWorld {
     pub(crate) plan: SimPlan,
@@ -57,16 +59,20 @@ impl SimWorld {
             trace.clone(),
         );
         let scene = Scene::new(plan.clone(), wire.clone());
+        let has = |kind| plan.kinds.contains(&kind);
+        wire.lock().duplicator = has(SimFaultKind::DuplicateSteps).then(Default::default);
         let mut watches = 0;
         let mut hosts: Vec<Host> = Vec::new();
         for id in 0..count {
             let is_last = id + 1 == count;
             let program: Program = match id < plan.nodes {
-                true if plan.kinds.contains(&SimFaultKind::SlowLinks) => node_writer(&scene, id),
+                true if has(SimFaultKind::StaleOracle) => node_writers(&scene, id, NODE_WRITERS),
+                true if has(SimFaultKind::SlowLinks) => node_writers(&scene, id, 1),
                 true => Arc::new(|_| ()),
                 false if plan.has_quiet && is_last => quiet_front(&scene, id),
+                false if has(SimFaultKind::StaleOracle) => front(&scene, id, Vec::new()),
                 false => {
-                    let own = [
+                    let own = vec![
                         SimWatchState::new(watches, "/p/"),
                         SimWatchState::new(watches + 1, "/p/0/"),
                     ];
@@ -153,17 +159,21 @@ impl SimWorld {
 }
 
 /// Returns the workload of a node. Only the routers of placement voters attach early grants to writes.
-fn node_writer(scene: &Arc<Scene>, id: HostId) -> Program {
+fn node_writers(scene: &Arc<Scene>, id: HostId, count: u64) -> Program {
     let scene = scene.clone();
     Arc::new(move |router: &Router| {
-        tokio::spawn(plain::play_writer(scene.clone(), router.clone(), id as u64));
+        for writer in 0..count {
+            let number = writer << 8 | id as u64;
+            tokio::spawn(plain::play_writer(scene.clone(), router.clone(), number));
+        }
     })
 }
 
 /// Returns the workloads of a front.
-fn front(scene: &Arc<Scene>, id: HostId, watches: [SimWatchState; 2]) -> Program {
+fn front(scene: &Arc<Scene>, id: HostId, watches: Vec<SimWatchState>) -> Program {
     let scene = scene.clone();
-    let watches = watches.map(|watch| Arc::new(Mutex::new(watch)));
+    let watches = watches.into_iter().map(|watch| Arc::new(Mutex::new(watch)));
+    let watches: Vec<_> = watches.collect();
     Arc::new(move |router: &Router| {
         for watch in &watches {
             let playing = watchers::play(scene.clone(), router.clone(), watch.clone());

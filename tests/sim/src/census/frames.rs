@@ -4,12 +4,7 @@ use std::collections::BTreeMap;
 
 use caucus_peer::{REPLY, Service};
 
-use crate::wire::HostId;
-
-/// The size of the length field that starts a [`caucus_peer::Frame`]. The service follows it.
-const LENGTH_BYTES: usize = 4;
-/// The size of the length, the service and the ID. The body follows them.
-const HEADER_BYTES: usize = LENGTH_BYTES + 1 + 8;
+use crate::wire::{HEADER_BYTES, HostId, LENGTH_BYTES};
 
 /// The names of the counters in [`FrameCounts`]. The byte counts include the frame headers.
 pub(super) const COUNTERS: [&str; 4] = [
