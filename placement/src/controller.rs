@@ -6,7 +6,7 @@
 
 pub(crate) mod lost;
 mod rebuild;
-mod takeover;
+pub(crate) mod takeover;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -41,18 +41,32 @@ enum Stage {
 
 /// Returns the next command that starts or completes a replacement.
 pub(super) fn next(catalog: &Catalog, health: &Health) -> Option<Command> {
-    let mut commands = takeovers(catalog, health).filter_map(|takeover| {
-        let change = match takeover.stage {
-            Stage::Undecided => return None,
-            Stage::Due => NodeChange::Replace(takeover.new),
-            Stage::Replacing if has_replicas(catalog, takeover.old) => return None,
-            Stage::Replacing => NodeChange::Remove,
-            Stage::Returned => NodeChange::Reinstate,
-        };
-        Some(Command::ChangeNode(takeover.old, change))
-    });
+    takeovers(catalog, health).find_map(|takeover| step(catalog, &takeover))
+}
+
+fn step(catalog: &Catalog, takeover: &Takeover) -> Option<Command> {
+    let change = match takeover.stage {
+        Stage::Undecided => return None,
+        Stage::Due => NodeChange::Replace(takeover.new),
+        Stage::Replacing if has_replicas(catalog, takeover.old) => return None,
+        Stage::Replacing => NodeChange::Remove,
+        Stage::Returned => NodeChange::Reinstate,
+    };
+    let command = Command::ChangeNode(takeover.old, change);
     // The new node may lack a role. A command that is rejected at every step would block all repairs.
-    commands.find(|command| catalog.clone().apply(command.clone()).answer.is_ok())
+    let is_accepted = catalog.clone().apply(command.clone()).answer.is_ok();
+    is_accepted.then_some(command)
+}
+
+/// Returns the new nodes whose replacement is not recorded yet, each with the node that it may replace. An operator's
+/// command must not give them a replica, because the old node's groups would then wait for `dead_after`.
+pub(crate) fn reserved(catalog: &Catalog, health: &Health) -> BTreeMap<NodeId, NodeId> {
+    let open = takeovers(catalog, health).filter(|takeover| match takeover.stage {
+        Stage::Undecided => true,
+        Stage::Due => step(catalog, takeover).is_some(),
+        Stage::Replacing | Stage::Returned => false,
+    });
+    open.map(|takeover| (takeover.new, takeover.old)).collect()
 }
 
 /// Returns the node health to use for replica placement: a node that is being replaced counts as dead, and its

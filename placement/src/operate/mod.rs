@@ -23,6 +23,7 @@ use crate::catalog::{
     ChangeId, ChangeReplicas, Command, CommandOutput, GroupFault, MoveState, MoveStep, NodeChange,
     Refusal,
 };
+use crate::controller::takeover;
 use crate::planner;
 use crate::requests::{invalid, response_of, unavailable};
 use crate::service::Placement;
@@ -185,8 +186,15 @@ impl Placement {
             return Err(("replica_exists", detail));
         }
         let catalog = self.view.catalog();
-        let usable = self.reports.health(term, &catalog).usable;
-        let silent = to.filter(|to| catalog.node(*to).is_some() && !usable.contains(to));
+        let health = self.reports.health(term, &catalog);
+        let reserved = takeover::reserved(&catalog, &health);
+        if let Some((new, old)) = to.and_then(|to| reserved.get_key_value(&to)) {
+            let detail = format!(
+                "node {new} is about to replace node {old} at the same peer address: try again in a few seconds"
+            );
+            return Err(("in_progress", detail));
+        }
+        let silent = to.filter(|to| catalog.node(*to).is_some() && !health.usable.contains(to));
         match silent {
             None => Ok(Command::ChangeReplicas(ChangeReplicas {
                 group: GroupId(request.group),
@@ -202,7 +210,9 @@ impl Placement {
 
     fn add_groups(&self, count: u32, term: u64) -> Result<Command, OperatorRejection> {
         let catalog = self.view.catalog();
-        let health = self.reports.health(term, &catalog);
+        let mut health = self.reports.health(term, &catalog);
+        let reserved = takeover::reserved(&catalog, &health);
+        health.usable.retain(|node| !reserved.contains_key(node));
         let groups = planner::more_groups(&catalog, &health.usable, health.oracle, count as usize);
         groups
             .map(Command::CreateGroups)

@@ -290,6 +290,21 @@ fn a_new_node_replaces_the_silent_node_at_its_address() {
 }
 
 #[test]
+fn a_new_node_is_reserved_until_its_replacement_is_recorded() {
+    let mut catalog = grown();
+    register_at(&mut catalog, 5, 2, Roles::ALL);
+    let reserved =
+        |catalog: &Catalog, nodes| controller::takeover::reserved(catalog, &silent(catalog, nodes));
+    for nodes in [&[][..], &[2]] {
+        let expected = BTreeMap::from([(NodeId(5), NodeId(2))]);
+        assert_eq!(reserved(&catalog, nodes), expected);
+    }
+    let replace = Command::ChangeNode(NodeId(2), NodeChange::Replace(NodeId(5)));
+    catalog.apply(replace).answer.unwrap();
+    assert_eq!(reserved(&catalog, &[2]), BTreeMap::new());
+}
+
+#[test]
 fn a_member_that_moves_to_the_address_of_a_silent_node_does_not_replace_it() {
     let mut catalog = grown();
     register_at(&mut catalog, 3, 2, Roles::ALL);
