@@ -140,8 +140,10 @@ impl Router {
             let groups = table.map_or_else(BTreeSet::new, |table| groups_of(&table, spans));
             // The first successful round may have begun before a read that was served without one.
             let near = &self.shared.near;
-            if near.used_quorum_read.swap(false, Ordering::Relaxed) {
+            // The flag is cleared last, so that a concurrent read sees the flag or the raised floor.
+            if near.used_quorum_read.load(Ordering::Acquire) {
                 near.lowest.fetch_max(self.highest().0, Ordering::Relaxed);
+                near.used_quorum_read.store(false, Ordering::Release);
             }
             let floor = near.lowest.load(Ordering::Relaxed);
             return Ok(Some(Revision(found.common_of(&groups).max(floor))));
@@ -192,8 +194,9 @@ impl Router {
     ) -> Result<Revision, Error> {
         let table = self.serving_table(deadline).await?;
         let near = &self.shared.near;
+        let used_quorum_read = near.used_quorum_read.load(Ordering::Acquire);
         let lowest_seen = near.lowest.load(Ordering::Relaxed);
-        let floor = match near.used_quorum_read.load(Ordering::Relaxed) {
+        let floor = match used_quorum_read {
             true => lowest_seen.max(self.highest().0),
             false => lowest_seen,
         };
