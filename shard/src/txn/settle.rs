@@ -149,13 +149,14 @@ impl TxnCoordinator {
         let mut parts = Vec::with_capacity(prepare.participants.len());
         // With several voters, no single vote follows all Prepares.
         let mark = (prepare.participants.len() == 2)
-            .then(|| self.parts.replica.inflight.recent_reads().mark(led.term));
+            .then(|| self.parts.replica.inflight.recent_reads().mark(led.term))
+            .flatten();
         let mut early_grant = None;
         for vote in self.prepare_each(write, prepare, deadline).await {
             match vote {
                 Ok(vote) => {
                     parts.push(vote.part);
-                    early_grant = vote.early_grant.and_then(|it| Some((it, Box::new(mark??))));
+                    early_grant = vote.early_grant.zip(mark.map(Box::new));
                 }
                 Err(no) => {
                     self.abort_others(write, prepare, live.attempt);

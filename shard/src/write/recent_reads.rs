@@ -16,7 +16,7 @@ pub(crate) struct RecentReads {
     /// The term in which the sequencer last got a grant, and the first revision that it got in that term.
     origin: Option<(u64, u64)>,
     count: u64,
-    /// The last read of each bucket's keys. The table stays empty, and costs nothing, until a mark has been issued.
+    /// The last read of each bucket's keys. The table stays empty, and no key is hashed, until a mark has been issued.
     last_of_key: Vec<u64>,
     /// The last read of a range.
     last_of_range: u64,
