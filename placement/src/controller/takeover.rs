@@ -69,6 +69,12 @@ pub(crate) fn reserved(catalog: &Catalog, health: &Health) -> BTreeMap<NodeId, N
     open.map(|takeover| (takeover.new, takeover.old)).collect()
 }
 
+/// Returns the node that is replacing `old` at its address. The old node cannot return while that node runs.
+pub(crate) fn successor(catalog: &Catalog, health: &Health, old: NodeId) -> Option<NodeId> {
+    let found = takeovers(catalog, health).find(|it| it.old == old && it.stage == Stage::Replacing);
+    found.map(|takeover| takeover.new)
+}
+
 /// Returns the node health to use for replica placement: a node that is being replaced counts as dead, and its
 /// successor gets no replicas until the replacement is decided.
 pub(super) fn adjust(catalog: &Catalog, health: &Health) -> Health {

@@ -304,11 +304,19 @@ impl Placement {
             Change::Remove => NodeChange::Remove,
             Change::None => return None,
         };
+        let catalog = self.view.catalog();
+        let health = self.reports.health(term, &catalog);
+        if change == NodeChange::Add
+            && let Some(new) = takeover::successor(&catalog, &health, node)
+        {
+            let detail = format!(
+                "node {new} is replacing node {node} at the same peer address: to cancel that, restart the node on its old data directory"
+            );
+            return Some(Err(("in_progress", detail)));
+        }
         if change != NodeChange::Remove || !request.is_dead {
             return Some(Ok(Command::ChangeNode(node, change)));
         }
-        let catalog = self.view.catalog();
-        let health = self.reports.health(term, &catalog);
         if health.usable.contains(&node) {
             let detail = format!("node {node} is up: drain it before removing it");
             return Some(Err(("node_alive", detail)));

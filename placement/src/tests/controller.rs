@@ -302,6 +302,10 @@ fn a_new_node_is_reserved_until_its_replacement_is_recorded() {
     let replace = Command::ChangeNode(NodeId(2), NodeChange::Replace(NodeId(5)));
     catalog.apply(replace).answer.unwrap();
     assert_eq!(reserved(&catalog, &[2]), BTreeMap::new());
+    for (nodes, expected) in [(&[2][..], Some(NodeId(5))), (&[2, 5], None), (&[], None)] {
+        let found = controller::takeover::successor(&catalog, &silent(&catalog, nodes), NodeId(2));
+        assert_eq!(found, expected, "silent: {nodes:?}");
+    }
 }
 
 #[test]
