@@ -89,11 +89,10 @@ fn simulated_seeds_pass_with_slow_links() {
 #[test]
 fn simulated_seeds_pass_with_a_stale_oracle_and_duplicate_steps() {
     let seeds = ["--from", FIRST, "--seeds", "6", "--length", "30"];
-    let faults = ["stale-oracle", "duplicate-steps"];
-    let with = ["--with", faults[0], "--with", faults[1]];
-    let (holds, output) = sim(&[&seeds[..], &with].concat());
-    let injected = faults.iter().all(|fault| output.contains(fault));
-    assert!(holds && injected, "{output}");
+    for fault in ["stale-oracle", "duplicate-steps"] {
+        let (holds, output) = sim(&[&seeds[..], &["--with", fault]].concat());
+        assert!(holds && output.contains(fault), "{output}");
+    }
 }
 
 #[test]

@@ -36,6 +36,7 @@ mod run;
 mod scene;
 mod socket;
 mod splits;
+mod stale_oracle;
 mod takers;
 mod targeted;
 mod trace;

@@ -184,7 +184,7 @@ impl Nemesis {
             SimFaultKind::NoMajority => self.sever(world),
             SimFaultKind::DelayedStepDown => self.delay_leader_and_transfer(world),
             SimFaultKind::SlowLinks => self.delay_links_from_oracle(world),
-            SimFaultKind::StaleOracle => self.delay_step_down(world, GroupId::PLACEMENT.0),
+            SimFaultKind::StaleOracle => self.make_oracle_stale(world),
             SimFaultKind::DuplicateSteps => Some(self.duplicate_steps(world)),
             SimFaultKind::OracleMinority => self.isolate_oracle(world),
             // `group_recovery` runs this fault alone.

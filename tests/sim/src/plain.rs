@@ -98,7 +98,7 @@ async fn get(scene: &Scene, router: &Router, key: &str) {
 }
 
 /// Reads one key as etcd's API does. The response must not be older than any that a client has received.
-async fn get_global(scene: &Scene, router: &Router, key: Bytes) -> Result<Read, Error> {
+pub(crate) async fn get_global(scene: &Scene, router: &Router, key: Bytes) -> Result<Read, Error> {
     let received = scene.highest_received.load(Relaxed);
     let read = router.get_global(key, false, deadline()).await?;
     let revision = read.revision.0;
@@ -110,7 +110,8 @@ async fn get_global(scene: &Scene, router: &Router, key: Bytes) -> Result<Read, 
     Ok(read)
 }
 
-async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
+/// Writes or deletes one key, and returns the revision if that is known to have succeeded.
+pub(crate) async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) -> Option<u64> {
     let by = Process::Client(scene.recorder.process());
     let value = scene.recorder.value();
     let (step, action) = match removes {
@@ -152,6 +153,7 @@ async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
         mods: held.map(|_| 0).into_iter().collect(),
         ..begin
     });
+    rev
 }
 
 /// Lists all keys at the latest granted revision. If `seen` is given, the listing needs no quorum, but must not be

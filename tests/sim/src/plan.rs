@@ -87,7 +87,7 @@ pub(crate) enum SimFaultKind {
     /// The oracle's node reaches other nodes more slowly than clients, and nodes have writers too. No seed draws this fault.
     SlowLinks,
     /// The oracle transfers leadership, and keeps offering early grants until it learns of its successor. Nodes have
-    /// writers, and fronts have no watches, which would invalidate those grants. No seed draws this fault.
+    /// writers, and fronts only read keys and renew leases. No seed draws this fault.
     StaleOracle,
     /// Participants receive delayed duplicates of the steps of transactions. No seed draws this fault.
     DuplicateSteps,

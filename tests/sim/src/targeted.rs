@@ -1,5 +1,7 @@
 //! Targeted faults, which hit a host in a specific role, such as a leader, its successor or a voter.
 
+use std::ops::Range;
+
 use caucus_ring::GroupId;
 
 use crate::nemesis::{Cut, FaultStage, Nemesis, SLOW_MAX, StartedFault, VOTED_MAX};
@@ -10,27 +12,29 @@ use crate::world::SimWorld;
 const NEW_LEADER_TENURE_MS_MAX: u64 = 600;
 /// The duration of a leader's pause, in ms. It is long enough to elect a successor, and short enough that some clients
 /// still wait for the old leader.
-const PAUSE_MS: std::ops::Range<u64> = 1_000..3_500;
+const PAUSE_MS: Range<u64> = 1_000..3_500;
 /// The time for which a leader is partitioned from its group, in ms. Leases expire on its successor in the meantime.
-const PARTITION_MS: std::ops::Range<u64> = 4_000..12_000;
+const PARTITION_MS: Range<u64> = 4_000..12_000;
 /// The maximum sync latency while transactions should pile up half finished, in ms. It is too short to make
 /// participants query the outcome.
 const SLOW_SYNC_MS: u64 = 300;
 /// The extra one-way delay of slow links between nodes.
-const SLOW_LINK_MS: std::ops::Range<u64> = 50..250;
+const SLOW_LINK_MS: Range<u64> = 50..250;
 const SLOW_LINK_PHASE_MS: u64 = 20_000;
 /// The duration of the slow syncs before two nodes are isolated, in ms.
-const SLOW_SYNC_PHASE_MS: std::ops::Range<u64> = 1_500..3_000;
+const SLOW_SYNC_PHASE_MS: Range<u64> = 1_500..3_000;
 /// The total duration of that fault, in ms. It exceeds the timeout of a transaction step.
-const QUORUM_LOSS_MS: std::ops::Range<u64> = 15_000..26_000;
+const QUORUM_LOSS_MS: Range<u64> = 15_000..26_000;
 /// The extra delay of messages to a leader, in ms. Its own requests still complete before their timeouts.
-const EXTRA_DELAY_MS: std::ops::Range<u64> = 350..600;
+const EXTRA_DELAY_MS: Range<u64> = 350..600;
 /// The time from the start of the delay until the leadership transfer, in ms.
-const TRANSFER_AFTER_MS: std::ops::Range<u64> = 500..1_500;
+const TRANSFER_AFTER_MS: Range<u64> = 500..1_500;
 /// The total duration of the delay, in ms.
-const DELAY_PHASE_MS: std::ops::Range<u64> = 2_000..4_000;
+const DELAY_PHASE_MS: Range<u64> = 2_000..4_000;
+/// The delay of the messages to a stale oracle, in ms.
+const STALE_ORACLE_DELAY_MS: Range<u64> = 1_500..3_000;
 /// The delay of a duplicated step, in ms. Most transactions have finished by then.
-const DUPLICATE_DELAY_MS: std::ops::Range<u64> = 50..2_000;
+const DUPLICATE_DELAY_MS: Range<u64> = 50..2_000;
 
 /// The target of a fault: the next leader of a group.
 pub(crate) struct FaultTarget {
@@ -38,7 +42,7 @@ pub(crate) struct FaultTarget {
     since: u64,
     host: Option<HostId>,
     /// The hosts of the group's voters, if they are targeted too.
-    with: std::ops::Range<HostId>,
+    with: Range<HostId>,
 }
 
 impl FaultTarget {
@@ -50,7 +54,7 @@ impl FaultTarget {
 }
 
 /// Returns the links between a host and the others, in both directions.
-pub(crate) fn around(host: HostId, others: std::ops::Range<HostId>) -> impl Iterator<Item = Cut> {
+pub(crate) fn around(host: HostId, others: Range<HostId>) -> impl Iterator<Item = Cut> {
     let others = others.filter(move |other| *other != host);
     others.flat_map(move |other| [(host, other), (other, host)])
 }
@@ -237,6 +241,13 @@ impl Nemesis {
         StartedFault::default()
     }
 
+    /// Transfers the oracle's leadership at once, and hides that from its node for longer than the other nodes wait
+    /// for its grants.
+    pub(crate) fn make_oracle_stale(&mut self, world: &SimWorld) -> Option<StartedFault> {
+        let group = GroupId::PLACEMENT.0;
+        self.delay_step_down(world, group, (STALE_ORACLE_DELAY_MS, 0..50))
+    }
+
     /// Applies [`delay_step_down`](Self::delay_step_down) to a random group.
     pub(crate) fn delay_leader_and_transfer(
         &mut self,
@@ -246,24 +257,29 @@ impl Nemesis {
             true => GroupId::PLACEMENT.0,
             false => self.random.u32(1..=world.plan.groups),
         };
-        self.delay_step_down(world, group)
+        self.delay_step_down(world, group, (EXTRA_DELAY_MS, TRANSFER_AFTER_MS))
     }
 
     /// Delays all messages from other nodes to a group's leader, and then transfers its leadership. The successor
     /// serves clients before the old leader learns of the change.
-    pub(crate) fn delay_step_down(&mut self, world: &SimWorld, group: u32) -> Option<StartedFault> {
+    fn delay_step_down(
+        &mut self,
+        world: &SimWorld,
+        group: u32,
+        (delay_ms, transfer_after_ms): (Range<u64>, Range<u64>),
+    ) -> Option<StartedFault> {
         let (_, leader) = world.leaders.newest(group)?;
         // Skip a host that already has a fault.
         self.host(world, leader..leader + 1)?;
         let others = world.nodes().filter(|host| *host != leader);
         let ways: Vec<Cut> = others.map(|host| (host, leader)).collect();
-        world.wire.delay_all(&ways, self.random.u64(EXTRA_DELAY_MS));
+        world.wire.delay_all(&ways, self.random.u64(delay_ms));
         Some(StartedFault {
             hosts: vec![leader],
             cuts: ways,
             lasts: Some(self.random.u64(DELAY_PHASE_MS)),
             next: Some((
-                self.random.u64(TRANSFER_AFTER_MS),
+                self.random.u64(transfer_after_ms),
                 FaultStage::TransferLeadership(leader, group),
             )),
             ..StartedFault::default()

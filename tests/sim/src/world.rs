@@ -19,14 +19,12 @@ use crate::trace::{self, Trace};
 use crate::voters::Voters;
 use crate::watchers::{self, SimWatchState};
 use crate::wire::{HostId, SimNetwork, address};
-use crate::{lessees, lockers, plain, takers};
+use crate::{lessees, lockers, plain, stale_oracle, takers};
 
 /// The number of clients per front that run the plain workload.
 const PLAIN: u64 = 3;
 /// The number of clients on a quiet front that only renew leases.
 const TRUSTING: u64 = 6;
-/// The number of writers per node in runs with a stale oracle.
-const NODE_WRITERS: u64 = 3;
 
 pub(crate) struct SimWorld {
     pub(crate) plan: SimPlan,
@@ -66,13 +64,15 @@ impl SimWorld {
         for id in 0..count {
             let is_last = id + 1 == count;
             let program: Program = match id < plan.nodes {
-                true if has(SimFaultKind::StaleOracle) => node_writers(&scene, id, NODE_WRITERS),
-                true if has(SimFaultKind::SlowLinks) => node_writers(&scene, id, 1),
+                true if has(SimFaultKind::StaleOracle) || has(SimFaultKind::SlowLinks) => {
+                    node_writers(&scene, id)
+                }
                 true => Arc::new(|_| ()),
                 false if plan.has_quiet && is_last => quiet_front(&scene, id),
-                false if has(SimFaultKind::StaleOracle) => front(&scene, id, Vec::new()),
+                // Watches, listings and transactions would invalidate the stale oracle's early grants.
+                false if has(SimFaultKind::StaleOracle) => quiet_front(&scene, id),
                 false => {
-                    let own = vec![
+                    let own = [
                         SimWatchState::new(watches, "/p/"),
                         SimWatchState::new(watches + 1, "/p/0/"),
                     ];
@@ -159,21 +159,26 @@ impl SimWorld {
 }
 
 /// Returns the workload of a node. Only the routers of placement voters attach early grants to writes.
-fn node_writers(scene: &Arc<Scene>, id: HostId, count: u64) -> Program {
+fn node_writers(scene: &Arc<Scene>, id: HostId) -> Program {
     let scene = scene.clone();
     Arc::new(move |router: &Router| {
-        for writer in 0..count {
-            let number = writer << 8 | id as u64;
-            tokio::spawn(plain::play_writer(scene.clone(), router.clone(), number));
+        tokio::spawn(plain::play_writer(scene.clone(), router.clone(), id as u64));
+        if scene.plan.kinds.contains(&SimFaultKind::StaleOracle) {
+            let (scene, router) = (scene.clone(), router.clone());
+            tokio::spawn(stale_oracle::observe(scene.clone(), router.clone()));
+            tokio::spawn(stale_oracle::write_after_succession(
+                scene,
+                router,
+                id as u64 + 1,
+            ));
         }
     })
 }
 
 /// Returns the workloads of a front.
-fn front(scene: &Arc<Scene>, id: HostId, watches: Vec<SimWatchState>) -> Program {
+fn front(scene: &Arc<Scene>, id: HostId, watches: [SimWatchState; 2]) -> Program {
     let scene = scene.clone();
-    let watches = watches.into_iter().map(|watch| Arc::new(Mutex::new(watch)));
-    let watches: Vec<_> = watches.collect();
+    let watches = watches.map(|watch| Arc::new(Mutex::new(watch)));
     Arc::new(move |router: &Router| {
         for watch in &watches {
             let playing = watchers::play(scene.clone(), router.clone(), watch.clone());
