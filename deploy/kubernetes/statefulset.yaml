@@ -1,90 +1,133 @@
+# Generated from deploy/helm/caucus by deploy/helm/generate. Do not edit.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: caucus
+  name: "caucus"
+  labels:
+    app.kubernetes.io/name: "caucus"
+    app.kubernetes.io/part-of: caucus
 spec:
   replicas: 3
   serviceName: caucus-nodes
-  # The pods are caucus-1 to caucus-3, because node IDs start at 1.
+  # Ordinals start at 1, as node IDs do.
   ordinals:
     start: 1
   # The first start needs all pods at once. A rollout still replaces one pod at a time, but under this policy it may not check
-  # the other pods first: start it only when `caucus cluster status` is healthy. Before deleting a pod by hand, run
-  # `caucus node safe-to-stop NODE --wait`.
+  # the other pods first, so the preStop hook does.
   podManagementPolicy: Parallel
   # A margin between two pods of a rollout, in which clients reconnect and leaders are rebalanced.
   minReadySeconds: 10
   selector:
     matchLabels:
-      app.kubernetes.io/name: caucus
+      app.kubernetes.io/name: "caucus"
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: caucus
+        app.kubernetes.io/name: "caucus"
     spec:
       automountServiceAccountToken: false
-      # Shutdown takes 5 s for endpoint removal, then at most 3 s for leadership transfers, 5 s for clients and 60 s for
-      # storage.
-      terminationGracePeriodSeconds: 90
+      enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 7400
-        runAsGroup: 7400
         fsGroup: 7400
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 7400
+        runAsNonRoot: true
+        runAsUser: 7400
         seccompProfile:
           type: RuntimeDefault
+      # After the wait for a quorum, shutdown takes 5 s for endpoint removal, then at most 3 s for leadership transfers, 5 s for
+      # clients and 60 s for storage.
+      terminationGracePeriodSeconds: 3690
       affinity:
+        # Two nodes on one machine would fail together, and the cluster would lose its quorum.
         podAntiAffinity:
-          # Two nodes on one machine would fail together, and the cluster would lose its quorum.
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels:
-                  app.kubernetes.io/name: caucus
+                  app.kubernetes.io/name: "caucus"
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
+        - topologyKey: "topology.kubernetes.io/zone"
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
-              app.kubernetes.io/name: caucus
+              app.kubernetes.io/name: "caucus"
+      initContainers:
+        - name: prepare-volume
+          image: "caucus:0.1.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          command: [bash, /run/caucus/scripts/prepare-volume.sh]
+          env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: "metadata.namespace"
+            - name: POD_INDEX
+              valueFrom:
+                fieldRef:
+                  fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"
+            - name: INITIAL_PODS
+              value: "3"
+            - name: CAUCUS_NODE_DATA_DIR
+              value: /var/lib/caucus/data
+            - name: CAUCUS_ENDPOINTS
+              value: http://caucus-1.caucus-nodes.$(POD_NAMESPACE).svc:7400,http://caucus-2.caucus-nodes.$(POD_NAMESPACE).svc:7400,http://caucus-3.caucus-nodes.$(POD_NAMESPACE).svc:7400
+          resources:
+            requests:
+              cpu: 500m
+              memory: 512Mi
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/caucus
+            - name: scripts
+              mountPath: /run/caucus/scripts
       containers:
         - name: caucus
-          image: caucus
+          image: "caucus:0.1.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
           args: [server]
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef:
-                  fieldPath: metadata.name
+                  fieldPath: "metadata.name"
             - name: POD_NAMESPACE
               valueFrom:
                 fieldRef:
-                  fieldPath: metadata.namespace
+                  fieldPath: "metadata.namespace"
             # The node ID that a new volume requests. The volume stores the ID that the cluster has accepted.
             - name: CAUCUS_NODE_ID
               valueFrom:
                 fieldRef:
-                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            # A pod that has lost its volume joins under a new ID and replaces its former node.
-            - name: CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS
-              value: "true"
-            # Empty before Kubernetes 1.35, which does not expose the zone to pods.
+                  fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"
+            # Empty if the pod lacks this label. Kubernetes sets the standard zone label from version 1.35.
             - name: CAUCUS_NODE_ZONE
               valueFrom:
                 fieldRef:
-                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            - name: CAUCUS_NODE_DATA_DIR
-              value: /var/lib/caucus/data
-            # Caches follow the memory request. The pod has no limit, so they would otherwise follow the whole machine.
+                  fieldPath: "metadata.labels['topology.kubernetes.io/zone']"
+            # Caches follow the memory request. Without a limit, they would otherwise follow the whole machine.
             - name: CAUCUS_NODE_MEMORY_BYTES
               valueFrom:
                 resourceFieldRef:
                   resource: requests.memory
-            # Replaced and deleted values stay readable for four hours.
-            - name: CAUCUS_HISTORY_KEEP_SECONDS
-              value: "14400"
+            # A pod that has lost its volume joins under a new ID and replaces its former node.
+            - name: CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS
+              value: "true"
+            - name: CAUCUS_NODE_DATA_DIR
+              value: /var/lib/caucus/data
             - name: CAUCUS_LISTEN_CLIENT
               value: 0.0.0.0:7400
             - name: CAUCUS_LISTEN_PEER
@@ -96,11 +139,25 @@ spec:
               value: $(POD_NAME).caucus-nodes.$(POD_NAMESPACE).svc:7400
             - name: CAUCUS_LISTEN_ADVERTISE_PEER
               value: $(POD_NAME).caucus-nodes:7401
+            # No setting depends on the number of pods, so scaling restarts none of them.
             - name: CAUCUS_CLUSTER_INITIAL_PLACEMENT
               value: >-
-                [{ id = 1, peer = "caucus-1.caucus-nodes:7401" },
+                [
+                { id = 1, peer = "caucus-1.caucus-nodes:7401" },
                 { id = 2, peer = "caucus-2.caucus-nodes:7401" },
-                { id = 3, peer = "caucus-3.caucus-nodes:7401" }]
+                { id = 3, peer = "caucus-3.caucus-nodes:7401" },
+                ]
+            - name: CAUCUS_CLUSTER_INITIAL_NODES
+              value: "3"
+            - name: CAUCUS_CLUSTER_REPLICATION
+              value: "3"
+            - name: CAUCUS_HISTORY_KEEP_SECONDS
+              value: "14400"
+            - name: CAUCUS_HISTORY_KEEP_REVISIONS
+              value: "0"
+            # The command line in this container, for the preStop hook and `kubectl exec`.
+            - name: CAUCUS_ENDPOINTS
+              value: http://$(POD_NAME).caucus-nodes.$(POD_NAMESPACE).svc:7400
           ports:
             - name: client
               containerPort: 7400
@@ -125,22 +182,25 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A hung node does not get the long wait for a quorum.
+            terminationGracePeriodSeconds: 90
           lifecycle:
             preStop:
               exec:
-                command: [sleep, "5"]
+                command: [bash, /run/caucus/scripts/pre-stop.sh, "3600"]
           resources:
             requests:
               cpu: 500m
               memory: 512Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - name: data
               mountPath: /var/lib/caucus
+            - name: scripts
+              mountPath: /run/caucus/scripts
+      volumes:
+        - name: scripts
+          configMap:
+            name: caucus-scripts
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -148,4 +208,4 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            storage: 10Gi
+            storage: "10Gi"

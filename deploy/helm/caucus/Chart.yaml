@@ -1,0 +1,7 @@
+apiVersion: v2
+name: caucus
+description: A sharded Raft coordination service with the etcd and ZooKeeper protocols
+type: application
+version: 0.1.0
+appVersion: 0.1.0
+kubeVersion: ">=1.31.0-0"

@@ -1,0 +1,48 @@
+{{- define "caucus.name" -}}
+{{- $default := ternary .Release.Name (printf "%s-caucus" .Release.Name) (contains "caucus" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $default -}}
+{{- end -}}
+
+{{/* A selector is immutable, and the plain manifests select by this one label. Its value therefore identifies the release. */}}
+{{- define "caucus.selector" -}}
+app.kubernetes.io/name: {{ include "caucus.name" . | quote }}
+{{- end -}}
+
+{{- define "caucus.labels" -}}
+{{ include "caucus.selector" . }}
+app.kubernetes.io/part-of: caucus
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service | quote }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | quote }}
+{{- end -}}
+
+{{/* The common labels and further ones. The argument is (list ROOT LABELS). */}}
+{{- define "caucus.labelsWith" -}}
+{{- merge (include "caucus.labels" (first .) | fromYaml) (last . | default dict) | toYaml -}}
+{{- end -}}
+
+{{/* The domain of the pods' names, in a form that Kubernetes expands in an environment variable. */}}
+{{- define "caucus.clientDomain" -}}
+{{ include "caucus.name" . }}-nodes.$(POD_NAMESPACE).svc
+{{- end -}}
+
+{{/* A wildcard certificate requires at least two labels after the asterisk, so peer TLS uses the longer names. */}}
+{{- define "caucus.peerDomain" -}}
+{{- if eq .Values.tls.peer.mode "off" -}}
+{{ include "caucus.name" . }}-nodes
+{{- else -}}
+{{ include "caucus.clientDomain" . }}
+{{- end -}}
+{{- end -}}
+
+{{- define "caucus.scheme" -}}
+{{ ternary "https" "http" .Values.tls.client.enabled }}
+{{- end -}}
+
+{{/* The client URLs of the initial pods, which no scale-down removes. */}}
+{{- define "caucus.initialEndpoints" -}}
+{{- range $index := until (int .Values.replication) -}}
+{{- if $index }},{{ end -}}
+{{ include "caucus.scheme" $ }}://{{ include "caucus.name" $ }}-{{ add1 $index }}.{{ include "caucus.clientDomain" $ }}:7400
+{{- end -}}
+{{- end -}}

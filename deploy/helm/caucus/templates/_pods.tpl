@@ -1,0 +1,69 @@
+{{/* The fields that the pods of the StatefulSet and of the Jobs share. */}}
+{{- define "caucus.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $field := list "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}
+{{- with get $.Values $field }}
+{{ dict $field . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* The fields that all containers share. */}}
+{{- define "caucus.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end -}}
+
+{{/* An environment variable from the downward API. The argument is (list NAME FIELD). */}}
+{{- define "caucus.podField" -}}
+- name: {{ first . }}
+  valueFrom:
+    fieldRef:
+      fieldPath: {{ last . | quote }}
+{{- end -}}
+
+{{/* A map from each directory in /run/caucus to the Secret that it holds. */}}
+{{- define "caucus.secrets" -}}
+{{- $name := include "caucus.name" . -}}
+{{- if .Values.tls.client.enabled }}
+client-tls: {{ .Values.tls.client.existingSecret | default (printf "%s-client-tls" $name) | quote }}
+{{- end }}
+{{- if ne .Values.tls.peer.mode "off" }}
+peer-tls: {{ .Values.tls.peer.existingSecret | default (printf "%s-peer-tls" $name) | quote }}
+{{- end }}
+{{- if .Values.auth.enabled }}
+auth: {{ quote .Values.auth.existingSecret }}
+{{- end }}
+{{- if and .Values.backup.enabled .Values.backup.encryptionSecret }}
+backup: {{ quote .Values.backup.encryptionSecret }}
+{{- end }}
+{{- end -}}
+
+{{- define "caucus.secretMounts" -}}
+{{- range $directory, $_ := . }}
+- name: {{ $directory }}
+  mountPath: /run/caucus/{{ $directory }}
+  readOnly: true
+{{- end }}
+{{- end -}}
+
+{{/* A script with its prelude. The argument is (list ROOT FILE). */}}
+{{- define "caucus.script" -}}
+{{ (first .).Files.Get "scripts/client.sh" }}
+{{ (first .).Files.Get (printf "scripts/%s" (last .)) | trim }}
+{{- end -}}

@@ -1,0 +1,87 @@
+{{- $name := include "caucus.name" . -}}
+{{- $secrets := pick (include "caucus.secrets" . | fromYaml) "client-tls" "auth" -}}
+{{- $jobs := dict "pre-upgrade" "pre-install,pre-upgrade,pre-rollback" -}}
+{{- if .Values.auth.enabled }}{{ $_ := set $jobs "enable-auth" "post-install,post-upgrade,post-rollback" }}{{ end -}}
+{{- range $job, $events := $jobs }}
+{{- with $ }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-{{ $job }}
+  labels:
+    {{- include "caucus.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ $events }}
+    # A failed Job stays, so that its log can be read.
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: {{ int .Values.hooks.timeoutSeconds }}
+  template:
+    metadata:
+      # The Services and the disruption budget must not select this pod.
+      labels:
+        {{- merge (dict "app.kubernetes.io/name" (printf "%s-hook" $name)) .Values.podLabels | toYaml | nindent 8 }}
+      {{- with .Values.hooks.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      restartPolicy: Never
+      {{- include "caucus.pod" . | nindent 6 }}
+      {{- with .Values.nodeAffinity }}
+      affinity:
+        nodeAffinity:
+          {{- toYaml . | nindent 10 }}
+      {{- end }}
+      containers:
+        - name: {{ $job }}
+          {{- include "caucus.container" . | nindent 10 }}
+          # The script is inline, because a hook can run before the release's ConfigMap exists.
+          command:
+            - bash
+            - -c
+            - |
+              {{- include "caucus.script" (list . (printf "%s.sh" $job)) | replace "$" "$$" | nindent 14 }}
+          env:
+            {{- include "caucus.podField" (list "POD_NAMESPACE" "metadata.namespace") | nindent 12 }}
+            - name: CAUCUS_ENDPOINTS
+              value: {{ include "caucus.initialEndpoints" . }}
+            {{- include "caucus.clientTls" . | nindent 12 }}
+            {{- if eq $job "pre-upgrade" }}
+            - name: STATEFULSET
+              value: {{ quote $name }}
+            - name: REPLICAS
+              value: {{ int .Values.replicaCount | quote }}
+            - name: PREVIOUS_REPLICAS
+              value: {{ lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int | quote }}
+            - name: CHECK_QUORUM
+              value: {{ quote .Values.rollout.checkQuorum }}
+            # The settings of the first pod, for `caucus config check`.
+            - name: POD_NAME
+              value: {{ $name }}-1
+            - name: CAUCUS_NODE_ID
+              value: "1"
+            {{- include "caucus.settings" . | nindent 12 }}
+            {{- end }}
+          resources:
+            {{- toYaml .Values.hooks.resources | nindent 12 }}
+          {{- with $secrets }}
+          volumeMounts:
+            {{- include "caucus.secretMounts" . | trim | nindent 12 }}
+          {{- end }}
+      {{- with $secrets }}
+      volumes:
+        {{- range $directory, $secret := . }}
+        - name: {{ $directory }}
+          secret:
+            secretName: {{ quote $secret }}
+            {{- if and (eq $job "pre-upgrade") (eq $directory "client-tls") $.Values.tls.client.issuerRef }}
+            # cert-manager issues the first certificate after this Job.
+            optional: true
+            {{- end }}
+        {{- end }}
+      {{- end }}
+{{- end }}
+{{- end }}

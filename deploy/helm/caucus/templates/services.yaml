@@ -1,0 +1,49 @@
+# The client service, which routes to any ready node.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "caucus.name" . | quote }}
+  labels:
+    {{- include "caucus.labels" . | nindent 4 }}
+  {{- with .Values.service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.type }}
+  selector:
+    {{- include "caucus.selector" . | nindent 4 }}
+  ports:
+    - name: client
+      port: 7400
+      targetPort: client
+    {{- range .Values.extraPorts }}
+    - name: {{ quote .name }}
+      port: {{ int .port }}
+      targetPort: {{ quote .name }}
+      protocol: {{ .protocol | default "TCP" }}
+    {{- end }}
+---
+# The headless service that gives each node a DNS name. Nodes must resolve each other before any of them is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "caucus.name" . }}-nodes
+  labels:
+    {{- include "caucus.labels" . | nindent 4 }}
+    app.kubernetes.io/component: nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "caucus.selector" . | nindent 4 }}
+  ports:
+    - name: client
+      port: 7400
+      targetPort: client
+    - name: peer
+      port: 7401
+      targetPort: peer
+    - name: probes
+      port: 7402
+      targetPort: probes

@@ -1,0 +1,158 @@
+# The default values. docs/operate/helm.md describes the procedures, and values.schema.json validates the values.
+
+# The name of the StatefulSet and the client Service, and the prefix of all other names. Empty: the release name, followed by
+# "-caucus" unless it contains that word.
+fullnameOverride: ""
+# The DNS domain of the Kubernetes cluster, for the names in certificates.
+clusterDomain: cluster.local
+
+image:
+  repository: caucus
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # The names of Secrets with registry credentials.
+  pullSecrets: []
+
+# The number of nodes, at least `replication`. Change it with `helm upgrade`, which drains the nodes that it removes.
+replicaCount: 3
+# The number of replicas of each group: 3 or 5. Fixed when the cluster is created.
+replication: 3
+
+# Each pod's volume. Fixed when the release is installed.
+persistence:
+  size: 10Gi
+  # Empty: the default storage class.
+  storageClass: ""
+
+# A node sizes its caches for the memory request.
+resources:
+  requests:
+    cpu: 500m
+    memory: 512Mi
+
+# Compaction discards the history that is beyond both limits. 0 disables a limit.
+history:
+  keepSeconds: 14400
+  keepRevisions: 0
+
+# Each TLS section requires either `existingSecret`, with the keys tls.crt, tls.key and ca.crt, or `issuerRef`, a cert-manager
+# issuer that provides ca.crt, such as {name: my-ca, kind: ClusterIssuer}.
+tls:
+  client:
+    enabled: false
+    existingSecret: ""
+    issuerRef: {}
+    # Further DNS names of the certificate that cert-manager issues.
+    extraDnsNames: []
+    # Require client certificates signed by ca.crt (mutual TLS).
+    requireCertificate: false
+  peer:
+    # "off" or "only". A running cluster passes through "accept" and "use", with one upgrade for each step.
+    mode: "off"
+    existingSecret: ""
+    issuerRef: {}
+
+auth:
+  # Create the user `root` and enable authentication.
+  enabled: false
+  # A Secret whose key `password` holds the password of `root`.
+  existingSecret: ""
+
+# Scheduled backups require either `s3.url` or `existingClaim`.
+backup:
+  enabled: false
+  s3:
+    # s3://BUCKET/PREFIX
+    url: ""
+    # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and related variables. Empty: the pod's own identity.
+    existingSecret: ""
+  # A ReadWriteMany volume claim.
+  existingClaim: ""
+  # A Secret whose key `key` holds the encryption key, at least 32 characters. Empty: no encryption.
+  encryptionSecret: ""
+  everyMinutes: 15
+  fullEveryHours: 24
+  # 0: keep all backups.
+  keepDays: 7
+
+zones:
+  # The pod label with the node's zone. Kubernetes 1.35 and later copy the default label from the machine to the pod.
+  podLabel: topology.kubernetes.io/zone
+  # The machine label by which pods are spread evenly.
+  topologyKey: topology.kubernetes.io/zone
+  # ScheduleAnyway or DoNotSchedule.
+  whenUnsatisfiable: ScheduleAnyway
+  # The preferred zone of all leaders. Empty: any zone.
+  leaderZone: ""
+
+# "required" runs each pod on a separate machine. "preferred" lets pods share a machine, for development.
+antiAffinity: required
+nodeAffinity: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# An existing ServiceAccount, for example one with an identity for S3.
+serviceAccountName: ""
+podAnnotations: {}
+podLabels: {}
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 7400
+  runAsGroup: 7400
+  fsGroup: 7400
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+disruptionBudget:
+  enabled: true
+
+rollout:
+  # The pause between two pods of a rollout.
+  minReadySeconds: 10
+  # The longest time for which a terminating pod keeps running while a group needs it for its quorum.
+  quorumWaitSeconds: 3600
+  # Refuse an upgrade if the restart of the first pod would cost a group its quorum.
+  checkQuorum: true
+
+# The Jobs that run before and after an installation, an upgrade or a rollback.
+hooks:
+  # The time limit of a Job, which includes the drain of a scale-down.
+  timeoutSeconds: 3600
+  podAnnotations: {}
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
+
+monitoring:
+  # The `job` label in the metrics, the alerts and the dashboards. Each cluster in one Prometheus requires its own.
+  job: caucus
+  # The ServiceMonitor and the alerts require the Prometheus Operator, which may select them by their labels.
+  serviceMonitor:
+    enabled: false
+    interval: 15s
+    labels: {}
+  alerts:
+    enabled: false
+    labels: {}
+  # A ConfigMap for Grafana's dashboard sidecar.
+  dashboards:
+    enabled: false
+    labels:
+      grafana_dashboard: "1"
+
+# Further settings from `caucus config reference`, by section, such as {log: {format: json}}.
+extraConfig: {}
+# Further ports of the container and the client Service, such as [{name: zookeeper, port: 2181}].
+extraPorts: []
+# Further entries of the server container and its pod, in Kubernetes' own format.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
