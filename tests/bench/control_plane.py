@@ -33,7 +33,8 @@ class ControlPlane(System):
     def start(self) -> None:
         store = free_port_row(3)
         self.spawn("store", [str(self.caucus), "dev", "--nodes", "1", "--port", str(store), "--data-dir", "store"])
-        subprocess.run([self.caucus, "cert", "--dir", "certs"], cwd=self.directory, capture_output=True, check=True)
+        for command in ([str(self.caucus), "cert", "--dir", "certs"], ["openssl", "genrsa", "-out", "accounts.key", "2048"]):
+            subprocess.run(command, cwd=self.directory, capture_output=True, check=True)
         self.context = ssl.create_default_context(cafile=self.directory / "certs/ca.crt")
         (self.directory / "tokens.csv").write_text(f"{self.token},test,test,system:masters\n")
         self.kubeconfig.touch(0o600)
@@ -46,8 +47,8 @@ class ControlPlane(System):
             str(self.binaries / "kube-apiserver"), f"--bind-address={HOST}", f"--advertise-address={HOST}",
             f"--secure-port={self.url.rsplit(':', 1)[1]}", f"--etcd-servers=http://{HOST}:{store}",
             "--tls-cert-file=certs/node.crt", "--tls-private-key-file=certs/node.key", "--token-auth-file=tokens.csv",
-            "--authorization-mode=RBAC", "--service-account-key-file=certs/client.key",
-            "--service-account-signing-key-file=certs/client.key", f"--service-account-issuer=https://{HOST}",
+            "--authorization-mode=RBAC", "--service-account-key-file=accounts.key",
+            "--service-account-signing-key-file=accounts.key", f"--service-account-issuer=https://{HOST}",
             "--service-cluster-ip-range=10.0.0.0/24", "--endpoint-reconciler-type=none",
             "--disable-admission-plugins=ServiceAccount"])
         self.wait_until(lambda: self.responds("/api/v1/namespaces/default"), log)
@@ -67,7 +68,8 @@ class ControlPlane(System):
                 self.request(path, "POST", {"metadata": {"name": f"{plural}.{group}"}, "spec": {
                     "group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
                     "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}]}})
-        self.wait_until(lambda: all(self.responds(f"/apis/{group}/v1/{kind.lower()}s") for group, kind in CUSTOM_RESOURCES), log)
+        paths = [f"/apis/{group}/v1/{kind.lower()}s" for group, kind in CUSTOM_RESOURCES]
+        self.wait_until(lambda: all(map(self.responds, paths)), log)
 
     def responds(self, path: str) -> bool:
         try:

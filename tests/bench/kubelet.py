@@ -1,7 +1,7 @@
 """A stand-in for the kubelet, cluster DNS and cert-manager, which runs the pods of a real API server as local processes.
 
-Each pod has its own loopback address. Each container has its own mount namespace, with the pod's volumes at their real paths and
-a hosts file as its only resolver. Commands, probes and hooks are those of the pod; only the listen address 0.0.0.0 is replaced.
+Each pod has its own loopback address. Each container has its own mount namespace, with the pod's volumes at their real paths
+and a hosts file as its only resolver. Commands, probes and hooks are the pod's own; only the address 0.0.0.0 is replaced.
 """
 
 import base64
@@ -12,11 +12,12 @@ import random
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import threading
 import time
 import traceback
-from typing import Any
+from typing import Any, Self
 
 from control_plane import REQUEST_ERRORS, ControlPlane
 from systems import Failed, fetch
@@ -199,7 +200,7 @@ class Kubelet:
         (directory / "nsswitch.conf").write_text("hosts: files\n")
         (directory / "hosts").touch()
 
-    def __enter__(self) -> "Kubelet":
+    def __enter__(self) -> Self:
         self.api.request("/api/v1/namespaces", "POST", {"metadata": {"name": self.namespace}})
         threading.Thread(target=self.run, daemon=True).start()
         return self
@@ -209,7 +210,7 @@ class Kubelet:
             self.stopping.set()
         for process in self.processes:
             if process.poll() is None:
-                os.killpg(process.pid, 9)
+                os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
 
     def pause(self, seconds: float) -> None:
@@ -224,7 +225,8 @@ class Kubelet:
         return self.api.request(f"/api/v1/namespaces/{self.namespace}/{kind}/{name}", may_be_absent=True) is not None
 
     def create_secret(self, name: str, data: dict[str, str]) -> None:
-        self.api.request(f"/api/v1/namespaces/{self.namespace}/secrets", "POST", {"metadata": {"name": name}, "stringData": data})
+        secret = {"metadata": {"name": name}, "stringData": data}
+        self.api.request(f"/api/v1/namespaces/{self.namespace}/secrets", "POST", secret)
 
     def issue(self, secret: str, hosts: list[str]) -> None:
         """Creates a TLS secret from a CA of its own."""

@@ -4,7 +4,6 @@ import base64
 import http.client
 import json
 import os
-import pathlib
 import shutil
 import ssl
 import subprocess
@@ -78,9 +77,13 @@ class Release:
     def servers(self) -> list[Pod]:
         return [pod for pod in self.kubelet.pods.values() if "subdomain" in pod.spec]
 
-    def caucus(self, *arguments: str, ordinal: int = 2) -> Any:
+    def command(self, *arguments: str) -> str:
+        """Runs the command line in pod 2."""
         credentials = ["--user", "root", "--password", self.password] if self.password else []
-        return json.loads(self.pod(ordinal).execute("caucus", *arguments, "-o", "json", *credentials))
+        return self.pod(2).execute("caucus", *arguments, *credentials)
+
+    def caucus(self, *arguments: str) -> Any:
+        return json.loads(self.command(*arguments, "-o", "json"))
 
     def wait(self, what: str, condition: Callable[[], object]) -> None:
         deadline = time.monotonic() + TIMEOUT_S
@@ -94,7 +97,8 @@ class Release:
         pod = self.pod(ordinal)
         self.kubelet.down.add(pod.name)
         # A write to a process that is being killed would fail without a loss of quorum.
-        self.wait("the writer to avoid the pod", lambda count=len(self.acknowledged): len(self.acknowledged) > count + 1)
+        count = len(self.acknowledged)
+        self.wait("the writer to avoid the pod", lambda: len(self.acknowledged) > count + 1)
         assert pod.process
         pod.process.kill()
 
@@ -133,7 +137,8 @@ class Release:
             connection.sock = context.wrap_socket(connection.sock, server_hostname=f"caucus.{self.kubelet.namespace}.svc")
         credentials = base64.b64encode(f"root:{self.password}".encode()).decode()
         try:
-            connection.request("PUT", f"/v1/kv{key}", b"1", {"authorization": f"Basic {credentials}"} if self.password else {})
+            headers = {"authorization": f"Basic {credentials}"} if self.password else {}
+            connection.request("PUT", f"/v1/kv/{key.replace('/', '%2F')}", b"1", headers)
             response = connection.getresponse()
             require(response.status < 300, f"{response.status} {response.read()[:200]!r}")
         finally:
@@ -159,8 +164,7 @@ class Release:
         self.stopping.set()
         self.writer.join()
         self.check_writes("the end of the load")
-        credentials = ["--user", "root", "--password", self.password] if self.password else []
-        lines = self.pod(2).execute("caucus", "kv", "export", *credentials).splitlines()
+        lines = self.command("kv", "export").splitlines()
         lost = set(self.acknowledged) - {json.loads(line)["key"] for line in lines}
         require(self.acknowledged and not lost, f"{len(lost)} of {len(self.acknowledged)} acknowledged writes are lost")
 
@@ -168,5 +172,5 @@ class Release:
         self.crash(ordinal)
         pod = self.pod(ordinal)
         self.wait("the process to exit", lambda: not pod.is_ready)
-        shutil.rmtree(pathlib.Path(pod.volumes["data"], "data"))
+        shutil.rmtree(pod.volumes["data"] / "data")
         self.kubelet.down.clear()
