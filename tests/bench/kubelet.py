@@ -71,7 +71,8 @@ class Pod:
         return path
 
     def environment(self, container: Any) -> dict[str, str]:
-        variables = {"PATH": str(self.kubelet.programs)}
+        # The default endpoint, 127.0.0.1, belongs to no pod here.
+        variables = {"PATH": str(self.kubelet.programs), "CAUCUS_ENDPOINTS": f"http://{self.address}:7400"}
         for variable in container["env"]:
             source = variable.get("valueFrom", {})
             if "resourceFieldRef" in source:

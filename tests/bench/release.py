@@ -168,6 +168,13 @@ class Release:
         lost = set(self.acknowledged) - {json.loads(line)["key"] for line in lines}
         require(self.acknowledged and not lost, f"{len(lost)} of {len(self.acknowledged)} acknowledged writes are lost")
 
+    def uninstall(self) -> None:
+        """The pods must not wait for each other's quorum."""
+        begin = time.monotonic()
+        self.run("helm", "uninstall", "caucus")
+        self.wait("the pods to stop", lambda: not self.servers())
+        note(f"uninstallation: {time.monotonic() - begin:.0f} s")
+
     def lose_volume(self, ordinal: int) -> None:
         self.crash(ordinal)
         pod = self.pod(ordinal)

@@ -44,7 +44,7 @@ spec:
     {{- range $file := list "prometheus/rules.yml" "prometheus/alerts.yml" }}
     {{- $text := $.Files.Get $file | required (printf "%s is missing; the chart requires symbolic links" $file) }}
     {{- /* Alerts on recorded series need the job too, or they would fire once for each release. */}}
-    {{- $text = regexReplaceAll "(expr: job:\\w+:\\w+) " $text "${1}{job=\"caucus\"} " }}
+    {{- $text = regexReplaceAll "(expr: \\w+:\\w+:\\w+) " $text "${1}{job=\"caucus\"} " }}
     {{- ($text | replace "job=\"caucus\"" (printf "job=%q" $job) | fromYaml).groups | toYaml | nindent 4 }}
     {{- end }}
 {{- end }}
