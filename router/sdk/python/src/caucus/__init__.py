@@ -1,0 +1,82 @@
+"""A client for the Caucus coordination service: `Client` is synchronous, and `AsyncClient` is for asyncio."""
+
+from caucus import txn
+from caucus.client import AsyncClient, ClientOptions
+from caucus.config import AsyncConfig, ConfigEntry, ConfigUpdate
+from caucus.coordination import Leader
+from caucus.errors import (
+    AuthenticationError,
+    CaucusError,
+    ClosedError,
+    CompactedError,
+    ConditionFailedError,
+    LimitError,
+    LostError,
+    NotAcquiredError,
+    NotFoundError,
+    PermissionDeniedError,
+    RequestTimeoutError,
+    ServerError,
+    TLSError,
+    TransportError,
+    UnavailableError,
+)
+from caucus.leases import AsyncLease
+from caucus.locks import AsyncLeadership, AsyncLock
+from caucus.records import Record
+from caucus.services import AsyncRegistration, AsyncServices, HealthCheck, Instance
+from caucus.streams import AsyncListing, AsyncStream
+from caucus.sync import Client, Config, Leadership, Lease, Listing, Lock, Registration, Services, Stream, Topics
+from caucus.topics import AsyncTopics, Message
+from caucus.txn import TxnResult
+from caucus.watches import Change, WatchEvent
+
+__all__ = [
+    "AsyncClient",
+    "AsyncConfig",
+    "AsyncLeadership",
+    "AsyncLease",
+    "AsyncListing",
+    "AsyncLock",
+    "AsyncRegistration",
+    "AsyncServices",
+    "AsyncStream",
+    "AsyncTopics",
+    "AuthenticationError",
+    "CaucusError",
+    "Change",
+    "Client",
+    "ClientOptions",
+    "ClosedError",
+    "CompactedError",
+    "ConditionFailedError",
+    "Config",
+    "ConfigEntry",
+    "ConfigUpdate",
+    "HealthCheck",
+    "Instance",
+    "Leader",
+    "Leadership",
+    "Lease",
+    "LimitError",
+    "Listing",
+    "Lock",
+    "LostError",
+    "Message",
+    "NotAcquiredError",
+    "NotFoundError",
+    "PermissionDeniedError",
+    "Record",
+    "Registration",
+    "RequestTimeoutError",
+    "ServerError",
+    "Services",
+    "Stream",
+    "TLSError",
+    "Topics",
+    "TransportError",
+    "TxnResult",
+    "UnavailableError",
+    "WatchEvent",
+    "txn",
+]

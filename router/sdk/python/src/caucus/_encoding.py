@@ -1,0 +1,79 @@
+"""Converts keys and values between Python and the HTTP API."""
+
+import base64
+import json
+from typing import Any
+from urllib.parse import quote
+
+Key = str | bytes
+Fields = dict[str, Any]
+
+JSON = "application/json"
+_TEXT = "text/plain"
+_BYTES = "application/octet-stream"
+_INTEGER = "application/vnd.caucus.integer"
+_BINARY_TYPES = (bytes, bytearray, memoryview)
+
+
+def dump(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+
+def present(**fields: object) -> Fields:
+    """Returns the fields that are not `None`."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def key_bytes(key: Key) -> bytes:
+    return key.encode(errors="surrogateescape") if isinstance(key, str) else key
+
+
+def segment(name: Key) -> str:
+    """Encodes one path segment. Dot segments are escaped, because URL normalization would remove them."""
+    if not name:
+        raise ValueError("a key or a name must not be empty")
+    encoded = quote(key_bytes(name), safe="")
+    return encoded.replace(".", "%2E") if encoded in (".", "..") else encoded
+
+
+def key_fields(key: Key) -> dict[str, str]:
+    try:
+        return {"key": key_bytes(key).decode()}
+    except UnicodeDecodeError:
+        return {"key64": base64.b64encode(key_bytes(key)).decode()}
+
+
+def read_key(fields: Fields) -> str:
+    if "key64" in fields:
+        return base64.b64decode(fields["key64"]).decode(errors="surrogateescape")
+    return str(fields.get("key", ""))
+
+
+def _essence(content_type: str) -> str:
+    return content_type.partition(";")[0].strip().lower()
+
+
+def value_body(value: object, content_type: str | None) -> tuple[bytes, str]:
+    """Returns the request body that stores a value, and its media type."""
+    if isinstance(value, _BINARY_TYPES):
+        return bytes(value), content_type or _BYTES
+    if isinstance(value, str) and _essence(content_type or _TEXT) != JSON:
+        return value.encode(), content_type or _TEXT
+    return dump(value), content_type or JSON
+
+
+def value_fields(value: object, content_type: str | None = None) -> Fields:
+    """Returns the fields that carry a value inside a JSON body."""
+    if isinstance(value, _BINARY_TYPES):
+        return present(value64=base64.b64encode(value).decode(), content_type=content_type)
+    return {"value": value, **present(content_type=content_type)}
+
+
+def read_value(fields: Fields) -> Any:
+    """Decodes a value by its media type. The result is `None` if the response omits the value."""
+    if "value64" in fields:
+        return base64.b64decode(fields["value64"])
+    value = fields.get("value")
+    if isinstance(value, str) and _essence(fields.get("content_type", JSON)) not in (JSON, _TEXT, _INTEGER):
+        return value.encode()
+    return value

@@ -1,0 +1,164 @@
+"""Single HTTP exchanges with one endpoint. This is the only module that uses aiohttp."""
+
+import json
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import aiohttp
+from yarl import URL
+
+from caucus._encoding import Fields
+from caucus._request import Request
+from caucus.errors import ClosedError, ServerError, TLSError, TransportError, from_problem
+
+MESSAGE_BYTES_MAX = 64 << 20
+_FOREIGN_DETAIL_MAX = 200
+
+
+@contextmanager
+def _translated(context: str, is_write: bool) -> Iterator[None]:
+    try:
+        yield
+    except (aiohttp.ClientError, OSError) as cause:
+        # With TLS 1.3, the server's rejection of a client certificate arrives as an alert after the handshake.
+        is_tls = isinstance(cause, aiohttp.ClientSSLError) or "_ALERT_" in str(cause)
+        error = (TLSError if is_tls else TransportError)(f"{context} failed: {str(cause) or type(cause).__name__}")
+        if is_write and not is_tls and not isinstance(cause, aiohttp.ClientConnectorError):
+            error.outcome = "unknown"
+        raise error from cause
+
+
+class Response:
+    """A response whose body has not been read yet."""
+
+    def __init__(self, inner: aiohttp.ClientResponse, endpoint: int, context: str, is_write: bool) -> None:
+        self.endpoint = endpoint
+        self.context = context
+        self._inner = inner
+        self._is_write = is_write
+        self._buffer = bytearray()
+
+    def close(self) -> None:
+        """Closes the connection, unless it has returned to the pool at the end of the body."""
+        self._inner.close()
+
+    async def _fill(self) -> bool:
+        with _translated(self.context, self._is_write):
+            chunk = await self._inner.content.readany()
+        self._buffer += chunk
+        if len(self._buffer) > MESSAGE_BYTES_MAX:
+            raise self._invalid(f"the response exceeds {MESSAGE_BYTES_MAX} bytes")
+        return bool(chunk)
+
+    def _invalid(self, reason: str) -> TransportError:
+        error = TransportError(f"{self.context} failed: {reason}")
+        error.outcome = "unknown" if self._is_write else "not_applied"
+        return error
+
+    def _parse(self, text: bytes | bytearray) -> Fields:
+        try:
+            message = json.loads(text)
+        except ValueError as error:
+            raise self._invalid(f"the response is not valid JSON: {error}") from error
+        if not isinstance(message, dict):
+            raise self._invalid("the response is not a JSON object")
+        return message
+
+    async def read(self) -> bytes:
+        try:
+            while await self._fill():
+                pass
+            return bytes(self._buffer)
+        finally:
+            self.close()
+
+    async def json(self) -> Fields:
+        return self._parse(await self.read() or b"{}")
+
+    async def next_message(self) -> Fields:
+        """Returns the next line of a stream. The line reader of aiohttp has a limit below the size of a value."""
+        searched = 0
+        while (end := self._buffer.find(b"\n", searched)) < 0:
+            searched = len(self._buffer)
+            if not await self._fill():
+                raise self._invalid("the server closed the stream")
+        line = self._buffer[:end]
+        del self._buffer[: end + 1]
+        return self._parse(line)
+
+    async def error(self) -> ServerError:
+        status, body = self._inner.status, await self.read()
+        problem = self._parse(body) if self._inner.content_type == "application/problem+json" else {}
+        if "code" not in problem:
+            # The response comes from an intermediary, such as a proxy that has lost its backend.
+            problem = {
+                "code": f"http_{status}",
+                "detail": body[:_FOREIGN_DETAIL_MAX].decode(errors="replace").strip(),
+                "retryable": status >= 500 or status == 429,
+                "outcome": "unknown" if self._is_write and status >= 500 else "not_applied",
+            }
+        error = from_problem(self.context, problem | {"status": status})
+        retry_after = self._inner.headers.get("Retry-After", "")
+        error.retry_after = float(retry_after) if retry_after.isdecimal() else 0.0
+        return error
+
+
+class Pool:
+    """The connections to all endpoints."""
+
+    def __init__(self, bases: list[str], headers: dict[str, str], tls: ssl.SSLContext | None) -> None:
+        self.bases = bases
+        self.is_closed = False
+        self._headers = headers
+        self._tls = tls
+        self._session: aiohttp.ClientSession | None = None
+
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise ClosedError("the client is closed")
+
+    def _open_session(self) -> aiohttp.ClientSession:
+        self.check_open()
+        if self._session is None:
+            self._session = aiohttp.ClientSession(
+                # With a connection limit, watches and waiting locks could starve the keepalives.
+                connector=aiohttp.TCPConnector(limit=0, ssl=self._tls or True),
+                # The default timeout would end every stream after five minutes.
+                timeout=aiohttp.ClientTimeout(total=None),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                # This setting ignores the proxy variables and `.netrc`.
+                trust_env=False,
+            )
+        return self._session
+
+    async def begin(self, endpoint: int, request: Request) -> Response:
+        """Sends a request and returns the successful response, or raises the error that the server returned."""
+        context = f"{request} at {self.bases[endpoint]}"
+
+        # aiohttp resends a PUT or a DELETE after a disconnect, and would then report a request that may have been applied
+        # as a refused connection. It does not resend after an exception of another type.
+        async def without_retry(sent: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+            with _translated(context, request.is_write):
+                return await handler(sent)
+
+        body, headers = request.content()
+        with _translated(context, request.is_write):
+            inner = await self._open_session().request(
+                request.method,
+                # `encoded` disables the normalization of escapes and dot segments.
+                URL(self.bases[endpoint] + request.target(), encoded=True),
+                data=body,
+                headers=self._headers | headers,
+                allow_redirects=False,
+                middlewares=(without_retry,),
+            )
+        response = Response(inner, endpoint, context, request.is_write)
+        if inner.status >= 300:
+            raise await response.error()
+        return response
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if self._session is not None:
+            await self._session.close()

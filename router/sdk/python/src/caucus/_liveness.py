@@ -1,0 +1,101 @@
+"""Detects endpoints that are frozen or unreachable.
+
+Such an endpoint neither responds nor closes its connections. A timeout cannot distinguish it from a wait for a lock or a quiet
+watch, so the client probes `/healthz` on another connection. An endpoint counts as unresponsive only while another endpoint
+responds: a client with a slow network, or without an alternative, keeps waiting.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from caucus._http import Pool
+from caucus._request import Request
+from caucus._tasks import race
+from caucus.errors import ClosedError, ServerError, TransportError
+
+FRESH = 1.0
+"""The seconds for which a response proves that its endpoint is alive."""
+GRACE = 1.0
+"""The seconds that an endpoint has to respond before the others are probed."""
+INTERVAL = 3.0
+"""The seconds between probes during a long wait."""
+PROBE_TIMEOUT = 5.0
+RETRY_PAUSE = 0.2
+
+
+class Liveness:
+    """The time of each endpoint's last response, shared by all requests and streams of a client."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._responded = [-math.inf for _ in pool.bases]
+        # Concurrent requests share one probe.
+        self._probing = [asyncio.Lock() for _ in pool.bases]
+
+    def record(self, endpoint: int) -> None:
+        self._responded[endpoint] = time.monotonic()
+
+    async def is_unresponsive(self, endpoint: int) -> bool:
+        """An endpoint that refuses connections is not unresponsive, because a request to it fails immediately."""
+        if len(self._responded) == 1 or self._is_fresh(endpoint):
+            return False
+        return await race(self._probe(endpoint), self._alternative(endpoint)) != endpoint
+
+    @asynccontextmanager
+    async def limit(self, endpoint: int, seconds: float) -> AsyncIterator[None]:
+        """Raises `TimeoutError` in the block after `seconds`, or earlier if the endpoint becomes unresponsive."""
+        monitors: list[asyncio.Task[None]] = []
+        async with asyncio.timeout(seconds) as timeout:
+            # Most blocks end before the timer fires, and need no task.
+            timer = asyncio.get_running_loop().call_later(
+                FRESH, lambda: monitors.append(asyncio.create_task(self._monitor(endpoint, timeout)))
+            )
+            try:
+                yield
+            finally:
+                timer.cancel()
+                for monitor in monitors:
+                    monitor.cancel()
+
+    async def _monitor(self, endpoint: int, timeout: asyncio.Timeout) -> None:
+        if len(self._responded) == 1:
+            return
+        with suppress(ClosedError):
+            while await race(self._response(endpoint), self._alternative(endpoint)) == endpoint:
+                await asyncio.sleep(INTERVAL)
+            if not timeout.expired():
+                timeout.reschedule(0)
+
+    def _is_fresh(self, endpoint: int) -> bool:
+        return time.monotonic() - self._responded[endpoint] < FRESH
+
+    async def _alternative(self, endpoint: int) -> int:
+        """Returns another endpoint that responds after the grace period."""
+        await asyncio.sleep(GRACE)
+        return await race(*(self._response(other) for other in range(len(self._responded)) if other != endpoint))
+
+    async def _response(self, endpoint: int) -> int:
+        """Probes an endpoint until it responds."""
+        while True:
+            await self._probe(endpoint)
+            if self._is_fresh(endpoint):
+                return endpoint
+            await asyncio.sleep(RETRY_PAUSE)
+
+    async def _probe(self, endpoint: int) -> int:
+        """Returns when the endpoint has responded with any status, or the connection has failed."""
+        async with self._probing[endpoint]:
+            while not self._is_fresh(endpoint):
+                try:
+                    with suppress(ServerError):
+                        async with asyncio.timeout(PROBE_TIMEOUT):
+                            await (await self._pool.begin(endpoint, Request("GET", "/healthz"))).read()
+                    self.record(endpoint)
+                except TimeoutError:
+                    continue
+                except TransportError:
+                    break
+        return endpoint

@@ -1,0 +1,58 @@
+"""Validates the endpoints, the credentials and the TLS files of a client."""
+
+import base64
+import os
+import ssl
+from collections.abc import Sequence
+
+from yarl import URL
+
+FilePath = str | os.PathLike[str]
+
+
+def parse_endpoints(endpoints: str | Sequence[str], default_scheme: str) -> list[str]:
+    """Returns `SCHEME://HOST:PORT` for each endpoint. An error never contains credentials."""
+    given = [text.strip() for text in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+    if any("@" in text for text in given):
+        raise ValueError("an endpoint must not contain credentials; pass `user` and `password`")
+    bases = [_base(text if "://" in text else f"{default_scheme}://{text}") for text in given if text]
+    if not bases:
+        raise ValueError("at least one endpoint is required")
+    if default_scheme == "https" and any(base.startswith("http:") for base in bases):
+        raise ValueError("`ca`, `cert` and `key` require https:// endpoints")
+    return bases
+
+
+def _base(text: str) -> str:
+    message = f"the endpoint {text!r} is not http://HOST:PORT or https://HOST:PORT"
+    try:
+        url = URL(text)
+    except ValueError as error:
+        raise ValueError(message) from error
+    if url.scheme not in ("http", "https") or not url.host or url.path_qs != "/":
+        raise ValueError(message)
+    return str(url.origin())
+
+
+def authorization(user: str | None, password: str | None, token: str | None) -> dict[str, str]:
+    if (user is None) != (password is None) or (user is not None and token is not None):
+        raise ValueError("pass either `user` and `password`, or `token`")
+    if user is not None:
+        return {"Authorization": "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()}
+    return {} if token is None else {"Authorization": f"Bearer {token.strip()}"}
+
+
+def tls_context(ca: FilePath | None, cert: FilePath | None, key: FilePath | None) -> ssl.SSLContext | None:
+    """Returns `None` without files, which selects the system's trusted CAs."""
+    if ca is None and cert is None and key is None:
+        return None
+    if cert is None and key is not None:
+        raise ValueError("`key` requires `cert`")
+    try:
+        context = ssl.create_default_context(cafile=ca)
+        if cert is not None:
+            # Without a password, OpenSSL would prompt on the terminal for an encrypted key.
+            context.load_cert_chain(cert, key, password="")
+    except OSError as error:
+        raise ValueError(f"failed to load the TLS files (ca={ca}, cert={cert}, key={key}): {error}") from error
+    return context

@@ -1,0 +1,62 @@
+"""The description of a request, independent of the endpoint that receives it."""
+
+import time
+import uuid
+from dataclasses import dataclass, field
+from typing import Self
+from urllib.parse import quote, urlencode
+
+from caucus._encoding import JSON, Fields, dump, key_bytes, value_body
+
+WAIT_MAX = 3600.0
+
+
+@dataclass
+class Request:
+    """Every request must be safe to repeat, either by its nature or through `once`."""
+
+    method: str
+    path: str
+    query: Fields = field(default_factory=dict)
+    json: Fields | None = None
+    body: bytes | None = None
+    headers: dict[str, str] = field(default_factory=dict)
+    wait_until: float | None = None
+    """The monotonic time until which the server may block. Each attempt sends the remaining seconds as `wait`."""
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path}"
+
+    @property
+    def is_write(self) -> bool:
+        return self.method != "GET"
+
+    def once(self) -> Self:
+        """Adds an idempotency key, so that the cluster executes the request once however often it is sent."""
+        self.headers["Idempotency-Key"] = uuid.uuid4().hex
+        return self
+
+    def with_value(self, value: object, content_type: str | None) -> Self:
+        self.body, self.headers["Content-Type"] = value_body(value, content_type)
+        return self
+
+    def remaining_wait(self) -> float:
+        return 0.0 if self.wait_until is None else min(max(self.wait_until - time.monotonic(), 0.0), WAIT_MAX)
+
+    def target(self) -> str:
+        """Returns the encoded path and query. Parameters that are `None` or `False` are omitted."""
+        given = {name: _parameter(value) for name, value in self.query.items() if value is not None and value is not False}
+        return f"{self.path}?{urlencode(given, quote_via=quote)}" if given else self.path
+
+    def content(self) -> tuple[bytes | None, dict[str, str]]:
+        """Returns the body and the headers of the next attempt."""
+        if self.json is None:
+            return self.body, self.headers
+        wait = {} if self.wait_until is None else {"wait": round(self.remaining_wait(), 3)}
+        return dump(self.json | wait), self.headers | {"Content-Type": JSON}
+
+
+def _parameter(value: object) -> bytes:
+    if value is True:
+        return b"true"
+    return key_bytes(value if isinstance(value, bytes) else str(value))

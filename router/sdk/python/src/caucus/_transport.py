@@ -1,0 +1,178 @@
+"""Failover and retries across the endpoints of a cluster."""
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+from caucus._encoding import Fields
+from caucus._http import Pool, Response
+from caucus._liveness import Liveness
+from caucus._request import Request
+from caucus._tasks import cancel
+from caucus.errors import CaucusError, LimitError, NotFoundError, RequestTimeoutError, ServerError, TLSError
+
+T = TypeVar("T")
+log = logging.getLogger("caucus")
+
+CONCURRENT_REQUESTS_MAX = 128
+"""Further requests wait within their timeout. Keepalives, streams and blocking requests are exempt."""
+_PAUSE_MIN = 0.1
+_PAUSE_MAX = 2.0
+_SERVER_TIMEOUT_MAX = 60.0
+
+
+def backoff(failures: int) -> float:
+    """Returns an exponential delay with jitter."""
+    return min(_PAUSE_MIN * 2.0 ** min(failures, 10), _PAUSE_MAX) * random.uniform(0.5, 1)
+
+
+def server_timeout(timeout: float) -> float:
+    """Returns the server's timeout for one attempt, which leaves time for an attempt at another node."""
+    return min(timeout * 0.4, _SERVER_TIMEOUT_MAX)
+
+
+async def _unread(response: Response) -> Response:
+    return response
+
+
+class Transport:
+    """Sends requests to the current endpoint, and owns the background tasks of a client."""
+
+    def __init__(self, pool: Pool, timeout: float) -> None:
+        self.pool = pool
+        self.timeout = timeout
+        self.liveness = Liveness(pool)
+        self._current = 0
+        self._slots = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Runs a task until it ends or the client closes."""
+        task = asyncio.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        if self.pool.is_closed:
+            task.cancel()
+        return task
+
+    async def close(self) -> None:
+        self.pool.is_closed = True
+        await cancel(list(self._tasks))
+        await self.pool.close()
+
+    def leave(self, endpoint: int) -> None:
+        """Switches to the next endpoint, unless a concurrent request has already switched."""
+        if self._current == endpoint:
+            self._current = (endpoint + 1) % len(self.pool.bases)
+
+    async def send(self, request: Request) -> Fields:
+        deadline = time.monotonic() + self.timeout + request.remaining_wait()
+        if request.wait_until is not None:
+            return await self._retry(request, Response.json, deadline)
+        try:
+            async with asyncio.timeout(self.timeout):
+                await self._slots.acquire()
+        except TimeoutError:
+            raise RequestTimeoutError(f"{request} failed: {CONCURRENT_REQUESTS_MAX} other requests are in flight") from None
+        try:
+            return await self._retry(request, Response.json, deadline)
+        finally:
+            self._slots.release()
+
+    async def find(self, request: Request) -> Fields | None:
+        """Like `send`, but returns `None` if the object does not exist."""
+        try:
+            return await self.send(request)
+        except NotFoundError as error:
+            # These codes report an unknown route, and not a missing object.
+            if error.code in ("not_found", "http_404"):
+                raise
+            return None
+
+    async def open(self, request: Request) -> Response:
+        """Opens a stream."""
+        return await self._retry(request, _unread, time.monotonic() + self.timeout)
+
+    async def _retry(self, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float) -> T:
+        count = len(self.pool.bases)
+        failures, tls_failures, is_unknown = 0, 0, False
+        while True:
+            endpoint = self._current
+            try:
+                return await self._attempt(endpoint, request, read, deadline - time.monotonic())
+            except CaucusError as error:
+                is_unknown = is_unknown or error.outcome == "unknown"
+                error.outcome = "unknown" if is_unknown else "not_applied"
+                if not error.transient:
+                    raise
+                failures += 1
+                tls_failures = tls_failures + 1 if isinstance(error, TLSError) else 0
+                # A failover must not evade a rate limit, which each node enforces separately.
+                is_limited = isinstance(error, LimitError)
+                if not is_limited:
+                    self.leave(endpoint)
+                pause = max(error.retry_after, backoff(failures // count)) if is_limited or failures % count == 0 else 0
+                if tls_failures == count or time.monotonic() + pause + min(_PAUSE_MIN, self.timeout / 10) >= deadline:
+                    raise
+                log.debug("%s; retrying in %.2f s", error, pause)
+            await asyncio.sleep(pause)
+
+    async def _attempt(
+        self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float, probe: bool = True
+    ) -> T:
+        started, is_sent = time.monotonic(), False
+        # An attempt that outlasts the server's timeout has lost its connection.
+        seconds = min(seconds, server_timeout(self.timeout) * 1.25 + request.remaining_wait())
+        try:
+            async with self.liveness.limit(endpoint, seconds):
+                # A frozen node executes a buffered write when it resumes, so a write goes only to a node that responds.
+                if probe and request.is_write and await self.liveness.is_unresponsive(endpoint):
+                    raise TimeoutError
+                is_sent = True
+                response = await self.pool.begin(endpoint, request)
+                self.liveness.record(endpoint)
+                return await read(response)
+        except ServerError:
+            self.liveness.record(endpoint)
+            raise
+        except TimeoutError:
+            waited = time.monotonic() - started
+            error = RequestTimeoutError(f"{request} at {self.pool.bases[endpoint]} failed: no response in {waited:.1f} s")
+            error.outcome = "unknown" if is_sent and request.is_write else "not_applied"
+            raise error from None
+
+    async def hedge(self, request: Request, ttl: float) -> float:
+        """Sends a keepalive, and returns the time at which the successful attempt started.
+
+        Whenever a fraction of the TTL passes without a response, the next endpoint receives the keepalive as well. The call
+        retries until it is cancelled or a permanent error occurs. The attempt timeout bounds the open attempts.
+        """
+        delay, first, offset = min(ttl / 6, 1.0), self._current, 0
+        attempts: dict[asyncio.Task[Fields], tuple[int, float]] = {}
+        try:
+            while True:
+                endpoint, offset = (first + offset) % len(self.pool.bases), offset + 1
+                attempt = self._attempt(endpoint, request, Response.json, self.timeout, probe=False)
+                attempts[asyncio.create_task(attempt)] = endpoint, time.monotonic()
+                done, _ = await asyncio.wait(attempts, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    (endpoint, sent), error = attempts.pop(task), task.exception()
+                    if error is None:
+                        self._current = endpoint if self._current == first else self._current
+                        return sent
+                    if not (isinstance(error, CaucusError) and error.transient):
+                        raise error
+                    log.debug("%s; retrying", error)
+                    await asyncio.sleep(min(delay, max(error.retry_after, _PAUSE_MIN)))
+        finally:
+            await cancel(attempts)
+
+
+class Api:
+    """A group of operations that share a transport."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport

@@ -1,0 +1,51 @@
+"""The asyncio client."""
+
+import math
+from collections.abc import Sequence
+from typing import TypedDict, Unpack
+
+from caucus._http import Pool
+from caucus._options import FilePath, authorization, parse_endpoints, tls_context
+from caucus._transport import Transport, server_timeout
+from caucus.config import AsyncConfig
+from caucus.coordination import CoordinationApi
+from caucus.keys import KeyApi
+from caucus.resources import AsyncResource
+from caucus.services import AsyncServices
+from caucus.topics import AsyncTopics
+
+
+class ClientOptions(TypedDict, total=False):
+    timeout: float
+    """The time limit of each request in seconds, including its retries. The default is 10."""
+    user: str | None
+    password: str | None
+    token: str | None
+    ca: FilePath | None
+    """The PEM file that replaces the system's trusted CAs."""
+    cert: FilePath | None
+    """The PEM file with the client certificate for mutual TLS."""
+    key: FilePath | None
+
+
+class AsyncClient(KeyApi, CoordinationApi, AsyncResource):
+    """A client of a cluster, for use in one event loop."""
+
+    def __init__(self, endpoints: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
+        """Creates a client without connecting. `endpoints` is a sequence or a comma-separated list of URLs."""
+        if unknown := options.keys() - ClientOptions.__optional_keys__:
+            raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
+        timeout = options.get("timeout", 10.0)
+        if not 0.01 <= timeout < math.inf:
+            raise ValueError("`timeout` must be finite and at least 0.01")
+        tls = tls_context(options.get("ca"), options.get("cert"), options.get("key"))
+        headers = authorization(options.get("user"), options.get("password"), options.get("token"))
+        headers["Caucus-Timeout"] = f"{server_timeout(timeout):.3f}"
+        super().__init__(Transport(Pool(parse_endpoints(endpoints, "https" if tls else "http"), headers, tls), timeout))
+        self.config = AsyncConfig(self._transport)
+        self.services = AsyncServices(self._transport)
+        self.topics = AsyncTopics(self._transport)
+
+    async def close(self) -> None:
+        """Ends all streams and keepalives. Leases, locks and registrations that are still open expire after their TTL."""
+        await self._transport.close()

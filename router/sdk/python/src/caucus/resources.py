@@ -1,0 +1,56 @@
+"""Objects that must be closed, and the calls that open them."""
+
+import functools
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, Generic, ParamSpec, Self, TypeVar
+
+from caucus.errors import CaucusError
+
+
+class AsyncResource(ABC):
+    """An asynchronous context manager that closes itself at the end of the block."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Closes the object. Further calls have no effect."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
+        try:
+            await self.close()
+        except CaucusError:
+            # A failure to close must not replace the exception of the block.
+            if error is None:
+                raise
+
+
+P = ParamSpec("P")
+R = TypeVar("R", bound=AsyncResource)
+
+
+class Opening(Generic[R]):
+    """A call that opens a resource. It supports both `await` and `async with`."""
+
+    def __init__(self, start: Callable[[], Coroutine[Any, Any, R]]) -> None:
+        self._start = start
+
+    def __await__(self) -> Generator[Any, None, R]:
+        return self._start().__await__()
+
+    async def __aenter__(self) -> R:
+        self._resource = await self._start()
+        return self._resource
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self._resource.__aexit__(*exception)
+
+
+def opens(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Opening[R]]:
+    @functools.wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> Opening[R]:
+        return Opening(lambda: function(*args, **kwargs))
+
+    return call

@@ -1,0 +1,118 @@
+"""Service registration and discovery."""
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass, fields
+from typing import Any, Literal
+
+from caucus._encoding import Fields, present, segment
+from caucus._request import Request
+from caucus._tasks import cancel
+from caucus._transport import Api, Transport, log
+from caucus.errors import CaucusError, NotFoundError
+from caucus.resources import AsyncResource, opens
+from caucus.streams import AsyncStream, StateSource, open_stream
+
+Status = Literal["passing", "warning", "critical"]
+
+
+@dataclass(frozen=True)
+class Instance:
+    id: str
+    address: str
+    port: int
+    tags: list[str]
+    metadata: Any
+    status: Status
+    note: str
+
+
+@dataclass(frozen=True)
+class HealthCheck:
+    """A check that the cluster runs: an HTTP path or a TCP port. The times are in seconds."""
+
+    http: str | None = None
+    tcp: int | None = None
+    interval: int = 10
+    timeout: int | None = None
+
+
+def _read_instances(message: Fields) -> list[Instance]:
+    return [Instance(**{field.name: found[field.name] for field in fields(Instance)}) for found in message["instances"]]
+
+
+class AsyncRegistration(AsyncResource):
+    """A registered instance. Without a health check, it sends heartbeats and registers again after an expiry."""
+
+    def __init__(self, transport: Transport, path: str, body: Fields) -> None:
+        self._transport = transport
+        self._path = path
+        self._body = body
+        self._health: Fields = {"status": "passing"}
+        # A heartbeat with the previous status must not overtake a change of the status.
+        self._sending = asyncio.Lock()
+        self._is_closed = False
+        self._tasks = [] if "check" in body else [transport.spawn(self._send_heartbeats(body["ttl"]))]
+
+    async def set_status(self, status: Status, note: str = "") -> None:
+        """Reports a status immediately, and in all later heartbeats."""
+        async with self._sending:
+            self._health = {"status": status, "note": note}
+            await self._transport.send(self._heartbeat())
+
+    async def close(self) -> None:
+        """Deregisters the instance."""
+        if not self._is_closed:
+            self._is_closed = True
+            await cancel(self._tasks)
+            await self._transport.find(Request("DELETE", self._path))
+
+    def _heartbeat(self) -> Request:
+        return Request("POST", f"{self._path}/heartbeat", json=self._health)
+
+    async def _send_heartbeats(self, ttl: int) -> None:
+        while True:
+            await asyncio.sleep(ttl / 3)
+            try:
+                async with self._sending, asyncio.timeout(self._transport.timeout):
+                    try:
+                        await self._transport.hedge(self._heartbeat(), ttl)
+                    except NotFoundError:
+                        body = self._body | {"status": self._health["status"]}
+                        await self._transport.send(Request("PUT", self._path, json=body))
+            except (CaucusError, TimeoutError) as error:
+                log.warning("the heartbeat of %s failed: %s", self._path, str(error) or "timeout")
+
+
+class AsyncServices(Api):
+    @opens
+    async def register(
+        self,
+        service: str,
+        instance: str,
+        address: str,
+        port: int,
+        *,
+        tags: Iterable[str] = (),
+        metadata: object = None,
+        ttl: int = 30,
+        check: HealthCheck | None = None,
+        critical_after: int | None = None,
+    ) -> AsyncRegistration:
+        """Registers an instance until the registration is closed."""
+        path = f"/v1/services/{segment(service)}/{segment(instance)}"
+        body = present(address=address, port=port, tags=list(tags), metadata=metadata, critical_after=critical_after)
+        body |= {"ttl": ttl} if check is None else {"check": present(**asdict(check))}
+        await self._transport.send(Request("PUT", path, json=body))
+        return AsyncRegistration(self._transport, path, body)
+
+    async def instances(self, service: str, *, healthy: bool = False, tag: str | None = None) -> list[Instance]:
+        """Lists the instances of a service. `healthy` omits the critical ones."""
+        request = Request("GET", f"/v1/services/{segment(service)}", {"healthy": healthy, "tag": tag})
+        return _read_instances(await self._transport.send(request))
+
+    @opens
+    async def watch(self, service: str) -> AsyncStream[list[Instance]]:
+        """Streams the current instances, and the full list again after each change."""
+        request = Request("GET", f"/v1/services/{segment(service)}/watch")
+        return await open_stream(self._transport, StateSource(request, ("instances",), _read_instances))

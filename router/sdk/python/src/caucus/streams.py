@@ -1,0 +1,183 @@
+"""Paged listings, and streams that resume on another node after a failure."""
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from typing import Generic, Self, TypeVar
+
+from caucus._encoding import Fields
+from caucus._http import Response
+from caucus._request import Request
+from caucus._tasks import cancel
+from caucus._transport import Transport, backoff, log
+from caucus.errors import CaucusError, RequestTimeoutError, from_problem
+from caucus.resources import AsyncResource
+
+T = TypeVar("T")
+
+BUFFERED_MAX = 16
+"""The number of items that a stream reads ahead. The server keeps the rest in its history."""
+SILENCE_MAX = 45.0
+"""A node sends a heartbeat every 15 s on a quiet stream. A stream that misses three has lost its connection."""
+
+
+class AsyncListing(Generic[T]):
+    """An asynchronous iterator that holds one page in memory."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        request: Request,
+        read: Callable[[Fields], list[T]],
+        continuation: Callable[[Fields], Fields | None],
+    ) -> None:
+        self._transport = transport
+        self._request: Request | None = request
+        self._read = read
+        self._continuation = continuation
+
+    async def next_page(self) -> list[T] | None:
+        """Returns the next page, or `None` after the last one. A failed call can be repeated."""
+        if (request := self._request) is None:
+            return None
+        page = await self._transport.send(request)
+        query = self._continuation(page)
+        self._request = None if query is None else replace(request, query=request.query | query)
+        return self._read(page)
+
+    async def __aiter__(self) -> AsyncIterator[T]:
+        while (page := await self.next_page()) is not None:
+            for item in page:
+                yield item
+
+
+class Source(ABC, Generic[T]):
+    """Decodes the messages of one kind of stream, and tracks the position at which the stream resumes."""
+
+    def __init__(self, request: Request, last_id: int | None = None) -> None:
+        self.request = request
+        self.last_id = last_id
+
+    async def prelude(self) -> T | None:
+        """Returns the next item that precedes the stream's messages, or `None` if no such item remains."""
+        return None
+
+    def reconnected(self) -> None:
+        """Discards the state that belongs to the previous connection."""
+
+    @abstractmethod
+    def decode(self, message: Fields) -> list[T]: ...
+
+
+class StateSource(Source[T]):
+    """A stream of complete states. The server repeats the current state after a reconnect, so repetitions are dropped."""
+
+    def __init__(self, request: Request, events: tuple[str, ...], read: Callable[[Fields], T]) -> None:
+        super().__init__(request)
+        self._events = events
+        self._read = read
+        self._previous: list[T] = []
+
+    def decode(self, message: Fields) -> list[T]:
+        if message.get("event") not in self._events or (state := [self._read(message)]) == self._previous:
+            return []
+        self._previous = state
+        return state
+
+
+class AsyncStream(AsyncResource, Generic[T]):
+    """An asynchronous iterator that retries transient failures until it is closed. A cancelled read loses no item."""
+
+    def __init__(self, transport: Transport, source: Source[T], response: Response) -> None:
+        self._transport = transport
+        self._source = source
+        self._response: Response | None = response
+        self._items: deque[T] = deque()
+        self._readable = asyncio.Event()
+        self._writable = asyncio.Event()
+        self._task = transport.spawn(self._follow())
+        self._task.add_done_callback(self._ended)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while not self._items:
+            if self._task.done():
+                error = None if self._task.cancelled() else self._task.exception()
+                raise error or StopAsyncIteration
+            self._readable.clear()
+            await self._readable.wait()
+        self._writable.set()
+        return self._items.popleft()
+
+    async def next(self, timeout: float | None = None) -> T:
+        """Returns the next item. After a `TimeoutError`, the stream remains usable."""
+        async with asyncio.timeout(timeout):
+            return await anext(self)
+
+    async def close(self) -> None:
+        """Closes the stream, which ends the iteration."""
+        await cancel([self._task])
+        self._items.clear()
+
+    def _ended(self, _: object) -> None:
+        self._disconnect()
+        self._readable.set()
+
+    def _disconnect(self) -> None:
+        if self._response is not None:
+            self._response.close()
+            self._response = None
+
+    async def _deliver(self, item: T) -> None:
+        while len(self._items) >= BUFFERED_MAX:
+            self._writable.clear()
+            await self._writable.wait()
+        self._items.append(item)
+        self._readable.set()
+
+    async def _follow(self) -> None:
+        failures = 0
+        while True:
+            started = time.monotonic()
+            try:
+                while (item := await self._source.prelude()) is not None:
+                    await self._deliver(item)
+                self._response = self._response or await _connect(self._transport, self._source)
+                await self._read(self._response)
+            except CaucusError as error:
+                if not error.transient:
+                    raise
+                log.warning("%s; resuming the stream", error)
+                if self._response is not None:
+                    self._transport.leave(self._response.endpoint)
+                self._disconnect()
+                failures = failures + 1 if time.monotonic() - started < SILENCE_MAX else 0
+                await asyncio.sleep(max(backoff(failures), error.retry_after))
+
+    async def _read(self, response: Response) -> None:
+        liveness = self._transport.liveness
+        while True:
+            try:
+                async with liveness.limit(response.endpoint, SILENCE_MAX):
+                    message = await response.next_message()
+            except TimeoutError:
+                raise RequestTimeoutError(f"{response.context} failed: the node is not responding") from None
+            if message.get("event") == "end":
+                raise from_problem(response.context, message)
+            for item in self._source.decode(message):
+                await self._deliver(item)
+
+
+async def _connect(transport: Transport, source: Source[T]) -> Response:
+    source.reconnected()
+    position = {} if source.last_id is None else {"Last-Event-ID": str(source.last_id)}
+    return await transport.open(replace(source.request, headers={"Accept": "application/x-ndjson"} | position))
+
+
+async def open_stream(transport: Transport, source: Source[T]) -> AsyncStream[T]:
+    return AsyncStream(transport, source, await _connect(transport, source))

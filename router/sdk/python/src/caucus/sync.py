@@ -1,0 +1,200 @@
+"""The synchronous client. Each class forwards to its asyncio form, which runs in the client's background thread."""
+
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Self, TypeVar, Unpack
+
+from caucus._blocking import Facade, LoopThread, Resource, blocking, wrapping
+from caucus.client import AsyncClient, ClientOptions
+from caucus.config import AsyncConfig, ConfigEntry, ConfigUpdate
+from caucus.coordination import Leader
+from caucus.errors import ClosedError
+from caucus.leases import AsyncLease
+from caucus.locks import AsyncLeadership, AsyncLock
+from caucus.records import Record
+from caucus.services import AsyncRegistration, AsyncServices, Instance
+from caucus.streams import AsyncListing, AsyncStream
+from caucus.topics import AsyncTopics, Message
+from caucus.txn import Compare
+from caucus.watches import WatchEvent
+
+T = TypeVar("T")
+L_co = TypeVar("L_co", bound=AsyncLease | AsyncLock, covariant=True)
+
+
+class Listing(Facade[AsyncListing[T]]):
+    """An iterable that holds one page in memory."""
+
+    def next_page(self) -> list[T] | None:
+        """Returns the next page, or `None` after the last one. A failed call can be repeated."""
+        return self._thread.run(self._inner.next_page)
+
+    def __iter__(self) -> Iterator[T]:
+        while (page := self.next_page()) is not None:
+            yield from page
+
+
+class Stream(Resource[AsyncStream[T]]):
+    """An iterator that retries transient failures until it is closed. Another thread can close it to end the iteration."""
+
+    def next(self, timeout: float | None = None) -> T:
+        """Returns the next item. After a `TimeoutError`, the stream remains usable."""
+        try:
+            return self._thread.run(lambda: self._inner.next(timeout))
+        except (StopAsyncIteration, ClosedError):
+            raise StopIteration from None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        return self.next()
+
+
+class _Losable(Resource[L_co]):
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Returns `True` when the object is lost or closed, or `False` after the timeout."""
+        with suppress(ClosedError):
+            return self._thread.run(lambda: self._inner.wait_lost(timeout))
+        return True
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        """Calls `callback` once, in a new thread, if the object is lost before it is closed."""
+
+        async def register() -> None:
+            self._inner.on_lost(threading.Thread(target=callback, name="caucus-on-lost", daemon=True).start)
+
+        self._thread.run(register)
+
+
+class Lease(_Losable[AsyncLease]):
+    """A lease that is kept alive until it is closed or lost. Closing it deletes its keys."""
+
+    @property
+    def id(self) -> str:
+        return self._inner.id
+
+    @property
+    def is_alive(self) -> bool:
+        return self._inner.is_alive
+
+    @property
+    def end_reason(self) -> str | None:
+        """The reason why the lease may have ended, or `None` while it is valid."""
+        return self._inner.end_reason
+
+
+class Lock(_Losable[AsyncLock]):
+    """A held lock. Closing it releases the lock, and raises `LostError` if it was lost earlier."""
+
+    @property
+    def key(self) -> str:
+        return self._inner.key
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which increases with each holder."""
+        return self._inner.token
+
+    @property
+    def fence(self) -> Compare:
+        """A comparison that is true only while the lock is held."""
+        return self._inner.fence
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is still held, as far as this process knows. The property sends no request."""
+        return self._inner.is_held
+
+    @property
+    def lease(self) -> Lease:
+        return Lease(self._thread, self._inner.lease)
+
+
+class Leadership(Lock):
+    """The leadership of an election. Closing it resigns."""
+
+    _inner: AsyncLeadership
+
+    def proclaim(self, value: object) -> None:
+        """Replaces the leader's JSON value. Raises `LostError` if the leadership has ended."""
+        self._thread.run(lambda: self._inner.proclaim(value))
+
+
+class Registration(Resource[AsyncRegistration]):
+    """A registered instance. Closing it deregisters the instance."""
+
+    set_status = blocking(AsyncRegistration.set_status)
+
+
+class Config(Facade[AsyncConfig]):
+    get = blocking(AsyncConfig.get)
+    put = blocking(AsyncConfig.put)
+    delete = blocking(AsyncConfig.delete)
+    rollback = blocking(AsyncConfig.rollback)
+    publish = blocking(AsyncConfig.publish)
+    effective = blocking(AsyncConfig.effective)
+    items = wrapping(AsyncConfig.items, Listing[ConfigEntry])
+    history = wrapping(AsyncConfig.history, Listing[ConfigEntry])
+    watch = wrapping(AsyncConfig.watch, Stream[ConfigUpdate])
+
+
+class Services(Facade[AsyncServices]):
+    register = wrapping(AsyncServices.register, Registration)
+    instances = blocking(AsyncServices.instances)
+    watch = wrapping(AsyncServices.watch, Stream[list[Instance]])
+
+
+class Topics(Facade[AsyncTopics]):
+    publish = blocking(AsyncTopics.publish)
+    offsets = blocking(AsyncTopics.offsets)
+    read = blocking(AsyncTopics.read)
+    subscribe = wrapping(AsyncTopics.subscribe, Stream[Message])
+    set_retention = blocking(AsyncTopics.set_retention)
+    delete = blocking(AsyncTopics.delete)
+    create_consumer = blocking(AsyncTopics.create_consumer)
+    delete_consumer = blocking(AsyncTopics.delete_consumer)
+    consume = wrapping(AsyncTopics.consume, Stream[Message])
+    fetch = blocking(AsyncTopics.fetch)
+    ack = blocking(AsyncTopics.ack)
+    seek = blocking(AsyncTopics.seek)
+
+
+class Client(Resource[AsyncClient]):
+    """A thread-safe client of a cluster, with the arguments and methods of `AsyncClient`."""
+
+    def __init__(self, endpoints: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
+        # Invalid arguments must fail before the thread starts.
+        inner = AsyncClient(endpoints, **options)
+        super().__init__(LoopThread(), inner)
+
+    get = blocking(AsyncClient.get)
+    put = blocking(AsyncClient.put)
+    delete = blocking(AsyncClient.delete)
+    delete_prefix = blocking(AsyncClient.delete_prefix)
+    increment = blocking(AsyncClient.increment)
+    items = wrapping(AsyncClient.items, Listing[Record])
+    transact = blocking(AsyncClient.transact)
+    compact = blocking(AsyncClient.compact)
+    watch = wrapping(AsyncClient.watch, Stream[WatchEvent])
+    lease = wrapping(AsyncClient.lease, Lease)
+    lock = wrapping(AsyncClient.lock, Lock)
+    campaign = wrapping(AsyncClient.campaign, Leadership)
+    leader = blocking(AsyncClient.leader)
+    observe = wrapping(AsyncClient.observe, Stream[Leader | None])
+
+    @property
+    def config(self) -> Config:
+        return Config(self._thread, self._inner.config)
+
+    @property
+    def services(self) -> Services:
+        return Services(self._thread, self._inner.services)
+
+    @property
+    def topics(self) -> Topics:
+        return Topics(self._thread, self._inner.topics)
+
+    def __exit__(self, *exception: object) -> None:
+        self._thread.close(self._inner)

@@ -1,0 +1,60 @@
+"""A TCP proxy that breaks the connections between a client and a node."""
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import AsyncIterator
+from typing import Literal
+
+from cluster import HOST
+
+Fault = Literal["drop", "swallow"] | bytes
+
+
+class Proxy:
+    """Each fault affects one response: it closes the connection, discards the response, or replaces it."""
+
+    def __init__(self, target: str) -> None:
+        self.endpoint = ""
+        self.faults: deque[Fault] = deque()
+        self._port = int(target.rpartition(":")[2])
+        self._connections: set[asyncio.Task[None]] = set()
+        self._streams: set[asyncio.StreamWriter] = set()
+        self._silenced: set[asyncio.StreamWriter] = set()
+
+    @contextlib.asynccontextmanager
+    async def serve(self) -> AsyncIterator["Proxy"]:
+        async with await asyncio.start_server(self._accept, HOST, 0) as server:
+            self.endpoint = f"{HOST}:{server.sockets[0].getsockname()[1]}"
+            try:
+                yield self
+            finally:
+                for connection in self._connections:
+                    connection.cancel()
+                await asyncio.gather(*self._connections, return_exceptions=True)
+
+    def silence(self) -> None:
+        """Discards the further responses on all open streams, without closing their connections."""
+        self._silenced |= self._streams
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._connections.add(asyncio.create_task(self._relay(reader, writer)))
+
+    async def _relay(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
+        with contextlib.closing(client):
+            responses, server = await asyncio.open_connection(HOST, self._port)
+            with contextlib.closing(server):
+                await asyncio.gather(self._copy(requests, server, deque()), self._copy(responses, client, self.faults))
+
+    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, faults: deque[Fault]) -> None:
+        while data := await reader.read(1 << 16):
+            fault = faults.popleft() if faults else None
+            if fault == "swallow" or writer in self._silenced:
+                return
+            if data.startswith(b"HTTP/") and b"ndjson" in data:
+                self._streams.add(writer)
+            if fault is not None:
+                writer.write(fault if isinstance(fault, bytes) else b"")
+                break
+            writer.write(data)
+        writer.close()

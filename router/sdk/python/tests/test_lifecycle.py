@@ -1,0 +1,109 @@
+"""The package, invalid arguments, cancellation and the closing of a client."""
+
+import asyncio
+import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import caucus
+from caucus import AsyncClient, Client
+from cluster import TIMEOUT, Cluster, eventually
+
+
+def test_the_package_is_installed_outside_the_checkout_with_its_types() -> None:
+    package = Path(caucus.__file__).parent
+    assert not package.is_relative_to(Path(__file__).parents[1])
+    assert (package / "py.typed").exists()
+
+
+@pytest.mark.parametrize("name", ["Client", "Config", "Services", "Topics", "Lock", "Leadership", "Registration", "Stream"])
+def test_both_forms_have_the_same_methods(name: str) -> None:
+    methods = {method for method in dir(getattr(caucus, f"Async{name}")) if not method.startswith("_")}
+    assert methods <= set(dir(getattr(caucus, name)))
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "options", "message"),
+    [
+        (" ,", {}, "at least one"),
+        ("ftp://127.0.0.1", {}, "is not http"),
+        ("127.0.0.1/v1", {}, "is not http"),
+        ("http://ann:secret@127.0.0.1", {}, "must not contain credentials"),
+        ("127.0.0.1", {"user": "ann"}, "password"),
+        ("127.0.0.1", {"ca": "missing.crt"}, "missing.crt"),
+        ("127.0.0.1", {"timeout": 0}, "timeout"),
+    ],
+)
+def test_invalid_arguments_fail_early(endpoints: str, options: dict[str, Any], message: str) -> None:
+    with pytest.raises(ValueError, match=message) as failed:
+        Client(endpoints, **options)
+    assert "secret" not in str(failed.value)
+
+
+def test_closing_a_client_wakes_blocked_threads(client: Client, node: Cluster) -> None:
+    threads = set(threading.enumerate())
+    with client.lock("closing"), ThreadPoolExecutor() as pool:
+        with Client(node.endpoints, timeout=TIMEOUT) as closing:
+            lease = closing.lease(60)
+            reader, waiter = pool.submit(list, closing.watch("/closing")), pool.submit(closing.lock, "closing")
+            eventually(lambda: len(list(client.items("/@lock/closing/"))) == 2)
+        assert reader.result(TIMEOUT) == []
+        assert isinstance(waiter.exception(TIMEOUT), caucus.ClosedError)
+        assert lease.wait_lost() and not lease.is_alive
+    with pytest.raises(caucus.ClosedError):
+        closing.get("/closing")
+    assert set(threading.enumerate()) <= threads
+
+
+def test_an_interrupted_waiter_leaves_the_queue(client: Client) -> None:
+    def interrupt(main: int) -> None:
+        eventually(lambda: len(list(client.items("/@lock/interrupted/"))) == 2)
+        signal.pthread_kill(main, signal.SIGUSR1)
+
+    # A shell makes its background jobs ignore SIGINT.
+    signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    with client.lock("interrupted"), ThreadPoolExecutor() as pool:
+        pool.submit(interrupt, threading.get_ident())
+        with pytest.raises(KeyboardInterrupt):
+            client.lock("interrupted", wait=TIMEOUT)
+    client.lock("interrupted", wait=10).close()
+
+
+def test_a_client_refuses_calls_in_another_process(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getpid", lambda: 0)
+        with pytest.raises(caucus.ClosedError, match="fork"):
+            client.get("/fork")
+
+
+def test_asyncio_cancellation_leaves_no_waiter_and_no_task(node: Cluster) -> None:
+    async def main() -> None:
+        async with AsyncClient(node.endpoints, timeout=TIMEOUT) as client:
+            async with client.lock("cancelled"), client.watch("/@lock/cancelled/") as queue:
+                waiter = asyncio.ensure_future(client.lock("cancelled"))
+                assert (await queue.next(TIMEOUT)).changes[0].record
+                waiter.cancel()
+                await asyncio.wait([waiter])
+                assert (await queue.next(TIMEOUT)).changes[0].record is None
+            lease, watch = await client.lease(60), await client.watch("/cancelled")
+        assert await lease.wait_lost(TIMEOUT)
+        assert [event async for event in watch] == []
+        assert len(asyncio.all_tasks()) == 1
+
+    asyncio.run(main())
+
+
+def test_asyncio_requests_and_streams_exceed_the_default_pool_size(node: Cluster) -> None:
+    async def main() -> None:
+        async with AsyncClient(node.endpoints, timeout=TIMEOUT) as client:
+            watches = await asyncio.gather(*(client.watch("/crowd") for _ in range(140)))
+            revision = await client.put("/crowd", 0)
+            assert {(await watch.next(TIMEOUT)).revision for watch in watches} == {revision}
+            assert [record.revision async for record in client.items("/crowd")] == [revision]
+
+    asyncio.run(main())

@@ -1,0 +1,103 @@
+"""Configuration, services and topics."""
+
+import pytest
+
+import caucus
+from caucus import Client
+from cluster import TIMEOUT, Cluster, eventually
+
+
+def test_configuration(client: Client) -> None:
+    config = client.config
+    assert config.get("app/pool") is None
+    assert config.put("app/pool", {"size": 5}, author="a b", if_version=0) == 1
+    with config.watch("app/") as watch:
+        snapshot = watch.next(TIMEOUT)
+        assert snapshot.is_snapshot and [(entry.value, entry.author) for entry in snapshot.entries] == [({"size": 5}, "a b")]
+        assert config.publish({"app/pool": 9, "app/logo": b"\xff"}) == {"app/pool": 2, "app/logo": 1}
+        update = watch.next(TIMEOUT)
+        assert not update.is_snapshot and [entry.value for entry in update.entries] == [b"\xff", 9]
+        assert [entry.path for entry in config.items("app", page_size=1)] == ["app/logo", "app/pool"]
+        assert config.delete("app/logo") == 2
+        assert watch.next(TIMEOUT).entries[0].deleted
+    with pytest.raises(caucus.ConditionFailedError):
+        config.put("app/pool", 0, if_version=1)
+    assert config.rollback("app/pool", 1) == 3
+    assert [entry.version for entry in config.history("app/pool", page_size=2)] == [3, 2, 1]
+    earlier = config.get("app/pool", version=2)
+    assert earlier and earlier.value == 9
+    config.put("host/pool", "override")
+    assert config.effective("app", "host")["pool"].value == "override"
+
+
+def test_a_configuration_snapshot_spans_several_messages(client: Client) -> None:
+    for batch in range(16):
+        client.config.publish({f"many/{batch}/{number}": 1 for number in range(64)})
+    with client.config.watch("many/") as watch:
+        assert len(watch.next(TIMEOUT).entries) == 1024
+
+
+def test_services(client: Client) -> None:
+    services = client.services
+    with services.watch("web") as watch:
+        assert watch.next(TIMEOUT) == []
+        with services.register("web", "one", "127.0.0.1", 80, tags=["blue"], metadata={"a": 1}) as registration:
+            assert watch.next(TIMEOUT) == [caucus.Instance("one", "127.0.0.1", 80, ["blue"], {"a": 1}, "passing", "")]
+            assert services.instances("web", tag="green") == []
+            registration.set_status("critical", "disk full")
+            assert watch.next(TIMEOUT)[0].note == "disk full"
+            assert services.instances("web", healthy=True) == []
+        eventually(lambda: watch.next(TIMEOUT) == [])
+
+
+def test_an_instance_registers_again_after_its_removal(client: Client) -> None:
+    with client.services.register("again", "one", "127.0.0.1", 80, ttl=2):
+        client.services.register("again", "one", "127.0.0.1", 81).close()
+        eventually(lambda: [instance.port for instance in client.services.instances("again")] == [80])
+
+
+def test_the_cluster_runs_a_health_check(client: Client, node: Cluster) -> None:
+    port = int(node.endpoints[0].rpartition(":")[2])
+    with client.services.register("checked", "one", "127.0.0.1", port, check=caucus.HealthCheck(http="/healthz", interval=1)):
+        eventually(lambda: client.services.instances("checked", healthy=True))
+
+
+def test_topics(client: Client) -> None:
+    topics = client.topics
+    with topics.subscribe("news") as stream, topics.subscribe("news", key="k") as filtered:
+        assert topics.publish("news", "a", b"\xff") == range(2)
+        topics.publish("news", {"n": 1}, key="k")
+        messages = [stream.next(TIMEOUT) for _ in range(3)]
+        assert filtered.next(TIMEOUT) == messages[2]
+    assert [message.value for message in messages] == ["a", b"\xff", {"n": 1}]
+    assert topics.read("news", 1, limit=1) == messages[1:2]
+    topics.delete("news")
+    assert topics.read("news") == []
+
+
+def test_a_subscription_counts_the_messages_that_retention_removed(client: Client) -> None:
+    client.topics.set_retention("short", messages_max=1)
+    for number in range(4):
+        client.topics.publish("short", number)
+    eventually(lambda: client.topics.offsets("short") == range(3, 4))
+    with client.topics.subscribe("short", 1) as stream:
+        message = stream.next(TIMEOUT)
+    assert (message.offset, message.skipped) == (3, 2)
+
+
+def test_consumers(client: Client) -> None:
+    topics = client.topics
+    topics.publish("jobs", "a", "b")
+    topics.create_consumer("jobs", "single")
+    topics.ack("jobs", "single", 0)
+    topics.create_consumer("jobs", "single")
+    for expected in ("b", "a"):
+        with topics.consume("jobs", "single") as stream:
+            assert stream.next(TIMEOUT).value == expected
+        topics.seek("jobs", "single", 0)
+    topics.create_consumer("jobs", "pool", shared=True)
+    assert [topics.fetch("jobs", "pool", member, visible=600)[0].value for member in "xy"] == ["a", "b"]
+    assert topics.fetch("jobs", "pool", "z", wait=0.1) == []
+    topics.delete_consumer("jobs", "pool")
+    with pytest.raises(caucus.NotFoundError):
+        topics.ack("jobs", "pool", 0)

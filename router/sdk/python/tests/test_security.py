@@ -1,0 +1,99 @@
+"""Mutual TLS, users, permissions and limits."""
+
+import asyncio
+import contextlib
+import json
+import ssl
+import time
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import caucus
+from caucus import AsyncClient, Client, ClientOptions
+from cluster import TIMEOUT, Cluster, run
+
+PASSWORD = "pä:ss word"
+
+
+@pytest.fixture(scope="module")
+def certs(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("certs")
+    assert run("cert", "--dir", directory, "--client", "root").returncode == 0
+    return directory
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory: pytest.TempPathFactory, certs: Path) -> Iterator[Cluster]:
+    with contextlib.closing(Cluster(tmp_path_factory.mktemp("secure"), 1, certs)) as cluster:
+        cluster.heal()
+        cluster.command("user", "set", "root", "--roles", "root", "--new-password", PASSWORD)
+        for name, limits in (("ann", []), ("guest", ["--requests-per-s=2"])):
+            cluster.command("role", "set", name, "--readwrite=/app/", "--readwrite=/@lock/app/", *limits)
+            cluster.command("user", "set", name, "--roles", name, "--new-password", PASSWORD)
+        cluster.command("auth", "enable")
+        yield cluster
+
+
+@pytest.fixture
+def tls(certs: Path) -> ClientOptions:
+    return {"ca": certs / "ca.crt", "cert": certs / "client.crt", "key": certs / "client.key", "timeout": TIMEOUT}
+
+
+def test_a_certificate_identifies_a_user(secure: Cluster, tls: ClientOptions) -> None:
+    with Client(secure.endpoints, **tls) as client:
+        client.put("/anywhere", 1)
+
+
+def test_tls_failures_are_reported(secure: Cluster, certs: Path) -> None:
+    with Client(secure.endpoints) as client, pytest.raises(caucus.TLSError, match="certificate verify failed"):
+        client.get("/app/a")
+    with Client(secure.endpoints, ca=certs / "ca.crt", timeout=1) as client, pytest.raises(caucus.TransportError):
+        client.get("/app/a")
+    with pytest.raises(ValueError, match="require https"):
+        Client(secure.endpoints[0].replace("https", "http"), ca=certs / "ca.crt")
+
+
+def test_a_user_works_within_its_prefixes(secure: Cluster, tls: ClientOptions) -> None:
+    tls |= {"user": "ann", "password": PASSWORD}
+
+    async def main() -> None:
+        async with AsyncClient(secure.endpoints, **tls) as client, client.lock("app") as lock, client.watch("/app/") as watch:
+            done = await client.transact([lock.fence], [caucus.txn.put("/app/a", 1)])
+            assert (await watch.next(TIMEOUT)).revision == done.revision
+            for denied in (client.put("/other", 1), client.watch("/other"), client.lock("other")):
+                with pytest.raises(caucus.PermissionDeniedError):
+                    await denied
+
+    asyncio.run(main())
+
+
+def test_a_wrong_password_is_rejected(secure: Cluster, tls: ClientOptions) -> None:
+    tls |= {"user": "ann", "password": "wrong"}
+    with Client(secure.endpoints, **tls) as client, pytest.raises(caucus.AuthenticationError):
+        client.get("/app/a")
+
+
+def test_a_token_identifies_a_user(secure: Cluster, certs: Path, tls: ClientOptions) -> None:
+    context = ssl.create_default_context(cafile=certs / "ca.crt")
+    # Python 3.13 and later set this flag by default.
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    context.load_cert_chain(certs / "client.crt", certs / "client.key")
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
+    credentials = json.dumps({"user": "ann", "password": PASSWORD}).encode()
+    with opener.open(f"{secure.endpoints[0]}/v1/auth/token", credentials, TIMEOUT) as response:
+        tls["token"] = json.load(response)["token"]
+    with Client(secure.endpoints, **tls) as client:
+        client.put("/app/token", 1)
+        with pytest.raises(caucus.PermissionDeniedError):
+            client.get("/other")
+
+
+def test_a_rate_limit_delays_requests(secure: Cluster, tls: ClientOptions) -> None:
+    tls |= {"user": "guest", "password": PASSWORD}
+    with Client(secure.endpoints, **tls) as client:
+        started = time.monotonic()
+        assert [client.increment("/app/limited") for _ in range(4)] == [1, 2, 3, 4]
+        assert time.monotonic() - started >= 0.9
