@@ -21,7 +21,7 @@ from systems import Failed
 CHART = programs.ROOT / "deploy/helm/caucus"
 TIMEOUT_S = 240
 WRITE_PAUSE_S = 0.05
-# An election takes about a second. Every outage that a step stages is longer than this limit.
+# An election takes about a second.
 WRITE_S_MAX = 4
 
 
@@ -153,6 +153,9 @@ class Release:
             key, begin = f"/load-{index % 61}/{index}", time.monotonic()
             try:
                 require(pods, "no pod is ready")
+                # A pod restarts here within a second, so the writes alone could miss a loss of quorum.
+                running = [pod for pod in self.servers() if pod.process and pod.process.poll() is None]
+                require(len(running) >= 2, "fewer than two nodes are running")
                 self.put(pods[index % len(pods)], key)
                 self.acknowledged.append(key)
             except (Failed, *REQUEST_ERRORS) as error:
