@@ -52,6 +52,7 @@ fn ci_machine() -> Sandbox {
     }
     sandbox.script("tests/bench/lint", "");
     sandbox.script("tests/bench/compare", "");
+    sandbox.script("router/sdk/python/check", "");
     for name in BINARIES {
         let body = format!(r#"echo {name} "$@" >>"$HOME/calls"; [ "$CAUCUS_TEST_STRICT" = 1 ]"#);
         sandbox.script(&format!("deps/{name}-0a1b"), &body);
@@ -129,6 +130,7 @@ fn the_gate_fails_on_a_skip_or_a_failure_in_any_step() {
         "bin/cargo-deny",
         "tests/bench/lint",
         "tests/bench/compare",
+        "router/sdk/python/check",
     ];
     let sandbox = ci_machine();
     for place in places {

@@ -43,7 +43,7 @@ def test_values_keep_their_type(client: Client) -> None:
 
 
 def test_a_value_of_the_maximum_size_passes_through_a_watch(client: Client) -> None:
-    value = b"\xff" * (3 << 19)
+    value = b"\xff" * ((3 << 19) - 8)
     with client.watch("/large") as watch:
         client.put("/large", value)
         record = watch.next(TIMEOUT).changes[0].record

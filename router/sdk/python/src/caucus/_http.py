@@ -1,5 +1,6 @@
 """Single HTTP exchanges with one endpoint. This is the only module that uses aiohttp."""
 
+import io
 import json
 import ssl
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from caucus.errors import ClosedError, ServerError, TLSError, TransportError, fr
 
 MESSAGE_BYTES_MAX = 64 << 20
 _FOREIGN_DETAIL_MAX = 200
+STREAMED_BYTES_MIN = 1 << 20
 
 
 @contextmanager
@@ -148,7 +150,8 @@ class Pool:
                 request.method,
                 # `encoded` disables the normalization of escapes and dot segments.
                 URL(self.bases[endpoint] + request.target(), encoded=True),
-                data=body,
+                # aiohttp warns about large `bytes`, which it would write in one piece.
+                data=body if body is None or len(body) < STREAMED_BYTES_MIN else io.BytesIO(body),
                 headers=self._headers | headers,
                 allow_redirects=False,
                 middlewares=(without_retry,),

@@ -4,7 +4,7 @@ import time
 import uuid
 from dataclasses import dataclass, field
 from typing import Self
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 from caucus._encoding import JSON, Fields, dump, key_bytes, value_body
 
@@ -46,7 +46,8 @@ class Request:
     def target(self) -> str:
         """Returns the encoded path and query. Parameters that are `None` or `False` are omitted."""
         given = {name: _parameter(value) for name, value in self.query.items() if value is not None and value is not False}
-        return f"{self.path}?{urlencode(given, quote_via=quote)}" if given else self.path
+        query = "&".join(f"{name}={value}" for name, value in given.items())
+        return f"{self.path}?{query}" if given else self.path
 
     def content(self) -> tuple[bytes | None, dict[str, str]]:
         """Returns the body and the headers of the next attempt."""
@@ -56,7 +57,10 @@ class Request:
         return dump(self.json | wait), self.headers | {"Content-Type": JSON}
 
 
-def _parameter(value: object) -> bytes:
+def _parameter(value: object) -> str:
+    """Encodes a value. The commas that separate the items of a tuple stay literal."""
     if value is True:
-        return b"true"
-    return key_bytes(value if isinstance(value, bytes) else str(value))
+        return "true"
+    if isinstance(value, tuple):
+        return ",".join(map(_parameter, value))
+    return quote(key_bytes(value if isinstance(value, bytes) else str(value)), safe="")

@@ -131,7 +131,7 @@ class AsyncConfig(Api):
 
     async def effective(self, *layers: str) -> dict[str, ConfigEntry]:
         """Merges layers by the names below them. Later layers override earlier ones."""
-        merged = await self._transport.send(Request("GET", "/v1/config", {"effective": ",".join(layers)}))
+        merged = await self._transport.send(Request("GET", "/v1/config", {"effective": layers}))
         return {entry["name"]: _read_entry(entry) for entry in merged["entries"]}
 
     @opens

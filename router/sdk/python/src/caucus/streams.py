@@ -13,7 +13,7 @@ from caucus._http import Response
 from caucus._request import Request
 from caucus._tasks import cancel
 from caucus._transport import Transport, backoff, log
-from caucus.errors import CaucusError, RequestTimeoutError, from_problem
+from caucus.errors import CaucusError, RequestTimeoutError, ServerError, from_problem
 from caucus.resources import AsyncResource
 
 T = TypeVar("T")
@@ -67,6 +67,10 @@ class Source(ABC, Generic[T]):
 
     def reconnected(self) -> None:
         """Discards the state that belongs to the previous connection."""
+
+    async def skip_gap(self, error: ServerError) -> bool:
+        """Advances the position if the server has rejected it, and returns whether the stream can continue."""
+        return False
 
     @abstractmethod
     def decode(self, message: Fields) -> list[T]: ...
@@ -175,8 +179,13 @@ class AsyncStream(AsyncResource, Generic[T]):
 
 async def _connect(transport: Transport, source: Source[T]) -> Response:
     source.reconnected()
-    position = {} if source.last_id is None else {"Last-Event-ID": str(source.last_id)}
-    return await transport.open(replace(source.request, headers={"Accept": "application/x-ndjson"} | position))
+    while True:
+        position = {} if source.last_id is None else {"Last-Event-ID": str(source.last_id)}
+        try:
+            return await transport.open(replace(source.request, headers={"Accept": "application/x-ndjson"} | position))
+        except ServerError as error:
+            if not await source.skip_gap(error):
+                raise
 
 
 async def open_stream(transport: Transport, source: Source[T]) -> AsyncStream[T]:

@@ -1,6 +1,7 @@
 """Topics and their durable consumers."""
 
 import time
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -33,7 +34,19 @@ def _path(topic: str, consumer: str | None = None) -> str:
 
 
 class _MessageSource(Source[Message]):
-    _skipped = 0
+    def __init__(self, request: Request, offsets: Callable[[], Awaitable[range]]) -> None:
+        super().__init__(request)
+        self._offsets = offsets
+        self._skipped = 0
+
+    async def skip_gap(self, error: ServerError) -> bool:
+        start = self.request.query.get("from") if self.last_id is None else self.last_id + 1
+        if error.code != "offset_gone" or not isinstance(start, int):
+            return False
+        first = (await self._offsets()).start
+        if first > start:
+            self._skipped, self.last_id = self._skipped + first - start, first - 1
+        return first > start
 
     def decode(self, message: Fields) -> list[Message]:
         if message.get("event") == "gone":
@@ -66,7 +79,7 @@ class AsyncTopics(Api):
     async def subscribe(self, topic: str, start: Start = "next", *, key: str | None = None) -> AsyncStream[Message]:
         """Streams each message once and in order, starting at an offset, the oldest message or the next publication."""
         request = Request("GET", f"{_path(topic)}/subscribe", {"from": await self._resolve(topic, start), "key": key})
-        return await open_stream(self._transport, _MessageSource(request))
+        return await open_stream(self._transport, _MessageSource(request, lambda: self.offsets(topic)))
 
     async def _resolve(self, topic: str, start: Start) -> int | str:
         """Fixes the meaning of `next`, so that a repeated request skips no message."""
@@ -97,7 +110,8 @@ class AsyncTopics(Api):
     @opens
     async def consume(self, topic: str, consumer: str) -> AsyncStream[Message]:
         """Streams the messages after the acknowledged offset of a consumer that is not shared."""
-        return await open_stream(self._transport, _MessageSource(Request("GET", f"{_path(topic, consumer)}/subscribe")))
+        request = Request("GET", f"{_path(topic, consumer)}/subscribe")
+        return await open_stream(self._transport, _MessageSource(request, lambda: self.offsets(topic)))
 
     async def fetch(
         self, topic: str, consumer: str, member: str, *, count: int = 1, visible: float = 30, wait: float = 0
