@@ -81,5 +81,5 @@ pub use recovery::{RecoveredGroup, RecoveryError, RecoveryReport};
 pub use retention::Retention;
 pub use router::{Op, OpAnswer, Read, Router, RouterOptions, Written};
 pub use timeline::AgeLookup;
-pub use trace::{Attempt, Trace};
+pub use trace::{Attempt, AttemptsDisplay, Trace, steps_of};
 pub use txn::{Transacted, smallest_key};

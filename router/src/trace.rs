@@ -1,5 +1,6 @@
 //! Request tracing: the attempts of a request, and the timings that group leaders report for them.
 
+use std::fmt::{self, Write as _};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -67,6 +68,11 @@ impl Trace {
         poll_fn(|cx| TRACE.sync_scope(self.clone(), || work.as_mut().poll(cx))).await
     }
 
+    /// Returns the trace of the request that the current task is serving.
+    pub fn current() -> Option<Arc<Trace>> {
+        TRACE.try_with(Arc::clone).ok()
+    }
+
     /// Returns the attempts recorded so far.
     pub fn attempts(&self) -> Vec<Attempt> {
         self.lock().attempts.clone()
@@ -129,4 +135,56 @@ pub(crate) fn record(
             timing: timing.unwrap_or_default(),
         });
     });
+}
+
+/// Formats attempts as the breakdown of a slow request.
+pub struct AttemptsDisplay<'a>(pub &'a [Attempt]);
+
+impl fmt::Display for AttemptsDisplay<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (number, attempt) in self.0.iter().enumerate() {
+            if number > 0 {
+                f.write_str("; ")?;
+            }
+            let (group, node) = (attempt.group, attempt.node);
+            let took = attempt.took.as_millis();
+            write!(f, "group {group} at node {node} {took} ms")?;
+            if let Some(failure) = attempt.failure {
+                write!(f, " {failure}")?;
+            }
+            f.write_str(&steps(attempt))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the phases of an attempt that the leader measured, with their durations in microseconds. The remaining time
+/// was spent between nodes.
+pub fn steps_of(attempt: &Attempt) -> Vec<(&'static str, u64)> {
+    let timing = attempt.timing;
+    let [taken, ordered, answered] =
+        [timing.taken_us, timing.ordered_us, timing.answered_us].map(u64::from);
+    match (taken, ordered) {
+        (_, _) if answered == 0 => Vec::new(),
+        (0, _) => vec![("answer", answered)],
+        (taken, 0) => vec![("confirm", taken), ("read", answered.saturating_sub(taken))],
+        (taken, ordered) => vec![
+            ("queue", taken),
+            ("revision", ordered.saturating_sub(taken)),
+            ("log", answered.saturating_sub(ordered)),
+        ],
+    }
+}
+
+fn steps(attempt: &Attempt) -> String {
+    let mut text = String::new();
+    for (number, (name, took)) in steps_of(attempt).into_iter().enumerate() {
+        let before = if number == 0 { " (" } else { ", " };
+        // Writing to a `String` cannot fail.
+        let _ = write!(text, "{before}{name} {} ms", took / 1000);
+    }
+    if !text.is_empty() {
+        text.push(')');
+    }
+    text
 }

@@ -13,6 +13,7 @@ use caucus_shard::Server;
 use prost::Message;
 use tokio::sync::Semaphore;
 
+use crate::activity::ActivityInbox;
 use crate::consistency::Checker;
 use crate::greeting::{Greeter, Greeting};
 use crate::own_placement::OwnPlacement;
@@ -33,6 +34,8 @@ struct NodeRequest {
     consistency: Option<ConsistencyRequest>,
     #[prost(message, optional, tag = "71")]
     greeting: Option<Greeting>,
+    #[prost(bytes = "bytes", optional, tag = "72")]
+    activity: Option<Bytes>,
 }
 
 /// Routes each frame to the component that handles its service. Components are added as they start; until then their
@@ -48,6 +51,7 @@ pub(crate) struct Dispatch {
     checker: OnceLock<Weak<Checker>>,
     check_requests: Arc<Semaphore>,
     pub(crate) recovery: Arc<RecoveryService>,
+    pub(crate) activity: Arc<ActivityInbox>,
 }
 
 impl Dispatch {
@@ -70,6 +74,7 @@ impl Dispatch {
             checker: OnceLock::new(),
             check_requests: Arc::new(Semaphore::new(CHECK_REQUESTS_MAX)),
             recovery,
+            activity: ActivityInbox::new(),
         }
     }
 
@@ -86,11 +91,14 @@ impl Dispatch {
 }
 
 impl Dispatch {
-    /// Handles a frame of the placement service, which also carries greetings and consistency checks.
+    /// Handles a frame of the placement service, which also carries greetings, consistency checks and activity queries.
     fn placement_frame(&self, link: &Arc<Link>, frame: Frame) {
         let request = NodeRequest::decode(&frame.body[..]).unwrap_or_default();
         if let Some(step) = request.consistency {
             return self.check_frame(link.clone(), frame, step);
+        }
+        if let Some(query) = request.activity {
+            return self.activity.frame(link.clone(), frame, query);
         }
         // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it
         // claims to be.

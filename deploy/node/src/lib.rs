@@ -13,6 +13,7 @@
 //!
 //! Files, the client port, metrics and signals belong to the process and are not handled here.
 
+mod activity;
 mod catch_up;
 mod consistency;
 mod directory;
@@ -29,6 +30,7 @@ mod remote_groups;
 mod reports;
 mod running;
 
+pub use activity::ActivityChannel;
 pub use consistency::{ConsistencyOptions, describe as describe_metrics};
 pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
 pub use running::{RunningNode, Serving};

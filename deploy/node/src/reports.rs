@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeHooks;
+use crate::activity::ActivityInbox;
 use crate::catch_up::CatchUp;
 use crate::consistency::Checker;
 use crate::own_placement::OwnPlacement;
@@ -43,6 +44,7 @@ pub(crate) struct Reporter {
     pub(crate) hooks: NodeHooks,
     pub(crate) checker: Arc<Checker>,
     pub(crate) router: Router,
+    pub(crate) activity: Arc<ActivityInbox>,
     /// Cancelled when the node begins to shut down.
     pub(crate) leaving: CancellationToken,
     pub(crate) is_catching_up: AtomicBool,
@@ -81,7 +83,9 @@ impl Reporter {
                 Some(shard) if number.is_multiple_of(LOAD_EVERY) => {
                     let passed = counted.elapsed();
                     counted = Instant::now();
-                    Some(shard.load(passed).await)
+                    let load = shard.load(passed).await;
+                    self.activity.hot_keys.send_replace(load.keys.clone());
+                    Some(load)
                 }
                 Some(_) | None => None,
             };

@@ -40,7 +40,7 @@ use crate::recovery::{RecoveryService, ServingParts};
 use crate::registration::Registration;
 use crate::remote_groups::RemoteGroups;
 use crate::reports::Reporter;
-use crate::{Error, NodeHooks, NodeParts, NodeSettings};
+use crate::{ActivityChannel, Error, NodeHooks, NodeParts, NodeSettings};
 
 /// The maximum number of inbound links from other nodes.
 const PEER_LINKS_MAX: usize = 4096;
@@ -78,6 +78,11 @@ pub struct Serving {
 }
 
 impl Serving {
+    /// Subscribes to the cluster map.
+    pub fn maps(&self) -> watch::Receiver<Option<Arc<ClusterMap>>> {
+        self.maps.clone()
+    }
+
     /// Waits until the cluster's format level exceeds `level`, and returns the new level. Never completes if the node
     /// has stopped.
     pub async fn level_above(&self, level: u32) -> u32 {
@@ -257,6 +262,7 @@ impl RunningNode {
             host: self.host.clone(),
             hooks: self.hooks.clone(),
             checker,
+            activity: self.dispatch.activity.clone(),
             router: router.clone(),
             leaving: self.leaving.clone(),
             is_catching_up: AtomicBool::new(true),
@@ -310,6 +316,15 @@ impl RunningNode {
         self.peers.close().await;
         self.tasks.close();
         self.tasks.wait().await;
+    }
+
+    /// Returns the transport for activity queries.
+    pub fn activity_channel(&self) -> ActivityChannel {
+        ActivityChannel {
+            inbox: self.dispatch.activity.clone(),
+            peers: self.peers.clone(),
+            book: self.book.clone(),
+        }
     }
 
     /// Returns the host of the local replicas.

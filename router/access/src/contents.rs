@@ -135,7 +135,18 @@ impl Frontend {
             }
         };
         let first = futures::stream::iter([first.freeze()].into_iter().filter(|b| !b.is_empty()));
-        Ok((revision, first.chain(unfold(rest, next)).boxed()))
+        // A client reads beyond the current revision only to learn the cluster ID.
+        let is_backup = wanted.after.is_none_or(|after| after <= revision);
+        let is_full = wanted.after.is_none();
+        let rest = unfold((rest, self.clone()), move |(rest, frontend)| async move {
+            let (entries, rest) = next(rest).await?;
+            let is_complete = matches!(rest, BackupRemainder::Complete);
+            if is_backup && (is_complete || matches!(rest, BackupRemainder::Failed)) {
+                frontend.record_manual_backup(revision, is_full, is_complete);
+            }
+            Some((entries, (rest, frontend)))
+        });
+        Ok((revision, first.chain(rest).boxed()))
     }
 
     /// Returns the current cluster metadata. Users and roles include password hashes, so they require the `admin`
@@ -206,7 +217,8 @@ enum BackupRemainder {
     /// The next page is being read. The read stops when the client disconnects.
     Coming(AbortOnDropHandle<(Result<Page, Error>, KeyPager)>),
     Changes(ChangeReader),
-    Nothing,
+    Complete,
+    Failed,
 }
 
 struct KeyPager {
@@ -255,18 +267,18 @@ struct ChangeReader {
 
 async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
     let (page, mut keys) = match rest {
-        BackupRemainder::Nothing => return None,
+        BackupRemainder::Complete | BackupRemainder::Failed => return None,
         BackupRemainder::Changes(changes) => return Some(next_changes(changes).await),
         BackupRemainder::Page(page, keys) => (page, keys),
         BackupRemainder::Coming(page) => match page.await {
             Ok((Ok(page), keys)) => (page, keys),
             Ok((Err(error), _)) => {
-                return Some((failed(error.to_string()), BackupRemainder::Nothing));
+                return Some((failed(error.to_string()), BackupRemainder::Failed));
             }
             Err(_) => {
                 return Some((
                     failed("the node is shutting down".to_owned()),
-                    BackupRemainder::Nothing,
+                    BackupRemainder::Failed,
                 ));
             }
         },
@@ -285,7 +297,7 @@ async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
         Some(next) => BackupRemainder::Coming(next),
         None => {
             Entry::from(Kind::End(End { revision })).append(&mut out);
-            BackupRemainder::Nothing
+            BackupRemainder::Complete
         }
     };
     Some((out.freeze(), rest))
@@ -309,12 +321,12 @@ async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
         let (events, through) = match update {
             Ok(WatchUpdate::Events { events, through }) => (events, through),
             Ok(WatchUpdate::Ended(end)) => {
-                return (failed(format!("{end:?}")), BackupRemainder::Nothing);
+                return (failed(format!("{end:?}")), BackupRemainder::Failed);
             }
             Err(_) => {
                 return (
                     failed(CHANGES_TIMED_OUT.to_owned()),
-                    BackupRemainder::Nothing,
+                    BackupRemainder::Failed,
                 );
             }
         };
@@ -342,7 +354,7 @@ async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
     }
     let revision = changes.until;
     Entry::from(Kind::End(End { revision })).append(&mut out);
-    (out.freeze(), BackupRemainder::Nothing)
+    (out.freeze(), BackupRemainder::Complete)
 }
 
 fn failed(why: String) -> Bytes {

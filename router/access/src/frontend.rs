@@ -1,8 +1,9 @@
 //! The authorizing handle that all protocol servers use.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use caucus_activity::Activity;
 use caucus_client::AuthCache;
 use caucus_router::Router;
 use caucus_tls::LogBudget;
@@ -27,6 +28,7 @@ pub(crate) struct FrontendShared {
     pub(crate) denial_log: LogBudget,
     pub(crate) account: UsageTracker,
     pub(crate) progress: ProgressCache,
+    pub(crate) activity: OnceLock<Arc<Activity>>,
     extensions: Extensions,
 }
 
@@ -44,6 +46,7 @@ impl Frontend {
                 denial_log: LogBudget::default(),
                 account: UsageTracker::default(),
                 progress: ProgressCache::default(),
+                activity: OnceLock::new(),
                 extensions: Extensions::default(),
             }),
             caller: Arc::default(),

@@ -15,6 +15,7 @@
 //! Revoking a permission returns once every live node enforces the change.
 
 mod accounts;
+mod activity;
 mod alarms;
 mod audit;
 mod auth_action;
@@ -46,6 +47,7 @@ use caucus_tls::LogBudget;
 use tokio::time::{Instant, sleep};
 
 pub use self::accounts::{AccountChangeError, AccountSelector};
+pub use self::activity::RequestTiming;
 pub use self::audit::Audit;
 pub use self::auth_action::AuthAction;
 pub use self::contents::{BackupSelection, ContentsError};

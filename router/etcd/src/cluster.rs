@@ -45,7 +45,7 @@ impl Cluster for EtcdServices {
                 members: self.members(),
             })
         };
-        self.metrics.measured(EtcdCall::MemberList, work).await
+        self.measured(EtcdCall::MemberList, work).await
     }
 
     async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {

@@ -32,19 +32,19 @@ impl Election for EtcdServices {
     async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         let deadlines = self.deadlines(request.metadata());
         let work = self.run_campaign(request.into_inner(), deadlines);
-        self.metrics.measured(EtcdCall::Campaign, work).await
+        self.measured(EtcdCall::Campaign, work).await
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.proclaim_value(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::Proclaim, work).await
+        self.measured(EtcdCall::Proclaim, work).await
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.current_leader(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::Leader, work).await
+        self.measured(EtcdCall::Leader, work).await
     }
 
     type ObserveStream = Leaders;
@@ -82,7 +82,7 @@ impl Election for EtcdServices {
     async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.resign_leadership(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::Resign, work).await
+        self.measured(EtcdCall::Resign, work).await
     }
 }
 

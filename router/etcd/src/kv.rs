@@ -32,8 +32,9 @@ impl Kv for EtcdServices {
     /// Serves the JSON gateway. gRPC requests are served by `ranges`.
     async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
         let call_deadlines = self.call_deadlines(request.metadata());
+        let key = request.get_ref().key.clone();
         let work = Box::pin(self.read_range(request.into_inner(), call_deadlines));
-        self.metrics.measured(EtcdCall::Range, work).await
+        self.measured_key(EtcdCall::Range, key, work).await
     }
 
     type RangeStreamStream = Pieces;
@@ -44,8 +45,9 @@ impl Kv for EtcdServices {
 
     async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
         let deadline = self.deadline(request.metadata());
+        let key = request.get_ref().key.clone();
         let work = pin!(self.put_key(request.into_inner(), deadline));
-        self.metrics.measured(EtcdCall::Put, work).await
+        self.measured_key(EtcdCall::Put, key, work).await
     }
 
     async fn delete_range(
@@ -53,20 +55,23 @@ impl Kv for EtcdServices {
         request: Request<DeleteRangeRequest>,
     ) -> RpcResult<DeleteRangeResponse> {
         let call_deadlines = self.call_deadlines(request.metadata());
+        let key = request.get_ref().key.clone();
         let work = pin!(self.delete(request.into_inner(), call_deadlines));
-        self.metrics.measured(EtcdCall::DeleteRange, work).await
+        self.measured_key(EtcdCall::DeleteRange, key, work).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
         let deadline = self.deadline(request.metadata());
+        let compare = request.get_ref().compare.first();
+        let key = compare.map(|first| first.key.clone()).unwrap_or_default();
         let work = pin!(self.transact(request.into_inner(), NoOpMode::Skip, deadline));
-        self.metrics.measured(EtcdCall::Txn, work).await
+        self.measured_key(EtcdCall::Txn, key, work).await
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.compact_to(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::Compact, work).await
+        self.measured(EtcdCall::Compact, work).await
     }
 }
 

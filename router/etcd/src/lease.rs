@@ -86,7 +86,7 @@ impl Lease for EtcdServices {
     ) -> RpcResult<LeaseGrantResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.grant_lease(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::LeaseGrant, work).await
+        self.measured(EtcdCall::LeaseGrant, work).await
     }
 
     async fn lease_revoke(
@@ -95,7 +95,7 @@ impl Lease for EtcdServices {
     ) -> RpcResult<LeaseRevokeResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.revoke_lease(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::LeaseRevoke, work).await
+        self.measured(EtcdCall::LeaseRevoke, work).await
     }
 
     type LeaseKeepAliveStream = KeepAlives;
@@ -131,7 +131,7 @@ impl Lease for EtcdServices {
     ) -> RpcResult<LeaseTimeToLiveResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.time_to_live(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::LeaseTimeToLive, work).await
+        self.measured(EtcdCall::LeaseTimeToLive, work).await
     }
 
     async fn lease_leases(
@@ -140,7 +140,7 @@ impl Lease for EtcdServices {
     ) -> RpcResult<LeaseLeasesResponse> {
         let deadline = self.deadline(request.metadata());
         let work = self.list_leases(deadline);
-        self.metrics.measured(EtcdCall::LeaseLeases, work).await
+        self.measured(EtcdCall::LeaseLeases, work).await
     }
 }
 

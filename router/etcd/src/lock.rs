@@ -25,13 +25,13 @@ impl Lock for EtcdServices {
     async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
         let deadlines = self.deadlines(request.metadata());
         let work = pin!(self.take_lock(request.into_inner(), deadlines));
-        self.metrics.measured(EtcdCall::Lock, work).await
+        self.measured(EtcdCall::Lock, work).await
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
         let deadline = self.deadline(request.metadata());
         let work = pin!(self.give_lock(request.into_inner(), deadline));
-        self.metrics.measured(EtcdCall::Unlock, work).await
+        self.measured(EtcdCall::Unlock, work).await
     }
 }
 

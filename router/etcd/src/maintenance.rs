@@ -42,13 +42,13 @@ impl Maintenance for EtcdServices {
         self.need(alarms::permission(request.get_ref())).await?;
         let deadline = self.deadline(request.metadata());
         let work = self.answer_alarm(request.into_inner(), deadline);
-        self.metrics.measured(EtcdCall::Alarm, work).await
+        self.measured(EtcdCall::Alarm, work).await
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         self.need(AuthAction::SignedIn).await?;
         let work = self.node_status();
-        self.metrics.measured(EtcdCall::Status, work).await
+        self.measured(EtcdCall::Status, work).await
     }
 
     async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
@@ -62,7 +62,7 @@ impl Maintenance for EtcdServices {
                 header: Some(self.header(current)),
             })
         };
-        self.metrics.measured(EtcdCall::Defragment, work).await
+        self.measured(EtcdCall::Defragment, work).await
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> RpcResult<HashResponse> {
@@ -74,7 +74,7 @@ impl Maintenance for EtcdServices {
                 hash,
             })
         };
-        self.metrics.measured(EtcdCall::Hash, work).await
+        self.measured(EtcdCall::Hash, work).await
     }
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
@@ -89,7 +89,7 @@ impl Maintenance for EtcdServices {
                 hash_revision: moment.revision().0 as i64,
             })
         };
-        self.metrics.measured(EtcdCall::HashKv, work).await
+        self.measured(EtcdCall::HashKv, work).await
     }
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;

@@ -2,11 +2,19 @@
 
 use std::future::Future;
 use std::sync::OnceLock;
+use std::time::Duration;
 
+use bytes::Bytes;
+use caucus_access::{Frontend, RequestTiming};
+use caucus_activity::ClientProtocol;
+use caucus_activity::slow::SlowRequest;
+use caucus_router::Trace;
 use futures::FutureExt as _;
 use metrics::{Counter, Histogram, counter, histogram};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
+
+use crate::EtcdServices;
 
 caucus_metrics::table! {
     /// etcd API calls completed, by call and code
@@ -56,6 +64,23 @@ etcd_calls! {
         Campaign "Campaign" Proclaim "Proclaim" Leader "Leader" Resign "Resign",
 }
 
+/// Whether a call may take long by design. `call` is the value of the metric label.
+pub fn may_block(call: &str) -> bool {
+    matches!(
+        call,
+        "Lock" | "Campaign" | "Compact" | "Defragment" | "Hash" | "HashKV"
+    )
+}
+
+/// Whether a call failed through no fault of the client. The arguments are the values of the metric labels.
+pub fn is_server_error(call: &str, code: &str) -> bool {
+    match code {
+        "Unavailable" | "Internal" | "DataLoss" | "ResourceExhausted" => true,
+        "Cancelled" | "DeadlineExceeded" => !matches!(call, "Lock" | "Campaign"),
+        _ => false,
+    }
+}
+
 /// The number of gRPC status codes, starting at `OK`.
 const GRPC_CODES: usize = 17;
 
@@ -72,7 +97,7 @@ struct PerCall {
     codes: [OnceLock<Counter>; GRPC_CODES],
 }
 
-impl EtcdMetrics {
+impl EtcdServices {
     /// Runs a call and records its metrics.
     ///
     /// This is not an `async fn`, which would store `work` twice in a future that is moved several times. Hot calls pin
@@ -82,7 +107,17 @@ impl EtcdMetrics {
         call: EtcdCall,
         work: impl Future<Output = Result<T, Status>> + 'a,
     ) -> impl Future<Output = Result<Response<T>, Status>> + 'a {
-        let answer = Measured::begin(&self.calls[call as usize], call);
+        self.measured_key(call, Bytes::new(), work)
+    }
+
+    /// Like [`measured`](Self::measured), with the key to record if the call is slow.
+    pub(crate) fn measured_key<'a, T: 'a>(
+        &'a self,
+        call: EtcdCall,
+        key: Bytes,
+        work: impl Future<Output = Result<T, Status>> + 'a,
+    ) -> impl Future<Output = Result<Response<T>, Status>> + 'a {
+        let answer = Measured::begin(self, call, key);
         work.map(move |done| answer.end(done))
     }
 }
@@ -90,19 +125,24 @@ impl EtcdMetrics {
 /// A call in flight. It is recorded on drop, so cancelled calls are counted too.
 struct Measured<'a> {
     handles: &'a PerCall,
+    frontend: &'a Frontend,
+    key: Bytes,
     call: EtcdCall,
     begun: Instant,
     code: Code,
 }
 
 impl Measured<'_> {
-    fn begin(handles: &PerCall, call: EtcdCall) -> Measured<'_> {
+    fn begin(services: &EtcdServices, call: EtcdCall, key: Bytes) -> Measured<'_> {
+        let handles = &services.metrics.calls[call as usize];
         let started = handles
             .started
             .get_or_init(|| counter!(ETCD_REQUESTS_STARTED_TOTAL, "call" => call.name()));
         started.increment(1);
         Measured {
             handles,
+            frontend: &services.frontend,
+            key,
             call,
             begun: Instant::now(),
             code: Code::Cancelled,
@@ -112,6 +152,26 @@ impl Measured<'_> {
     fn end<T>(mut self, done: Result<T, Status>) -> Result<Response<T>, Status> {
         self.code = done.as_ref().map_or_else(Status::code, |_| Code::Ok);
         done.map(Response::new)
+    }
+
+    #[cold]
+    fn record_slow(&self, took: Duration) {
+        let (call, trace) = (self.call.name(), Trace::current());
+        let timing = RequestTiming {
+            took,
+            may_block: may_block(call),
+            trace: trace.as_deref(),
+        };
+        self.frontend.record_slow(ClientProtocol::Etcd, timing, || {
+            let result = format!("{:?}", self.code);
+            SlowRequest {
+                operation: call.to_owned(),
+                failed: is_server_error(call, &result),
+                result,
+                key: self.key.to_vec(),
+                ..SlowRequest::default()
+            }
+        });
     }
 }
 
@@ -126,6 +186,10 @@ impl Drop for Measured<'_> {
             .handles
             .duration
             .get_or_init(|| histogram!(ETCD_REQUEST_DURATION_SECONDS, "call" => call));
-        duration.record(self.begun.elapsed().as_secs_f64());
+        let took = self.begun.elapsed();
+        duration.record(took.as_secs_f64());
+        if self.frontend.is_slow(took) {
+            self.record_slow(took);
+        }
     }
 }

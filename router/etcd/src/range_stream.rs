@@ -37,8 +37,9 @@ impl EtcdServices {
     /// Serves `RangeStream`. Metrics count it as `Range`, with the latency to the first chunk.
     pub(super) async fn stream_range(&self, request: Request<RangeRequest>) -> RpcResult<Pieces> {
         let until = client_timeout(request.metadata()).map(|timeout| Instant::now() + timeout);
+        let key = request.get_ref().key.clone();
         let work = self.first_piece(request.into_inner(), until);
-        self.metrics.measured(EtcdCall::Range, work).await
+        self.measured_key(EtcdCall::Range, key, work).await
     }
 
     async fn first_piece(

@@ -38,14 +38,15 @@ impl EtcdServices {
         request: Request<RangeRequest>,
     ) -> Result<Bytes, Status> {
         let call_deadlines = self.call_deadlines(request.metadata());
+        let key = request.get_ref().key.clone();
         let request = request.into_inner();
         if request.range_end.is_empty() {
             let work = pin!(self.read_range(request, call_deadlines));
-            let answer = self.metrics.measured(EtcdCall::Range, work).await?;
+            let answer = self.measured_key(EtcdCall::Range, key, work).await?;
             return framed(answer.get_ref());
         }
         let work = Box::pin(self.read_range_with_others(request, call_deadlines));
-        let answer = self.metrics.measured(EtcdCall::Range, work).await?;
+        let answer = self.measured_key(EtcdCall::Range, key, work).await?;
         Ok(answer.into_inner())
     }
 

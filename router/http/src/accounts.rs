@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `GET /v1/auth` | shows whether authentication is enabled, and the caller's identity |
 //! | `PUT /v1/auth` | enables or disables authentication |
+//! | `GET /v1/auth/permissions` | shows the caller's roles and effective permissions |
 //! | `POST /v1/auth/token` | exchanges a user name and password for a token |
 //! | `POST`, `DELETE /v1/auth/session` | sets or clears a session cookie, for browsers |
 //! | `GET /v1/users`, `GET`, `PUT`, `DELETE /v1/users/{user}` | users |
 //! | `GET /v1/roles`, `GET`, `PUT`, `DELETE /v1/roles/{role}` | roles |
 
 mod described;
+mod own;
 mod permission;
 
 use std::sync::Arc;
@@ -126,6 +128,9 @@ pub(super) async fn handle(
     let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     let allowed = match (&parts.method, &segments[..]) {
         (&Method::GET, ["auth"]) => return state(frontend, deadline).await,
+        (&Method::GET, ["auth", "permissions"]) => {
+            return own::permissions(frontend, deadline).await;
+        }
         (&Method::PUT, ["auth"]) => {
             let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
             frontend.allow(admin, deadline).await?;
@@ -173,7 +178,7 @@ pub(super) async fn handle(
         (_, ["auth"]) => "GET, PUT",
         (_, ["auth", "token"]) => "POST",
         (_, ["auth", "session"]) => "POST, DELETE",
-        (_, ["users" | "roles"]) => "GET",
+        (_, ["users" | "roles"] | ["auth", "permissions"]) => "GET",
         _ => return Err(Problem::no_route(parts.uri.path())),
     };
     Err(Problem::method_not_allowed(allowed))
@@ -468,7 +473,7 @@ fn word_of(duty: ClusterPrivilege) -> &'static str {
 }
 
 /// Returns a JSON response that must not be cached, because it is specific to the caller.
-fn json_of(body: &Value) -> Answer {
+pub(crate) fn json_of(body: &Value) -> Answer {
     let mut answer = reply::json(StatusCode::OK, body.to_string().into_bytes());
     let headers = answer.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

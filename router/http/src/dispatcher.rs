@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use caucus_access::{AuthAction, Frontend, Peer};
 use caucus_accounts::ClusterPrivilege;
+use caucus_router::Trace;
 use futures::future::{BoxFuture, FutureExt};
 use http::header::ORIGIN;
 use http::request::Parts;
@@ -31,6 +32,7 @@ use super::{
 use crate::metrics::HttpMetrics;
 use crate::recipes::Recipe;
 use crate::route::{KEY_PREFIX, Route, route};
+use crate::slow::SlowRequestGuard;
 
 /// Dispatches the requests of all connections.
 pub(super) struct Dispatcher {
@@ -92,20 +94,21 @@ impl Dispatcher {
             true => Box::pin(self.frontend.admit(&parts.headers, peer)).await,
             false => None,
         };
+        let request_trace = self.tracer.begin(&parts.headers, started);
         let context = HttpRequestContext {
             route,
             started,
             client_frontend: client_frontend.as_ref(),
+            trace: request_trace.as_ref().map(|traced| &*traced.trace),
         };
-        let request_trace = self.tracer.begin(&parts.headers, started);
         let method = parts.method.clone();
         let answering = pin!(self.answer_at(context, parts, body));
-        let Some(request_trace) = request_trace else {
+        let Some(request_trace) = &request_trace else {
             return answering.await;
         };
         let answer = request_trace.trace.watch(answering).await;
         let (name, took) = ((&method, context.route.name()), started.elapsed());
-        self.tracer.end(&request_trace, name, answer.status(), took);
+        self.tracer.end(request_trace, name, answer.status(), took);
         answer
     }
 
@@ -174,33 +177,69 @@ impl Dispatcher {
         if let Err(problem) = self.allow(context, AuthAction::SignedIn).await {
             return self.refuse(context, &parts.method, payload, problem).await;
         }
-        if let Route::Recipe(recipe) = context.route {
-            return self
-                .answer_recipe(context, recipe, &parts, &mut payload)
-                .await;
-        }
-        if is_stream(context.route, &parts) {
-            return self.answer_stream(context, &parts, payload).await;
-        }
+        let guard = SlowRequestGuard {
+            frontend: self.frontend(context),
+            parts: &parts,
+            route: context.route,
+            started: context.started,
+            trace: context.trace,
+            response: None,
+        };
+        let answered = if let Route::Recipe(recipe) = context.route {
+            self.answer_recipe(context, recipe, &parts, &mut payload)
+                .await
+        } else if is_stream(context.route, &parts) {
+            self.answer_stream(context, &parts).await
+        } else if let Some(answered) = self.answer_direct(context, &parts, &mut payload).await {
+            answered.map(whole)
+        } else {
+            drop(guard);
+            let usable = payload.drain().await;
+            return self.answer_cold(context, parts, usable).await;
+        };
+        let usable = payload.drain().await;
+        let answer = answered.unwrap_or_else(|mut problem| {
+            problem.closes |= !usable;
+            whole(problem.into_response())
+        });
+        let (status, took) = (answer.status(), context.started.elapsed());
+        self.metrics
+            .record(context.route, &parts.method, status, took);
+        guard.finish(status, took);
+        answer
+    }
+
+    /// Calls the handler of a route. Returns `None` for the routes that axum serves.
+    async fn answer_direct(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        payload: &mut Payload,
+    ) -> Option<Result<Answer, Problem>> {
         let frontend = self.frontend(context);
         let path_key = parts.uri.path().strip_prefix(KEY_PREFIX);
-        let answered = match context.route {
-            Route::Key => kv::handle(frontend, &parts, path_key, &mut payload).await,
-            Route::Listing => listing::handle(frontend, &parts).await,
-            Route::Batch => batch::handle(frontend, &parts, &mut payload).await,
-            Route::Compact => compact::handle(frontend, &parts, &mut payload).await,
-            Route::Txn => txn::handle(frontend, &parts, &mut payload).await,
-            Route::Undo => Box::pin(crate::undo::handle(frontend, &parts, &mut payload)).await,
-            Route::Times => Box::pin(crate::times::handle(frontend, &parts)).await,
-            Route::Console => self.mounts.console(&parts),
+        Some(match context.route {
+            Route::Key => kv::handle(frontend, parts, path_key, payload).await,
+            Route::Listing => listing::handle(frontend, parts).await,
+            Route::Batch => batch::handle(frontend, parts, payload).await,
+            Route::Compact => compact::handle(frontend, parts, payload).await,
+            Route::Txn => txn::handle(frontend, parts, payload).await,
+            Route::Undo => Box::pin(crate::undo::handle(frontend, parts, payload)).await,
+            Route::Times => Box::pin(crate::times::handle(frontend, parts)).await,
+            Route::Traffic
+            | Route::HotKeys
+            | Route::SlowRequests
+            | Route::Events
+            | Route::NodeNames => Box::pin(crate::activity::handle(frontend, parts)).await,
+            Route::Console => self.mounts.console(parts),
             Route::Auth | Route::Users | Route::Roles => {
-                accounts::handle(frontend, &parts, &mut payload).await
+                accounts::handle(frontend, parts, payload).await
             }
-            Route::Quotas => quotas::handle(frontend, &parts, &mut payload).await,
+            Route::Quotas => quotas::handle(frontend, parts, payload).await,
             // This future is by far the largest. Boxing it keeps the common one small.
-            Route::Restore => Box::pin(backup::restore(frontend, &parts, &mut payload)).await,
-            _ if context.route.is_operated() && operator::change::is_requested(&parts) => {
-                operator::change::handle(frontend, &parts, &mut payload).await
+            Route::Restore => Box::pin(backup::restore(frontend, parts, payload)).await,
+            _ if context.route.is_operated() && operator::change::is_requested(parts) => {
+                operator::change::handle(frontend, parts, payload).await
             }
             Route::Watch
             | Route::Backup
@@ -221,17 +260,8 @@ impl Dispatcher {
             | Route::Openapi
             | Route::Grpc
             | Route::Gateway
-            | Route::Other => {
-                let usable = payload.drain().await;
-                return self.answer_cold(context, parts, usable).await;
-            }
-        };
-        let usable = payload.drain().await;
-        let answer = answered.unwrap_or_else(|mut problem| {
-            problem.closes |= !usable;
-            problem.into_response()
-        });
-        self.answered(context, &parts.method, whole(answer))
+            | Route::Other => return None,
+        })
     }
 
     async fn answer_gateway(
@@ -256,7 +286,7 @@ impl Dispatcher {
         recipe: Recipe,
         parts: &Parts,
         payload: &mut Payload,
-    ) -> Response<Body> {
+    ) -> Result<Response<Body>, Problem> {
         let call = RecipeCall {
             frontend: self.frontend(context),
             parts,
@@ -264,36 +294,21 @@ impl Dispatcher {
             rest: recipe.rest(parts.uri.path()),
             shutdown: &self.shutdown,
         };
-        let answered = recipe.handle(call).await;
-        let usable = payload.drain().await;
-        let answer = answered.unwrap_or_else(|mut problem| {
-            problem.closes |= !usable;
-            whole(problem.into_response())
-        });
-        self.answered(context, &parts.method, answer)
+        recipe.handle(call).await
     }
 
     async fn answer_stream(
         &self,
         context: HttpRequestContext<'_>,
         parts: &Parts,
-        mut payload: Payload,
-    ) -> Response<Body> {
+    ) -> Result<Response<Body>, Problem> {
         let frontend = self.frontend(context);
         let begun = match context.route {
             Route::Watch => watch::begin(frontend, parts, &self.shutdown).await,
             Route::Backup => backup::begin(frontend, parts).await,
             _ => stream::begin(frontend, parts).await,
         };
-        let usable = payload.drain().await;
-        let answer = match begun {
-            Ok(answer) => streamed(answer),
-            Err(mut problem) => {
-                problem.closes |= !usable;
-                whole(problem.into_response())
-            }
-        };
-        self.answered(context, &parts.method, answer)
+        begun.map(streamed)
     }
 
     async fn answer_cold(
@@ -376,6 +391,7 @@ struct HttpRequestContext<'a> {
     started: Instant,
     /// The client's frontend, if authentication or the audit log is enabled.
     client_frontend: Option<&'a Frontend>,
+    trace: Option<&'a Trace>,
 }
 
 impl HttpRequestContext<'_> {

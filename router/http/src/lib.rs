@@ -11,6 +11,7 @@
 //! to a limit.
 
 mod accounts;
+mod activity;
 mod backup;
 mod batch;
 mod body;
@@ -46,6 +47,7 @@ mod recipes;
 pub mod reply;
 mod route;
 mod serializable;
+mod slow;
 mod stream;
 mod times;
 pub mod traces;

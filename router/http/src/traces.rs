@@ -3,12 +3,12 @@
 //! If a client sends the [`traceparent`](https://www.w3.org/TR/trace-context/) header, the request's path through the
 //! router and the groups becomes part of that trace. Other requests are sampled at the configured rate.
 
-use std::fmt::{self, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use caucus_router::{Attempt, Trace};
+pub use caucus_router::steps_of;
+use caucus_router::{Attempt, AttemptsDisplay, Trace};
 use http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
@@ -180,58 +180,6 @@ impl RequestTracer {
         }
         count.fetch_add(1, Ordering::Relaxed) < LOGGED_MAX
     }
-}
-
-/// Formats attempts for the log.
-struct AttemptsDisplay<'a>(&'a [Attempt]);
-
-impl fmt::Display for AttemptsDisplay<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (number, attempt) in self.0.iter().enumerate() {
-            if number > 0 {
-                f.write_str("; ")?;
-            }
-            let (group, node) = (attempt.group, attempt.node);
-            let took = attempt.took.as_millis();
-            write!(f, "group {group} at node {node} {took} ms")?;
-            if let Some(failure) = attempt.failure {
-                write!(f, " {failure}")?;
-            }
-            f.write_str(&steps(attempt))?;
-        }
-        Ok(())
-    }
-}
-
-/// Returns the phases of an attempt that the leader measured, with their durations in microseconds. The remaining time
-/// was spent between nodes.
-pub fn steps_of(attempt: &Attempt) -> Vec<(&'static str, u64)> {
-    let timing = attempt.timing;
-    let [taken, ordered, answered] =
-        [timing.taken_us, timing.ordered_us, timing.answered_us].map(u64::from);
-    match (taken, ordered) {
-        (_, _) if answered == 0 => Vec::new(),
-        (0, _) => vec![("answer", answered)],
-        (taken, 0) => vec![("confirm", taken), ("read", answered.saturating_sub(taken))],
-        (taken, ordered) => vec![
-            ("queue", taken),
-            ("revision", ordered.saturating_sub(taken)),
-            ("log", answered.saturating_sub(ordered)),
-        ],
-    }
-}
-
-fn steps(attempt: &Attempt) -> String {
-    let mut text = String::new();
-    for (number, (name, took)) in steps_of(attempt).into_iter().enumerate() {
-        let before = if number == 0 { " (" } else { ", " };
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{before}{name} {} ms", took / 1000);
-    }
-    if !text.is_empty() {
-        text.push(')');
-    }
-    text
 }
 
 #[cfg(test)]

@@ -44,6 +44,9 @@ pub(super) struct PendingZkReply {
     pub(super) set: Vec<(String, ZkWatchKind)>,
 }
 
+/// An executed batch with its result.
+pub(super) type FinishedZkBatch = (ZkBatch, Result<ZkBatchResult, ZkFailure>);
+
 /// The result of a batch.
 #[derive(Default)]
 pub(super) struct ZkBatchResult {
@@ -91,26 +94,37 @@ impl Client {
         self: Arc<Client>,
         run: ZkBatch,
         seen: u64,
-    ) -> BoxFuture<'static, Result<ZkBatchResult, ZkFailure>> {
+    ) -> BoxFuture<'static, FinishedZkBatch> {
         if let Some(refused) = self.unauthenticated(&run) {
-            return Box::pin(async move { Ok(self.refuse_unauthenticated(refused).await) });
+            return Box::pin(async move { (run, Ok(self.refuse_unauthenticated(refused).await)) });
         }
         let deadline = self.deadline();
         match run {
             ZkBatch::Reads(requests) => Box::pin(async move {
-                let ran = self.read_all(requests, seen, deadline).await?;
-                self.after_events(ran, deadline).await
+                let ran = self.read_all(&requests, seen, deadline).await;
+                (
+                    ZkBatch::Reads(requests),
+                    self.after_events(ran, deadline).await,
+                )
             }),
             ZkBatch::Writes(requests) => Box::pin(async move {
-                let ran = self.write_all(&requests, deadline).await?;
-                self.after_events(ran, deadline).await
+                let ran = self.write_all(&requests, deadline).await;
+                (
+                    ZkBatch::Writes(requests),
+                    self.after_events(ran, deadline).await,
+                )
             }),
             ZkBatch::Alone(request) => Box::pin(async move {
                 let ran = match self.alone(&request, seen, deadline).await {
-                    Err(ZkFailure::Code(code)) => [refusal(&request, code)].into_iter().collect(),
-                    done => done?,
+                    Err(ZkFailure::Code(code)) => {
+                        Ok([refusal(&request, code)].into_iter().collect())
+                    }
+                    done => done,
                 };
-                self.after_events(ran, deadline).await
+                (
+                    ZkBatch::Alone(request),
+                    self.after_events(ran, deadline).await,
+                )
             }),
         }
     }
@@ -119,9 +133,10 @@ impl Client {
     /// events must be sent first.
     async fn after_events(
         &self,
-        ran: ZkBatchResult,
+        ran: Result<ZkBatchResult, ZkFailure>,
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
+        let ran = ran?;
         let shown = ran.replies.iter().map(|reply| reply.shown).max();
         if let Some(shown) = shown.filter(|shown| *shown > 0 && self.reader.watches()) {
             let reached = timeout_at(deadline, self.tree.lane.reach(shown)).await;
@@ -136,11 +151,11 @@ impl Client {
     /// is repeated.
     async fn read_all(
         &self,
-        requests: Vec<PipelinedRequest>,
+        requests: &[PipelinedRequest],
         seen: u64,
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        let found = match &requests[..] {
+        let found = match requests {
             [requests] => vec![self.read(&requests.request, seen, deadline).await?],
             requests => {
                 let reads = requests.iter();
@@ -149,7 +164,7 @@ impl Client {
             }
         };
         let (mut newest, mut replies) = (seen, Vec::with_capacity(found.len()));
-        for (requests, mut found) in requests.into_iter().zip(found) {
+        for (requests, mut found) in requests.iter().zip(found) {
             if found.at < newest {
                 let set = std::mem::take(&mut found.set);
                 found = self.look(&requests.request, newest, deadline).await?;

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::client::{Client, ZkBatchResult};
+use super::client::{Client, FinishedZkBatch, ZkBatchResult};
 use super::failure::ZkFailure;
 use super::handshake::{gone, greet};
 use super::keepalive::SessionRegistration;
@@ -41,13 +41,15 @@ struct ZkConnection {
     /// The highest revision that the client has seen.
     seen: u64,
     notifications: mpsc::Receiver<Notification>,
-    run: Option<BoxFuture<'static, Result<ZkBatchResult, ZkFailure>>>,
+    run: Option<BoxFuture<'static, FinishedZkBatch>>,
     /// The start time of the current batch.
     begun: Instant,
+    /// The operation code of the current batch's first request.
+    first_kind: i32,
 }
 
 enum ConnectionEvent {
-    BatchFinished(Result<ZkBatchResult, ZkFailure>),
+    BatchFinished(FinishedZkBatch),
     Notification(Notification),
     Arrived(io::Result<bool>),
     Silent,
@@ -102,6 +104,7 @@ pub(super) async fn serve_client(
         notifications,
         run: None,
         begun: Instant::now(),
+        first_kind: 0,
     };
     let ended = tokio::select! {
         ended = talk.serve_requests() => ended,
@@ -111,6 +114,9 @@ pub(super) async fn serve_client(
     };
     if let Err(failure) = ended {
         tracing::debug!(%from, %failure, "ZooKeeper connection closed");
+    }
+    if talk.run.is_some() {
+        super::slow::record_abandoned(&talk.client, talk.first_kind, talk.begun.elapsed());
     }
     tree.lane.leave(number);
     talk.wire.end().await;
@@ -135,6 +141,7 @@ impl ZkConnection {
                 {
                     self.place.release();
                 }
+                self.first_kind = run.requests()[0].request.kind();
                 self.run = Some(self.client.clone().run(run, self.seen));
                 self.begun = Instant::now();
             }
@@ -150,7 +157,11 @@ impl ZkConnection {
             match turn {
                 ConnectionEvent::BatchFinished(ran) => {
                     self.run = None;
-                    if !self.write_all(ran?) {
+                    let took = self.begun.elapsed();
+                    if self.client.frontend.is_slow(took) {
+                        super::slow::record(&self.client, &ran, took);
+                    }
+                    if !self.write_all(ran.1?, took) {
                         return self.flush(session_timeout).await;
                     }
                 }
@@ -231,8 +242,8 @@ impl ZkConnection {
 
     /// Writes a batch's responses, each after all events up to its revision. Returns `false` if the connection must
     /// close.
-    fn write_all(&mut self, ran: ZkBatchResult) -> bool {
-        let (took, unix_ms) = (self.begun.elapsed(), self.client.tree.now_ms());
+    fn write_all(&mut self, ran: ZkBatchResult, took: Duration) -> bool {
+        let unix_ms = self.client.tree.now_ms();
         while let Ok(notification) = self.notifications.try_recv() {
             self.write_event(&notification);
         }
@@ -287,9 +298,7 @@ impl ZkConnection {
     }
 }
 
-async fn finish(
-    run: &mut Option<BoxFuture<'static, Result<ZkBatchResult, ZkFailure>>>,
-) -> Result<ZkBatchResult, ZkFailure> {
+async fn finish(run: &mut Option<BoxFuture<'static, FinishedZkBatch>>) -> FinishedZkBatch {
     match run {
         Some(run) => run.await,
         None => pending().await,

@@ -31,6 +31,7 @@ mod sasl;
 mod sasl_digest;
 mod serve;
 mod session;
+mod slow;
 mod stat;
 mod statistics;
 mod tree;

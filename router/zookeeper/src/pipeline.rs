@@ -27,6 +27,16 @@ pub(super) enum ZkBatch {
     Alone(PipelinedRequest),
 }
 
+impl ZkBatch {
+    /// Returns the requests, of which there is at least one.
+    pub(super) fn requests(&self) -> &[PipelinedRequest] {
+        match self {
+            ZkBatch::Reads(requests) | ZkBatch::Writes(requests) => requests,
+            ZkBatch::Alone(request) => std::slice::from_ref(request),
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ZkBatchKind {
     Read,

@@ -1,5 +1,6 @@
 //! The HTTP API and the coordination recipes, tested against real clusters.
 
+mod activity;
 mod auth;
 mod bad_input;
 mod compaction;

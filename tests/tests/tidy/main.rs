@@ -51,23 +51,24 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-history", ""),
     // The router knows no protocol and no recipe. Those belong to the frontend, whose tests fake the groups.
     ("caucus-router", "api client metrics peer planted ring"),
+    ("caucus-activity", "api metrics ring"),
     (
         "caucus-access",
-        "accounts api client metrics ring router tls",
+        "accounts activity api client metrics ring router tls",
     ),
     ("caucus-recipes", "access api metrics ring router"),
     // The three protocols do not depend on each other.
     (
         "caucus-http",
-        "access accounts api client metrics recipes ring router tls",
+        "access accounts activity api client metrics recipes ring router tls",
     ),
     (
         "caucus-etcd-server",
-        "access accounts api client etcd metrics recipes ring router",
+        "access accounts activity api client etcd metrics recipes ring router",
     ),
     (
         "caucus-zookeeper-server",
-        "access accounts api metrics ring router tls zookeeper",
+        "access accounts activity api metrics ring router tls zookeeper",
     ),
     ("caucus-console", "http"),
     (
@@ -96,7 +97,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-server",
-        "api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
+        "activity api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
     ),
     ("caucus", "bench cli import planted recover server"),
     (

@@ -10,6 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_activity::Activity;
+use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_api::placement::{TimeMark, TimesQuery};
 use caucus_backup::{
     BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind, SourceError,
@@ -60,6 +62,8 @@ pub(super) struct BackupSchedule {
     /// The ID of this cluster, once it is known.
     cluster: Arc<OnceLock<String>>,
     failure: watch::Sender<Option<String>>,
+    /// The timeline, once the schedule runs.
+    activity: Option<Arc<Activity>>,
 }
 
 /// The state of a node while it is the leader.
@@ -86,6 +90,7 @@ impl BackupSchedule {
             config: config.clone(),
             cluster: Arc::default(),
             failure: watch::Sender::new(None),
+            activity: None,
         }))
     }
 
@@ -130,12 +135,14 @@ impl BackupSchedule {
 
     /// Creates backups whenever this node is the leader, until `shutdown`.
     pub(super) async fn run(
-        self,
+        mut self,
         frontend: Frontend,
         router: &Router,
-        node: NodeId,
+        activity: &Arc<Activity>,
         shutdown: &CancellationToken,
     ) {
+        let node = activity.settings().node;
+        self.activity = Some(activity.clone());
         gauge!(INTERVAL).set(self.interval().as_secs_f64());
         counter!(FAILURES).increment(0);
         let here = LocalCluster(frontend, router.clone());
@@ -220,7 +227,25 @@ impl BackupSchedule {
         self.failure.send_replace(None);
     }
 
+    fn record(&self, kind: ClusterEventKind, message: String) {
+        if let Some(activity) = &self.activity {
+            activity.record(ClusterEvent::new(kind, message).on_node(activity.settings().node));
+        }
+    }
+
+    fn record_success(&self, is_full: bool, revision: u64) {
+        let scope = if is_full { "full" } else { "incremental" };
+        let message = format!("A scheduled {scope} backup completed at revision {revision}");
+        self.record(ClusterEventKind::BackupCompleted, message);
+    }
+
     fn fail(&self, error: String) {
+        if self.failure.borrow().as_ref() != Some(&error) {
+            self.record(
+                ClusterEventKind::BackupFailed,
+                format!("A scheduled backup failed: {error}"),
+            );
+        }
         counter!(FAILURES).increment(1);
         tracing::warn!(%error, place = self.config.to, "backup failed");
         self.failure.send_replace(Some(error));
@@ -302,6 +327,9 @@ impl BackupSchedule {
         };
         for warning in &made.warnings {
             tracing::warn!(place = self.config.to, "{warning}");
+        }
+        if let Some(backup) = made.backups.last() {
+            self.record_success(backup.kind == Kind::Full, backup.revision);
         }
         let parts = made.backups.iter().flat_map(|backup| &backup.parts);
         counter!(WRITTEN).increment(parts.map(|part| part.bytes).sum());

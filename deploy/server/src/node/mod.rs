@@ -3,6 +3,7 @@
 //!
 //! The startup order is: data directory, ports, engine, registration, roles. Shutdown runs in reverse order.
 
+mod activity;
 mod audit;
 mod backups;
 mod drain;
@@ -22,6 +23,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_activity::Activity;
 use caucus_cli::clock::unix_ms;
 use caucus_engine::Engine;
 use caucus_frontend::Frontend;
@@ -43,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::drain::Stop;
 
+use self::activity::ActivityRecorder;
 use self::backups::BackupSchedule;
 use self::facts::Facts;
 use self::probe_server::{ClosedReason, ProbeServer};
@@ -100,6 +103,12 @@ pub(crate) enum NodeError {
     /// A system error, such as a failure to install the metrics recorder or an unknown fail point.
     #[error("cannot start: {0}")]
     System(String),
+}
+
+impl From<JoinError> for NodeError {
+    fn from(error: JoinError) -> NodeError {
+        NodeError::System(error.to_string())
+    }
 }
 
 impl NodeError {
@@ -162,23 +171,25 @@ pub(crate) async fn run(
     let mut serving = None;
     if let Some((number, cluster_id)) = joined {
         let number = NonZeroU32::new(number.0).expect("a registered node has a nonzero ID");
+        let is_new = data_dir.cluster_id().is_none();
         data_dir.remember(number, &cluster_id)?;
         let number = NodeId(number.get());
         #[cfg(feature = "planted")]
         caucus_planted::arm_from_environment(number.0).map_err(NodeError::System)?;
         let roles = node.start_serving(number).await?;
+        let identity = (number, &cluster_id[..], is_new);
+        let recorder = ActivityRecorder::start(&config, identity, (&node, &roles), &telemetry);
         let watched = MetricSources::new(node.host().clone(), engine, roles.router.clone());
         let here = here(&config, number, &telemetry, (watched, &schedule));
         probes.started(&roles.router, &here.metrics_text);
         has_started.cancel();
-        let system = |error: JoinError| NodeError::System(error.to_string());
-        let client_port = client_port.await.map_err(system)?;
-        let ports = (client_port, acceptor, audit, zookeeper);
+        let ports = (client_port.await?, acceptor, audit, zookeeper);
         unserved.abort();
         let closing = shutdown.child_token();
         tokio::join!(
-            serve_clients(&config, &roles, ports, here, &closing),
-            back_up(schedule, &roles, number, &closing),
+            serve_clients(&config, &roles, ports, here, &recorder.activity, &closing),
+            back_up(schedule, &roles, &recorder.activity, &closing),
+            recorder.run(&stop.leave, &closing),
             stop.drain_when_requested(&node, &roles.router, &closing),
             supervisor::notify_when_ready(&roles.router, &closing),
             keep_level(&mut data_dir, &roles, &closing),
@@ -206,13 +217,13 @@ async fn wait_for_stop(
 async fn back_up(
     schedule: Option<BackupSchedule>,
     roles: &Serving,
-    node: NodeId,
+    activity: &Arc<Activity>,
     shutdown: &CancellationToken,
 ) {
     if let Some(schedule) = schedule {
         let frontend = Frontend::new(roles.router.clone(), roles.auth_cache.clone(), None);
         schedule
-            .run(frontend.as_system(), &roles.router, node, shutdown)
+            .run(frontend.as_system(), &roles.router, activity, shutdown)
             .await;
     }
 }
@@ -365,6 +376,7 @@ async fn serve_clients(
     roles: &Serving,
     (client_port, acceptor, audit, zookeeper): Ports,
     here: ServingNode,
+    activity: &Arc<Activity>,
     shutdown: &CancellationToken,
 ) {
     let router = roles.router.clone();
@@ -380,6 +392,7 @@ async fn serve_clients(
     let (audit, log) = audit.unzip();
     let sampler = tokio::spawn(router.clone().sample_revisions());
     let frontend = Frontend::new(router, roles.auth_cache.clone(), audit);
+    frontend.set_activity(activity.clone());
     let checks = tokio::spawn(services::check::run(
         frontend.clone(),
         &config.services.check_networks,

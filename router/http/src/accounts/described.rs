@@ -20,6 +20,7 @@ const CHANGED: &[Code] = &[
 
 pub(crate) fn operations() -> Vec<Operation> {
     let mut all = of_auth();
+    all.push(own_permissions());
     all.extend(of_users());
     all.extend(of_roles());
     all
@@ -74,6 +75,24 @@ fn of_auth() -> Vec<Operation> {
         .query(TIMEOUT)
         .done(),
     ]
+}
+
+fn own_permissions() -> Operation {
+    let own = fields()
+        .booleans("enabled")
+        .texts("user?")
+        .list("roles", text())
+        .has("duty", word(DUTIES))
+        .list("privileges", word("compact"))
+        .list("permissions", permission::described());
+    openapi::get(
+        "get_own_permissions",
+        "/v1/auth/permissions",
+        "Returns the caller's roles and effective permissions",
+    )
+    .query(TIMEOUT)
+    .gives(200, own.named("OwnPermissions"))
+    .fails(&[Code::NotSignedIn])
 }
 
 fn of_users() -> Vec<Operation> {

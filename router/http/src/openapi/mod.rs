@@ -112,6 +112,7 @@ fn operations() -> Vec<(&'static str, Vec<Operation>)> {
     all.push(("access", access));
     all.push(("backup", backup::operations()));
     all.push(("cluster", operator::operations()));
+    all.push(("activity", crate::activity::operations()));
     all.push(("probes", probes::operations()));
     all.push(("description", own_operations()));
     all

@@ -17,7 +17,7 @@ use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 /// Creates the `root` user and enables authentication.
-fn enable_auth(endpoints: &str) {
+pub(crate) fn enable_auth(endpoints: &str) {
     run_at(
         endpoints,
         "user set root --roles root --new-password secret",
@@ -27,7 +27,7 @@ fn enable_auth(endpoints: &str) {
 }
 
 /// Sends a request with HTTP Basic authentication.
-fn request_as(
+pub(crate) fn request_as(
     node: &mut Client,
     user: &str,
     (method, target): (&str, &str),

@@ -79,10 +79,7 @@ caucus_metrics::table! {
 }
 
 /// The buckets of latency histograms, from 0.1 ms to 10 s.
-const SECONDS: [f64; 16] = [
-    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
-    5.0, 10.0,
-];
+const SECONDS: [f64; 16] = caucus_activity::traffic::LATENCY_BOUNDS;
 /// The buckets of count histograms, such as batch sizes.
 const COUNTS: [f64; 12] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0,
@@ -101,6 +98,10 @@ pub(super) struct Telemetry {
 }
 
 impl Telemetry {
+    pub(super) fn recorder(&self) -> PrometheusHandle {
+        self.recorder.clone()
+    }
+
     /// Returns the renderer of `/metrics`. `watched` is set once the node has opened its storage.
     pub(super) fn text(&self, watched: Option<MetricSources>) -> MetricsText {
         let (recorder, started_at) = (self.recorder.clone(), self.started_at);
@@ -144,10 +145,11 @@ pub(super) fn install(unix_ms: u64, acceptors: TlsAcceptors) -> Result<Telemetry
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 12] {
+fn describe_all() -> [&'static [Metric]; 13] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
+        caucus_activity::describe_metrics(),
         caucus_router::describe_metrics(),
         caucus_shard::describe_metrics(),
         caucus_raft::describe_metrics(),

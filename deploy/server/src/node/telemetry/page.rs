@@ -43,7 +43,7 @@ const PARTS: [(&str, &[&str]); 15] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 20] = [
+const LABELS: [(&str, &str); 21] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "code",
@@ -70,6 +70,7 @@ const LABELS: [(&str, &str); 20] = [
     ("operation", "the ZooKeeper operation, such as `getData`"),
     ("port", "`client`, `peer`"),
     ("prefix", "a prefix that has a quota"),
+    ("protocol", "`http`, `etcd`, `zookeeper`"),
     ("reason", "the cause of a termination or a retry"),
     ("result", "the outcome: `done`, `failed`, …"),
     (

@@ -1,0 +1,54 @@
+//! The inputs of a node's activity.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_activity::traffic::RequestCounters;
+use caucus_activity::{ActivitySources, MissingReason};
+use caucus_api::placement::KeyLoad;
+use caucus_node::ActivityChannel;
+use caucus_peer::CallError;
+use caucus_ring::{ClusterMap, NodeId};
+use futures::future::BoxFuture;
+use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::sync::watch;
+
+pub(super) struct ProcessSources {
+    pub(super) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+    pub(super) metrics: PrometheusHandle,
+    pub(super) channel: ActivityChannel,
+}
+
+impl ActivitySources for ProcessSources {
+    fn map(&self) -> Option<Arc<ClusterMap>> {
+        self.maps.borrow().clone()
+    }
+
+    fn counters(&self) -> RequestCounters {
+        super::counters::parse(&self.metrics.render())
+    }
+
+    fn hot_keys(&self) -> Vec<KeyLoad> {
+        self.channel.hot_keys()
+    }
+
+    fn call(
+        &self,
+        node: NodeId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, MissingReason>> {
+        Box::pin(async move {
+            match self.channel.call(node, request, timeout).await {
+                Ok(Some(response)) if response.is_empty() => Err(MissingReason::Busy),
+                Ok(Some(response)) => Ok(response),
+                Ok(None) | Err(CallError::Malformed { .. }) => Err(MissingReason::Unsupported),
+                Err(CallError::Timeout { .. }) => Err(MissingReason::Timeout),
+                Err(CallError::Unreachable { .. } | CallError::Broken { .. }) => {
+                    Err(MissingReason::Unreachable)
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! Access to the cluster's recent activity, and the recording of slow requests for all protocols.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_accounts::{Access, ClusterPrivilege};
+use caucus_activity::events::{ClusterEvent, ClusterEventKind};
+use caucus_activity::slow::SlowRequest;
+use caucus_activity::{Activity, ClientProtocol};
+use caucus_ring::Revision;
+use caucus_router::{AttemptsDisplay, Error, Outcome, Reason, Trace};
+use tokio::time::Instant;
+
+use crate::{AuthAction, Frontend};
+
+/// The maximum number of attempts in the breakdown of a slow request.
+const ATTEMPTS_MAX: usize = 8;
+
+/// The timing of a completed or cancelled request.
+#[derive(Clone, Copy)]
+pub struct RequestTiming<'a> {
+    /// The total latency.
+    pub took: Duration,
+    /// Whether the request may wait by design, as a lock or a long poll does. Only its time in groups counts then.
+    pub may_block: bool,
+    /// The request's attempts at groups.
+    pub trace: Option<&'a Trace>,
+}
+
+impl Frontend {
+    /// Connects all handles of this frontend to the node's activity. Only the first call has an effect.
+    pub fn set_activity(&self, activity: Arc<Activity>) {
+        self.shared.activity.get_or_init(|| activity);
+    }
+
+    /// Returns the cluster's activity, which requires the `status` privilege. The caller must filter keys and user names
+    /// with [`may_see_key`](Self::may_see_key) and [`may_see_user`](Self::may_see_user).
+    pub async fn activity(&self, deadline: Instant) -> Result<&Activity, Error> {
+        self.allow(
+            AuthAction::ClusterPrivilege(ClusterPrivilege::Status),
+            deadline,
+        )
+        .await?;
+        self.shared
+            .activity
+            .get()
+            .map(Arc::as_ref)
+            .ok_or_else(|| Error {
+                reason: Reason::Unavailable("this node does not record its activity".to_owned()),
+                outcome: Outcome::Read,
+            })
+    }
+
+    /// Whether the principal has read permission on a key.
+    pub fn may_see_key(&self, key: &[u8]) -> bool {
+        matches!(
+            self.judge(&AuthAction::Key(Access::Read, key)),
+            Some(Ok(()))
+        )
+    }
+
+    /// Whether the principal is this user or an administrator.
+    pub fn may_see_user(&self, user: &str) -> bool {
+        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+        self.user_name() == Some(user) || matches!(self.judge(&admin), Some(Ok(())))
+    }
+
+    /// Whether a latency reaches the threshold of slow requests.
+    #[inline]
+    pub fn is_slow(&self, took: Duration) -> bool {
+        self.shared
+            .activity
+            .get()
+            .is_some_and(|activity| activity.is_slow(took))
+    }
+
+    /// Records a request if it is slow without its intentional waits. `describe` supplies the operation, the result and the
+    /// key.
+    #[cold]
+    pub fn record_slow(
+        &self,
+        protocol: ClientProtocol,
+        timing: RequestTiming<'_>,
+        describe: impl FnOnce() -> SlowRequest,
+    ) {
+        let attempts = timing.trace.map(Trace::attempts).unwrap_or_default();
+        let took = match timing.trace {
+            _ if !timing.may_block => timing.took,
+            // A trace omits fast attempts, such as the many keepalives of a long wait.
+            Some(trace) if !attempts.is_empty() => trace.in_groups().min(timing.took),
+            Some(_) | None => return,
+        };
+        let Some(activity) = self.shared.activity.get().filter(|_| self.is_slow(took)) else {
+            return;
+        };
+        activity.record_slow(protocol, || {
+            let mut request = describe();
+            request.took_ms = took.as_millis() as u64;
+            request.user = self.user_name().map(str::to_owned);
+            let (shown, omitted) = attempts.split_at(attempts.len().min(ATTEMPTS_MAX));
+            request.detail += &AttemptsDisplay(shown).to_string();
+            if !omitted.is_empty() {
+                request.detail += &format!("; {} more", omitted.len());
+            }
+            request
+        });
+    }
+
+    /// Records the end of a backup stream that a client has requested.
+    pub(crate) fn record_manual_backup(
+        &self,
+        revision: Revision,
+        is_full: bool,
+        is_complete: bool,
+    ) {
+        let Some(activity) = self.shared.activity.get() else {
+            return;
+        };
+        let (kind, verb) = match is_complete {
+            true => (ClusterEventKind::BackupCompleted, "sent"),
+            false => (ClusterEventKind::BackupFailed, "failed to send"),
+        };
+        let node = activity.settings().node;
+        let scope = if is_full { "full" } else { "incremental" };
+        let message = format!("Node {node} {verb} a manual {scope} backup at revision {revision}");
+        activity.record(ClusterEvent::new(kind, message).on_node(node));
+    }
+}

@@ -1,0 +1,290 @@
+//! Request rates and latencies, derived from periodic samples of a node's request counters.
+//!
+//! Samples use the monotonic clock, and queries name ages instead of times, so clock skew does not shift a node's history.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use prost::Message;
+
+use crate::ClientProtocol;
+
+/// The interval between samples.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The length of the history, in seconds.
+pub const WINDOW_S_MAX: usize = 3600;
+/// The shortest step of a history, in seconds.
+pub const STEP_S_MIN: usize = 10;
+/// The upper bounds of the latency buckets, in seconds. Nodes exchange buckets by position, so the bounds must not change.
+pub const LATENCY_BOUNDS: [f64; 16] = [
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 10.0,
+];
+
+/// The extra five minutes cover a history that ends at the last complete step.
+const SAMPLES_MAX: usize = (WINDOW_S_MAX + 300) / SAMPLE_INTERVAL.as_secs() as usize;
+/// Queries share a reading of the counters for this long.
+const READING_TTL_MS: u64 = 500;
+/// The columns of a protocol: requests, errors, and the cumulative latency buckets, of which the last is unbounded.
+const REQUESTS: usize = 0;
+const ERRORS: usize = 1;
+const BUCKETS: usize = 2;
+const COLUMNS: usize = BUCKETS + LATENCY_BOUNDS.len() + 1;
+
+/// The requests that a node has served since its start.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RequestCounters([[u64; COLUMNS]; ClientProtocol::ALL.len()]);
+
+impl RequestCounters {
+    /// Adds completed requests.
+    pub fn add_requests(&mut self, protocol: ClientProtocol, count: u64, failed: bool) {
+        let columns = &mut self.0[protocol as usize];
+        columns[REQUESTS] += count;
+        columns[ERRORS] += if failed { count } else { 0 };
+    }
+
+    /// Adds a cumulative histogram bucket, whose bound is infinite or one of [`LATENCY_BOUNDS`].
+    pub fn add_bucket(&mut self, protocol: ClientProtocol, bound: f64, count: u64) {
+        let bucket = LATENCY_BOUNDS.partition_point(|known| *known < bound);
+        self.0[protocol as usize][BUCKETS + bucket] += count;
+    }
+}
+
+/// The consecutive steps of a history.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct HistorySteps {
+    /// The time since the end of the last step.
+    #[prost(uint32, tag = "1")]
+    pub age_ms: u32,
+    /// The length of a step.
+    #[prost(uint32, tag = "2")]
+    pub step_ms: u32,
+    /// The number of steps.
+    #[prost(uint32, tag = "3")]
+    pub count: u32,
+}
+
+/// The increase of a node's counters between two samples.
+#[derive(Clone, PartialEq, Message)]
+pub struct TrafficInterval {
+    #[prost(uint64, tag = "1")]
+    duration_ms: u64,
+    /// The columns of all protocols, without trailing zeros.
+    #[prost(uint64, repeated, tag = "2")]
+    counts: Vec<u64>,
+}
+
+impl TrafficInterval {
+    /// Whether the node was running during the interval.
+    pub fn has_data(&self) -> bool {
+        self.duration_ms > 0
+    }
+}
+
+/// The traffic of one node.
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeTraffic {
+    /// The time since the node's start.
+    #[prost(uint64, tag = "1")]
+    pub uptime_ms: u64,
+    /// The last five to ten seconds.
+    #[prost(message, required, tag = "2")]
+    pub current: TrafficInterval,
+    /// One interval for each requested step, oldest first.
+    #[prost(message, repeated, tag = "3")]
+    pub history: Vec<TrafficInterval>,
+}
+
+#[derive(Default)]
+struct CounterSample {
+    uptime_ms: u64,
+    counters: RequestCounters,
+}
+
+impl CounterSample {
+    fn since(&self, earlier: &CounterSample) -> TrafficInterval {
+        let (now, before) = (&self.counters.0, &earlier.counters.0);
+        let pairs = now.as_flattened().iter().zip(before.as_flattened());
+        let mut counts: Vec<u64> = pairs
+            .map(|(now, before)| now.saturating_sub(*before))
+            .collect();
+        while counts.pop_if(|count| *count == 0).is_some() {}
+        TrafficInterval {
+            duration_ms: self.uptime_ms.saturating_sub(earlier.uptime_ms),
+            counts,
+        }
+    }
+}
+
+/// The samples of the last hour.
+pub(crate) struct TrafficHistory {
+    /// Never empty, and sorted by time.
+    samples: VecDeque<CounterSample>,
+    /// The reading of the last query.
+    latest: CounterSample,
+}
+
+impl TrafficHistory {
+    pub(crate) fn new() -> TrafficHistory {
+        TrafficHistory {
+            samples: [CounterSample::default()].into(),
+            latest: CounterSample::default(),
+        }
+    }
+
+    pub(crate) fn push(&mut self, uptime_ms: u64, counters: RequestCounters) {
+        if self.samples.len() == SAMPLES_MAX {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(CounterSample {
+            uptime_ms,
+            counters,
+        });
+    }
+
+    pub(crate) fn query(
+        &mut self,
+        uptime_ms: u64,
+        steps: HistorySteps,
+        read: impl FnOnce() -> RequestCounters,
+    ) -> NodeTraffic {
+        if uptime_ms >= self.latest.uptime_ms + READING_TTL_MS {
+            self.latest = CounterSample {
+                uptime_ms,
+                counters: read(),
+            };
+        }
+        let boundary = |steps_back: u32| {
+            let age_ms = u64::from(steps.age_ms) + u64::from(steps_back) * u64::from(steps.step_ms);
+            self.nearest(uptime_ms.saturating_sub(age_ms))
+        };
+        let count = steps.count.min((WINDOW_S_MAX / STEP_S_MIN) as u32);
+        let history = (0..count)
+            .rev()
+            .map(|back| boundary(back).since(boundary(back + 1)));
+        let start_ms = uptime_ms.saturating_sub(SAMPLE_INTERVAL.as_millis() as u64);
+        NodeTraffic {
+            uptime_ms,
+            current: self.latest.since(&self.samples[self.index_at(start_ms)]),
+            history: history.collect(),
+        }
+    }
+
+    /// The index of the last sample up to a time, or of the first sample.
+    fn index_at(&self, uptime_ms: u64) -> usize {
+        let after = self
+            .samples
+            .partition_point(|sample| sample.uptime_ms <= uptime_ms);
+        after.saturating_sub(1)
+    }
+
+    fn nearest(&self, uptime_ms: u64) -> &CounterSample {
+        let candidates = self.samples.range(self.index_at(uptime_ms)..).take(2);
+        let nearest = candidates.min_by_key(|sample| sample.uptime_ms.abs_diff(uptime_ms));
+        nearest.expect("the history is never empty")
+    }
+}
+
+/// Request rates and the latency distribution, summed over nodes and protocols.
+#[derive(Debug, Default)]
+pub struct TrafficRates([f64; COLUMNS]);
+
+impl TrafficRates {
+    /// Sums simultaneous intervals of different nodes.
+    pub fn sum(intervals: &[&TrafficInterval], protocols: &[ClientProtocol]) -> TrafficRates {
+        let mut rates = TrafficRates::default();
+        for interval in intervals.iter().filter(|interval| interval.has_data()) {
+            for protocol in protocols {
+                let counts = interval.counts.iter().skip(*protocol as usize * COLUMNS);
+                for (rate, count) in rates.0.iter_mut().zip(counts) {
+                    *rate += *count as f64 * 1000.0 / interval.duration_ms as f64;
+                }
+            }
+        }
+        rates
+    }
+
+    /// Completed requests per second.
+    pub fn requests(&self) -> f64 {
+        self.0[REQUESTS]
+    }
+
+    /// Server-side failures per second.
+    pub fn errors(&self) -> f64 {
+        self.0[ERRORS]
+    }
+
+    /// A latency quantile in seconds, interpolated within its bucket and capped at the highest bound. Returns `None` if no
+    /// request was timed.
+    pub fn quantile(&self, quantile: f64) -> Option<f64> {
+        let rank = Some(self.0[COLUMNS - 1] * quantile).filter(|rank| *rank > 0.0)?;
+        let (mut lower, mut below) = (0.0, 0.0);
+        for (&upper, &within) in LATENCY_BOUNDS.iter().zip(&self.0[BUCKETS..]) {
+            if within >= rank {
+                return Some(lower + (upper - lower) * (rank - below) / (within - below));
+            }
+            (lower, below) = (upper, within);
+        }
+        Some(lower)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientProtocol::{Etcd, Http};
+
+    const HOUR: HistorySteps = HistorySteps {
+        age_ms: 0,
+        step_ms: 60_000,
+        count: 60,
+    };
+
+    /// Returns the traffic of a node that has served a constant rate with a constant latency.
+    fn steady(protocol: ClientProtocol, per_s: u64, latency: f64, uptime_s: u64) -> NodeTraffic {
+        let counters = |second: u64| {
+            let mut counters = RequestCounters::default();
+            counters.add_requests(protocol, second * per_s, protocol == Etcd);
+            let bounds = LATENCY_BOUNDS.into_iter().chain([f64::INFINITY]);
+            for bound in bounds.filter(|bound| *bound >= latency) {
+                counters.add_bucket(protocol, bound, second * per_s);
+            }
+            counters
+        };
+        let mut history = TrafficHistory::new();
+        for second in (5..=uptime_s).step_by(5) {
+            history.push(second * 1000, counters(second));
+        }
+        assert!(history.samples.len() <= SAMPLES_MAX);
+        history.query(uptime_s * 1000, HOUR, || counters(uptime_s))
+    }
+
+    #[test]
+    fn percentiles_come_from_the_merged_histograms() {
+        let (fast, slow) = (steady(Http, 80, 0.001, 62), steady(Etcd, 20, 1.0, 9));
+        let both = [&fast.current, &slow.current];
+        let total = TrafficRates::sum(&both, &ClientProtocol::ALL);
+        assert_eq!((total.requests(), total.errors()), (100.0, 20.0));
+        assert_eq!(total.quantile(0.4), Some(0.00075));
+        assert_eq!(total.quantile(0.9), Some(0.75));
+        let unused = TrafficRates::sum(&both, &[ClientProtocol::ZooKeeper]);
+        assert_eq!((unused.requests(), unused.quantile(0.5)), (0.0, None));
+        let stuck = steady(Http, 1, 60.0, 10).current;
+        assert_eq!(
+            TrafficRates::sum(&[&stuck], &[Http]).quantile(0.5),
+            Some(10.0)
+        );
+    }
+
+    #[test]
+    fn history_covers_the_uptime_up_to_one_hour() {
+        for (uptime_s, steps) in [(0, 0), (150, 3), (86_402, 60)] {
+            let history = steady(Http, 7, 0.001, uptime_s).history;
+            let (before, running) = history.split_at(60 - steps);
+            assert!(!before.iter().any(TrafficInterval::has_data));
+            for interval in running {
+                assert_eq!(TrafficRates::sum(&[interval], &[Http]).requests(), 7.0);
+            }
+        }
+    }
+}

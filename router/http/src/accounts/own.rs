@@ -1,0 +1,52 @@
+//! `GET /v1/auth/permissions`: the effective permissions of the caller.
+
+use std::collections::BTreeSet;
+
+use caucus_access::{AuthAction, Frontend};
+use caucus_accounts::{ClusterPrivilege, ROOT};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{json_of, permission, word_of};
+use crate::problem::Problem;
+use crate::reply::Answer;
+
+/// Uses the accounts that this node enforces, so the route also works without a quorum.
+pub(super) async fn permissions(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
+    let known = frontend.enforced_accounts(deadline).await?;
+    frontend.allow(AuthAction::SignedIn, deadline).await?;
+    let accounts = known.accounts();
+    let user = frontend.user_name().and_then(|name| accounts.user(name));
+    let roles = user.map_or(&[][..], |user| &user.roles);
+    let mut permissions = vec![permission::all()];
+    if accounts.is_on() && !roles.iter().any(|role| role == ROOT) {
+        let granted = roles
+            .iter()
+            .filter_map(|role| accounts.role(role))
+            .flat_map(|role| &role.permissions);
+        let mut seen = BTreeSet::new();
+        let distinct = granted
+            .filter(|granted| seen.insert((&granted.key, &granted.range_end, granted.access)));
+        permissions = distinct.map(permission::shown).collect();
+    }
+    let may = |action| matches!(frontend.judge(&action), Some(Ok(())));
+    let duties = [
+        ClusterPrivilege::Admin,
+        ClusterPrivilege::Rebalance,
+        ClusterPrivilege::Status,
+    ];
+    let duty = duties
+        .into_iter()
+        .find(|duty| may(AuthAction::ClusterPrivilege(*duty)));
+    let mut body = json!({
+        "enabled": accounts.is_on(),
+        "roles": roles,
+        "duty": word_of(duty.unwrap_or(ClusterPrivilege::None)),
+        "privileges": Vec::from_iter(may(AuthAction::Compact).then_some("compact")),
+        "permissions": permissions,
+    });
+    if let Some(name) = frontend.user_name() {
+        body["user"] = name.into();
+    }
+    Ok(json_of(&body))
+}

@@ -1,0 +1,50 @@
+//! The recent activity of the whole cluster. The responses name the nodes whose data is missing.
+//!
+//! | route | |
+//! |---|---|
+//! | `GET /v1/traffic` | request rates, errors and latency, with their last hour |
+//! | `GET /v1/hot-keys` | the busiest keys |
+//! | `GET /v1/slow-requests` | the most recent slow requests |
+//! | `GET /v1/events` | the timeline of cluster events |
+//! | `GET /v1/node-names` | the display names of the nodes |
+
+mod events;
+mod hot_keys;
+mod names;
+mod query;
+mod slow_requests;
+mod traffic;
+
+use caucus_access::Frontend;
+use http::Method;
+use http::request::Parts;
+
+use crate::accounts::json_of;
+use crate::openapi::Operation;
+use crate::problem::Problem;
+use crate::reply::Answer;
+
+pub(crate) fn operations() -> Vec<Operation> {
+    vec![
+        traffic::operation(),
+        hot_keys::operation(),
+        slow_requests::operation(),
+        events::operation(),
+        names::operation(),
+    ]
+}
+
+pub(crate) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
+    if parts.method != Method::GET {
+        return Err(Problem::method_not_allowed("GET"));
+    }
+    let body = match parts.uri.path() {
+        traffic::PATH => traffic::get(frontend, parts).await,
+        hot_keys::PATH => hot_keys::get(frontend, parts).await,
+        slow_requests::PATH => slow_requests::get(frontend, parts).await,
+        events::PATH => events::get(frontend, parts).await,
+        names::PATH => names::get(frontend, parts).await,
+        path => Err(Problem::no_route(path)),
+    };
+    Ok(json_of(&body?))
+}
