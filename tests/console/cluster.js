@@ -14,6 +14,8 @@ const ATTEMPTS = 5;
 /** Above the ports of the Rust tests, and below the ephemeral ports that any outgoing connection can take. */
 const [PORT_MIN, PORT_MAX] = [31_200, 32_700];
 const MOVED_A_SECOND = 65_536;
+/** The name of every node. */
+export const NODE_NAME = 'store';
 
 /** Binds a port and returns the server, or `null` if the port is in use. @param {number} port */
 async function taken(port) {
@@ -55,6 +57,11 @@ export async function start(program) {
       // Throttle moves so that their progress is visible.
       '--set',
       `balance.bytes_per_second=${MOVED_A_SECOND}`,
+      '--set',
+      `node.name=${NODE_NAME}`,
+      // Ordinary writes count as slow requests.
+      '--set',
+      'log.slow_request_ms=1',
     ];
     const dev = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
     // Unlike 'exit', 'close' follows the last output, which decides on a retry.
@@ -71,7 +78,9 @@ export async function start(program) {
       await rm(data, { recursive: true, force: true });
     };
     if (await Promise.race([ready, ended.then(() => false)])) {
-      return { stop, nodes: Array.from({ length: NODES }, (_, node) => `http://127.0.0.1:${port + 10 * node}`) };
+      const kill = (/** @type {number} */ node) =>
+        process.kill(Number(errors.match(`node ${node} pid (\\d+)`)?.[1]), 'SIGKILL');
+      return { stop, kill, nodes: Array.from({ length: NODES }, (_, node) => `http://127.0.0.1:${port + 10 * node}`) };
     }
     // Another process bound one of the ports after the check.
     if (attempt < ATTEMPTS && errors.includes('in use')) continue;

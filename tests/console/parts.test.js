@@ -4,10 +4,20 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { field, percent, shown, textOf } from '../../router/console/src/assets/bytes.js';
+import { field, percent, shown, textOf, toBase64, utf8 } from '../../router/console/src/assets/bytes.js';
+import { linePath } from '../../router/console/src/assets/chart.js';
 import { diff } from '../../router/console/src/assets/diff.js';
 import { RawJson, pretty, read } from '../../router/console/src/assets/exact.js';
-import { parse, quantile } from '../../router/console/src/assets/metrics.js';
+import { ALL_KEYS, Permissions, recipeDirectory } from '../../router/console/src/assets/permissions.js';
+import { age, latency, rate } from '../../router/console/src/assets/units.js';
+
+/** Returns a seeded generator of integers, which keeps a test deterministic. @param {number} seed */
+function generator(seed) {
+  return (/** @type {number} */ below) => {
+    seed = (seed * 48271) % 2147483647;
+    return seed % below;
+  };
+}
 
 test('raw JSON values are preserved exactly', () => {
   const value = '{"b": 12345678901234567890123, "a": [1.10, "]\\"}"], "1": null}';
@@ -31,12 +41,7 @@ test('pretty-printing changes only whitespace', () => {
 });
 
 test('both texts can be reconstructed from their diff', () => {
-  // A seeded generator keeps the test deterministic.
-  let seed = 7;
-  const next = (/** @type {number} */ below) => {
-    seed = (seed * 48271) % 2147483647;
-    return seed % below;
-  };
+  const next = generator(7);
   const text = () => Array.from({ length: next(12) }, () => 'abcd'[next(4)]).join('\n');
   for (let round = 0; round < 2000; round += 1) {
     const [from, to] = [text(), text()];
@@ -58,16 +63,73 @@ test('keys are bytes', () => {
   assert.equal(percent(field({ key: '/é ?' }, 'key')), '%2F%C3%A9%20%3F');
 });
 
-test('metrics are parsed from the Prometheus text format', () => {
-  const text = '# HELP a_total x\na_total{route="/v1/kv/{key}",code="200"} 12\na_total_more{x="1"} 3\nb{le="+Inf"} 5\n';
-  assert.deepEqual(parse(text, ['a_total']), [{ name: 'a_total', labels: { route: '/v1/kv/{key}', code: '200' }, value: 12 }]);
-  const buckets = new Map([
-    [Infinity, 100],
-    [0.01, 90],
-    [0.001, 50],
-  ]);
-  assert.equal(quantile(buckets, 0.5), 0.001);
-  assert.ok(Math.abs(quantile(buckets, 0.7) - 0.0055) < 1e-9);
-  assert.equal(quantile(buckets, 0.99), 0.01);
-  assert.ok(Number.isNaN(quantile(new Map([[Infinity, 0]]), 0.5)));
+test('a chart has gaps where data is missing', () => {
+  const axis = { times: [10, 20, 30, 40, 70, 80], end: 100, span: 100, step: 10 };
+  assert.equal(linePath(axis, [1, 0, null, 1, 1, 1], 1).replace(/[^ML]/g, ''), 'MLMML');
+});
+
+test('rates and durations have units', () => {
+  assert.deepEqual([null, 0, 0.25, 999.9, 123_456].map(rate), ['–', '0', '0.25', '1k', '123k']);
+  assert.deepEqual([null, 0.8, 999.9, 1203].map(latency), ['–', '0.8 ms', '1 s', '1.2 s']);
+  assert.deepEqual([-5, 119_999, 120_000, 7_200_000, 3e8].map(age), ['0 s', '119 s', '2 min', '2 h', '3 days']);
+});
+
+test('the first directory contains the readable keys', () => {
+  /** @type {[object[], string][]} */
+  const cases = [
+    [ALL_KEYS, ''],
+    [[{ prefix: '/app/' }], '/app/'],
+    [[{ prefix: '/app/' }, { prefix: '/@lock/app/' }, { prefix: '/log/', access: 'write' }], '/app/'],
+    [[{ prefix: '/teams/a/' }, { prefix: '/teams/b/' }], '/teams/'],
+    [[{ prefix: '/app/web-' }], '/app/'],
+    [[{ key: '/app/mode' }], '/app/'],
+    [[{ from: '/app/m' }], ''],
+    [[{ prefix: '/@lock/app/' }], '/@lock/app/'],
+  ];
+  for (const [granted, home] of cases) {
+    const permissions = granted.map((permission) => ({ access: 'read', ...permission }));
+    assert.equal(shown(new Permissions('none', permissions).home()), home);
+  }
+});
+
+test('a recipe requires read permission on a whole object', () => {
+  const reads = (/** @type {string} */ prefix) => new Permissions('none', [{ access: 'read', prefix }]).canReadRecipe('lock');
+  assert.deepEqual(['', '/@lock/a', '/@lock/a/', '/@lock/a/b', '/a/'].map(reads), [true, true, true, false, false]);
+  assert.deepEqual(recipeDirectory('lock', 'a/b%2F'), utf8('/@lock/a%2Fb%252F/'));
+});
+
+test('publishing requires no write permission on schemas', () => {
+  const writes = [...'vhm'].map((part) => ({ access: 'write', prefix: `/@config/app/${part}/` }));
+  const publisher = new Permissions('none', [{ access: 'read', prefix: '/@config/' }, ...writes]);
+  assert.deepEqual([publisher.canPublish('app'), publisher.canPublish('other')], [true, false]);
+});
+
+test('effective permissions match a check of each permission', () => {
+  const next = generator(11);
+  const key = () => Buffer.from(Array.from({ length: 1 + next(3) }, () => [0, 47, 48, 255][next(4)]));
+  /** @param {Buffer} key @param {Buffer} prefix */
+  const startsWith = (key, prefix) => key.subarray(0, prefix.length).equals(prefix);
+  const permission = () => {
+    const [low, high] = [key(), key()].sort(Buffer.compare);
+    /** @type {(Record<string, any> & {has: (key: Buffer) => boolean})[]} */
+    const scopes = [
+      { key64: toBase64(low), has: (key) => key.equals(low) },
+      { prefix64: toBase64(high), has: (key) => startsWith(key, high) },
+      { from64: toBase64(low), to64: toBase64(high), has: (key) => key.compare(low) >= 0 && key.compare(high) < 0 },
+    ];
+    return { access: ['read', 'write', 'readwrite'][next(3)], ...scopes[next(3)] };
+  };
+  for (let round = 0; round < 5000; round += 1) {
+    const [granted, probe, prefix] = [Array.from({ length: next(6) }, permission), key(), key().subarray(1)];
+    const [reads, writes] = ['read', 'write'].map((word) =>
+      granted.some(({ access, has }) => access.includes(word) && has(probe)),
+    );
+    const effective = new Permissions('none', granted);
+    assert.equal(effective.canRead(probe), reads);
+    assert.equal(effective.canEdit(probe), reads && writes);
+    const ranges = effective.readable(prefix);
+    const isListed = ranges.some(({ start, end }) => probe.compare(start) >= 0 && (!end.length || probe.compare(end) < 0));
+    assert.equal(isListed, reads && startsWith(probe, prefix));
+    if (effective.canReadAll(prefix) && startsWith(probe, prefix)) assert.ok(reads);
+  }
 });

@@ -3,14 +3,17 @@
 
 import { percent, textOf, toBase64 } from './bytes.js';
 import { read } from './exact.js';
-import { signedIn } from './session.js';
+import { refreshSession, signedIn } from './session.js';
 
 /** The request timeout in milliseconds: slightly longer than the API's own limit. */
 const TIMEOUT = 65_000;
 
 /** A failed request, with the problem details that the API returned. */
 export class Problem extends Error {
-  /** @param {{title?: string, detail?: string, code?: string, status?: number, retryable?: boolean, outcome?: string}} body */
+  /**
+   * @param {{title?: string, detail?: string, code?: string, status?: number, retryable?: boolean, outcome?: string,
+   *   violations?: any[]}} body
+   */
   constructor(body) {
     super(body.detail ?? body.title ?? 'the request failed');
     this.title = body.title ?? 'the request failed';
@@ -19,6 +22,7 @@ export class Problem extends Error {
     this.status = body.status ?? 0;
     this.retryable = body.retryable ?? false;
     this.outcome = body.outcome ?? '';
+    this.violations = body.violations ?? [];
   }
 }
 
@@ -61,6 +65,8 @@ export async function request(path, options = {}) {
  */
 export async function reach(path, make, signal) {
   const response = await send(path, make(), signal);
+  // The user's roles may have changed.
+  if (response.status === 403) await refreshSession();
   return response.status === 401 && (await signedIn()) ? send(path, make(), signal) : response;
 }
 

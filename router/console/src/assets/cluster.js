@@ -4,7 +4,9 @@
 import { curl, get } from './api.js';
 import { colour } from './colours.js';
 import { every, to } from './page.js';
-import { Pager, badge, percentage, cliHint, size, table } from './ui.js';
+import { getReport, nodeLink } from './reports.js';
+import { permissions } from './session.js';
+import { Pager, badge, percentage, cliHint, facts, size, table, withCode } from './ui.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
@@ -32,7 +34,7 @@ export async function show({ root, signal, ...page }) {
       cliHint('caucus cluster', curl('/v1/cluster')),
     );
   await every({ root, signal, ...page }, REFRESH, async () => {
-    const [all, placement] = await Promise.all([get('/v1/cluster', signal), get('/v1/groups/0', signal)]);
+    const [all, placement] = await Promise.all([getReport('/v1/cluster', signal), get('/v1/groups/0', signal)]);
     cluster = { ...all, placement };
     draw();
   });
@@ -46,39 +48,43 @@ function health({ status, problems, ...cluster }) {
       'li',
       { class: `box ${STATES[found.status]?.[0]}` },
       h('strong', null, found.problem),
-      h('div', null, 'Remedy: ', found.advice),
+      h('div', null, 'Remedy: ', withCode(found.advice)),
     );
   return h(
     'section',
     { 'aria-label': 'Health' },
     h('p', { class: 'lead', role: 'status' }, badge(status, kind), ' ', meaning),
     problems.length > 0 && h('ul', { class: 'plain' }, problems.map(problem)),
-    h(
-      'dl',
-      { class: 'facts' },
-      fact('nodes', cluster.nodes.length),
-      fact('groups', cluster.groups.length),
-      fact('vnodes', cluster.vnodes),
-      fact('epoch', cluster.epoch),
-      fact('format level', cluster.level),
-    ),
+    facts({
+      nodes: cluster.nodes.length,
+      groups: cluster.groups.length,
+      vnodes: cluster.vnodes,
+      epoch: cluster.epoch,
+      'format level': cluster.level,
+    }),
   );
 }
 
-/** @param {string} name @param {any} value */
-function fact(name, value) {
-  return h('div', null, h('dt', null, name), h('dd', null, value));
+/** Whether a node has stopped sending heartbeats. @param {any} node */
+export function isLost({ state }) {
+  return state === 'silent' || state === 'suspect';
+}
+
+/** @param {any} node */
+export function nodeState(node) {
+  return badge(node.state, node.state === 'up' ? 'good' : isLost(node) ? 'bad' : 'warn');
 }
 
 /** @param {any} cluster */
 function nodes({ nodes }) {
-  const lost = ['silent', 'suspect'];
-  const kind = (/** @type {any} */ node) => (node.state === 'up' ? 'good' : lost.includes(node.state) ? 'bad' : 'warn');
   return table(
     'Nodes',
     [
-      { head: 'Node', cell: (node) => [node.node, node.client_address === location.host && h('small', null, ' this node')] },
-      { head: 'State', cell: (node) => badge(node.state, kind(node)) },
+      {
+        head: 'Node',
+        cell: (node) => [nodeLink(node.node), node.client_address === location.host && h('small', null, ' this node')],
+      },
+      { head: 'State', cell: nodeState },
       { head: 'Client address', cell: (node) => consoleOf(node.client_address) },
       { head: 'Zone', cell: (node) => node.zone || '–' },
       { head: 'Replicas', isNumber: true, cell: (node) => node.replicas },
@@ -93,8 +99,8 @@ function nodes({ nodes }) {
 }
 
 /** Returns a link to the console of another node. @param {string} address */
-function consoleOf(address) {
-  const url = `http://${address}/console`;
+export function consoleOf(address) {
+  const url = `${location.protocol}//${address}/console`;
   return address && URL.canParse(url) ? h('a', { href: url }, address) : address || '–';
 }
 
@@ -106,17 +112,17 @@ function groups({ groups, placement }, pager) {
     table(
       'Groups',
       [
-        { head: 'Group', cell: (group) => [swatch(group.group), group.group === 0 ? 'placement' : group.group] },
+        { head: 'Group', cell: (group) => groupLabel(group.group) },
         { head: 'State', cell: (group) => (group.change ? 'changing membership' : group.state) },
-        { head: 'Leader', cell: (group) => leader(group) },
+        { head: 'Leader node', cell: leaderOf },
         { head: 'Share', isNumber: true, cell: (group) => (group.group === 0 ? '–' : percentage(group.arc_share)) },
-        { head: 'Replica lag (entries)', cell: (group) => group.replicas.map(replica) },
+        { head: 'Replica lag (entries)', cell: (group) => group.replicas.toSorted(byNode).map(replica) },
       ],
       rows,
       (group) => group.group,
     ),
     controls,
-    h('p', null, h('a', { href: to('rebalancing') }, 'Add or remove groups')),
+    permissions.has('rebalance') && h('p', null, h('a', { href: to('rebalancing') }, 'Add or remove groups')),
   ];
 }
 
@@ -125,10 +131,18 @@ export function swatch(group) {
   return group === 0 ? null : h('span', { class: 'swatch', 'aria-hidden': 'true', style: { background: colour(group) } });
 }
 
-/** @param {any} group */
-function leader(group) {
-  return group.leader === null ? badge('none', 'bad') : `node ${group.leader}`;
+/** @param {number} group */
+export function groupLabel(group) {
+  return [swatch(group), group === 0 ? 'placement' : group];
 }
+
+/** @param {any} group */
+export function leaderOf(group) {
+  return group.leader === null ? badge('none', 'bad') : nodeLink(group.leader);
+}
+
+/** @param {{node: number}} one @param {{node: number}} other */
+const byNode = (one, other) => one.node - other.node;
 
 /** @param {any} replica */
 function replica({ node, behind, stopped, role }) {

@@ -1,8 +1,11 @@
 // @ts-check
 /** The configuration page: browses entries by path. */
 
-import { configPath, curl, get, getExact, quoted } from './api.js';
+import { configPath, curl, getExact, quoted } from './api.js';
 import { enter } from './editor.js';
+import { listNames } from './listing.js';
+import { recipeDirectory } from './permissions.js';
+import { permissions } from './session.js';
 import { ConfigView } from './version.js';
 import { every, to } from './page.js';
 import { cliHint, table } from './ui.js';
@@ -19,7 +22,9 @@ export async function show(page) {
   const path = params.get('path');
   const below = params.get('in') ?? (path ? `${path.split('/')[0]}/` : null);
   const after = params.get('after') ?? '';
-  const isNew = params.has('new');
+  const canEdit =
+    below === null ? permissions.editable(recipeDirectory('config')).length > 0 : permissions.canPublish(below.split('/')[0]);
+  const isNew = canEdit && params.has('new');
   /** @type {any} */
   let listed;
   const draw = () => {
@@ -33,11 +38,12 @@ export async function show(page) {
         h(
           'section',
           { 'aria-label': 'Values' },
-          h(
-            'p',
-            { class: 'row' },
-            h('a', { class: 'button main', href: to('config', { in: below ?? '', new: 1 }) }, 'New value'),
-          ),
+          canEdit &&
+            h(
+              'p',
+              { class: 'row' },
+              h('a', { class: 'button main', href: to('config', { in: below ?? '', new: 1 }) }, 'New value'),
+            ),
           below === null ? namespaces(listed, after) : values(listed, below, after, path),
         ),
         view &&
@@ -56,7 +62,7 @@ export async function show(page) {
     const more = after && `&after=${encodeURIComponent(after)}`;
     const reads =
       below === null
-        ? get(`/v1/config?limit=${NAMESPACES}${more}`, signal)
+        ? listNames('config', after, NAMESPACES, signal)
         : getExact(`${configPath(below)}?limit=${VALUES}${more}`, ['value'], signal);
     const isFirst = !listed;
     [listed] = await Promise.all([reads, view?.load()]);
@@ -79,7 +85,7 @@ function crumbs(below) {
 
 /** @param {any} listed @param {string} after */
 function namespaces(listed, after) {
-  const names = listed.namespaces;
+  const { names, cursor } = listed;
   return [
     table(
       'Namespaces',
@@ -88,7 +94,7 @@ function namespaces(listed, after) {
       ({ name }) => name,
       'No configuration has been published yet.',
     ),
-    pages(to('config'), listed.more && to('config', { after: names.at(-1) }), after),
+    pages(to('config'), cursor && to('config', { after: cursor }), after),
   ];
 }
 

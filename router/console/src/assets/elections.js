@@ -18,6 +18,7 @@ export function show(page) {
     page: 'elections',
     one: 'Election',
     many: 'elections',
+    recipe: 'election',
     columns: [
       { head: 'Leader', cell: ({ candidates }) => (candidates[0] ? candidateLabel(candidates[0]) : 'none') },
       { head: 'Waiting', isNumber: true, cell: ({ candidates }) => Math.max(0, candidates.length - 1) },
@@ -29,8 +30,8 @@ export function show(page) {
   });
 }
 
-/** @param {string} name @param {any} election @param {() => void} reload */
-function detail(name, { candidates }, reload) {
+/** @param {string} name @param {any} election @param {() => void} reload @param {boolean} canEdit */
+function detail(name, { candidates }, reload, canEdit) {
   const button = (/** @type {any} */ leader) =>
     h(
       'button',
@@ -44,7 +45,7 @@ function detail(name, { candidates }, reload) {
         { head: 'Value', cell: candidateLabel },
         { head: 'Token', isNumber: true, cell: (candidate) => candidate.token },
         { head: 'Lease', cell: (candidate) => h('a', { href: to('leases', { lease: candidate.lease }) }, candidate.lease) },
-        { head: 'Actions', cell: (candidate) => (candidate === candidates[0] ? button(candidate) : '–') },
+        canEdit && { head: 'Actions', cell: (candidate) => (candidate === candidates[0] ? button(candidate) : '–') },
       ],
       candidates.slice(0, 200),
       (candidate) => candidate.token,

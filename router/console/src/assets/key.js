@@ -6,6 +6,7 @@ import { percent, shown } from './bytes.js';
 import { compared } from './diff.js';
 import { Editor, enter } from './editor.js';
 import { to, withBytes } from './page.js';
+import { permissions } from './session.js';
 import { act, cliHint, moment, table } from './ui.js';
 import { brief, full, lines, valueOf } from './value.js';
 import { h } from './view.js';
@@ -114,8 +115,10 @@ export class KeyView {
     return h(
       'div',
       { class: 'row' },
-      h('button', { type: 'button', onclick: () => void edit() }, 'Edit'),
-      h('button', { type: 'button', class: 'danger', onclick: () => void this.remove(reload) }, 'Delete'),
+      permissions.canEdit(this.key) && [
+        h('button', { type: 'button', onclick: () => void edit() }, 'Edit'),
+        h('button', { type: 'button', class: 'danger', onclick: () => void this.remove(reload) }, 'Delete'),
+      ],
       h('a', { href: to('watch', withBytes('key', this.key)) }, 'Watch'),
       h('a', { href: keyPath(this.key, 'raw'), download: shown(this.key).split('/').pop() || 'value' }, 'Download'),
     );

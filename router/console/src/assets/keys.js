@@ -1,19 +1,19 @@
 // @ts-check
 /** The key browser: lists keys by directory and shows the selected key. */
 
-import { curl, get, quoted } from './api.js';
+import { curl, quoted } from './api.js';
 import { percent, shown, textOf, utf8, field } from './bytes.js';
 import { Editor, enter } from './editor.js';
 import { KeyView } from './key.js';
+import { listDirectory } from './listing.js';
 import { bytesOf, to, showError, withBytes } from './page.js';
-import { follow } from './stream.js';
+import { keepCurrent } from './refresh.js';
+import { permissions } from './session.js';
 import { labelled, cliHint, formValues, streamState } from './ui.js';
 import { h, patch } from './view.js';
 
 /** The number of keys per page: few enough to render at once. */
 const LIMIT = 200;
-/** Changes arrive in bursts, so the list is reloaded this many milliseconds after the first one. */
-const GATHER = 300;
 
 /** @typedef {import('./bytes.js').Bytes} Bytes */
 
@@ -24,10 +24,6 @@ export async function show(page) {
   if (browser.editor) enter();
   await browser.watch();
 }
-
-/** @param {string} prefix */
-const listing = (prefix) => `/v1/kv?prefix=${prefix}&delimiter=/&keys_only&limit=${LIMIT}`;
-const ALL = listing('');
 
 /** Returns the parent directory of a key or directory. @param {Bytes} path */
 function parent(path) {
@@ -40,16 +36,20 @@ class Browser {
     this.root = root;
     this.signal = signal;
     this.key = bytesOf(params, 'key');
-    this.dir = bytesOf(params, 'dir') ?? (this.key ? parent(this.key) : utf8(''));
+    this.dir = bytesOf(params, 'dir') ?? (this.key ? parent(this.key) : permissions.home());
     this.start = params.get('start') ?? '';
     this.cursor = params.get('cursor') ?? '';
-    /** @type {any} */
+    /** @type {import('./listing.js').Listing | null} */
     this.listed = null;
     /** @type {[import('./stream.js').State, any]} */
     this.stream = ['connecting', undefined];
     const draw = () => this.draw();
     this.view = this.key && new KeyView(this.key, signal, draw);
-    this.editor = params.has('new') ? new Editor(null, utf8(shown(this.dir) || '/'), signal, (key) => this.go(key)) : null;
+    this.editable = permissions.editable(this.dir).at(0);
+    this.editor =
+      params.has('new') && this.editable
+        ? new Editor(null, utf8(shown(this.editable.start) || '/'), signal, (key) => this.go(key))
+        : null;
   }
 
   /** @param {Bytes} key */
@@ -59,14 +59,11 @@ class Browser {
 
   /** @returns {Promise<void>} */
   async load() {
-    const prefix = percent(this.dir) + encodeURIComponent(this.start);
-    const cursor = this.cursor && `&cursor=${encodeURIComponent(this.cursor)}`;
-    const path = listing(prefix) + cursor;
-    const [listed] = await Promise.all([get(path, this.signal), this.view?.load()]);
-    const { items, prefixes, prefixes64 } = listed;
-    if (path === ALL && items.length === 0 && prefixes.length === 1 && !prefixes64) {
+    const prefix = new Uint8Array([...this.dir, ...utf8(this.start)]);
+    const [listed] = await Promise.all([listDirectory(prefix, this.cursor, LIMIT, this.signal), this.view?.load()]);
+    if (prefix.length === 0 && !this.cursor && !listed.cursor && listed.items.length === 0 && listed.folders.length === 1) {
       // All keys share one top-level directory, nearly always `/`, so open it.
-      this.dir = utf8(prefixes[0]);
+      this.dir = listed.folders[0];
       return this.load();
     }
     this.listed = listed;
@@ -74,26 +71,11 @@ class Browser {
   }
 
   /** Refreshes the view when keys change. */
-  async watch() {
-    let timer = 0;
-    const again = () => {
-      timer ||= window.setTimeout(() => {
-        timer = 0;
-        if (!this.signal.aborted)
-          this.load().then(
-            () => showError(null),
-            (error) => this.signal.aborted || showError(error),
-          );
-      }, GATHER);
-    };
-    await follow(`/v1/watch?prefix=${percent(this.dir)}&keys_only`, this.signal, {
-      message: again,
-      missed: again,
-      state: (state, problem) => {
-        this.stream = [state, problem];
-        if (state === 'live') again();
-        this.draw();
-      },
+  watch() {
+    const reload = () => this.load();
+    return keepCurrent(this.dir, this.signal, reload, (state, problem) => {
+      this.stream = [state, problem];
+      this.draw();
     });
   }
 
@@ -116,10 +98,11 @@ class Browser {
           ),
         this.editor && h('section', { 'aria-label': 'New key' }, this.back(), this.editor.drawn()),
       ),
-      cliHint(
-        `caucus kv list${this.dir.length ? ` ${quoted(shown(this.dir))}` : ''}`,
-        curl(`/v1/kv?prefix=${percent(this.dir)}&keys_only`),
-      ),
+      permissions.canReadAll(this.dir) &&
+        cliHint(
+          `caucus kv list${this.dir.length ? ` ${quoted(shown(this.dir))}` : ''}`,
+          curl(`/v1/kv?prefix=${percent(this.dir)}&keys_only`),
+        ),
     );
   }
 
@@ -129,7 +112,7 @@ class Browser {
   }
 
   crumbs() {
-    const crumbs = [h('li', null, h('a', { href: to('keys') }, 'all keys'))];
+    const crumbs = [h('li', null, h('a', { href: `${to('keys')}?dir=` }, 'all keys'))];
     let from = 0;
     for (let at = this.dir.indexOf(47); at >= 0; at = this.dir.indexOf(47, from)) {
       const name = shown(this.dir.slice(from, at + 1));
@@ -151,20 +134,23 @@ class Browser {
       { class: 'row', onsubmit },
       labelled(
         'Prefix',
-        h('input', { name: 'start', type: 'search', value: this.start, autocomplete: 'off', spellcheck: 'false' }),
+        h('input', {
+          key: shown(this.dir),
+          name: 'start',
+          type: 'search',
+          value: this.start,
+          autocomplete: 'off',
+          spellcheck: 'false',
+        }),
       ),
       h('button', null, 'Show'),
-      h('a', { class: 'button main', href: create }, 'New key'),
+      this.editable && h('a', { class: 'button main', href: create }, 'New key'),
     );
   }
 
   list() {
     if (!this.listed) return h('p', { class: 'quiet' }, 'Loading…');
-    const { items, prefixes, prefixes64, cursor } = this.listed;
-    const folded = [
-      ...prefixes.map((/** @type {string} */ prefix) => field({ prefix }, 'prefix')),
-      ...(prefixes64 ?? []).map((/** @type {string} */ prefix64) => field({ prefix64 }, 'prefix')),
-    ];
+    const { items, folders, cursor } = this.listed;
     const address = { ...withBytes('dir', this.dir), start: this.start };
     const rest = (/** @type {Bytes} */ path) => shown(path.slice(this.dir.length)) || shown(path);
     const folder = (/** @type {Bytes} */ path) =>
@@ -177,10 +163,13 @@ class Browser {
         'li',
         { key: `k${shown(key)}` },
         h('a', { href, 'aria-current': isShown && 'true' }, rest(key), textOf(key) === null && ' (not UTF-8)'),
-        h('span', { class: 'quiet' }, item.revision),
+        h('span', { class: 'quiet' }, `revision ${item.revision}`),
       );
     };
-    if (items.length + folded.length === 0) return h('p', { class: 'quiet' }, 'No keys here.');
+    if (items.length + folders.length === 0 && !cursor) {
+      const isDenied = permissions.readable(this.dir).length === 0;
+      return h('p', { class: 'quiet' }, isDenied ? 'Your roles grant no read permission on this directory.' : 'No keys here.');
+    }
     return [
       shown(this.dir).startsWith('/@') &&
         h(
@@ -188,7 +177,7 @@ class Browser {
           { class: 'box warn' },
           'These keys belong to locks, topics and other recipes. Editing them directly can break the recipes’ guarantees.',
         ),
-      h('ul', { class: 'keys' }, folded.map(folder), items.map(leaf)),
+      h('ul', { class: 'keys' }, folders.map(folder), items.map(leaf)),
       h(
         'p',
         { class: 'row' },

@@ -4,6 +4,7 @@
 import { Problem, change, curl, get } from './api.js';
 import { field, shown } from './bytes.js';
 import { every, to, withBytes } from './page.js';
+import { permissions } from './session.js';
 import { act, labelled, cliHint, formValues, table } from './ui.js';
 import { h, patch } from './view.js';
 
@@ -26,7 +27,7 @@ export async function show(page) {
     listed = await get(`/v1/leases?limit=${LEASES}${after ? `&after=${after}` : ''}`, signal);
     one =
       chosen &&
-      (await get(`/v1/leases/${encodeURIComponent(chosen)}?keys`, signal).catch((error) => {
+      (await readLease(chosen, one?.keys !== null, signal).catch((error) => {
         if (error instanceof Problem) return { error };
         throw error;
       }));
@@ -94,6 +95,22 @@ export async function show(page) {
   await every(page, REFRESH, read);
 }
 
+/**
+ * Reads a lease. Its `keys` are `null` unless the user may read all of them.
+ * @param {string} id
+ * @param {boolean} withKeys false after a denial, because the node logs and audits each one
+ * @param {AbortSignal} signal
+ */
+async function readLease(id, withKeys, signal) {
+  const path = `/v1/leases/${encodeURIComponent(id)}`;
+  try {
+    if (withKeys) return await get(`${path}?keys`, signal);
+  } catch (error) {
+    if (!(error instanceof Problem && error.status === 403)) throw error;
+  }
+  return { ...(await get(path, signal)), keys: null };
+}
+
 /** @param {any} lease */
 function left({ lease, rest, ttl }) {
   const seconds = Math.max(0, Math.round(rest));
@@ -107,21 +124,25 @@ function left({ lease, rest, ttl }) {
 function detail(lease, reload) {
   if (lease.error) return h('p', { role: 'status' }, `${lease.error.title}: ${lease.error.detail}`);
   const { keys } = lease;
+  if (!keys) return [h('p', null, left(lease)), h('p', { class: 'quiet' }, 'The lease has keys that your roles may not read.')];
   const link = (/** @type {any} */ item) => {
     const key = field(item, 'key');
     return h('li', null, h('a', { href: to('keys', withBytes('key', key)) }, shown(key)));
   };
+  const canEdit =
+    permissions.editable().length > 0 && keys.every((/** @type {any} */ item) => permissions.canEdit(field(item, 'key')));
   return [
     h('p', null, left(lease)),
     h('h3', null, `${keys.length} attached keys`),
     h('ul', { class: 'keys' }, keys.slice(0, KEYS).map(link)),
     keys.length > KEYS && h('p', { class: 'quiet' }, `Showing the first ${KEYS}.`),
-    h(
-      'div',
-      { class: 'row' },
-      h('button', { type: 'button', onclick: () => void renew(lease, reload) }, 'Renew'),
-      h('button', { type: 'button', class: 'danger', onclick: () => void revoke(lease, reload) }, 'Revoke'),
-    ),
+    canEdit &&
+      h(
+        'div',
+        { class: 'row' },
+        h('button', { type: 'button', onclick: () => void renew(lease, reload) }, 'Renew'),
+        h('button', { type: 'button', class: 'danger', onclick: () => void revoke(lease, reload) }, 'Revoke'),
+      ),
     cliHint(`caucus lease show ${lease.lease}`, curl(`/v1/leases/${lease.lease}?keys`)),
   ];
 }

@@ -16,6 +16,7 @@ export function show(page) {
     page: 'locks',
     one: 'Lock',
     many: 'locks',
+    recipe: 'lock',
     columns: [
       { head: 'Held by', cell: ({ holders }) => (holders.length > 1 ? `${holders.length} holders` : holders.map(ownerLabel)) },
       { head: 'Waiting', isNumber: true, cell: ({ waiters }) => waiters.length },
@@ -27,8 +28,8 @@ export function show(page) {
   });
 }
 
-/** @param {string} name @param {any} lock @param {() => void} reload */
-function detail(name, { holders, waiters }, reload) {
+/** @param {string} name @param {any} lock @param {() => void} reload @param {boolean} canEdit */
+function detail(name, { holders, waiters }, reload, canEdit) {
   const columns = [
     { head: 'Owner', cell: (/** @type {any} */ attempt) => attempt.owner || '–' },
     {
@@ -57,7 +58,7 @@ function detail(name, { holders, waiters }, reload) {
       ),
   };
   return [
-    table('Holders', [...columns, take], holders, (attempt) => attempt.token, 'No holders.'),
+    table('Holders', [...columns, canEdit && take], holders, (attempt) => attempt.token, 'No holders.'),
     table('Waiters, in queue order', columns, waiters.slice(0, 200), (attempt) => attempt.token, 'No waiters.'),
     cliHint(`caucus lock ${quoted(name)} --show`, curl(`/v1/locks/${encodeURIComponent(name)}`)),
   ];

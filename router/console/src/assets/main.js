@@ -2,24 +2,40 @@
 /** The router of the console: shows the page that the URL fragment names. */
 
 import { showError } from './page.js';
-import { showUser } from './session.js';
+import { followSession, needsSignIn, permissions, refreshSession, session } from './session.js';
 import { h, patch } from './view.js';
 
-/** The section, title and module of each page, by URL fragment. @type {Record<string, [string, string, string]>} */
+const hasStatus = () => permissions.has('status');
+const isAdmin = () => permissions.has('admin');
+const readsKeys = () => permissions.readable().length > 0;
+/** @param {string} recipe */
+const reads = (recipe) => () => permissions.canReadRecipe(recipe);
+
+/**
+ * The pages, by URL fragment, which is also the name of the module. A page without a section is not in the menu.
+ * @type {Record<string, [section: string, title: string, isAllowed: () => boolean]>}
+ */
 const PAGES = {
-  cluster: ['Operations', 'Cluster', './cluster.js'],
-  ring: ['Operations', 'Ring', './ring.js'],
-  rebalancing: ['Operations', 'Rebalancing', './rebalancing.js'],
-  backups: ['Operations', 'Backups', './backups.js'],
-  traffic: ['Operations', 'Traffic', './traffic.js'],
-  keys: ['Data', 'Keys', './keys.js'],
-  watch: ['Data', 'Live changes', './watch.js'],
-  config: ['Data', 'Configuration', './config.js'],
-  locks: ['Coordination', 'Locks', './locks.js'],
-  elections: ['Coordination', 'Elections', './elections.js'],
-  leases: ['Coordination', 'Leases', './leases.js'],
-  services: ['Coordination', 'Services', './services.js'],
-  topics: ['Coordination', 'Topics', './topics.js'],
+  cluster: ['Operations', 'Cluster', hasStatus],
+  node: ['', 'Node', hasStatus],
+  traffic: ['Operations', 'Traffic', hasStatus],
+  hot: ['Operations', 'Hot keys', hasStatus],
+  slow: ['Operations', 'Slow requests', hasStatus],
+  events: ['Operations', 'Events', hasStatus],
+  ring: ['Operations', 'Ring', hasStatus],
+  rebalancing: ['Operations', 'Rebalancing', hasStatus],
+  backups: ['Operations', 'Backups', hasStatus],
+  keys: ['Data', 'Keys', readsKeys],
+  watch: ['Data', 'Live changes', readsKeys],
+  config: ['Data', 'Configuration', reads('config')],
+  locks: ['Coordination', 'Locks', reads('lock')],
+  elections: ['Coordination', 'Elections', reads('election')],
+  leases: ['Coordination', 'Leases', readsKeys],
+  services: ['Coordination', 'Services', reads('service')],
+  topics: ['Coordination', 'Topics', reads('topic')],
+  users: ['Access', 'Users', isAdmin],
+  roles: ['Access', 'Roles', isAdmin],
+  quotas: ['Access', 'Quotas', hasStatus],
 };
 
 /** @param {string} id */
@@ -28,21 +44,26 @@ const element = (id) => /** @type {HTMLElement} */ (document.getElementById(id))
 let shown = new AbortController();
 let current = '';
 
-function drawNav() {
-  const parts = [...new Set(Object.values(PAGES).map(([part]) => part))];
+/** @param {string[]} allowed */
+function drawNav(allowed) {
+  const active = current === 'node' ? 'cluster' : current;
   const link = (/** @type {string} */ name) =>
-    h('li', null, h('a', { href: `#${name}`, 'aria-current': name === current && 'page' }, PAGES[name][1]));
-  const list = (/** @type {string} */ part) => [
-    h('h2', null, part),
-    h(
-      'ul',
-      null,
-      Object.keys(PAGES)
-        .filter((name) => PAGES[name][0] === part)
-        .map(link),
-    ),
+    h('li', { key: name }, h('a', { href: `#${name}`, 'aria-current': name === active && 'page' }, PAGES[name][1]));
+  const sections = [...new Set(allowed.map((name) => PAGES[name][0]))].filter(Boolean);
+  const list = (/** @type {string} */ section) => [
+    h('h2', null, section),
+    h('ul', null, allowed.filter((name) => PAGES[name][0] === section).map(link)),
   ];
-  patch(element('nav'), parts.map(list));
+  patch(element('nav'), sections.map(list));
+}
+
+/** Explains why no page is available. @param {HTMLElement} root */
+function showNoAccess(root) {
+  setTitle(needsSignIn ? 'Not signed in' : 'No permissions');
+  const reason = needsSignIn
+    ? 'This cluster requires a user name and a password.'
+    : 'Your roles grant no read permission and no cluster privilege. An administrator can change them.';
+  patch(root, h('p', null, reason));
 }
 
 function setTitle(/** @type {string} */ title) {
@@ -52,7 +73,9 @@ function setTitle(/** @type {string} */ title) {
 
 async function show(/** @type {boolean} */ isFirst) {
   const [requested, query] = location.hash.slice(1).split(/\?(.*)/s);
-  const name = Object.hasOwn(PAGES, requested) ? requested : 'cluster';
+  const allowed = Object.keys(PAGES).filter((name) => PAGES[name][2]());
+  const name = allowed.includes(requested) ? requested : (allowed[0] ?? '');
+  if (name && name !== requested) history.replaceState(null, '', location.pathname);
   shown.abort();
   shown = new AbortController();
   const { signal } = shown;
@@ -60,16 +83,18 @@ async function show(/** @type {boolean} */ isFirst) {
   current = name;
   // Navigation within a page keeps its root element, and therefore the focus.
   const root = isSame ? element('page') : h('div', { id: 'page' });
-  drawNav();
+  drawNav(allowed);
   openMenu(false);
   showError(null);
-  setTitle(PAGES[name][1]);
   if (!isSame) element('page').replaceWith(root);
+  if (!name) return showNoAccess(root);
+  setTitle(PAGES[name][1]);
   // Move the focus to the new page for keyboard and screen reader users.
   if (!isFirst && !isSame) element('title').focus();
   try {
-    const page = await import(PAGES[name][2]);
-    if (!signal.aborted) await page.show({ root, signal, setTitle, params: new URLSearchParams(query) });
+    const page = await import(`./${name}.js`);
+    if (!signal.aborted)
+      await page.show({ root, signal, setTitle, params: new URLSearchParams(name === requested ? query : '') });
   } catch (error) {
     if (!signal.aborted) showError(error);
   }
@@ -86,6 +111,8 @@ element('skip').onclick = (event) => {
   element('title').focus();
 };
 element('node').textContent = location.host;
+await refreshSession();
 window.addEventListener('hashchange', () => void show(false));
+session.addEventListener('change', () => void show(false));
 void show(true);
-void showUser();
+void followSession();

@@ -46,7 +46,7 @@ export function showError(error) {
   document.getElementById('page')?.classList.toggle('old', Boolean(error));
   if (!error) return patch(place);
   const problem = error instanceof Problem ? error : new Problem({ title: 'internal console error', detail: String(error) });
-  const more = problem.retryable ? ' (Retrying; the data below is stale.)' : '';
+  const more = problem.retryable ? ' (Retrying; any data below is stale.)' : '';
   return patch(place, h('p', { class: 'box bad' }, h('strong', null, problem.title), `: ${problem.detail}${more}`));
 }
 

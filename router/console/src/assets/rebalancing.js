@@ -6,8 +6,9 @@ import { swatch } from './cluster.js';
 import { every } from './page.js';
 import { ring } from './picture.js';
 import { moving, vnodesOf } from './ring.js';
+import { permissions } from './session.js';
 import { rangeMoves } from './splits.js';
-import { Pager, act, labelled, percentage, cliHint, formValues, table } from './ui.js';
+import { Pager, act, button, labelled, percentage, cliHint, formValues, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
@@ -28,6 +29,7 @@ class View {
   constructor({ root, signal }) {
     this.root = root;
     this.signal = signal;
+    this.canChange = permissions.has('rebalance');
     /** @type {any} */
     this.state = null;
     /** @type {any[]} */
@@ -83,8 +85,6 @@ class View {
 
   controls() {
     const { paused } = this.state;
-    const button = (/** @type {string} */ word, /** @type {() => void} */ onclick, kind = '') =>
-      h('button', { type: 'button', class: kind, onclick }, word);
     return h(
       'section',
       { 'aria-label': 'Controls' },
@@ -92,8 +92,10 @@ class View {
         'div',
         { class: 'row' },
         button('Create a plan', () => void this.make(), 'main'),
-        paused ? button('Resume', () => void this.order('resume')) : button('Pause', () => void this.order('pause')),
-        button('Abort', () => void this.order('abort'), 'danger'),
+        this.canChange && [
+          paused ? button('Resume', () => void this.order('resume')) : button('Pause', () => void this.order('pause')),
+          button('Abort', () => void this.order('abort'), 'danger'),
+        ],
       ),
       cliHint('caucus rebalance', curl('/v1/rebalance')),
     );
@@ -192,7 +194,9 @@ class View {
       h(
         'div',
         { class: 'row' },
-        plan.steps.length > 0 && h('button', { type: 'button', class: 'main', onclick: () => void this.apply() }, 'Apply'),
+        this.canChange &&
+          plan.steps.length > 0 &&
+          h('button', { type: 'button', class: 'main', onclick: () => void this.apply() }, 'Apply'),
         h('button', { type: 'button', onclick: drop }, 'Discard'),
       ),
       cliHint('caucus rebalance plan', curl('/v1/rebalance/plan')),
@@ -219,25 +223,26 @@ class View {
     const [rows, controls] = this.pager.of(this.state.groups, 'a group');
     const add = (/** @type {SubmitEvent} */ event) => void this.add(Number(formValues(event).count));
     return [
-      h(
-        'form',
-        { class: 'row', onsubmit: add },
-        labelled('New groups', h('input', { name: 'count', type: 'number', min: 1, max: 100, value: 1, required: true })),
-        h('button', null, 'Add'),
-      ),
+      this.canChange &&
+        h(
+          'form',
+          { class: 'row', onsubmit: add },
+          labelled('New groups', h('input', { name: 'count', type: 'number', min: 1, max: 100, value: 1, required: true })),
+          h('button', null, 'Add'),
+        ),
       table(
         'Ring share by group',
         [
           { head: 'Group', cell: (group) => [swatch(group.group), group.group] },
           { head: 'Vnodes', isNumber: true, cell: (group) => group.vnodes },
           { head: 'Share', isNumber: true, cell: (group) => percentage(group.arc_share) },
-          { head: 'Actions', cell: (group) => this.removal(group.group, emptying.has(group.group)) },
+          this.canChange && { head: 'Actions', cell: (group) => this.removal(group.group, emptying.has(group.group)) },
         ],
         rows,
         (group) => group.group,
       ),
       controls,
-      cliHint('caucus group add --count 2', 'caucus group remove 4'),
+      this.canChange && cliHint('caucus group add --count 2', 'caucus group remove 4'),
     ];
   }
 

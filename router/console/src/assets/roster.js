@@ -1,8 +1,10 @@
 // @ts-check
 /** A generic list page for named resources, with a summary row for each and a detail view of the selected one. */
 
-import { get } from './api.js';
+import { listNames } from './listing.js';
 import { each, every, to } from './page.js';
+import { recipeDirectory } from './permissions.js';
+import { permissions } from './session.js';
 import { labelled, formValues, table } from './ui.js';
 import { h, patch } from './view.js';
 
@@ -14,10 +16,11 @@ const REFRESH = 2_000;
  * @typedef {object} Kind
  * @property {string} page the page's URL fragment
  * @property {string} one the singular display name
- * @property {string} many the API collection path, which is also the response field that lists the names
+ * @property {string} many the plural display name
+ * @property {string} recipe the recipe's name in its keys
  * @property {import('./ui.js').Column[]} columns the columns, computed from the result of `load`
  * @property {(name: string, signal: AbortSignal) => Promise<any>} load
- * @property {(name: string, found: any, reload: () => void) => import('./view.js').Child} detail
+ * @property {(name: string, found: any, reload: () => void, canEdit: boolean) => import('./view.js').Child} detail
  * @property {import('./view.js').Child} none the hint to show when the list is empty
  * @property {import('./view.js').Child} commands
  */
@@ -29,14 +32,12 @@ export async function roster(page, kind) {
   const after = params.get('after') ?? '';
   /** @type {string[]} */
   let names = [];
-  let more = false;
+  let next = '';
   /** @type {Map<string, any>} */
   const known = new Map();
 
   const read = async () => {
-    const path = `/v1/${kind.many}?limit=${NAMES}${after && `&after=${encodeURIComponent(after)}`}`;
-    const page = await get(path, signal);
-    [names, more] = [page[kind.many], page.more];
+    ({ names, cursor: next } = await listNames(kind.recipe, after, NAMES, signal));
     const wanted = chosen === null || names.includes(chosen) ? names : [...names, chosen];
     await each(wanted, async (name) => {
       // A resource that fails to load must not hide the others.
@@ -75,13 +76,13 @@ export async function roster(page, kind) {
             ),
             h('button', null, 'Open'),
           ),
-          table(`${kind.one}s in use`, [name, ...safe], rows, (row) => row.name, 'None in use.'),
+          table(`${kind.one}s`, [name, ...safe], rows, (row) => row.name, 'None in use.'),
           names.length === 0 && !after && kind.none,
           h(
             'p',
             { class: 'row' },
             after && h('a', { href: to(kind.page) }, 'First page'),
-            more && h('a', { href: to(kind.page, { after: names.at(-1) }) }, 'Next page'),
+            next && h('a', { href: to(kind.page, { after: next }) }, 'Next page'),
           ),
         ),
         chosen !== null &&
@@ -93,10 +94,10 @@ export async function roster(page, kind) {
             h('h2', { class: 'path' }, chosen),
             known.get(chosen).error
               ? h('p', { class: 'box bad' }, known.get(chosen).error.message)
-              : kind.detail(chosen, known.get(chosen), reload),
+              : kind.detail(chosen, known.get(chosen), reload, permissions.canEditAll(recipeDirectory(kind.recipe, chosen))),
           ),
       ),
-      kind.commands,
+      permissions.canReadAll(recipeDirectory(kind.recipe)) && kind.commands,
     );
   };
   const open = (/** @type {SubmitEvent} */ event) => {

@@ -15,6 +15,7 @@ export function show(page) {
     page: 'services',
     one: 'Service',
     many: 'services',
+    recipe: 'service',
     columns: [
       { head: 'Health', cell: ({ instances }) => counts(instances) },
       { head: 'Instances', isNumber: true, cell: ({ instances }) => instances.length },
@@ -36,12 +37,12 @@ function counts(instances) {
 
 /** @param {any} instance */
 function checked({ check, ttl }) {
-  if (!check) return `heartbeat every ${ttl} s`;
-  return `${check.http ? `GET ${check.http}` : `TCP ${check.tcp}`} every ${check.interval} s`;
+  if (!check) return `heartbeat every ${ttl}\u00a0s`;
+  return `${check.http ? `GET ${check.http}` : `TCP ${check.tcp}`} every ${check.interval}\u00a0s`;
 }
 
-/** @param {string} name @param {any} service @param {() => void} reload */
-function detail(name, { instances }, reload) {
+/** @param {string} name @param {any} service @param {() => void} reload @param {boolean} canEdit */
+function detail(name, { instances }, reload, canEdit) {
   return [
     table(
       'Instances',
@@ -61,7 +62,7 @@ function detail(name, { instances }, reload) {
               ? h('code', { class: 'brief' }, instance.metadata.json)
               : '–',
         },
-        {
+        canEdit && {
           head: 'Actions',
           cell: (instance) =>
             h(

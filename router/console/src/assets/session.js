@@ -1,8 +1,23 @@
 // @ts-check
-/** Sign-in for clusters with authentication enabled. The browser keeps the session in an HttpOnly cookie. */
+/** Sign-in, and the permissions of the signed-in user. The browser keeps the session in an HttpOnly cookie. */
 
+import { ALL_KEYS, Permissions } from './permissions.js';
 import { h, patch } from './view.js';
 
+/** The timeout of each request for the session. Pages must open promptly while the placement group is unavailable. */
+const TIMEOUT_S = 2;
+const REFRESH_MS = 2_000;
+
+/** The user's permissions. While they are unknown, the console hides nothing. */
+export let permissions = new Permissions('admin', ALL_KEYS);
+/** Whether the cluster requires credentials that the browser does not have. */
+export let needsSignIn = false;
+/** Emits `change` after `permissions` or `needsSignIn` has changed. */
+export const session = new EventTarget();
+
+/** The user and the version of the accounts for which `permissions` was loaded. @type {{user?: string, version?: number}} */
+let loaded = {};
+let refreshing = Promise.resolve();
 /** @type {Promise<boolean> | null} */
 let pendingSignIn = null;
 /** Pages poll, so the dialog must not reopen after the user has cancelled it. */
@@ -48,11 +63,12 @@ function promptForCredentials() {
         ),
       ),
     );
-    dialog.onclose = () => {
+    dialog.onclose = async () => {
       dialog.remove();
       hasDeclined = dialog.returnValue !== 'yes';
+      // A change of permissions aborts the page's requests, so they are not retried as another user.
+      await refreshSession();
       resolve(!hasDeclined);
-      void showUser();
     };
     document.body.append(dialog);
     dialog.showModal();
@@ -72,20 +88,65 @@ async function open(user, password) {
   }
 }
 
-/** Shows the signed-in user and a sign-out button. */
-export async function showUser() {
-  const place = /** @type {HTMLElement} */ (document.getElementById('user'));
-  const leave = async () => {
+/** Reloads the user and its permissions. Refreshes run in order, and a failure keeps the previous state. */
+export function refreshSession() {
+  // The page itself reports that the node is unreachable.
+  refreshing = refreshing.then(refresh).catch(() => {});
+  return refreshing;
+}
+
+/** Refreshes the session periodically, except while it waits for credentials. */
+export async function followSession() {
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
+    if (!document.hidden && !pendingSignIn && !hasDeclined) await refreshSession();
+  }
+}
+
+async function refresh() {
+  const { enabled, duty, version, user: named } = await read('/v1/auth');
+  const isStale = enabled && named && (named !== loaded.user || version !== loaded.version);
+  const granted = isStale ? await read('/v1/auth/permissions').catch((error) => ({ status: error.cause })) : {};
+  // The first route also names the user of a revoked session.
+  const user = granted.status === 401 ? undefined : named;
+  const before = JSON.stringify([permissions, needsSignIn]);
+  if (enabled && !user) {
+    void signedIn();
+    // An expired session keeps its page, and any unsaved input, behind the dialog.
+    if (loaded.user && !hasDeclined) return;
+    [permissions, loaded] = [new Permissions('none', []), {}];
+  } else if (!enabled) {
+    [permissions, loaded] = [new Permissions('admin', ALL_KEYS), {}];
+  } else if (isStale) {
+    if (granted.permissions || user !== loaded.user) permissions = new Permissions(duty, granted.permissions ?? ALL_KEYS);
+    loaded = { user, version: granted.permissions && version };
+  }
+  needsSignIn = enabled && !user;
+  showUser(user);
+  if (JSON.stringify([permissions, needsSignIn]) !== before) session.dispatchEvent(new Event('change'));
+}
+
+/** @param {string} path @returns {Promise<any>} */
+async function read(path) {
+  const response = await fetch(`${path}?timeout=${TIMEOUT_S}`, {
+    cache: 'no-store',
+    signal: AbortSignal.timeout(5_000 * TIMEOUT_S),
+  });
+  if (!response.ok) throw new Error(`${path}: HTTP ${response.status}`, { cause: response.status });
+  return response.json();
+}
+
+/** Shows the signed-in user, and a button to sign in or out. @param {string | undefined} user */
+function showUser(user) {
+  const signOut = async () => {
     await fetch('/v1/auth/session', { method: 'DELETE' });
+    // The next user starts on its own first page.
+    history.replaceState(null, '', location.pathname);
     location.reload();
   };
-  const button = (/** @type {string} */ word, /** @type {() => void} */ onclick) =>
-    h('button', { type: 'button', onclick }, word);
-  try {
-    const { enabled, user } = await (await fetch('/v1/auth', { cache: 'no-store' })).json();
-    const out = user && [h('span', null, user), ' ', button('Sign out', leave)];
-    patch(place, out || (enabled && hasDeclined && button('Sign in', () => location.reload())));
-  } catch {
-    // The page itself reports that the node is unreachable.
-  }
+  patch(
+    /** @type {HTMLElement} */ (document.getElementById('user')),
+    user && [h('span', null, user), ' ', h('button', { type: 'button', onclick: signOut }, 'Sign out')],
+    needsSignIn && hasDeclined && h('button', { type: 'button', onclick: () => location.reload() }, 'Sign in'),
+  );
 }

@@ -11,7 +11,7 @@ const SILENCE = 40_000;
 const PAUSE_MIN = 500;
 const PAUSE_MAX = 8_000;
 
-/** @typedef {'connecting' | 'live' | 'broken' | 'ended'} State */
+/** @typedef {'connecting' | 'live' | 'polling' | 'broken' | 'ended'} State */
 /** @typedef {{event: string, id: string, data: string}} Message */
 
 /**

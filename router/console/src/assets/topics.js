@@ -18,6 +18,7 @@ export function show(page) {
     page: 'topics',
     one: 'Topic',
     many: 'topics',
+    recipe: 'topic',
     columns: [
       { head: 'Messages', isNumber: true, cell: ({ topic }) => topic.next - topic.first },
       { head: 'Highest lag', cell: ({ consumers }) => behind(consumers) },
@@ -43,8 +44,8 @@ function behind(consumers) {
   return last.lag === 0 ? 'none' : `${last.consumer}: ${last.lag}`;
 }
 
-/** @param {string} name @param {any} found @param {() => void} reload */
-function detail(name, { topic, consumers, messages }, reload) {
+/** @param {string} name @param {any} found @param {() => void} reload @param {boolean} canEdit */
+function detail(name, { topic, consumers, messages }, reload, canEdit) {
   const kept = topic.retention;
   const limits = [
     kept.messages_max && `${kept.messages_max} messages`,
@@ -71,7 +72,7 @@ function detail(name, { topic, consumers, messages }, reload) {
         { head: 'Acknowledged', isNumber: true, cell: (consumer) => consumer.acked },
         { head: 'Lag', isNumber: true, cell: (consumer) => consumer.lag },
         { head: 'Pending', isNumber: true, cell: (consumer) => consumer.pending ?? '–' },
-        {
+        canEdit && {
           head: 'Actions',
           cell: (consumer) =>
             h(
@@ -102,13 +103,14 @@ function detail(name, { topic, consumers, messages }, reload) {
       (message) => message.offset,
       'No messages.',
     ),
-    h(
-      'form',
-      { class: 'row', onsubmit: (/** @type {SubmitEvent} */ event) => void publish(name, event, reload) },
-      labelled('New message', h('input', { name: 'text', required: true, autocomplete: 'off' })),
-      h('button', null, 'Publish'),
-      h('button', { type: 'button', class: 'danger', onclick: () => void remove(name, reload) }, 'Delete the topic'),
-    ),
+    canEdit &&
+      h(
+        'form',
+        { class: 'row', onsubmit: (/** @type {SubmitEvent} */ event) => void publish(name, event, reload) },
+        labelled('New message', h('input', { name: 'text', required: true, autocomplete: 'off' })),
+        h('button', null, 'Publish'),
+        h('button', { type: 'button', class: 'danger', onclick: () => void remove(name, reload) }, 'Delete the topic'),
+      ),
     cliHint(`caucus topic subscribe ${quoted(name)} --from first`, curl(`/v1/topics/${encodeURIComponent(name)}`)),
   ];
 }

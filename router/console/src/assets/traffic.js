@@ -1,69 +1,84 @@
 // @ts-check
-/** The traffic page: this node's request rate, latency and errors. */
+/** The traffic page: the cluster's throughput, latency and errors, by node and by protocol. */
 
 import { curl } from './api.js';
 import { chart } from './chart.js';
-import { EVERY, sample, samples } from './metrics.js';
 import { every } from './page.js';
-import { cliHint, table } from './ui.js';
+import { filter, getReport, missingNodes, nodeLink } from './reports.js';
+import { cliHint, section, table } from './ui.js';
+import { latency, rate } from './units.js';
 import { h, patch } from './view.js';
 
-const SPAN = 300_000;
+const REFRESH = 2_000;
+const SPAN_MIN_MS = 120_000;
+export const HOUR_S = 3_600;
+/** The periods in seconds. The default is one hour. @type {[string, string][]} */
+const WINDOWS = [
+  ['', 'last hour'],
+  ['900', 'last 15 minutes'],
+  ['300', 'last 5 minutes'],
+];
+const PROTOCOLS = { http: 'HTTP', etcd: 'etcd', zookeeper: 'ZooKeeper' };
+/** @type {import('./ui.js').Column[]} */
+const RATES = [
+  { head: 'Requests/s', isNumber: true, cell: (row) => rate(row.requests_per_s) },
+  { head: 'Errors/s', isNumber: true, cell: (row) => rate(row.errors_per_s) },
+  { head: 'p50', isNumber: true, cell: (row) => latency(row.p50_ms) },
+  { head: 'p99', isNumber: true, cell: (row) => latency(row.p99_ms) },
+];
 
 /** @param {number} seconds */
-function duration(seconds) {
-  if (!Number.isFinite(seconds)) return '–';
-  return seconds < 1 ? `${Number((seconds * 1000).toPrecision(2))} ms` : `${seconds.toFixed(1)} s`;
-}
-
-/** @param {number} rate */
-function number(rate) {
-  return rate >= 1000 ? `${Number((rate / 1000).toPrecision(3))}k` : String(Number(rate.toPrecision(2)));
-}
+export const trafficPath = (seconds) => `/v1/traffic?window=${seconds}&step=${seconds < HOUR_S ? 10 : 30}`;
 
 /** @param {import('./page.js').Page} page */
-export async function show(page) {
-  const { root, signal } = page;
-  const draw = () => {
-    const times = samples.map((sample) => sample.time);
-    const line = (
-      /** @type {string} */ name,
-      /** @type {string} */ kind,
-      /** @type {'requests' | 'failed' | 'refused' | 'p50' | 'p99'} */ field,
-    ) => ({ name, kind, values: samples.map((sample) => sample[field]) });
+export function show(page) {
+  const { root, signal, params } = page;
+  const seconds = Number(params.get('window')) || HOUR_S;
+  return every(page, REFRESH, async () => {
+    const traffic = await getReport(trafficPath(seconds), signal);
     patch(
       root,
-      h(
-        'p',
-        { class: 'quiet' },
-        `Requests that ${location.host} has served, excluding probes and this console. Rejected means 4xx; failed means 5xx.`,
-      ),
-      h(
-        'div',
-        { class: 'charts' },
-        chart('Requests per second', times, [line('all', 'one', 'requests')], number, SPAN),
-        chart('Latency', times, [line('p50', 'one', 'p50'), line('p99', 'two', 'p99')], duration, SPAN),
-        chart('Errors per second', times, [line('rejected', 'two', 'refused'), line('failed', 'bad', 'failed')], number, SPAN),
-      ),
-      table(
-        'Routes in the last interval',
-        [
-          { head: 'Route', cell: (route) => h('code', null, route.path) },
-          { head: 'Requests/s', isNumber: true, cell: (route) => number(route.requests) },
-          { head: 'Rejected/s', isNumber: true, cell: (route) => number(route.refused) },
-          { head: 'Failed/s', isNumber: true, cell: (route) => number(route.failed) },
-          { head: 'p99', isNumber: true, cell: (route) => duration(route.p99) },
-        ],
-        samples.at(-1)?.routes ?? [],
-        (route) => route.path,
-        'No requests in the last interval.',
-      ),
-      cliHint(curl('/metrics'), 'caucus top'),
+      h('p', { class: 'quiet' }, 'The charts show the client requests of all nodes. The numbers cover the last few seconds.'),
+      missingNodes(traffic),
+      h('div', { class: 'row filters' }, filter('traffic', params, 'window', 'Period', WINDOWS)),
+      trafficCharts(traffic, seconds),
+      h('div', { class: 'beside' }, section('By node', byNode(traffic)), section('By protocol', byProtocol(traffic))),
+      cliHint('caucus top', curl(trafficPath(seconds))),
     );
-  };
-  draw();
-  await every(page, EVERY, async () => {
-    await sample(signal);
-    draw();
   });
+}
+
+/** @param {{history: any[], current: any, time_ms: number, step_s: number}} traffic @param {number} seconds */
+export function trafficCharts({ history, current, time_ms, step_s }, seconds) {
+  const times = history.map((step) => step.time_ms);
+  // The axis shrinks to the history of nodes that have started recently.
+  const span = Math.min(1000 * seconds, Math.max(SPAN_MIN_MS, time_ms - (times[0] ?? time_ms)));
+  const axis = { times, end: time_ms, span, step: 1000 * step_s };
+  /** @param {string} name @param {string} kind @param {string} field */
+  const line = (name, kind, field) => ({
+    name,
+    kind,
+    current: current.total[field],
+    values: history.map((step) => step.total[field]),
+  });
+  return h(
+    'div',
+    { class: 'charts' },
+    chart('Throughput', axis, [line('requests/s', 'one', 'requests_per_s')], rate),
+    chart('Latency', axis, [line('p50', 'one', 'p50_ms'), line('p99', 'two', 'p99_ms')], latency),
+    chart('Server errors', axis, [line('errors/s', 'bad', 'errors_per_s')], rate),
+  );
+}
+
+/** @param {{nodes: any[], missing: any[]}} traffic */
+function byNode({ nodes, missing }) {
+  const rows = [...nodes, ...missing].map(({ node, current }) => ({ node, ...current?.total }));
+  rows.sort((one, other) => one.node - other.node);
+  return table('Traffic by node', [{ head: 'Node', cell: (row) => nodeLink(row.node) }, ...RATES], rows, (row) => row.node);
+}
+
+/** @param {any} traffic */
+function byProtocol({ current }) {
+  const rows = Object.entries(PROTOCOLS).map(([protocol, name]) => ({ name, ...current[protocol] }));
+  return table('Traffic by protocol', [{ head: 'Protocol', cell: (row) => row.name }, ...RATES], rows, (row) => row.name);
 }

@@ -105,18 +105,20 @@ export function cliHint(...commands) {
  * @property {string} head
  * @property {(row: any) => Child} cell
  * @property {boolean} [isNumber]
+ * @property {boolean} [isWrapped] whether long words may break, as keys and names require
  */
 
 /**
  * Renders a table. On narrow screens each row becomes a card.
  * @param {string} caption
- * @param {Column[]} columns
+ * @param {(Column | false)[]} candidates the columns; `false` omits one
  * @param {any[]} rows
  * @param {(row: any) => string | number} key
  * @param {string} [none] the text to show if there are no rows
  */
-export function table(caption, columns, rows, key, none) {
+export function table(caption, candidates, rows, key, none) {
   if (rows.length === 0) return h('p', { class: 'quiet' }, none ?? 'None.');
+  const columns = candidates.filter((column) => column !== false);
   const heads = columns.map((column) =>
     h('th', { scope: 'col', role: 'columnheader', class: column.isNumber && 'number' }, column.head),
   );
@@ -128,7 +130,7 @@ export function table(caption, columns, rows, key, none) {
         h(
           'td',
           { role: 'cell', 'data-head': column.head, class: column.isNumber && 'number' },
-          h('div', null, column.cell(row)),
+          h('div', { class: column.isWrapped && 'wrapped' }, column.cell(row)),
         ),
       ),
     );
@@ -138,7 +140,7 @@ export function table(caption, columns, rows, key, none) {
     h(
       'table',
       { role: 'table' },
-      h('caption', null, caption),
+      h('caption', { class: caption === document.getElementById('title')?.textContent && 'redundant' }, caption),
       h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, heads)),
       h('tbody', { role: 'rowgroup' }, rows.map(line)),
     ),
@@ -208,6 +210,7 @@ export function streamState(state, problem) {
   const states = {
     connecting: ['connecting', ''],
     live: ['live', 'good'],
+    polling: ['polling', ''],
     broken: ['disconnected, reconnecting', 'warn'],
     ended: ['ended', 'bad'],
   };
@@ -244,4 +247,40 @@ export function formValues(event) {
   event.preventDefault();
   const fields = new FormData(/** @type {HTMLFormElement} */ (event.target));
   return Object.fromEntries([...fields].map(([name, value]) => [name, String(value)]));
+}
+
+/** Formats an integer with digit grouping. @param {number} value */
+export function count(value) {
+  return value.toLocaleString('en-US');
+}
+
+/** @param {string} label @param {() => unknown} onclick @param {string} [kind] @param {string} [subject] for screen readers */
+export function button(label, onclick, kind, subject) {
+  return h('button', { type: 'button', class: kind, 'aria-label': subject && `${label} ${subject}`, onclick }, label);
+}
+
+/** Renders the buttons of a table row. @param {string} name @param {() => unknown} edit @param {(() => unknown) | null} remove */
+export function rowActions(name, edit, remove) {
+  return h(
+    'span',
+    { class: 'actions' },
+    button('Edit', edit, 'small', name),
+    remove && button('Delete', remove, 'small danger', name),
+  );
+}
+
+/** @param {string} title @param {...Child} children */
+export function section(title, ...children) {
+  return h('section', { 'aria-label': title }, h('h2', null, title), children);
+}
+
+/** Renders named values in a row. @param {Record<string, Child>} values */
+export function facts(values) {
+  const items = Object.entries(values).map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)));
+  return h('dl', { class: 'facts' }, items);
+}
+
+/** Renders the parts of a server message between backticks as code. @param {string} message */
+export function withCode(message) {
+  return message.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h('code', null, part) : part));
 }

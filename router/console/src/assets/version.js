@@ -6,6 +6,9 @@ import { utf8 } from './bytes.js';
 import { unified } from './diff.js';
 import { enter, fields, form } from './editor.js';
 import { to } from './page.js';
+import { recipeDirectory } from './permissions.js';
+import { schemaSection, violationList } from './schema.js';
+import { permissions } from './session.js';
 import { act, labelled, moment, cliHint, formValues, table } from './ui.js';
 import { full, valueOf } from './value.js';
 import { h } from './view.js';
@@ -20,10 +23,17 @@ export class ConfigView {
     this.below = below;
     this.signal = signal;
     this.draw = draw;
+    const [namespace] = (path ?? below).split('/');
+    this.canEdit = permissions.canPublish(namespace);
+    this.canEditSchema = permissions.canEditAll(recipeDirectory('config', namespace));
     /** The current entry, or `null` if it was deleted or never existed. @type {any} */
     this.entry = null;
     /** @type {any[]} */
     this.versions = [];
+    /** @type {import('./schema.js').Schema | null} */
+    this.schema = null;
+    /** The schema violations of the draft. @type {any[]} */
+    this.violations = [];
     /** The diff that is displayed. @type {any} */
     this.diff = null;
     /**
@@ -40,11 +50,13 @@ export class ConfigView {
       throw error;
     };
     const path = configPath(this.path);
-    const [entry, history] = await Promise.all([
+    const [entry, history, schema] = await Promise.all([
       getExact(path, ['value'], this.signal).catch(missing),
       get(`${path}?history&limit=${VERSIONS}`, this.signal).catch(missing),
+      getExact(`${path}?schema`, ['schema'], this.signal).catch(missing),
     ]);
     this.entry = entry;
+    this.schema = schema;
     this.versions = history?.versions ?? [];
   }
 
@@ -53,6 +65,7 @@ export class ConfigView {
     const { entry, path } = this;
     const begin = () => {
       const value = entry && valueOf(entry);
+      this.violations = [];
       this.edit = {
         form: form(value?.bytes ?? utf8(value?.text ?? '')),
         type: value?.type || TYPES[0],
@@ -64,14 +77,16 @@ export class ConfigView {
     return [
       h('h2', { class: 'path' }, path),
       entry ? full(valueOf(entry)) : h('p', { role: 'status' }, 'This path has no current value.'),
-      h(
-        'div',
-        { class: 'row' },
-        h('button', { type: 'button', onclick: begin }, 'New version'),
-        entry && h('button', { type: 'button', class: 'danger', onclick: () => void this.remove() }, 'Delete'),
-      ),
+      this.canEdit &&
+        h(
+          'div',
+          { class: 'row' },
+          h('button', { type: 'button', onclick: begin }, 'New version'),
+          entry && h('button', { type: 'button', class: 'danger', onclick: () => void this.remove() }, 'Delete'),
+        ),
       this.history(),
       this.diff && differences(this.diff),
+      schemaSection(path ?? '', this.schema, this.canEditSchema, () => this.again()),
       cliHint(`caucus config get ${quoted(path ?? '')}`, curl(configPath(path ?? ''))),
     ];
   }
@@ -103,7 +118,8 @@ export class ConfigView {
                   },
                   'Differences',
                 ),
-              version !== newest &&
+              this.canEdit &&
+                version !== newest &&
                 h(
                   'button',
                   {
@@ -201,6 +217,7 @@ export class ConfigView {
           }),
         ),
       fields(form, type, TYPES),
+      violationList(this.violations),
       labelled('Author', h('input', { name: 'author', autocomplete: 'name' })),
       labelled('Comment', h('input', { name: 'comment', autocomplete: 'off' })),
       h(
@@ -226,6 +243,7 @@ export class ConfigView {
     const typed = formValues(event);
     const path = this.path ?? typed.path;
     if (!edit) return;
+    this.violations = [];
     const isDone = await act(null, async () => {
       const query = new URLSearchParams({ author: typed.author, comment: typed.comment, if_version: String(edit.version) });
       const body = edit.form.read(typed.value);
@@ -233,10 +251,13 @@ export class ConfigView {
         method: 'PUT',
         body,
         headers: { 'content-type': typed.type },
+      }).catch((error) => {
+        if (!error.violations?.length) throw error;
+        this.violations = error.violations;
       });
-      return `${path} was published as version ${(await response.json()).version}.`;
+      return response && `${path} was published as version ${(await response.json()).version}.`;
     });
-    if (!isDone) return;
+    if (!isDone || this.violations.length > 0) return this.draw();
     if (this.path === null) {
       location.hash = to('config', { path });
     } else {

@@ -132,7 +132,10 @@ function morph(old, next) {
   for (const name of Object.keys(before)) if (!(name in after)) /** @type {any} */ (old)[name] = null;
   for (const [name, handler] of Object.entries(after)) /** @type {any} */ (old)[name] = handler;
   handlers.set(old, after);
+  // A menu ignores the `selected` attributes once the user has changed it.
+  const chosen = next instanceof HTMLSelectElement && !old.isEqualNode(next) ? next.value : null;
   patchChildren(old, next);
+  if (chosen !== null) /** @type {HTMLSelectElement} */ (old).value = chosen;
 }
 
 /** @param {Element} old @param {Element} next */

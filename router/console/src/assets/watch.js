@@ -2,9 +2,10 @@
 /** The page of live changes. */
 
 import { curl, quoted } from './api.js';
-import { field, percent, shown } from './bytes.js';
+import { field, percent, shown, utf8 } from './bytes.js';
 import { read } from './exact.js';
 import { bytesOf, to, withBytes } from './page.js';
+import { permissions } from './session.js';
 import { follow } from './stream.js';
 import { labelled, cliHint, formValues, streamState, table } from './ui.js';
 import { brief, valueOf } from './value.js';
@@ -12,16 +13,51 @@ import { h, patch } from './view.js';
 
 /** The maximum number of changes kept on the page. */
 const KEPT = 200;
+const REDRAW_MS = 250;
+/** The maximum number of readable ranges to suggest. */
+const SUGGESTIONS = 20;
+
+/** @typedef {Omit<import('./permissions.js').Range, 'directory'>} Range */
+
+/** Returns the keys that the URL selects. The default is the user's first readable range. @param {URLSearchParams} params @returns {Range} */
+function selected(params) {
+  const [key, prefix, start, end] = ['key', 'prefix', 'start', 'end'].map((name) => bytesOf(params, name));
+  const first = key ?? prefix ?? start;
+  if (!first) return permissions.readable(permissions.home())[0];
+  return { kind: key ? 'key' : prefix ? 'prefix' : 'range', start: first, end: end ?? utf8('') };
+}
+
+/** Returns the description, the API query, the command and the URL of a watch. @param {Range} range */
+function describe({ kind, start, end }) {
+  if (kind === 'range') {
+    const what = `keys from ${shown(start)}${end.length ? ` up to ${shown(end)}` : ''}`;
+    const href = to('watch', { ...withBytes('start', start), ...withBytes('end', end) });
+    return { what, query: `?start=${percent(start)}${end.length ? `&end=${percent(end)}` : ''}`, commands: [], href };
+  }
+  if (start.length === 0) return { what: 'all keys', query: '', commands: ['caucus watch'], href: to('watch') };
+  return {
+    what: `${kind === 'key' ? 'the key' : 'keys with the prefix'} ${shown(start)}`,
+    query: `?${kind}=${percent(start)}`,
+    commands: [`caucus watch ${kind === 'key' ? '' : '--prefix '}${quoted(shown(start))}`],
+    href: to('watch', withBytes(kind, start)),
+  };
+}
+
+/** Links to the user's readable ranges, if there are several. */
+function suggestions() {
+  const ranges = permissions.readable().slice(0, SUGGESTIONS);
+  const links = ranges.map((range) => h('a', { href: describe(range).href }, shown(range.start)));
+  return ranges.length > 1 && h('p', { class: 'row wrapped' }, 'Your roles may read:', links);
+}
 
 /** @param {import('./page.js').Page} page */
 export async function show({ root, signal, params }) {
-  const key = bytesOf(params, 'key');
-  const prefix = bytesOf(params, 'prefix');
-  const range = key ? `?key=${percent(key)}` : prefix?.length ? `?prefix=${percent(prefix)}` : '';
+  const range = selected(params);
+  const { what, query, commands } = describe(range);
   /** @type {any[]} */
   let changes = [];
   let count = 0;
-  let frame = 0;
+  let timer = 0;
   /** @type {[import('./stream.js').State, any]} */
   let stream = ['connecting', undefined];
 
@@ -33,8 +69,6 @@ export async function show({ root, signal, params }) {
     draw();
   };
   const draw = () => {
-    const what = key ? `the key ${shown(key)}` : prefix?.length ? `keys with the prefix ${shown(prefix)}` : 'all keys';
-    const word = key ? ` ${quoted(shown(key))}` : prefix?.length ? ` --prefix ${quoted(shown(prefix))}` : '';
     patch(
       root,
       h(
@@ -45,7 +79,8 @@ export async function show({ root, signal, params }) {
           h('input', {
             name: 'prefix',
             type: 'search',
-            value: prefix ? shown(prefix) : '',
+            key: query,
+            value: range.kind === 'prefix' ? shown(range.start) : '',
             autocomplete: 'off',
             spellcheck: 'false',
           }),
@@ -53,12 +88,13 @@ export async function show({ root, signal, params }) {
         h('button', null, 'Watch'),
         h('button', { type: 'button', onclick: clear }, 'Clear'),
       ),
+      suggestions(),
       h('p', { class: 'row' }, streamState(...stream), h('span', null, `${what}, ${count} changes so far`)),
       table(
         'Latest changes, newest first',
         [
           { head: 'Revision', isNumber: true, cell: (change) => change.revision },
-          { head: 'Time', cell: (change) => change.time },
+          { head: 'Time', cell: (change) => change.time && new Date(change.time).toLocaleTimeString() },
           { head: 'Change', cell: (change) => change.type },
           { head: 'Key', cell: (change) => h('a', { href: to('keys', withBytes('key', change.key)) }, shown(change.key)) },
           { head: 'Value', cell: (change) => h('code', { class: 'brief' }, change.value) },
@@ -67,22 +103,22 @@ export async function show({ root, signal, params }) {
         (change) => change.number,
         'Nothing has changed since this page was opened.',
       ),
-      cliHint(`caucus watch${word}`, curl(`/v1/watch${range}`, '-N')),
+      cliHint(...commands, curl(`/v1/watch${query}`, '-N')),
     );
   };
-  // Render at most once per frame, because thousands of changes may arrive per second.
+  // Rendering is throttled, because thousands of changes may arrive per second.
   const soon = () => {
-    frame ||= requestAnimationFrame(() => {
-      frame = 0;
+    timer ||= window.setTimeout(() => {
+      timer = 0;
       if (!signal.aborted) draw();
-    });
+    }, REDRAW_MS);
   };
 
   draw();
-  await follow(`/v1/watch${range}`, signal, {
+  await follow(`/v1/watch${query}`, signal, {
     message: ({ event, data }) => {
       if (event !== 'changes') return;
-      const time = new Date().toLocaleTimeString();
+      const time = Date.now();
       for (const change of read(data, ['value']).changes) {
         count += 1;
         changes.unshift({

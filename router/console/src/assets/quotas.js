@@ -1,0 +1,99 @@
+// @ts-check
+/** The quotas page: the limits and the usage of key prefixes. */
+
+import { Problem, change, curl, get } from './api.js';
+import { field, shown, toBase64, utf8 } from './bytes.js';
+import { formDialog, input, select } from './form.js';
+import { directoryLink } from './links.js';
+import { every } from './page.js';
+import { permissions } from './session.js';
+import { act, badge, button, cliHint, count, labelled, rowActions, size, table } from './ui.js';
+import { h, patch } from './view.js';
+
+/** Each refresh makes the node scan the keys of all quotas. */
+const REFRESH = 30_000;
+const QUOTAS = '/v1/quotas?timeout=60';
+const UNITS = ['B', 'KiB', 'MiB', 'GiB'];
+const NEARLY_FULL = 0.8;
+
+/** @typedef {(response: {quotas: any[]}) => void} Draw */
+
+/** @param {Uint8Array} prefix */
+const quotaPath = (prefix) => `${QUOTAS}&prefix64=${encodeURIComponent(toBase64(prefix))}`;
+/** @param {any} quota */
+const nameOf = (quota) => shown(field(quota, 'prefix'));
+
+/** @param {import('./page.js').Page} page */
+export function show(page) {
+  const isAdmin = permissions.has('admin');
+  /** @type {Draw} */
+  const draw = ({ quotas }) => {
+    const create = () => edit(quotas, draw);
+    const actions = (/** @type {any} */ quota) =>
+      rowActions(
+        nameOf(quota),
+        () => edit(quotas, draw, quota),
+        () => remove(quota, draw),
+      );
+    patch(
+      page.root,
+      h('p', { class: 'quiet' }, 'A quota limits the current keys and values under a prefix, for all clients.'),
+      isAdmin && h('p', null, button('New quota', create, 'main')),
+      table(
+        'Quotas',
+        [
+          { head: 'Prefix', isWrapped: true, cell: (quota) => directoryLink(field(quota, 'prefix')) },
+          { head: 'Keys', cell: (quota) => usage(quota.used.keys, quota.keys, count) },
+          { head: 'Size', cell: (quota) => usage(quota.used.bytes, quota.bytes, size) },
+          isAdmin && { head: 'Actions', cell: actions },
+        ],
+        quotas,
+        nameOf,
+        'No quotas.',
+      ),
+      cliHint('caucus quota list', curl('/v1/quotas')),
+    );
+  };
+  return every(page, REFRESH, async () => draw(await get(QUOTAS, page.signal)));
+}
+
+/** @param {number} used @param {number | undefined} limit @param {(value: number) => string} format */
+function usage(used, limit, format) {
+  if (!limit) return [format(used), h('span', { class: 'quiet' }, ', no limit')];
+  const meter = h('meter', { max: limit, high: NEARLY_FULL * limit, value: used, 'aria-label': 'Usage' });
+  return [meter, ` ${format(used)} of ${format(limit)} `, used >= limit && badge('full', 'bad')];
+}
+
+/** @param {any[]} quotas @param {Draw} draw @param {any} [quota] */
+function edit(quotas, draw, quota) {
+  const power = quota?.bytes ? UNITS.findLastIndex((_, at) => quota.bytes % 1024 ** at === 0) : UNITS.indexOf('MiB');
+  const number = { type: 'number', min: 1, placeholder: 'no limit' };
+  const fields = [
+    !quota && labelled('Prefix', input('prefix', { required: true, placeholder: '/app/' })),
+    h(
+      'div',
+      { class: 'row' },
+      labelled('Keys', input('keys', { ...number, value: quota?.keys })),
+      labelled('Size', input('size', { ...number, value: quota?.bytes && quota.bytes / 1024 ** power })),
+      labelled('Unit', select('power', Object.entries(UNITS), String(power))),
+    ),
+  ];
+  return formDialog(quota ? `Edit the quota on ${nameOf(quota)}` : 'New quota', fields, async (values) => {
+    const prefix = quota ? field(quota, 'prefix') : utf8(String(values.get('prefix')));
+    if (!quota && quotas.map(nameOf).includes(shown(prefix))) {
+      throw new Problem({ title: 'not saved', detail: `${shown(prefix)} already has a quota` });
+    }
+    const bytes = Number(values.get('size')) * 1024 ** Number(values.get('power'));
+    draw(await change('PUT', quotaPath(prefix), { keys: Number(values.get('keys')), bytes }));
+    return `The quota on ${shown(prefix)} was saved.`;
+  });
+}
+
+/** @param {any} quota @param {Draw} draw */
+function remove(quota, draw) {
+  const text = h('p', null, 'The keys under the prefix are kept.');
+  return act({ title: `Delete the quota on ${nameOf(quota)}?`, text, yes: 'Delete', isDanger: true }, async () => {
+    draw(await change('DELETE', quotaPath(field(quota, 'prefix'))));
+    return `The quota on ${nameOf(quota)} was deleted.`;
+  });
+}
