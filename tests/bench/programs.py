@@ -16,6 +16,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 HERE = pathlib.Path(__file__).resolve().parent
 CACHE = pathlib.Path(os.environ.get("XDG_CACHE_HOME") or pathlib.Path.home() / ".cache") / "caucus/bench"
 ETCD = "go.etcd.io/etcd/server/v3"
+COREDNS = "github.com/coredns/coredns"
 COPY = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies"
 
 
@@ -25,13 +26,22 @@ class Missing(Failed):
 
 def etcd() -> pathlib.Path:
     """The newest etcd, built from its Go module."""
-    program = CACHE / f"etcd-{version('etcd')}"
+    return go_program("etcd", ETCD)
+
+
+def coredns() -> pathlib.Path:
+    """The newest CoreDNS, built from its Go module."""
+    return go_program("coredns", ".")
+
+
+def go_program(name: str, package: str) -> pathlib.Path:
+    program = CACHE / f"{name}-{version(name)}"
     if not program.exists():
-        need("go", "required to build etcd; see tests/bench/etcd/go.mod")
+        need("go", f"required to build {name}; see tests/bench/{name}/go.mod")
         CACHE.mkdir(parents=True, exist_ok=True)
         environment = {**os.environ, "GOFLAGS": "-mod=readonly -buildvcs=false", "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}
-        made = CACHE / f"etcd-{os.getpid()}"
-        run(["go", "build", "-o", str(made), ETCD], HERE / "etcd", environment)
+        made = CACHE / f"{name}-{os.getpid()}"
+        run(["go", "build", "-o", str(made), package], HERE / name, environment)
         made.rename(program)
     return program
 
@@ -81,6 +91,8 @@ def version(name: str) -> str:
     """Returns a system's version, from the files in this directory or from its package."""
     if name == "etcd":
         text, pattern = (HERE / "etcd/go.mod").read_text(), rf"{re.escape(ETCD)} v(\S+)"
+    elif name == "coredns":
+        text, pattern = (HERE / "coredns/go.mod").read_text(), rf"{re.escape(COREDNS)} v(\S+)"
     elif name == "zookeeper":
         text, pattern = (HERE / "zookeeper/pom.xml").read_text(), r"<artifactId>zookeeper</artifactId>\s*<version>(3\S+)<"
     elif name == "debian-etcd":

@@ -89,6 +89,8 @@ pub struct Options {
     pub env: Vec<(String, String)>,
     /// Whether power loss can be simulated for the nodes.
     pub has_power: bool,
+    /// Whether the nodes serve DNS. The cache's listing and watch would affect request counts and fail points.
+    pub has_dns: bool,
     /// The armed fail points. With `None`, the nodes run the release binary.
     armed: Option<String>,
 }
@@ -101,8 +103,15 @@ impl Options {
             args: Vec::new(),
             env: Vec::new(),
             has_power: false,
+            has_dns: false,
             armed: None,
         }
+    }
+
+    /// Enables the DNS port of each node.
+    pub fn dns(mut self) -> Options {
+        self.has_dns = true;
+        self
     }
 
     /// Enables power loss simulation.
@@ -263,6 +272,9 @@ impl DevCluster {
         ];
         let before = self.disks.as_ref().map(Disks::enter).unwrap_or_default();
         let mut command = command(self.options.armed.as_deref(), &before, &args);
+        if !self.options.has_dns {
+            command.args(["--set", "listen.dns="]);
+        }
         command.args(&self.options.args);
         command.envs(self.options.env.iter().cloned());
         command.envs(self.power.iter().flat_map(Power::env));

@@ -110,6 +110,16 @@ service:
   type: ClusterIP
   annotations: {}
 
+# DNS for the service registry, behind the Service NAME-dns.
+dns:
+  enabled: false
+  # The Service's port for UDP and TCP.
+  port: 53
+  domain: caucus
+  ttlSeconds: 0
+  # With authentication, DNS shows only the services that this role may read.
+  role: ""
+
 disruptionBudget:
   enabled: true
 

@@ -129,6 +129,12 @@ caucus_install_prometheus() {
     command -v promtool >/dev/null
 }
 
+# The DNS tests query with dig, directly and through a forwarding resolver. The package dnsmasq-base starts no service.
+caucus_install_dns() {
+    command -v dig >/dev/null && PATH=$PATH:/usr/sbin command -v dnsmasq >/dev/null && return
+    caucus_install bind9-dnsutils dnsmasq-base
+}
+
 # The deployment tests install the Debian package into a temporary root.
 caucus_install_packaging() {
     command -v dpkg-shlibdeps >/dev/null && command -v systemd-analyze >/dev/null && return
@@ -156,6 +162,7 @@ caucus_install_test_tools() {
         missing+=("the Java clients")
     fi
     caucus_install_prometheus || missing+=(Prometheus)
+    caucus_install_dns || missing+=("dig or dnsmasq")
     caucus_install_browser || missing+=("Chromium or npm")
     caucus_install_packaging || missing+=("dpkg-dev or systemd")
     caucus_install_faults || missing+=("strace or faketime")

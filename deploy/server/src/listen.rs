@@ -1,9 +1,9 @@
-//! Binding the node's client and peer ports.
+//! Binding the node's ports.
 
 use std::io;
 use std::net::SocketAddr;
 
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 
 /// An error in binding a port.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +29,17 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    fn new(field: &'static str, address: SocketAddr, cause: io::Error) -> Error {
+        match cause.kind() {
+            io::ErrorKind::AddrInUse => Error::InUse { field, address },
+            _ => Error::System {
+                field,
+                address,
+                cause,
+            },
+        }
+    }
+
     /// Whether the operator has to change something before another start can succeed.
     pub(crate) fn is_setup(&self) -> bool {
         match self {
@@ -41,15 +52,15 @@ impl Error {
 
 /// Listens on `address`, which comes from the configuration field `field`.
 pub(crate) async fn listen(field: &'static str, address: SocketAddr) -> Result<TcpListener, Error> {
-    match TcpListener::bind(address).await {
-        Ok(listener) => Ok(listener),
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            Err(Error::InUse { field, address })
-        }
-        Err(cause) => Err(Error::System {
-            field,
-            address,
-            cause,
-        }),
-    }
+    let bound = TcpListener::bind(address).await;
+    bound.map_err(|cause| Error::new(field, address, cause))
+}
+
+/// Like [`listen`], for UDP.
+pub(crate) async fn listen_udp(
+    field: &'static str,
+    address: SocketAddr,
+) -> Result<UdpSocket, Error> {
+    let bound = UdpSocket::bind(address).await;
+    bound.map_err(|cause| Error::new(field, address, cause))
 }

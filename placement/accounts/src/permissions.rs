@@ -24,7 +24,16 @@ impl Accounts {
     /// Returns a user's effective permissions, or `None` if the user does not exist.
     pub fn permissions_of(&self, user: &str) -> Option<EffectivePermissions> {
         let user = self.user(user)?;
-        let roles = user.roles.iter().filter_map(|name| self.role(name));
+        Some(self.union_of(&user.roles, user.since))
+    }
+
+    /// Returns the permissions of a user who has only this role. An unknown role grants nothing.
+    pub fn permissions_of_role(&self, role: &str) -> EffectivePermissions {
+        self.union_of(&[role.to_owned()], 0)
+    }
+
+    fn union_of(&self, names: &[String], since: u64) -> EffectivePermissions {
+        let roles = names.iter().filter_map(|name| self.role(name));
         let (mut read, mut write) = (Vec::new(), Vec::new());
         let mut duty = ClusterPrivilege::None;
         let mut compacts = false;
@@ -43,9 +52,9 @@ impl Accounts {
                 }
             }
         }
-        let is_root = user.roles.iter().any(|role| role == ROOT);
-        Some(EffectivePermissions {
-            since: user.since,
+        let is_root = names.iter().any(|role| role == ROOT);
+        EffectivePermissions {
+            since,
             is_root,
             duty: if is_root {
                 ClusterPrivilege::Admin
@@ -60,7 +69,7 @@ impl Accounts {
             },
             read: Spans::new(read),
             write: Spans::new(write),
-        })
+        }
     }
 }
 

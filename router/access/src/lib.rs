@@ -35,6 +35,7 @@ mod principal;
 mod progress;
 mod recovery;
 mod restore;
+mod role_filter;
 mod sasl;
 mod tokens;
 mod watches;
@@ -61,6 +62,7 @@ pub(crate) use self::passwords::Passwords;
 pub(crate) use self::principal::{CallerIdentity, Principal};
 pub use self::progress::PendingProgress;
 pub use self::restore::RestoredMetadata;
+pub use self::role_filter::{ReadScope, RoleFilter};
 pub use self::sasl::{SASL_REALM, SaslSignIn, sasl_digest};
 pub use self::watches::Watches;
 

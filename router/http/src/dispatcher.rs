@@ -223,6 +223,7 @@ impl Dispatcher {
             Route::Listing => listing::handle(frontend, parts).await,
             Route::Batch => batch::handle(frontend, parts, payload).await,
             Route::Compact => compact::handle(frontend, parts, payload).await,
+            Route::Discovery => Box::pin(crate::discovery::handle(frontend, parts)).await,
             Route::Txn => txn::handle(frontend, parts, payload).await,
             Route::Undo => Box::pin(crate::undo::handle(frontend, parts, payload)).await,
             Route::Times => Box::pin(crate::times::handle(frontend, parts)).await,

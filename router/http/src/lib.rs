@@ -22,6 +22,7 @@ mod compact;
 mod condition;
 mod connection;
 mod cors;
+mod discovery;
 mod dispatcher;
 mod explain;
 mod frames;

@@ -71,6 +71,7 @@ routes! {
     exact {
         Batch "/v1/batch",
         Compact "/v1/compact",
+        Discovery "/v1/discovery/prometheus",
         Txn "/v1/txn",
         Undo "/v1/undo",
         Times "/v1/times",

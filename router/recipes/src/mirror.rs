@@ -133,7 +133,7 @@ impl Mirror {
     }
 }
 
-fn ended(end: End) -> Error {
+pub(crate) fn ended(end: End) -> Error {
     Error {
         reason: match end {
             End::Compacted { revision } => Reason::Compacted { revision },

@@ -24,13 +24,24 @@ fn push_segment(out: &mut String, name: &str) {
     }
 }
 
+/// Decodes the name in a directory. Returns `None` if [`directory`] never produces this segment, so that no two
+/// directories yield the same name.
+pub(crate) fn name_of_segment(segment: &str) -> Option<String> {
+    let name = segment.replace("%2F", "/").replace("%25", "%");
+    let mut encoded = String::with_capacity(segment.len());
+    push_segment(&mut encoded, &name);
+    (encoded == segment).then_some(name)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::directory;
+    use super::{directory, name_of_segment};
 
     #[test]
     fn a_name_is_one_segment() {
         assert_eq!(directory("lock", "a"), "/@lock/a/");
         assert_eq!(directory("lock", "a/b%2F"), "/@lock/a%2Fb%252F/");
+        assert_eq!(name_of_segment("a%2Fb%252F").as_deref(), Some("a/b%2F"));
+        assert_eq!(name_of_segment("%61"), None);
     }
 }

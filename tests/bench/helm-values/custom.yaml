@@ -22,6 +22,7 @@ serviceAccountName: "off"
 podAnnotations: {note: "a: b\n{{ c }}"}
 podLabels: {team: "1"}
 service: {type: LoadBalancer, annotations: {internal: "true"}}
+dns: {enabled: true, port: 8600, domain: corp.internal, ttlSeconds: 5, role: "53"}
 disruptionBudget: {enabled: false}
 hooks: {podAnnotations: {sidecar.istio.io/inject: "false"}}
 monitoring: {job: staging, serviceMonitor: {enabled: true}, alerts: {enabled: true}, dashboards: {enabled: true}}

@@ -3,6 +3,7 @@
 mod backup;
 mod bootstrap;
 mod deployment;
+mod discovery;
 mod health;
 mod leader_zone;
 mod membership;

@@ -27,7 +27,7 @@ fn deployed(name: &str) -> PathBuf {
         .join(name)
 }
 
-fn is_available(program: &str) -> bool {
+pub(crate) fn is_available(program: &str) -> bool {
     let is_available = finish_if_there(program).is_some();
     if !is_available {
         report_skip(&format!("{program} is not installed"));
@@ -55,7 +55,7 @@ fn each_alert_fires_only_when_expected() {
 }
 
 /// A Prometheus server that scrapes a cluster once per second.
-struct Prometheus {
+pub(crate) struct Prometheus {
     client: Client,
     _process: ChildProcess,
 }
@@ -72,6 +72,10 @@ impl Prometheus {
                 "static_configs": [{"targets": nodes.collect::<Vec<_>>()}],
             }],
         });
+        Prometheus::with_config(cluster, &config)
+    }
+
+    pub(crate) fn with_config(cluster: &DevCluster, config: &Value) -> Prometheus {
         // JSON is valid YAML.
         let file = cluster.dir().join("prometheus.yml");
         std::fs::write(&file, config.to_string()).expect("failed to write the configuration file");
@@ -98,7 +102,7 @@ impl Prometheus {
     }
 
     /// Whether a query returns any result.
-    fn finds(&mut self, query: &str) -> bool {
+    pub(crate) fn finds(&mut self, query: &str) -> bool {
         let found = self.get_json(&format!("/api/v1/query?query={}", encoded(query)));
         found["result"]
             .as_array()

@@ -57,7 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "accounts activity api client metrics ring router tls",
     ),
     ("caucus-recipes", "access api metrics ring router"),
-    // The three protocols do not depend on each other.
+    // The protocols do not depend on each other.
     (
         "caucus-http",
         "access accounts activity api client metrics recipes ring router tls",
@@ -70,6 +70,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-zookeeper-server",
         "access accounts activity api metrics ring router tls zookeeper",
     ),
+    ("caucus-dns", "access metrics recipes ring router"),
     ("caucus-console", "http"),
     (
         "caucus-frontend",
@@ -97,7 +98,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-server",
-        "activity api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
+        "activity api backup cli dns engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
     ),
     ("caucus", "bench cli import planted recover server"),
     (

@@ -40,6 +40,13 @@ accepts these JSON values. `$$` keeps Kubernetes from expanding `$(NAME)`.
 {{- with .Values.zones.leaderZone }}
 {{ include "caucus.setting" (list "balance.leader_zone" .) }}
 {{- end }}
+{{- if (.Values.dns).enabled }}
+- name: CAUCUS_LISTEN_DNS
+  value: 0.0.0.0:7403
+{{ include "caucus.setting" (list "dns.domain" .Values.dns.domain) }}
+{{ include "caucus.setting" (list "dns.ttl_seconds" .Values.dns.ttlSeconds) }}
+{{ include "caucus.setting" (list "dns.role" .Values.dns.role) }}
+{{- end }}
 {{- with .Values.tls.client }}
 {{- if .enabled }}
 - name: CAUCUS_TLS_CERT

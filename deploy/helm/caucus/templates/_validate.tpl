@@ -30,6 +30,9 @@
   {{- if or (has .name (list "client" "peer" "probes")) (has (int .port) (list 7400 7401 7402)) -}}
     {{- fail "extraPorts must not use the names client, peer and probes, or the ports 7400 to 7402" -}}
   {{- end -}}
+  {{- if and ($.Values.dns).enabled (or (has .name (list "dns" "dns-tcp")) (eq (int .port) 7403)) -}}
+    {{- fail "with dns.enabled, extraPorts must not use the names dns and dns-tcp, or the port 7403" -}}
+  {{- end -}}
 {{- end -}}
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}

@@ -47,3 +47,27 @@ spec:
     - name: probes
       port: 7402
       targetPort: probes
+{{- if (.Values.dns).enabled }}
+---
+# DNS for the service registry. A node without a quorum is unready, but still answers from its cache.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "caucus.name" . }}-dns
+  labels:
+    {{- include "caucus.labels" . | nindent 4 }}
+    app.kubernetes.io/component: dns
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "caucus.selector" . | nindent 4 }}
+  ports:
+    - name: dns
+      port: {{ int .Values.dns.port }}
+      targetPort: 7403
+      protocol: UDP
+    - name: dns-tcp
+      port: {{ int .Values.dns.port }}
+      targetPort: 7403
+      protocol: TCP
+{{- end }}

@@ -126,6 +126,14 @@ spec:
               containerPort: 7401
             - name: probes
               containerPort: 7402
+            {{- if (.Values.dns).enabled }}
+            - name: dns
+              containerPort: 7403
+              protocol: UDP
+            - name: dns-tcp
+              containerPort: 7403
+              protocol: TCP
+            {{- end }}
             {{- range .Values.extraPorts }}
             - name: {{ quote .name }}
               containerPort: {{ int .port }}

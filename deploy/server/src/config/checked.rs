@@ -49,6 +49,11 @@ impl ValidatedConfig {
         self.listen.zookeeper.parse().ok()
     }
 
+    /// The address of the DNS port, if there is one.
+    pub(crate) fn dns(&self) -> Option<SocketAddr> {
+        self.listen.dns.parse().ok()
+    }
+
     /// The number of data groups of a new cluster.
     pub(crate) fn groups(&self) -> u32 {
         self.cluster.groups_wanted(self.node.threads_wanted())

@@ -12,6 +12,7 @@
 //! Invariant: an unknown field from any source causes an error that names the field.
 
 mod checked;
+mod dns;
 mod load;
 mod memory;
 mod secrets;
@@ -65,6 +66,8 @@ pub(crate) struct Config {
     pub(crate) zookeeper: Zookeeper,
     /// The service registry.
     pub(crate) services: Services,
+    /// DNS for the service registry.
+    pub(crate) dns: dns::Dns,
     /// Logging.
     pub(crate) log: LogConfig,
     /// Request tracing.
@@ -129,6 +132,8 @@ pub(crate) struct Listen {
     pub(crate) peer: SocketAddr,
     /// The listen address for ZooKeeper clients; empty disables it.
     pub(crate) zookeeper: String,
+    /// The listen address for DNS over UDP and TCP; empty disables it.
+    pub(crate) dns: String,
     /// The listen address for probes and metrics over plain HTTP; empty disables it.
     pub(crate) probes: String,
     /// The `host:port` advertised to clients; empty uses `client`.

@@ -38,6 +38,7 @@ impl Config {
         self.traces.validate()?;
         self.backup.validate()?;
         self.zookeeper.validate()?;
+        self.dns.options()?;
         let checked = ValidatedConfig::new(self);
         membership(&checked)?;
         Ok(checked)
@@ -247,7 +248,11 @@ impl Listen {
         if self.client == self.peer {
             return Err("listen.peer: must differ from listen.client".to_owned());
         }
-        for (field, text) in [("zookeeper", &self.zookeeper), ("probes", &self.probes)] {
+        for (field, text) in [
+            ("zookeeper", &self.zookeeper),
+            ("dns", &self.dns),
+            ("probes", &self.probes),
+        ] {
             let address = text.parse::<SocketAddr>().ok().filter(|a| a.port() != 0);
             if address.is_none() && !text.is_empty() {
                 return Err(format!(
@@ -417,7 +422,7 @@ impl Http {
     }
 }
 
-fn within<T: PartialOrd + std::fmt::Display>(
+pub(super) fn within<T: PartialOrd + std::fmt::Display>(
     field: &str,
     value: T,
     min: T,
@@ -538,6 +543,12 @@ mod tests {
                 "storage.write_buffers_bytes",
             ),
             ("node.memory_bytes=512", "node.memory_bytes"),
+            ("listen.dns=localhost", "listen.dns"),
+            ("dns.domain=a..b", "dns.domain"),
+            ("dns.domain=.", "dns.domain"),
+            ("dns.ttl_seconds=86401", "dns.ttl_seconds"),
+            ("dns.connections_max=0", "dns.connections_max"),
+            ("dns.instances_max=0", "dns.instances_max"),
             ("http.connections_max=0", "http.connections_max"),
             (
                 "etcd.watch_progress_interval_ms=99",

@@ -1,7 +1,7 @@
 //! The directories, ports and configurations of the nodes in a development cluster.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use caucus_cli::fatal::Fatal;
@@ -51,7 +51,7 @@ impl DevNode {
 pub(super) fn places(args: &Args) -> Result<Vec<DevNode>, Fatal> {
     let root = std::path::absolute(&args.data_dir).map_err(Fatal::failed)?;
     let nodes = nodes(args.nodes, &root)?;
-    let ports = u32::from(PORTS_BETWEEN_NODES) * (nodes - 1) + 1;
+    let ports = u32::from(PORTS_BETWEEN_NODES) * (nodes - 1) + 3;
     if u32::from(args.port) + ports > u32::from(u16::MAX) || args.port == 0 {
         return Err(Fatal::setup(format!(
             "--port {}: not enough valid ports for {nodes} nodes",
@@ -101,6 +101,10 @@ fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<DevNode, Fatal
     config.listen.client = address(args.port, id, 0);
     config.listen.peer = address(args.port, id, 1);
     config.listen.zookeeper = free(address(args.port, id, 2));
+    let dns = address(args.port, id, 3);
+    if UdpSocket::bind(dns).is_ok() {
+        config.listen.dns = free(dns);
+    }
     config.cluster.name = "dev".to_owned();
     // Two placement replicas would be worse than one, because the loss of either loses the quorum.
     let members = if nodes < 3 { 1 } else { 3 };

@@ -54,7 +54,8 @@ pub struct Args {
     #[arg(long, default_value = "./caucus-dev-data", value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
 
-    /// The client port of the first node. Each further node adds 10, and a node's peer port is its client port plus 1.
+    /// The client port of the first node. Each further node adds 10. A node uses the next three ports for peers,
+    /// ZooKeeper and DNS.
     #[arg(long, default_value_t = 7400)]
     pub(crate) port: u16,
 

@@ -6,6 +6,7 @@
 mod activity;
 mod audit;
 mod backups;
+mod dns;
 mod drain;
 mod facts;
 mod peer_tls;
@@ -142,6 +143,7 @@ pub(crate) async fn run(
     let mut data_dir = DataDir::open(&config)?;
     let client_port = listen("listen.client", config.listen.client).await?;
     let peer_port = listen("listen.peer", config.listen.peer).await?;
+    let dns_port = dns::Port::open(&config).await?;
     let (acceptor, peer_acceptor, audit, schedule, zookeeper) = open_acceptors(&config).await?;
     let acceptors = [acceptor.acceptor().cloned(), peer_acceptor.clone()];
     let telemetry = telemetry::install(unix_ms(), acceptors).map_err(NodeError::System)?;
@@ -150,14 +152,13 @@ pub(crate) async fn run(
     let (text, until) = (telemetry.text(None), has_started.clone());
     let client_port = tokio::spawn(hold_port(client_port, text, acceptor.clone(), until));
     let engine = storage::open(&config, &data_dir)?;
-    let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
     let node = RunningNode::start(NodeParts {
         settings: settings(&config, &data_dir),
         engine: engine.clone(),
         marks: storage::marks(&config),
         cluster_id: data_dir.cluster_id().map(Into::into),
         storage_id: data_dir.storage_id().into(),
-        net: peer_tls::net(&config.tls, TcpNet { bind })?,
+        net: peer_tls::net(&config.tls, peer_net(&config))?,
         listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
         hooks: hooks(schedule.as_ref(), rejoiner.hook(&engine)),
         shutdown: shutdown.clone(),
@@ -188,6 +189,7 @@ pub(crate) async fn run(
         let closing = shutdown.child_token();
         tokio::join!(
             serve_clients(&config, &roles, ports, here, &recorder.activity, &closing),
+            dns::serve(dns_port, &roles, &closing),
             back_up(schedule, &roles, &recorder.activity, &closing),
             recorder.run(&stop.leave, &closing),
             stop.drain_when_requested(&node, &roles.router, &closing),
@@ -199,6 +201,12 @@ pub(crate) async fn run(
     shutdown.cancel();
     let refusal = node.take_refusal().map_err(NodeError::from);
     refusal.and(wait_for_stop(node.stop(serving), failure).await)
+}
+
+/// Outgoing peer connections use the listen address as their source.
+fn peer_net(config: &ValidatedConfig) -> TcpNet {
+    let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
+    TcpNet { bind }
 }
 
 /// A failure that caused the stop takes precedence over a stop that hangs.

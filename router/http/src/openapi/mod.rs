@@ -107,6 +107,7 @@ fn operations() -> Vec<(&'static str, Vec<Operation>)> {
     ];
     let recipes = Recipe::ALL.iter();
     all.extend(recipes.map(|recipe| (recipe.name(), recipe.operations())));
+    all.push(("discovery", crate::discovery::operations()));
     let mut access = accounts::operations();
     access.extend(quotas::operations());
     all.push(("access", access));

@@ -199,7 +199,7 @@ async fn probe(allowed: &[Network], instance: &Instance, check: &InstanceCheck) 
 }
 
 /// Strips the brackets that an IPv6 address has in URLs.
-fn host(address: &str) -> &str {
+pub fn host(address: &str) -> &str {
     let inside = address.strip_prefix('[');
     let inside = inside.and_then(|inside| inside.strip_suffix(']'));
     inside.unwrap_or(address)

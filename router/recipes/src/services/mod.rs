@@ -15,11 +15,13 @@ pub mod check;
 mod instance;
 mod networks;
 mod register;
+mod registry;
 mod show;
 
 pub use self::instance::{Health, Instance, InstanceCheck, Probe, Status};
 pub use self::networks::Network;
 pub use self::register::{deregister, heartbeat, register};
+pub use self::registry::{InstanceUpdate, RegistryChange, RegistryScan, RegistryWatch, key_range};
 pub use self::show::{Registered, ServiceWatch, show};
 
 use bytes::Bytes;

@@ -145,11 +145,12 @@ pub(super) fn install(unix_ms: u64, acceptors: TlsAcceptors) -> Result<Telemetry
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 13] {
+fn describe_all() -> [&'static [Metric]; 14] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
         caucus_activity::describe_metrics(),
+        caucus_dns::describe_metrics(),
         caucus_router::describe_metrics(),
         caucus_shard::describe_metrics(),
         caucus_raft::describe_metrics(),

@@ -23,7 +23,7 @@ const PARTS: [(&str, &[&str]); 15] = [
     ("HTTP", &["caucus_http_"]),
     ("etcd's API", &["caucus_etcd_"]),
     ("ZooKeeper's protocol", &["caucus_zookeeper_"]),
-    ("Services", &["caucus_services_"]),
+    ("Services", &["caucus_services_", "caucus_dns_"]),
     ("Limits", &["caucus_limits_"]),
     ("Router", &["caucus_router_"]),
     ("Groups", &["caucus_shard_"]),
@@ -47,7 +47,7 @@ const LABELS: [(&str, &str); 21] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "code",
-        "the response status: a number for HTTP, a name for gRPC",
+        "the response status: a number for HTTP, a name for gRPC and DNS",
     ),
     ("direction", "`sent`, `received`"),
     ("grpc_code", "the same as `code`, in Go's spelling"),

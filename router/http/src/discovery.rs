@@ -1,0 +1,203 @@
+//! `GET /v1/discovery/prometheus`: service instances or nodes in the format of Prometheus' HTTP service discovery.
+
+use std::collections::{BTreeMap, HashMap};
+
+use caucus_access::{AuthAction, Frontend};
+use caucus_accounts::ClusterPrivilege;
+use caucus_recipes::services::check::{host, is_checkable};
+use caucus_recipes::services::{Instance, InstanceUpdate, RegistryChange, RegistryScan, Status};
+use caucus_ring::Node;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use serde_json::json;
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use crate::json::{self, ObjectWriter};
+use crate::openapi::{self, Operation, fields, text, word};
+use crate::operator::no_map;
+use crate::params::{Params, impossible};
+use crate::problem::{Problem, invalid};
+use crate::reply::{self, Answer};
+
+const PARAMS: &[&str] = &["source", "service", "tag", "healthy", "port", "timeout"];
+const LABEL_PREFIX: &str = "__meta_caucus_";
+/// The format has no pagination, so the size of a response needs a limit.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+pub(super) fn operations() -> Vec<Operation> {
+    let labels = json!({ "type": "object", "additionalProperties": text() });
+    let group = fields().list("targets", text()).has("labels", labels);
+    let summary = "Lists scrape targets for Prometheus";
+    vec![
+        openapi::get(
+            "list_prometheus_targets",
+            "/v1/discovery/prometheus",
+            summary,
+        )
+        .query(PARAMS)
+        .param(
+            "source",
+            word("services nodes"),
+            "the kind of targets; the default is `services`",
+        )
+        .param("service", text(), "only the instances of this service")
+        .param(
+            "port",
+            openapi::range(1..=65_535),
+            "a port that replaces the port of every target",
+        )
+        .gives(200, openapi::list(group.named("TargetGroup"))),
+    ]
+}
+
+/// Handles `GET /v1/discovery/prometheus`.
+pub(super) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
+    if parts.method != Method::GET {
+        return Err(Problem::method_not_allowed("GET"));
+    }
+    let params = Params::parse(parts.uri.query(), PARAMS)?;
+    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let mut targets = Targets {
+        body: vec![b'['],
+        port: params.number("port", 1..=65_535)?,
+    };
+    match params.text("source")? {
+        None | Some("services") => add_services(&mut targets, frontend, &params, deadline).await?,
+        Some("nodes") => add_nodes(&mut targets, frontend, &params, deadline).await?,
+        Some(_) => return Err(impossible("source", "`services` or `nodes`")),
+    }
+    targets.body.push(b']');
+    Ok(reply::json(StatusCode::OK, targets.body))
+}
+
+async fn add_services(
+    targets: &mut Targets,
+    frontend: &Frontend,
+    params: &Params<'_>,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let (service, tag) = (params.text("service")?, params.text("tag")?);
+    let only_healthy = params.flag("healthy")?;
+    service.map(crate::call::check_name).transpose()?;
+    let mut scan = RegistryScan::latest(frontend, service, deadline).await?;
+    // Each status waits here for the registration of its instance.
+    let mut statuses = HashMap::new();
+    while let Some(page) = scan.next(deadline).await? {
+        for RegistryChange {
+            service,
+            id,
+            update,
+        } in page
+        {
+            let name = (service, id);
+            match update {
+                InstanceUpdate::Status(status) => _ = statuses.insert(name, status),
+                InstanceUpdate::Registration(None) => {}
+                InstanceUpdate::Registration(Some(instance)) => {
+                    let status = statuses.remove(&name).unwrap_or(Status::Critical);
+                    if tag.is_none_or(|tag| instance.tags.iter().any(|has| has == tag))
+                        && (!only_healthy || status != Status::Critical)
+                        && is_checkable(&instance.address)
+                    {
+                        let labels = instance_labels(name, &instance, status);
+                        targets.push(&instance.address, &instance.port.to_string(), labels)?;
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lists the nodes of the cached cluster map, so that monitoring continues without a quorum.
+async fn add_nodes(
+    targets: &mut Targets,
+    frontend: &Frontend,
+    params: &Params<'_>,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let privilege = AuthAction::ClusterPrivilege(ClusterPrivilege::Status);
+    frontend.allow(privilege, deadline).await?;
+    let mut filters = ["service", "tag", "healthy"].into_iter();
+    if let Some(filter) = filters.find(|name| params.get(name).is_some()) {
+        return Err(invalid(format!(
+            "`{filter}` cannot be combined with `source=nodes`"
+        )));
+    }
+    for node in frontend.map().ok_or_else(no_map)?.nodes() {
+        if let Some((address, port)) = node.client_address.rsplit_once(':') {
+            targets.push(address, port, node_labels(node))?;
+        }
+    }
+    Ok(())
+}
+
+/// Label values by name, without [`LABEL_PREFIX`].
+type Labels = BTreeMap<String, String>;
+
+fn node_labels(node: &Node) -> Labels {
+    let roles = node.roles.to_string().replace('+', ",");
+    Labels::from([
+        ("node_id".into(), node.id.0.to_string()),
+        ("node_zone".into(), node.zone.clone()),
+        ("node_roles".into(), format!(",{roles},")),
+    ])
+}
+
+fn instance_labels((service, id): (String, String), instance: &Instance, status: Status) -> Labels {
+    let mut labels = Labels::from([
+        ("service".into(), service),
+        ("service_id".into(), id),
+        ("health".into(), status.name().to_owned()),
+        ("tags".into(), format!(",{},", instance.tags.join(","))),
+    ]);
+    // Raw values preserve the digits of numbers.
+    let metadata: BTreeMap<String, &RawValue> =
+        serde_json::from_str(instance.metadata.get()).unwrap_or_default();
+    for (name, value) in metadata {
+        let value = value.get();
+        if value != "null" && !value.starts_with(['{', '[']) {
+            // One invalid label name would make Prometheus reject the whole response.
+            let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+            let value = serde_json::from_str(value).unwrap_or_else(|_| value.to_owned());
+            labels.insert(format!("metadata_{name}"), value);
+        }
+    }
+    labels
+}
+
+/// An unfinished JSON array with one target group per target.
+struct Targets {
+    body: Vec<u8>,
+    /// The port that replaces the port of every target.
+    port: Option<usize>,
+}
+
+impl Targets {
+    fn push(&mut self, address: &str, port: &str, labels: Labels) -> Result<(), Problem> {
+        let port = self.port.map_or(port.to_owned(), |port| port.to_string());
+        let target = match host(address) {
+            ipv6 if ipv6.contains(':') => format!("[{ipv6}]:{port}"),
+            host => format!("{host}:{port}"),
+        };
+        if self.body.len() > 1 {
+            self.body.push(b',');
+        }
+        let mut group = ObjectWriter::begin(&mut self.body);
+        json::array(group.field("targets"), [&target[..]], json::text);
+        let mut object = ObjectWriter::begin(group.field("labels"));
+        for (name, value) in labels {
+            object.text(&format!("{LABEL_PREFIX}{name}"), &value);
+        }
+        object.end();
+        group.end();
+        if self.body.len() > RESPONSE_BYTES_MAX {
+            let limit = RESPONSE_BYTES_MAX >> 20;
+            return Err(invalid(format!(
+                "the targets exceed {limit} MiB; select fewer with `service` or `tag`"
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads and watches all services at once, as a sequence of changes. The caller keeps only the fields that it needs.
+
+use bytes::Bytes;
+use caucus_access::{Frontend, Watches};
+use caucus_api::range::prefix_end;
+use caucus_api::shard::{Record, Span};
+use caucus_ring::Revision;
+use caucus_router::watch::{WatchSpec, WatchUpdate};
+use caucus_router::{Error, Listing};
+use tokio::time::Instant;
+
+use super::{Health, Instance, KIND, Status};
+use crate::directory;
+use crate::mirror::ended;
+use crate::place::name_of_segment;
+
+const PREFIX: &str = "/@service/";
+const PAGE_KEYS: usize = 2000;
+
+/// A change to the registration or to the health of an instance.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RegistryChange {
+    /// The service name.
+    pub service: String,
+    /// The instance ID.
+    pub id: String,
+    /// The new state.
+    pub update: InstanceUpdate,
+}
+
+/// The part of an instance that has changed.
+#[derive(Debug, Clone, PartialEq)]
+pub enum InstanceUpdate {
+    /// The registration, or `None` if it is deleted or unreadable.
+    Registration(Option<Instance>),
+    /// The status. An instance is critical until its first update of this kind.
+    Status(Status),
+}
+
+impl RegistryChange {
+    fn parse(key: &[u8], record: Option<&Record>) -> Option<RegistryChange> {
+        let path = std::str::from_utf8(key).ok()?.strip_prefix(PREFIX)?;
+        let (service, rest) = path.split_once('/')?;
+        let (kind, id) = rest.split_once('/')?;
+        let update = match kind {
+            "i" => InstanceUpdate::Registration(record.and_then(Instance::read)),
+            "h" => {
+                let health = record.and_then(Health::read);
+                InstanceUpdate::Status(health.map_or(Status::Critical, |health| health.status))
+            }
+            _ => return None,
+        };
+        Some(RegistryChange {
+            service: name_of_segment(service)?,
+            id: id.to_owned(),
+            update,
+        })
+    }
+}
+
+/// Returns the key range of one service, or of all services.
+pub fn key_range(service: Option<&str>) -> (Bytes, Bytes) {
+    let start = service.map_or(PREFIX.into(), |service| directory(KIND, service));
+    let end = prefix_end(&start).unwrap_or_default();
+    (start, end)
+}
+
+/// A paginated snapshot of the registry. Services do not interleave, and the statuses of a service precede its
+/// registrations.
+pub struct RegistryScan<'a> {
+    frontend: &'a Frontend,
+    revision: Revision,
+    /// The request for the next page, if there is one.
+    listing: Option<Listing>,
+}
+
+impl<'a> RegistryScan<'a> {
+    /// Starts a scan of one service, or of all services, at the latest revision.
+    pub async fn latest(
+        frontend: &'a Frontend,
+        service: Option<&str>,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let revision = frontend.granted(deadline).await?;
+        Ok(Self::at(frontend, service, revision, false))
+    }
+
+    /// Starts a scan of all services that needs no quorum, and may therefore be stale.
+    pub async fn serializable(frontend: &'a Frontend, deadline: Instant) -> Result<Self, Error> {
+        let (start, end) = key_range(None);
+        let span = Span {
+            start,
+            end,
+            range: true,
+            ..Span::default()
+        };
+        match frontend.near_revision(&[span], deadline).await? {
+            None | Some(Revision(0)) => Self::latest(frontend, None, deadline).await,
+            Some(revision) => Ok(Self::at(frontend, None, revision, true)),
+        }
+    }
+
+    fn at(frontend: &'a Frontend, service: Option<&str>, revision: Revision, near: bool) -> Self {
+        let (start, end) = key_range(service);
+        let listing = Listing {
+            start,
+            end,
+            limit: PAGE_KEYS,
+            revision: Some(revision),
+            near,
+            ..Listing::default()
+        };
+        RegistryScan {
+            frontend,
+            revision,
+            listing: Some(listing),
+        }
+    }
+
+    /// Returns the revision of the snapshot.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Returns the next page, or `None` after the last one.
+    pub async fn next(&mut self, deadline: Instant) -> Result<Option<Vec<RegistryChange>>, Error> {
+        let Some(listing) = &mut self.listing else {
+            return Ok(None);
+        };
+        let page = self.frontend.list(listing, Revision(0), deadline).await?;
+        match page.next {
+            Some(next) => listing.start = next,
+            None => self.listing = None,
+        }
+        let items = page.items.iter();
+        let changes =
+            items.filter_map(|item| RegistryChange::parse(&item.key, item.record.as_ref()));
+        Ok(Some(changes.collect()))
+    }
+}
+
+/// A watch on all services. Changes are ordered per group, so an unavailable group delays only its own services.
+pub struct RegistryWatch(Watches);
+
+impl RegistryWatch {
+    /// Starts watching the changes after a revision.
+    pub async fn open(
+        frontend: &Frontend,
+        after: Revision,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let (start, end) = key_range(None);
+        let spec = WatchSpec {
+            start,
+            end: Some(end),
+            from: Some(Revision(after.0 + 1)),
+            by_group: true,
+            ..WatchSpec::default()
+        };
+        let mut watches = frontend.watches();
+        watches.open(0, &spec, deadline).await?;
+        Ok(RegistryWatch(watches))
+    }
+
+    /// Returns the next changes. An error ends the watch. Cancel safe.
+    pub async fn next(&mut self) -> Result<Vec<RegistryChange>, Error> {
+        match self.0.next().await.update {
+            WatchUpdate::Events { events, .. } => Ok(events
+                .iter()
+                .filter_map(|event| RegistryChange::parse(&event.key, event.record.as_ref()))
+                .collect()),
+            WatchUpdate::Ended(end) => Err(ended(end)),
+        }
+    }
+}
