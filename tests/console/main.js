@@ -33,7 +33,7 @@ try {
     ['adds a schema, which rejects a value', () => addsASchema(page)],
     ['finds the traffic, slow requests and hot key of another node', () => findsLoad(page, cluster.nodes[2])],
     ['filters the events', () => filtersEvents(page, cluster.nodes[2])],
-    ['browses a busy directory', () => browsesABusyDirectory(page, cluster.nodes[2])],
+    ['browses a busy directory', () => browsesABusyDirectory(page, other, cluster.nodes[2])],
     ['enables authentication, and signs in', () => enablesAuthentication(page, other)],
     ['manages roles and users', () => managesRoles(page, cluster.nodes[2])],
     ['manages quotas', () => managesQuotas(page)],

@@ -45,8 +45,15 @@ export async function filtersEvents(page, node) {
   assert.equal(await page.getByLabel('Category').inputValue(), '');
 }
 
-/** A burst of writes replaces the watch with polling, and the list is paginated. @param {Page} page @param {string} node */
-export async function browsesABusyDirectory(page, node) {
+/**
+ * After a burst of writes, the keys page polls and paginates, and the live changes page keeps the latest changes.
+ * @param {Page} page
+ * @param {Page} other
+ * @param {string} node
+ */
+export async function browsesABusyDirectory(page, other, node) {
+  await visit(other, 'Live changes');
+  await other.getByText('live', { exact: true }).waitFor();
   await page.goto(new URL('#keys?dir=/busy/', page.url()).href);
   await page.getByText('live', { exact: true }).waitFor();
   const then = Array.from({ length: 250 }, (_, at) => ({ put: { key: `/busy/${1000 + at}-${'x'.repeat(300)}`, value: '' } }));
@@ -58,6 +65,8 @@ export async function browsesABusyDirectory(page, node) {
   await page.getByRole('link', { name: 'Next page' }).click();
   await sees(page, '1249-');
   assert.equal(await page.locator('.keys li').count(), 51);
+  await other.locator('tbody tr').first().getByText('0-later').waitFor();
+  assert.equal(await other.locator('tbody tr').count(), 200);
 }
 
 /** @param {Page} page @param {() => void} kill kills node 3 */

@@ -13,7 +13,10 @@ import { h, patch } from './view.js';
 
 /** The maximum number of changes kept on the page. */
 const KEPT = 200;
+const CLOCK = new Intl.DateTimeFormat([], { timeStyle: 'medium' });
 const REDRAW_MS = 250;
+/** The pause after a render, as a multiple of its duration. The pause must also cover the browser's layout. */
+const PAUSE_FACTOR = 10;
 /** The maximum number of readable ranges to suggest. */
 const SUGGESTIONS = 20;
 
@@ -50,14 +53,40 @@ function suggestions() {
   return ranges.length > 1 && h('p', { class: 'row wrapped' }, 'Your roles may read:', links);
 }
 
+/** @typedef {{data: string, time: number, first: number}} Received a message, and the number of its first change */
+
+/** Returns the rows of the latest changes. Exact parsing is slow, so older messages are skipped. @param {Received[]} messages */
+function latest(messages) {
+  const rows = [];
+  for (const { data, time, first } of messages.toReversed()) {
+    if (rows.length === KEPT) break;
+    const { changes } = read(data, ['value']);
+    for (let at = changes.length - 1; at >= 0 && rows.length < KEPT; at -= 1) {
+      const { type, revision } = changes[at];
+      rows.push({
+        number: first + at,
+        time,
+        type,
+        revision,
+        key: field(changes[at], 'key'),
+        value: brief(valueOf(changes[at])),
+      });
+    }
+  }
+  return rows;
+}
+
 /** @param {import('./page.js').Page} page */
 export async function show({ root, signal, params }) {
   const range = selected(params);
   const { what, query, commands } = describe(range);
   /** @type {any[]} */
   let changes = [];
+  /** The messages since the last render, oldest first. @type {Received[]} */
+  let pending = [];
   let count = 0;
   let timer = 0;
+  let pause = REDRAW_MS;
   /** @type {[import('./stream.js').State, any]} */
   let stream = ['connecting', undefined];
 
@@ -65,10 +94,12 @@ export async function show({ root, signal, params }) {
     location.hash = to('watch', { prefix: formValues(event).prefix });
   };
   const clear = () => {
-    changes = [];
+    [changes, pending] = [[], []];
     draw();
   };
   const draw = () => {
+    changes = [...latest(pending), ...changes].slice(0, KEPT);
+    pending = [];
     patch(
       root,
       h(
@@ -94,13 +125,13 @@ export async function show({ root, signal, params }) {
         'Latest changes, newest first',
         [
           { head: 'Revision', isNumber: true, cell: (change) => change.revision },
-          { head: 'Time', cell: (change) => change.time && new Date(change.time).toLocaleTimeString() },
+          { head: 'Time', cell: (change) => change.time && CLOCK.format(change.time) },
           { head: 'Change', cell: (change) => change.type },
           { head: 'Key', cell: (change) => h('a', { href: to('keys', withBytes('key', change.key)) }, shown(change.key)) },
           { head: 'Value', cell: (change) => h('code', { class: 'brief' }, change.value) },
         ],
         changes,
-        (change) => change.number,
+        (change) => change.number % KEPT,
         'Nothing has changed since this page was opened.',
       ),
       cliHint(...commands, curl(`/v1/watch${query}`, '-N')),
@@ -109,31 +140,24 @@ export async function show({ root, signal, params }) {
   // Rendering is throttled, because thousands of changes may arrive per second.
   const soon = () => {
     timer ||= window.setTimeout(() => {
-      timer = 0;
+      const begun = performance.now();
       if (!signal.aborted) draw();
-    }, REDRAW_MS);
+      timer = 0;
+      pause = Math.max(REDRAW_MS, PAUSE_FACTOR * (performance.now() - begun));
+    }, pause);
   };
 
   draw();
   await follow(`/v1/watch${query}`, signal, {
     message: ({ event, data }) => {
       if (event !== 'changes') return;
-      const time = Date.now();
-      for (const change of read(data, ['value']).changes) {
-        count += 1;
-        changes.unshift({
-          number: count,
-          time,
-          type: change.type,
-          revision: change.revision,
-          key: field(change, 'key'),
-          value: brief(valueOf(change)),
-        });
-      }
-      changes.length = Math.min(changes.length, KEPT);
+      pending.push({ data, time: Date.now(), first: count + 1 });
+      if (pending.length > KEPT) pending.shift();
+      count += JSON.parse(data).changes.length;
       soon();
     },
     missed: () => {
+      draw();
       changes.unshift({
         number: (count += 1),
         time: '',
