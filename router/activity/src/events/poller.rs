@@ -85,8 +85,10 @@ impl Reachability {
         }
         let is_down = self.failures > 0;
         let latest = |kind| log.latest(kind, node).map(|event| event.time_ms);
+        // A poll cannot end an outage that began after it.
+        let outage_ms = latest(Kind::NodeDown).filter(|begun| is_down || *begun <= poll.time_ms);
         let was_down = self.is_down.replace(is_down);
-        if is_down == was_down.unwrap_or_else(|| latest(Kind::NodeDown) > latest(Kind::NodeUp)) {
+        if is_down == was_down.unwrap_or_else(|| outage_ms > latest(Kind::NodeUp)) {
             return;
         }
         let (kind, time_ms, verb) = match is_down {
