@@ -18,22 +18,7 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<ExecutedTxn, Error> {
         let transacted = self.txn(txn.build(), name, deadline).await?;
-        let done = transacted.done;
-        if done.forgotten {
-            // An earlier attempt executed it, and the history needed to rebuild its results is compacted.
-            return Err(Error {
-                reason: Reason::Expired,
-                outcome: Outcome::Unknown,
-            });
-        }
-        Ok(ExecutedTxn {
-            held: done.path.first().copied().unwrap_or_default(),
-            revision: Revision(done.revision),
-            store: transacted.revision,
-            may_be_replayed: name.is_some() && transacted.position.is_none(),
-            problem: done.problem,
-            answers: done.answers,
-        })
+        ExecutedTxn::new(transacted, name.is_some())
     }
 }
 
@@ -54,6 +39,29 @@ pub struct ExecutedTxn {
 }
 
 impl ExecutedTxn {
+    /// Converts the result of [`Frontend::txn`].
+    pub fn new(
+        transacted: caucus_router::Transacted,
+        has_idempotency_key: bool,
+    ) -> Result<ExecutedTxn, Error> {
+        let done = transacted.done;
+        if done.forgotten {
+            // An earlier attempt executed it, and the history needed to rebuild its results is compacted.
+            return Err(Error {
+                reason: Reason::Expired,
+                outcome: Outcome::Unknown,
+            });
+        }
+        Ok(ExecutedTxn {
+            held: done.path.first().copied().unwrap_or_default(),
+            revision: Revision(done.revision),
+            store: transacted.revision,
+            may_be_replayed: has_idempotency_key && transacted.position.is_none(),
+            problem: done.problem,
+            answers: done.answers,
+        })
+    }
+
     /// Returns an error if an operation was invalid.
     pub fn possible(self) -> Result<ExecutedTxn, Error> {
         match &self.problem {

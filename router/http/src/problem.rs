@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
+use caucus_recipes::config::schema::FieldViolation;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Response, StatusCode};
@@ -152,6 +153,14 @@ codes! {
     NoVersion "no_version" NOT_FOUND false "the version does not exist yet",
     /// The current version is not the expected one.
     OtherVersion "other_version" PRECONDITION_FAILED false "the current version is not the expected one",
+    /// The configuration path has no schema.
+    SchemaNotFound "schema_not_found" NOT_FOUND false "there is no such schema",
+    /// The JSON Schema is malformed or unsupported.
+    InvalidSchema "invalid_schema" BAD_REQUEST false "the schema is invalid",
+    /// A configuration value violates its schema.
+    SchemaViolation "schema_violation" UNPROCESSABLE_ENTITY false "a value violates its schema",
+    /// The validation of a configuration value is too expensive.
+    ValidationLimit "validation_limit" UNPROCESSABLE_ENTITY false "the validation exceeded a limit",
     /// Retention has removed the offset.
     OffsetGone "offset_gone" GONE false "the offset is no longer retained",
     /// The offset does not exist yet.
@@ -212,6 +221,7 @@ pub struct Problem {
     outcome: Option<Outcome>,
     /// For a failed condition, the key's current revision, or 0 if the key does not exist.
     found: Option<u64>,
+    violations: Box<[FieldViolation]>,
     allow: Option<&'static str>,
     /// Whether the connection must be closed because part of the request body is unread.
     pub(crate) closes: bool,
@@ -231,6 +241,7 @@ impl Problem {
             detail: detail.into(),
             outcome: None,
             found: None,
+            violations: Box::default(),
             allow: None,
             closes: false,
         }
@@ -249,6 +260,13 @@ impl Problem {
         Problem {
             found: Some(found),
             ..Problem::new(Code::ConditionFailed, detail)
+        }
+    }
+
+    pub(crate) fn schema_violation(detail: String, violations: &[FieldViolation]) -> Problem {
+        Problem {
+            violations: violations.into(),
+            ..Problem::new(Code::SchemaViolation, detail).of_write()
         }
     }
 
@@ -298,6 +316,14 @@ impl Problem {
         if let Some(found) = self.found {
             object.number("found_revision", found);
         }
+        if !self.violations.is_empty() {
+            object.objects("violations", &self.violations, |object, violation| {
+                object.text("path", &violation.path.to_string());
+                object.text("field", &violation.field);
+                object.text("keyword", &violation.keyword);
+                object.text("message", &violation.message);
+            });
+        }
     }
 
     pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
@@ -337,6 +363,7 @@ pub(super) fn described() -> ObjectSchema {
     let description = Code::ALL.iter();
     let description = description.map(|code| format!("`{}`: {}", code.name(), code.title()));
     code["description"] = description.collect::<Vec<_>>().join("; ").into();
+    let violation = fields().texts("path field keyword message");
     fields()
         .texts("type title detail")
         .numbers("status")
@@ -344,6 +371,7 @@ pub(super) fn described() -> ObjectSchema {
         .booleans("retryable")
         .has("outcome?", word("not_applied unknown"))
         .numbers("found_revision?")
+        .list("violations?", violation.named("SchemaViolation"))
 }
 
 /// Returns the error for an invalid body, parameter or field.

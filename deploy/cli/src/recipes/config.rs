@@ -7,6 +7,7 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::value::RawValue;
 
+use super::config_schema;
 use super::request::{Query, RecipeArgs, Request};
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
@@ -141,6 +142,9 @@ Example:
         #[command(flatten)]
         target: RecipeArgs,
     },
+    /// Manage the JSON Schemas that published values must match.
+    #[command(subcommand)]
+    Schema(config_schema::Command),
     /// Watch a value, or all values below a path: print the current state and then each change.
     Watch {
         /// The path. A trailing `/` selects all values below it.
@@ -175,12 +179,12 @@ impl ChangeAuthorArgs {
     }
 }
 
-fn at(path: &str) -> Query {
+pub(super) fn at(path: &str) -> Query {
     let segments: Vec<String> = path.split('/').map(encoded).collect();
     Query::of(format!("/v1/config/{}", segments.join("/")))
 }
 
-fn below(path: &str) -> Query {
+pub(super) fn below(path: &str) -> Query {
     at(&format!("{}/", path.trim_end_matches('/')))
 }
 
@@ -222,12 +226,13 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
             let request = Request::new(Method::POST, "/v1/config".to_owned());
             target.change(request.with(body)).await
         }
+        Command::Schema(command) => config_schema::run(command).await,
         other => run_read_only(other).await,
     }
 }
 
 /// Reads a value from a file. Text is converted to UTF-8, and other media types are read verbatim.
-fn of_file(file: &Path, content_type: &str) -> Result<Vec<u8>, Fatal> {
+pub(super) fn of_file(file: &Path, content_type: &str) -> Result<Vec<u8>, Fatal> {
     match text::is_kept_as_text(content_type) {
         true => Ok(text::read(file)?.into_bytes()),
         false => text::read_bytes(file),
@@ -235,7 +240,7 @@ fn of_file(file: &Path, content_type: &str) -> Result<Vec<u8>, Fatal> {
 }
 
 /// Returns the bytes and the media type of a command-line value.
-fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
+pub(super) fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
     match json_of(typed) {
         // A string is text, with or without quotes.
         Some(json) => match serde_json::from_str::<String>(json.get()) {
@@ -290,6 +295,7 @@ async fn run_read_only(command: Command) -> Result<(), Fatal> {
         Command::Set { .. }
         | Command::Delete { .. }
         | Command::Rollback { .. }
+        | Command::Schema(_)
         | Command::Publish { .. } => return Ok(()),
     };
     target.send_and_print(Request::get(path.0)).await

@@ -7,6 +7,7 @@
 
 mod command;
 pub mod config;
+pub mod config_schema;
 mod elections;
 mod held;
 mod leases;

@@ -49,6 +49,11 @@ const PARAMS: &[(&str, Schema, &str)] = &[
         "comma-separated prefixes whose values are merged, with later ones taking precedence",
     ),
     ("end", text, "the exclusive end of the range"),
+    (
+        "force",
+        flag,
+        "set the schema without validating the current values",
+    ),
     ("from", from_one, "start with the changes at this revision"),
     ("from64", text, "the first key, as base64"),
     (
@@ -105,6 +110,11 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     ),
     ("revision", from_one, "read at this revision"),
     ("rollback", from_one, "the version whose value to republish"),
+    (
+        "schema",
+        presence_flag,
+        "the JSON Schema of the path, or the schemas under a prefix",
+    ),
     ("start", text, "the first key of the range"),
     ("tag", text, "only instances with this tag"),
     (
@@ -113,6 +123,11 @@ const PARAMS: &[(&str, Schema, &str)] = &[
         "the request timeout in seconds, 5 by default",
     ),
     ("undo", flag, "cancel a removal that is still in progress"),
+    (
+        "validate",
+        presence_flag,
+        "validate the value against its schemas without publishing it",
+    ),
     ("version", from_one, "read this version"),
     (
         "watch",

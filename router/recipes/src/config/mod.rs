@@ -6,6 +6,7 @@
 //!  /@config/namespace/h/path,version   the value of a version
 //!  /@config/namespace/m/path,version   the metadata of a version
 //!  /@config/namespace/p                the retention policy
+//!  /@config/namespace/p/path           the JSON Schema of a path
 //!  /@config/namespace/r/request        the result of a request with an idempotency key
 //!  /@config/namespace/a/time,request   an index of those requests by time
 //! ```
@@ -15,10 +16,12 @@
 //! even after a deletion. They are stored as live keys, so they survive compaction of the store. Publications remove
 //! the versions that exceed the retention policy.
 
+mod backoff;
 mod diff;
 mod path;
 mod publish;
 mod read;
+pub mod schema;
 mod stored;
 mod turns;
 mod watch;
@@ -87,4 +90,40 @@ pub enum Error {
     /// The diff did not finish before the deadline.
     #[error("timed out comparing the versions")]
     TooSlow,
+    /// The path has no schema.
+    #[error("there is no schema for `{0}`")]
+    NoSchema(String),
+    /// The schema is not at the expected revision.
+    #[error("the schema is at revision {0}")]
+    OtherSchemaRevision(u64),
+    /// The schema is malformed or unsupported.
+    #[error("the schema of `{path}` is invalid: {why}")]
+    InvalidSchema {
+        /// The path of the schema.
+        path: String,
+        /// The location and the cause.
+        why: String,
+    },
+    /// New values violate their schemas.
+    #[error("{0}")]
+    SchemaViolation(schema::Violations),
+    /// Current values violate a new schema.
+    #[error(
+        "a current value violates the new schema: {0}; correct the value first, or use the `force` option"
+    )]
+    IncompatibleSchema(schema::Violations),
+    /// A validation exceeded a resource limit.
+    #[error("cannot validate `{path}`: {why}; simplify the schema or reduce the value")]
+    ValidationLimit {
+        /// The path of the value.
+        path: String,
+        /// The limit.
+        why: String,
+    },
+    /// The validator's queue is full, or the deadline passed before the result was ready.
+    #[error("the node's schema validator is busy")]
+    ValidatorBusy,
+    /// The validator panicked.
+    #[error("the schema validator failed; the node's log has the cause")]
+    ValidatorFailed,
 }

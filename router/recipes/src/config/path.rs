@@ -12,6 +12,11 @@ use crate::directory;
 const PATH_BYTES_MAX: usize = 1024;
 /// The key prefix of current values within a namespace.
 const VALUES: &str = "v/";
+/// The key prefix of schemas. It extends the key of the retention policy, which every publisher may read, so one prefix
+/// permission covers both.
+const SCHEMAS: &str = "p/";
+/// The segment of a schema's path that matches every layer.
+const ANY_LAYER: &str = "*/";
 
 /// Returns the key of the idempotency record of a request in a namespace.
 pub(super) fn request(namespace: &str, name: &str) -> Bytes {
@@ -95,6 +100,36 @@ impl Path {
     /// Returns the key of the current value.
     pub(super) fn value(&self) -> Bytes {
         self.at(VALUES)
+    }
+
+    /// Returns the key of the schema.
+    pub(super) fn schema(&self) -> Bytes {
+        self.at(SCHEMAS)
+    }
+
+    /// Decodes the key of a schema.
+    pub(super) fn of_schema_key(namespace: &str, key: &[u8]) -> Option<Path> {
+        let rest = key.strip_prefix(&directory(KIND, namespace)[..])?;
+        let rest = std::str::from_utf8(rest).ok()?.strip_prefix(SCHEMAS)?;
+        Path::parse(&format!("{namespace}/{rest}"))
+    }
+
+    /// Converts `namespace/layer/name` to `namespace/*/name`.
+    pub(super) fn in_any_layer(&self) -> Option<Path> {
+        let (_, name) = self.rest.split_once('/')?;
+        Some(Path {
+            namespace: self.namespace.clone(),
+            rest: [ANY_LAYER, name].concat(),
+        })
+    }
+
+    /// Returns the path or the prefix that contains all values to which a schema at this path applies.
+    pub(super) fn schema_scope(&self) -> Path {
+        let mut scope = self.clone();
+        if self.rest.starts_with(ANY_LAYER) {
+            scope.rest.clear();
+        }
+        scope
     }
 
     /// Returns the key of the latest version's metadata.

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{ExecutedTxn, Frontend};
+use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::shard::{Put, RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below, only};
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
-use tokio::time::{Instant, sleep, timeout_at};
-use xxhash_rust::xxh3::xxh3_64;
+use tokio::time::{Instant, timeout_at};
 
+use super::backoff::Backoff;
 use super::path::{self, Path};
+use super::schema::Schemas;
 use super::stored::{Meta, Request, VersionPolicy};
 use super::{Error, read};
 use crate::State;
@@ -22,10 +24,6 @@ use crate::State;
 const TRIMMED_MAX: u64 = 4;
 /// The minimum retention of an idempotency key, the same as elsewhere in the store.
 const IDEMPOTENCY_KEY_TTL: Duration = Duration::from_secs(3600);
-/// The initial backoff after a conflict. It doubles with each retry.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The maximum backoff.
-const PAUSE_MAX: Duration = Duration::from_millis(64);
 
 /// A change to one path.
 #[derive(Debug, Clone)]
@@ -48,7 +46,7 @@ pub enum Expect {
 }
 
 impl Expect {
-    fn holds(&self, version: u64) -> bool {
+    pub(super) fn holds(&self, version: u64) -> bool {
         match self {
             Expect::Is(versions) => versions.contains(&version),
             Expect::IsNot(versions) => !versions.contains(&version),
@@ -97,6 +95,19 @@ struct PathState {
 }
 
 impl PathState {
+    /// Returns the value after an edit, or `None` if the edit deletes it.
+    fn value_after(&self, edit: &Edit) -> Option<Record> {
+        match edit {
+            Edit::Set(value, content_type) => Some(Record {
+                value: value.clone(),
+                content_type: content_type.clone(),
+                ..Record::default()
+            }),
+            Edit::Rollback(_) => self.back.as_ref()?.1.clone(),
+            Edit::Delete => None,
+        }
+    }
+
     fn version(&self) -> u64 {
         self.newest.as_ref().map_or(0, |meta| meta.version)
     }
@@ -115,6 +126,15 @@ struct NamespaceState {
 struct PublishSnapshot {
     paths: Vec<PathState>,
     spaces: BTreeMap<String, NamespaceState>,
+    schemas: Schemas,
+}
+
+/// Returns the values that a publication sets, including those that it rolls back to.
+fn new_values(publication: &Publication, known: &PublishSnapshot) -> Vec<(Path, Record)> {
+    let edits = publication.edits.iter().zip(&known.paths);
+    edits
+        .filter_map(|((path, edit, _), before)| Some((path.clone(), before.value_after(edit)?)))
+        .collect()
 }
 
 /// Returns the result of an earlier execution of this request. It uses the recipe's own records rather than the groups'
@@ -156,7 +176,8 @@ pub async fn publish(
     let paths = publication.edits.iter().map(|(path, ..)| path);
     let turn = timeout_at(deadline, State::of(frontend).turns.take(paths));
     let _turn = turn.await.map_err(|_| Error::Contended)?;
-    let mut pause = PAUSE_MIN;
+    let mut backoff = Backoff::default();
+    let mut validated = Schemas::default();
     loop {
         let known = read_state(frontend, publication, name, deadline).await?;
         if let Some(published) = published_before(publication, name, &known)? {
@@ -164,6 +185,11 @@ pub async fn publish(
         }
         for ((path, edit, expect), before) in publication.edits.iter().zip(&known.paths) {
             check(path, edit, expect.as_ref(), before)?;
+        }
+        if validated != known.schemas {
+            let values = new_values(publication, &known);
+            known.schemas.validate(&values, deadline).await?;
+            validated = known.schemas.clone();
         }
         let time_ms = (frontend.options().unix_ms)();
         let steps = write(publication, name, &known, time_ms);
@@ -177,14 +203,8 @@ pub async fn publish(
                 revision: done.revision,
             });
         }
-        // Add jitter, so that conflicting publishers do not collide again.
-        let dice = xxh3_64(&(done.store.0 ^ time_ms.rotate_left(32)).to_be_bytes());
-        let pause_now = pause.mul_f64(0.5 + (dice % 1024) as f64 / 1024.0);
-        if Instant::now() + pause_now >= deadline {
-            return Err(Error::Contended);
-        }
-        sleep(pause_now).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        let seed = done.store.0 ^ time_ms.rotate_left(32);
+        backoff.wait(seed, deadline).await?;
     }
 }
 
@@ -193,12 +213,28 @@ const READS_OF_PATH: usize = 5;
 /// The number of reads per namespace.
 const READS_OF_SPACE: usize = 3;
 
+/// Returns how many versions per path, and how many idempotency records per namespace, a publication may remove. The
+/// largest publications remove fewer, to stay within the size limit of a transaction.
+fn trim_limits(publication: &Publication) -> (u64, u64) {
+    let (paths, spaces) = (publication.edits.len(), publication.namespaces().len());
+    // A path takes 3 comparisons and 4 writes, a namespace 1 comparison and 2 writes, and a removal 2 deletes.
+    let fits = |(versions, requests): &(u64, u64)| {
+        paths as u64 * (7 + 2 * versions) + spaces as u64 * (3 + 2 * requests)
+            <= TXN_OPERATIONS_MAX as u64
+    };
+    [(TRIMMED_MAX, TRIMMED_MAX), (2, 2)]
+        .into_iter()
+        .find(fits)
+        .unwrap_or((2, 1))
+}
+
 async fn read_state(
     frontend: &Frontend,
     publication: &Publication,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<PublishSnapshot, Error> {
+    let (versions_max, requests_max) = trim_limits(publication);
     let mut steps = TxnBuilder::new();
     for (path, edit, _) in &publication.edits {
         let back = match edit {
@@ -216,7 +252,7 @@ async fn read_state(
             .read(&path.version("m/", back))
             .range(RangeRead {
                 span: Some(below(&path.versions("m/"))),
-                limit: TRIMMED_MAX,
+                limit: versions_max,
                 uncounted: true,
                 ..RangeRead::default()
             });
@@ -229,15 +265,19 @@ async fn read_state(
             .read(&path::request(namespace, &request_key))
             .range(RangeRead {
                 span: Some(below(&path::requests(namespace))),
-                limit: TRIMMED_MAX,
+                limit: requests_max,
                 uncounted: true,
                 keys_only: true,
                 ..RangeRead::default()
             });
     }
+    let schemas = Schemas::of(publication.edits.iter().map(|(path, ..)| path));
+    let steps = schemas.add_reads(steps);
     let mut done = frontend.execute(steps, None, deadline).await?;
     let count = publication.edits.len();
+    let first_schema = count * READS_OF_PATH + spaces.len() * READS_OF_SPACE;
     Ok(PublishSnapshot {
+        schemas: schemas.with_results(&mut done, first_schema),
         paths: (0..count).map(|at| path_before(&mut done, at)).collect(),
         spaces: spaces
             .iter()
@@ -313,14 +353,14 @@ fn check(
     }
 }
 
-/// Builds the transaction that applies the publication if no path has changed since it was read.
+/// Builds the transaction that applies the publication if no path or schema has changed since it was read.
 fn write(
     publication: &Publication,
     name: Option<IdempotencyKey>,
     known: &PublishSnapshot,
     time_ms: u64,
 ) -> TxnBuilder {
-    let mut steps = TxnBuilder::new();
+    let mut steps = known.schemas.if_unchanged(TxnBuilder::new());
     for ((path, ..), before) in publication.edits.iter().zip(&known.paths) {
         steps = steps.if_changed(&path.newest(), before.revision);
     }
@@ -393,15 +433,7 @@ fn write_path(
 ) -> TxnBuilder {
     let version = before.version() + 1;
     let (mut steps, oldest) = trim(steps, path, before, policy, time_ms);
-    let value = match edit {
-        Edit::Set(value, content_type) => Some((value, content_type)),
-        Edit::Rollback(_) => before
-            .back
-            .as_ref()
-            .and_then(|(_, record)| record.as_ref())
-            .map(|record| (&record.value, &record.content_type)),
-        Edit::Delete => None,
-    };
+    let value = before.value_after(edit);
     let meta = Meta {
         version,
         oldest,
@@ -411,10 +443,10 @@ fn write_path(
         deleted: value.is_none(),
     };
     steps = match value {
-        Some((value, content_type)) => {
+        Some(record) => {
             let put = Put {
-                value: value.clone(),
-                content_type: content_type.clone(),
+                value: record.value,
+                content_type: record.content_type,
                 ..Put::default()
             };
             steps

@@ -30,6 +30,28 @@ def test_configuration(client: Client) -> None:
     assert config.effective("app", "host")["pool"].value == "override"
 
 
+def test_configuration_schemas(client: Client) -> None:
+    config, schema = client.config, {"required": ["size"]}
+    config.put("typed/eu/pool", {})
+    with pytest.raises(caucus.SchemaViolationError):
+        config.set_schema("typed/*/pool", schema)
+    revision = config.set_schema("typed/*/pool", schema, force=True)
+    assert config.get_schema("typed/eu/pool") == caucus.ConfigSchema("typed/*/pool", schema, revision)
+    for send in (config.put, config.validate):
+        with pytest.raises(caucus.SchemaViolationError) as raised:
+            send("typed/us/pool", {})
+        assert raised.value.violations == (caucus.Violation("typed/us/pool", "/size", "required", "the field is required"),)
+    config.validate("typed/us/pool", {"size": 1})
+    assert config.get("typed/us/pool") is None
+    config.set_schema("typed/any", {})
+    assert list(config.schemas("typed", page_size=1)) == ["typed/*/pool", "typed/any"]
+    config.delete_schema("typed/*/pool")
+    assert config.get_schema("typed/eu/pool") is None
+    for read in (config.get, config.get_schema):
+        with pytest.raises(ValueError, match="is a prefix"):
+            read("typed")
+
+
 def test_a_configuration_snapshot_spans_several_messages(client: Client) -> None:
     for batch in range(16):
         client.config.publish({f"many/{batch}/{number}": 1 for number in range(64)})

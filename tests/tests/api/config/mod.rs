@@ -1,6 +1,7 @@
 //! End-to-end tests of the configuration recipe over HTTP.
 
 mod requests;
+mod schemas;
 mod streams;
 
 use caucus_tests::http::Client;

@@ -18,11 +18,12 @@ const HEAD: &str = "# Metrics\n\nEach node exposes these metrics at `/metrics` i
  at the node's last start.\n";
 
 /// The heading of each section, and the name prefixes of its metrics.
-const PARTS: [(&str, &[&str]); 15] = [
+const PARTS: [(&str, &[&str]); 16] = [
     ("Health", &["caucus_cluster_"]),
     ("HTTP", &["caucus_http_"]),
     ("etcd's API", &["caucus_etcd_"]),
     ("ZooKeeper's protocol", &["caucus_zookeeper_"]),
+    ("Configuration", &["caucus_config_"]),
     ("Services", &["caucus_services_", "caucus_dns_"]),
     ("Limits", &["caucus_limits_"]),
     ("Router", &["caucus_router_"]),

@@ -67,8 +67,16 @@ struct DeleteBody {
     if_version: Option<u64>,
 }
 
-pub(super) async fn set(call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn set(mut call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
+    let (value, content_type, body) = read_value(&mut call).await?;
+    one(call, &params, path, Edit::Set(value, content_type), &body).await
+}
+
+/// Returns the value in a request, its media type and the raw body.
+pub(super) async fn read_value(
+    call: &mut RecipeCall<'_>,
+) -> Result<(Bytes, String, Bytes), Problem> {
     let content_type = match call.parts.headers.get(CONTENT_TYPE) {
         None => media::BYTES.to_owned(),
         Some(given) => given
@@ -79,8 +87,7 @@ pub(super) async fn set(call: RecipeCall<'_>, path: Path) -> Result<Answer, Prob
     let body = call.payload.read().await?;
     let value = media::checked(&content_type, body.clone())?;
     check_size(&value)?;
-    let edit = Edit::Set(value, content_type);
-    one(call, &params, path, edit, &body).await
+    Ok((value, content_type, body))
 }
 
 pub(super) async fn delete(call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
@@ -137,7 +144,10 @@ fn is(version: u64) -> Expect {
 }
 
 /// Returns the precondition from `if_version` or from a conditional header, if any.
-fn expected(call: &RecipeCall<'_>, params: &Params<'_>) -> Result<Option<Expect>, Problem> {
+pub(super) fn expected(
+    call: &RecipeCall<'_>,
+    params: &Params<'_>,
+) -> Result<Option<Expect>, Problem> {
     let wanted = params.number("if_version", 0..=usize::MAX >> 1)?;
     let condition = condition::of_write(&call.parts.headers)?.and_then(|condition| condition.kind);
     match (wanted, condition) {

@@ -1,6 +1,6 @@
 //! The OpenAPI description of the configuration routes.
 
-use super::{change, show, watch};
+use super::{change, schema, show, watch};
 use crate::call::TIMEOUT;
 use crate::openapi::{self, ObjectSchema, Operation, either, fields, message};
 use crate::problem::Code;
@@ -73,7 +73,11 @@ fn read() -> Operation {
         .numbers("from to")
         .list("changes?", difference.named("ConfigDifference"))
         .booleans("more? same?");
+    let stored = fields().texts("path").has("schema", serde_json::json!({}));
+    let schemas = fields().list("schemas", schema_revision());
     let answers = [
+        stored.numbers("revision").named("ConfigSchema"),
+        schemas.booleans("more").named("ConfigSchemas"),
         entry().named("ConfigValue"),
         listed.booleans("more").named("ConfigValues"),
         history.booleans("more").named("ConfigHistory"),
@@ -92,7 +96,7 @@ fn read() -> Operation {
     openapi::get(
         "get_config",
         PATH,
-        "Reads a value, a prefix, a history, a diff or a policy, or watches for changes",
+        "Reads a value, a prefix, a history, a diff, a policy or schemas, or watches for changes",
     )
     .query(show::ONE_PARAMS)
     .query(show::HISTORY_PARAMS)
@@ -100,6 +104,7 @@ fn read() -> Operation {
     .query(show::LIST_PARAMS)
     .query(watch::PARAMS)
     .query(show::POLICY_PARAMS)
+    .query(schema::LIST_PARAMS)
     .param(
         "limit",
         openapi::range(1..=show::PAGE_MAX),
@@ -111,6 +116,7 @@ fn read() -> Operation {
     .streams(messages)
     .fails(&[Code::KeyNotFound, Code::NoVersion])
     .fails(&[Code::OtherVersion, Code::VersionGone])
+    .fails(&[Code::InvalidSchema, Code::SchemaNotFound])
 }
 
 fn policy() -> serde_json::Value {
@@ -119,13 +125,25 @@ fn policy() -> serde_json::Value {
         .named("ConfigKept")
 }
 
+fn schema_revision() -> serde_json::Value {
+    fields()
+        .texts("path")
+        .numbers("revision")
+        .named("ConfigSchemaRevision")
+}
+
 const CHANGES: &[Code] = &[
     Code::BadContentType,
+    Code::ConditionFailed,
+    Code::InvalidSchema,
     Code::KeyNotFound,
     // Returned for a namespace, which has no value.
     Code::MethodNotAllowed,
     Code::NoVersion,
     Code::OtherVersion,
+    Code::MalformedJson,
+    Code::SchemaViolation,
+    Code::ValidationLimit,
     Code::ValueTooLarge,
     Code::VersionGone,
 ];
@@ -137,24 +155,43 @@ fn changes() -> Vec<Operation> {
             .numbers("version revision")
             .named("ConfigPublished")
     };
+    let validated = fields().texts("path").numbers("schemas");
+    let deleted = fields()
+        .texts("path")
+        .booleans("deleted")
+        .numbers("revision");
     let change = |operation: Operation| operation.conditional().named().fails(CHANGES);
     vec![
         change(openapi::put("set_config", PATH, "Publishes a new version"))
             .more(
                 "With `policy`, the request sets a namespace's retention policy and the body is \
-             `{versions_max, age_seconds_max}`.",
+             `{versions_max, age_seconds_max}`. With `schema`, the body is a JSON Schema.",
             )
             .query(change::PARAMS)
             .query(show::POLICY_PARAMS)
+            .query(schema::SET_PARAMS)
+            .query(schema::VALIDATE_PARAMS)
             .takes_value()
-            .gives(200, either([published(), policy()])),
+            .gives(
+                200,
+                either([
+                    published(),
+                    policy(),
+                    schema_revision(),
+                    validated.named("ConfigValidated"),
+                ]),
+            ),
         change(openapi::delete(
             "delete_config",
             PATH,
-            "Publishes the deletion of a value",
+            "Publishes the deletion of a value, or deletes a schema",
         ))
         .query(change::PARAMS)
-        .gives(200, published()),
+        .query(schema::PARAMS)
+        .gives(
+            200,
+            either([published(), deleted.named("ConfigSchemaDeleted")]),
+        ),
         change(openapi::post(
             "roll_back_config",
             PATH,

@@ -11,6 +11,8 @@
 //!  GET    prefix/                     all values under the prefix (?limit, ?after)
 //!  GET    prefix/?watch, path?watch   streams the current state, then each publication
 //!  GET    namespace?policy, PUT       the retention policy
+//!  GET    path?schema, PUT, DELETE    the JSON Schema (?force); prefix/?schema lists schemas
+//!  PUT    path?validate               validates a value without publishing it
 //!  POST   /v1/config                  {"author", "comment", "set": […], "delete": […]}: publishes atomically
 //!  GET    /v1/config?effective=a,b,c  merges layers; later ones take precedence
 //!  GET    /v1/config                  the namespaces
@@ -18,6 +20,7 @@
 
 mod change;
 mod described;
+mod schema;
 mod show;
 mod watch;
 
@@ -50,12 +53,16 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
     if call.has_param("policy") {
         return show::policy(call, &path).await.map(reply::whole);
     }
+    if call.has_param("schema") {
+        return schema::handle(call, &path).await.map(reply::whole);
+    }
     let answer = match (call.method().as_str(), path.is_value()) {
         ("GET", _) if call.has_param("watch") => return watch::begin(call, path).await,
         ("GET" | "HEAD", false) => show::list(call, &path).await,
         ("GET" | "HEAD", true) if call.has_param("history") => show::history(call, &path).await,
         ("GET" | "HEAD", true) if call.has_param("diff") => show::diff(call, &path).await,
         ("GET" | "HEAD", true) => show::one(call, &path).await,
+        ("PUT", true) if call.has_param("validate") => schema::validate(call, &path).await,
         ("PUT", true) => change::set(call, path).await,
         ("DELETE", true) => change::delete(call, path).await,
         ("POST", true) => change::rollback(call, path).await,
@@ -89,6 +96,14 @@ impl From<Error> for Problem {
             Error::Contended => Code::Conflict,
             Error::TooLarge { .. } => Code::InvalidRequest,
             Error::TooSlow => Code::Deadline,
+            Error::NoSchema(_) => Code::SchemaNotFound,
+            Error::OtherSchemaRevision(found) => return Problem::condition_failed(found),
+            Error::InvalidSchema { .. } | Error::ValidatorFailed => Code::InvalidSchema,
+            Error::SchemaViolation(ref found) | Error::IncompatibleSchema(ref found) => {
+                return Problem::schema_violation(error.to_string(), &found.0);
+            }
+            Error::ValidationLimit { .. } => Code::ValidationLimit,
+            Error::ValidatorBusy => Code::Busy,
         };
         Problem::new(code, error.to_string())
     }

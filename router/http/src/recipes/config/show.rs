@@ -7,7 +7,7 @@ use super::{bad_path, path};
 use crate::call::RecipeCall;
 use crate::condition::{PreconditionResult, ReadConditions};
 use crate::json::ObjectWriter;
-use crate::params::{self, impossible};
+use crate::params::{self, Params, impossible};
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
 
@@ -145,9 +145,8 @@ pub(super) async fn diff(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Pr
     Ok(reply::json_at(out, revision))
 }
 
-pub(super) async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
-    let params = call.params(LIST_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+/// Returns the `after` and `limit` parameters of a listing.
+pub(super) fn page(params: &Params<'_>, prefix: &Path) -> Result<(Option<Path>, usize), Problem> {
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let after = match params.text("after")? {
         Some(after) => {
@@ -159,7 +158,13 @@ pub(super) async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, 
         }
         None => None,
     };
-    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    Ok((after, limit.unwrap_or(PAGE_DEFAULT)))
+}
+
+pub(super) async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
+    let params = call.params(LIST_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let (after, limit) = page(&params, prefix)?;
     let listed = config::list(call.frontend, prefix, after.as_ref(), limit, None, deadline);
     let listed = listed.await?;
     Ok(reply::object_at(listed.revision, |object| {

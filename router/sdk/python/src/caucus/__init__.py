@@ -2,7 +2,7 @@
 
 from caucus import txn
 from caucus.client import AsyncClient, ClientOptions
-from caucus.config import AsyncConfig, ConfigEntry, ConfigUpdate
+from caucus.config import AsyncConfig, ConfigEntry, ConfigSchema, ConfigUpdate
 from caucus.coordination import Leader
 from caucus.errors import (
     AuthenticationError,
@@ -16,10 +16,12 @@ from caucus.errors import (
     NotFoundError,
     PermissionDeniedError,
     RequestTimeoutError,
+    SchemaViolationError,
     ServerError,
     TLSError,
     TransportError,
     UnavailableError,
+    Violation,
 )
 from caucus.leases import AsyncLease
 from caucus.locks import AsyncLeadership, AsyncLock
@@ -52,6 +54,7 @@ __all__ = [
     "ConditionFailedError",
     "Config",
     "ConfigEntry",
+    "ConfigSchema",
     "ConfigUpdate",
     "HealthCheck",
     "Instance",
@@ -69,6 +72,7 @@ __all__ = [
     "Record",
     "Registration",
     "RequestTimeoutError",
+    "SchemaViolationError",
     "ServerError",
     "Services",
     "Stream",
@@ -77,6 +81,7 @@ __all__ = [
     "TransportError",
     "TxnResult",
     "UnavailableError",
+    "Violation",
     "WatchEvent",
     "txn",
 ]

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from caucus._encoding import Fields, present, read_value, segment, value_fields
+from caucus._encoding import JSON, Fields, present, read_value, segment, value_fields
 from caucus._request import Request
 from caucus._transport import Api
 from caucus.resources import opens
@@ -30,6 +30,15 @@ class ConfigUpdate:
     entries: tuple[ConfigEntry, ...]
     is_snapshot: bool
     """Whether the entries replace all earlier ones. A snapshot starts a watch, and recurs after a compaction."""
+
+
+@dataclass(frozen=True)
+class ConfigSchema:
+    """A JSON Schema. Its path is `namespace/*/name` if it applies to all layers."""
+
+    path: str
+    schema: dict[str, Any] | bool
+    revision: int
 
 
 def _read_entry(fields: Fields) -> ConfigEntry:
@@ -68,7 +77,7 @@ class AsyncConfig(Api):
 
     async def get(self, path: str, *, version: int | None = None) -> ConfigEntry | None:
         """Returns the current value or an earlier version, or `None` if it does not exist."""
-        if path.endswith("/"):
+        if path.endswith("/") or "/" not in path:
             raise ValueError(f"{path!r} is a prefix; use `items`")
         found = await self._transport.find(_request("GET", path, version=version))
         return None if found is None else _read_entry(found)
@@ -133,6 +142,35 @@ class AsyncConfig(Api):
         """Merges layers by the names below them. Later layers override earlier ones."""
         merged = await self._transport.send(Request("GET", "/v1/config", {"effective": layers}))
         return {entry["name"]: _read_entry(entry) for entry in merged["entries"]}
+
+    async def get_schema(self, path: str) -> ConfigSchema | None:
+        """Returns the schema of a path, or else the schema of its name in all layers, or `None`."""
+        if path.endswith("/") or "/" not in path:
+            raise ValueError(f"{path!r} is a prefix; use `schemas`")
+        found = await self._transport.find(_request("GET", path, schema=True))
+        return None if found is None else ConfigSchema(found["path"], found["schema"], found["revision"])
+
+    async def set_schema(self, path: str, schema: dict[str, Any] | bool, *, force: bool = False) -> int:
+        """Sets a JSON Schema and returns its revision. The current values must match it, unless `force` is set."""
+        request = _request("PUT", path, schema=True, force=force).with_value(schema, JSON)
+        return int((await self._transport.send(request))["revision"])
+
+    async def delete_schema(self, path: str) -> None:
+        """Deletes a schema if it exists."""
+        await self._transport.send(_request("DELETE", path, schema=True))
+
+    def schemas(self, prefix: str, *, page_size: int = 100) -> AsyncListing[str]:
+        """Lists the paths of the schemas under a path."""
+        return AsyncListing(
+            self._transport,
+            _request("GET", prefix.removesuffix("/") + "/", schema=True, limit=page_size),
+            lambda page: [entry["path"] for entry in page["schemas"]],
+            lambda page: {"after": page["schemas"][-1]["path"]} if page["more"] else None,
+        )
+
+    async def validate(self, path: str, value: object, *, content_type: str | None = None) -> None:
+        """Raises `SchemaViolationError` if a value violates a schema of the path. The value is not published."""
+        await self._transport.send(_request("PUT", path, validate=True).with_value(value, content_type))
 
     @opens
     async def watch(self, path: str) -> AsyncStream[ConfigUpdate]:

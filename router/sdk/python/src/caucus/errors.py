@@ -1,5 +1,6 @@
 """The exceptions of the client."""
 
+from dataclasses import dataclass
 from typing import Any, Literal
 
 Outcome = Literal["not_applied", "unknown"]
@@ -80,6 +81,22 @@ class ConditionFailedError(ServerError):
     """The key or the configuration value is not at the expected revision or version."""
 
 
+@dataclass(frozen=True)
+class Violation:
+    """A field that violates its schema. `field` is a JSON Pointer, which is empty for the whole value."""
+
+    path: str
+    field: str
+    keyword: str
+    message: str
+
+
+class SchemaViolationError(ServerError):
+    """A configuration value violates its schema."""
+
+    violations: tuple[Violation, ...] = ()
+
+
 class LimitError(ServerError):
     """The request exceeds a rate limit or a quota."""
 
@@ -88,7 +105,11 @@ class UnavailableError(ServerError):
     """The cluster is overloaded or has no quorum."""
 
 
-_BY_CODE: dict[str, type[ServerError]] = {"not_acquired": NotAcquiredError, "compacted": CompactedError}
+_BY_CODE: dict[str, type[ServerError]] = {
+    "not_acquired": NotAcquiredError,
+    "compacted": CompactedError,
+    "schema_violation": SchemaViolationError,
+}
 _BY_STATUS: dict[int, type[ServerError]] = {
     401: AuthenticationError,
     403: PermissionDeniedError,
@@ -111,4 +132,7 @@ def from_problem(context: str, problem: dict[str, Any]) -> ServerError:
     error.transient = problem.get("retryable", False) and code not in ("not_acquired", "no_leader")
     error.found_revision = problem.get("found_revision")
     error.compact_revision = problem.get("compact_revision")
+    if isinstance(error, SchemaViolationError):
+        found = problem.get("violations", ())
+        error.violations = tuple(Violation(one["path"], one["field"], one["keyword"], one["message"]) for one in found)
     return error

@@ -1,0 +1,139 @@
+//! `caucus config schema`: the JSON Schemas of configuration values.
+
+use std::path::PathBuf;
+
+use hyper::Method;
+use hyper::header::CONTENT_TYPE;
+use serde_json::value::RawValue;
+
+use super::config::{as_typed, at, below, of_file};
+use super::request::{RecipeArgs, Request};
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+use crate::text;
+
+/// The subcommands of `caucus config schema`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Set the schema of a path. The current values must match it.
+    #[command(after_help = "\
+Examples:
+  caucus config schema set app/limits limits.schema.json
+  echo '{\"type\": \"integer\"}' | caucus config schema set 'app/*/workers' -")]
+    Set {
+        /// The path of the value, or `NAMESPACE/*/NAME` for a name in all layers.
+        path: String,
+        /// A file with the JSON Schema, or `-` for standard input.
+        file: PathBuf,
+        /// Set the schema without validating the current values.
+        #[arg(long)]
+        force: bool,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: RecipeArgs,
+    },
+    /// Show the schema of a path, or else the schema of its name in all layers.
+    Get {
+        /// The path of the value.
+        path: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: RecipeArgs,
+    },
+    /// List the schemas below a path.
+    List {
+        /// The path.
+        path: String,
+        /// The maximum number of schemas, up to 1000 [default: 100].
+        #[arg(long, value_name = "N")]
+        limit: Option<u64>,
+        /// The path after which the listing starts.
+        #[arg(long, value_name = "PATH")]
+        after: Option<String>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: RecipeArgs,
+    },
+    /// Delete a schema. The values are unaffected.
+    Delete {
+        /// The path of the schema.
+        path: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: RecipeArgs,
+    },
+    /// Validate a value without publishing it. The exit code is 1 if the value violates a schema.
+    #[command(after_help = "\
+Examples:
+  caucus config schema check app/limits '{\"cpu\": 2}'
+  caucus config schema check app/limits --file limits.json --content-type application/json")]
+    Check {
+        /// The path of the value.
+        path: String,
+        /// The value: JSON if it is valid JSON, and text otherwise.
+        #[arg(required_unless_present = "file")]
+        value: Option<String>,
+        /// A file with the value, or `-` for standard input.
+        #[arg(long, conflicts_with = "value")]
+        file: Option<PathBuf>,
+        /// The media type of --file.
+        #[arg(long, requires = "file", default_value = "text/plain")]
+        content_type: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: RecipeArgs,
+    },
+}
+
+pub(super) async fn run(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::Set {
+            path,
+            file,
+            force,
+            target,
+        } => {
+            let schema: Box<RawValue> =
+                serde_json::from_str(&text::read(&file)?).map_err(|error| {
+                    Fatal::setup(format!("{} is not valid JSON: {error}", text::name(&file)))
+                })?;
+            let query = at(&path).flag("schema", true).flag("force", force);
+            target
+                .change(Request::new(Method::PUT, query.0).with(schema))
+                .await
+        }
+        Command::Get { path, target } => {
+            let query = at(&path).flag("schema", true);
+            target.send_and_print(Request::get(query.0)).await
+        }
+        Command::List {
+            path,
+            limit,
+            after,
+            target,
+        } => {
+            let query = below(&path).flag("schema", true);
+            let query = query.with("limit", limit).with("after", after);
+            target.send_and_print(Request::get(query.0)).await
+        }
+        Command::Delete { path, target } => {
+            let query = at(&path).flag("schema", true);
+            target.change(Request::new(Method::DELETE, query.0)).await
+        }
+        Command::Check {
+            path,
+            value,
+            file,
+            content_type,
+            target,
+        } => {
+            let (value, content_type) = match &file {
+                Some(file) => (of_file(file, &content_type)?, content_type.as_str()),
+                None => as_typed(&value.unwrap_or_default()),
+            };
+            let request = Ask::new(Method::PUT, at(&path).flag("validate", true).0);
+            let request = request.header(CONTENT_TYPE, content_type)?.body(value);
+            target.change_by(request).await
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Handlers for the JSON Schemas of configuration values.
+
+use caucus_api::shard::Record;
+use caucus_recipes::config::{Error, Path, schema};
+use serde_json::value::RawValue;
+
+use super::{change, show};
+use crate::body;
+use crate::call::RecipeCall;
+use crate::params::Params;
+use crate::problem::{Problem, invalid};
+use crate::reply::{self, Answer};
+
+pub(super) const PARAMS: &[&str] = &["timeout", "schema"];
+pub(super) const SET_PARAMS: &[&str] = &["timeout", "schema", "force"];
+pub(super) const LIST_PARAMS: &[&str] = &["timeout", "schema", "limit", "after"];
+pub(super) const VALIDATE_PARAMS: &[&str] = &["timeout", "validate"];
+
+/// Handles a request with the parameter `schema`.
+pub(super) async fn handle(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    match (call.method().as_str(), path.is_value()) {
+        ("GET" | "HEAD", false) => list(call, path).await,
+        ("GET" | "HEAD", true) => get(call, path).await,
+        ("PUT", true) => set(call, path).await,
+        ("DELETE", true) => delete(call, path).await,
+        ("PUT" | "DELETE", false) => Err(invalid(
+            "a schema requires the path of a value, such as `app/pool` or `app/*/pool`",
+        )),
+        _ => Err(Problem::method_not_allowed("GET, HEAD, PUT, DELETE")),
+    }
+}
+
+/// Rejects `name=false`, with which the caller would expect a publication.
+fn require_flag(params: &Params<'_>, name: &'static str) -> Result<(), Problem> {
+    match params.flag(name)? {
+        true => Ok(()),
+        false => Err(crate::params::impossible(name, "`true` or omitted")),
+    }
+}
+
+async fn get(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(PARAMS)?)?;
+    let (path, record, revision) = schema::get(call.frontend, path, deadline).await?;
+    // A direct write to the key can store any bytes.
+    let json: &RawValue =
+        serde_json::from_slice(&record.value).map_err(|error| Error::InvalidSchema {
+            path: path.to_string(),
+            why: error.to_string(),
+        })?;
+    Ok(reply::object_at(revision, |object| {
+        object.text("path", &path.to_string());
+        object.json("schema", json.get());
+        object.number("revision", record.mod_revision);
+    }))
+}
+
+async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
+    let params = call.params(LIST_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let (after, limit) = show::page(&params, prefix)?;
+    let (schemas, more, revision) =
+        schema::list(call.frontend, prefix, after.as_ref(), limit, deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.objects("schemas", &schemas, |object, (path, revision)| {
+            object.text("path", &path.to_string());
+            object.number("revision", *revision);
+        });
+        object.boolean("more", more);
+    }))
+}
+
+async fn set(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    let params = call.params(SET_PARAMS)?;
+    require_flag(&params, "schema")?;
+    let (expect, force) = (change::expected(&call, &params)?, params.flag("force")?);
+    let content = call.payload.read().await?;
+    let deadline = call.deadline(&params)?;
+    let json = content.slice_ref(body::parse::<&RawValue>(&content)?.get().as_bytes());
+    let revision = schema::set(call.frontend, path, json, expect.as_ref(), force, deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.text("path", &path.to_string());
+        object.number("revision", revision.0);
+    }))
+}
+
+async fn delete(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    let params = call.params(PARAMS)?;
+    require_flag(&params, "schema")?;
+    let deadline = call.deadline(&params)?;
+    let expect = change::expected(&call, &params)?;
+    let (deleted, revision) =
+        schema::delete(call.frontend, path, expect.as_ref(), deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.text("path", &path.to_string());
+        object.boolean("deleted", deleted);
+        object.number("revision", revision.0);
+    }))
+}
+
+/// Validates a value without publishing it.
+pub(super) async fn validate(mut call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    let params = call.params(VALIDATE_PARAMS)?;
+    require_flag(&params, "validate")?;
+    let (value, content_type, _) = change::read_value(&mut call).await?;
+    let record = Record {
+        value,
+        content_type,
+        ..Record::default()
+    };
+    let deadline = call.deadline(&params)?;
+    let (schemas, revision) = schema::validate(call.frontend, path, record, deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.text("path", &path.to_string());
+        object.number("schemas", schemas as u64);
+    }))
+}

@@ -1,0 +1,280 @@
+//! Reads and writes schemas.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caucus_access::{ExecutedTxn, Frontend};
+use caucus_api::shard::compare::{Relation, Target};
+use caucus_api::shard::{Compare, Put, RangeRead, Record, Span};
+use caucus_api::txn::{TxnBuilder, below};
+use caucus_ring::Revision;
+use tokio::time::Instant;
+
+use super::worker::{self, Job};
+use crate::config::backoff::Backoff;
+use crate::config::{Error, Expect, Path, read};
+
+/// The number of current values that are read and validated together.
+const PAGE_VALUES: usize = 1000;
+
+/// The schemas that can apply to a set of values, by their own paths. `None` records that a schema does not exist.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(in crate::config) struct Schemas(BTreeMap<Path, Option<Record>>);
+
+impl Schemas {
+    /// Selects the schemas to read.
+    pub(in crate::config) fn of<'p>(paths: impl IntoIterator<Item = &'p Path>) -> Schemas {
+        let candidates = paths
+            .into_iter()
+            .flat_map(|path| [Some(path.clone()), path.in_any_layer()]);
+        Schemas(candidates.flatten().map(|path| (path, None)).collect())
+    }
+
+    pub(in crate::config) fn add_reads(&self, steps: TxnBuilder) -> TxnBuilder {
+        self.0
+            .keys()
+            .fold(steps, |steps, path| steps.read(&path.schema()))
+    }
+
+    /// Takes the results of [`add_reads`](Self::add_reads), which start at operation `first`.
+    pub(in crate::config) fn with_results(
+        mut self,
+        done: &mut ExecutedTxn,
+        first: usize,
+    ) -> Schemas {
+        for (at, schema) in self.0.values_mut().enumerate() {
+            *schema = done.record(first + at);
+        }
+        self
+    }
+
+    /// Requires that no schema has been created, changed or deleted since it was read.
+    pub(in crate::config) fn if_unchanged(&self, steps: TxnBuilder) -> TxnBuilder {
+        self.0.iter().fold(steps, |steps, (path, schema)| {
+            steps.if_changed(
+                &path.schema(),
+                schema.as_ref().map_or(0, |record| record.mod_revision),
+            )
+        })
+    }
+
+    /// Validates each value against the schemas that apply to it.
+    pub(in crate::config) async fn validate(
+        &self,
+        values: &[(Path, Record)],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let jobs = self
+            .0
+            .iter()
+            .filter_map(|(path, schema)| Some(job(path, &schema.as_ref()?.value, values)));
+        let jobs = jobs.filter(|job| !job.values.is_empty()).collect();
+        worker::validate(jobs, deadline).await
+    }
+
+    async fn read(
+        frontend: &Frontend,
+        path: &Path,
+        deadline: Instant,
+    ) -> Result<(Schemas, Revision), Error> {
+        let schemas = Schemas::of([path]);
+        let steps = schemas.add_reads(TxnBuilder::new());
+        let mut done = frontend.execute(steps, None, deadline).await?;
+        Ok((schemas.with_results(&mut done, 0), done.store))
+    }
+}
+
+/// Pairs the schema at `path` with the values to which it applies.
+fn job(path: &Path, schema: &Bytes, values: &[(Path, Record)]) -> Job {
+    let applies = |value: &Path| value == path || value.in_any_layer().as_ref() == Some(path);
+    Job {
+        path: path.clone(),
+        schema: schema.clone(),
+        values: values
+            .iter()
+            .filter(|(value, _)| applies(value))
+            .cloned()
+            .collect(),
+    }
+}
+
+/// Returns a path's own schema, or else the schema of its name in all layers, with the path of that schema.
+pub async fn get(
+    frontend: &Frontend,
+    path: &Path,
+    deadline: Instant,
+) -> Result<(Path, Record, Revision), Error> {
+    let (schemas, revision) = Schemas::read(frontend, path, deadline).await?;
+    let found = schemas
+        .0
+        .into_iter()
+        .filter_map(|(at, schema)| Some((at, schema?, revision)));
+    found
+        .max_by_key(|(at, ..)| at == path)
+        .ok_or_else(|| Error::NoSchema(path.to_string()))
+}
+
+/// Lists the path and the revision of the schemas under a prefix, and returns whether more follow.
+pub async fn list(
+    frontend: &Frontend,
+    prefix: &Path,
+    after: Option<&Path>,
+    limit: usize,
+    deadline: Instant,
+) -> Result<(Vec<(Path, u64)>, bool, Revision), Error> {
+    let mut span = below(&prefix.schema());
+    if let Some(after) = after {
+        span.start = [&after.schema()[..], &[0]].concat().into();
+    }
+    let steps = TxnBuilder::new().range(RangeRead {
+        span: Some(span),
+        limit: limit as u64 + 1,
+        keys_only: true,
+        uncounted: true,
+        ..RangeRead::default()
+    });
+    let mut done = frontend.execute(steps, None, deadline).await?;
+    let items = done.ranged(0).items;
+    let more = items.len() > limit;
+    let schemas = items.into_iter().take(limit).filter_map(|item| {
+        let path = Path::of_schema_key(prefix.namespace(), &item.key)?;
+        Some((path, item.record?.mod_revision))
+    });
+    Ok((schemas.collect(), more, done.store))
+}
+
+/// Validates a value without publishing it, and returns the number of schemas that apply.
+pub async fn validate(
+    frontend: &Frontend,
+    path: &Path,
+    value: Record,
+    deadline: Instant,
+) -> Result<(usize, Revision), Error> {
+    let (schemas, revision) = Schemas::read(frontend, path, deadline).await?;
+    schemas.validate(&[(path.clone(), value)], deadline).await?;
+    Ok((schemas.0.values().flatten().count(), revision))
+}
+
+/// Sets a schema. The current values must match it, unless `force` is set. `expect` tests the old schema's revision.
+pub async fn set(
+    frontend: &Frontend,
+    path: &Path,
+    schema: Bytes,
+    expect: Option<&Expect>,
+    force: bool,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    let key = path.schema();
+    let put = Put {
+        value: schema.clone(),
+        content_type: "application/json".to_owned(),
+        ..Put::default()
+    };
+    let mut backoff = Backoff::default();
+    loop {
+        // The read comes first, so that a user without permission cannot occupy the validator.
+        let old = expected_revision(frontend, &key, expect, deadline).await?;
+        worker::validate(vec![job(path, &schema, &[])], deadline).await?;
+        let mut txn = TxnBuilder::new()
+            .if_changed(&key, old)
+            .put(&key, put.clone())
+            .build();
+        if !force {
+            txn.compares
+                .push(validate_current(frontend, path, &schema, deadline).await?);
+        }
+        let transacted = frontend.txn(txn, None, deadline).await?;
+        let done = ExecutedTxn::new(transacted, false)?.possible()?;
+        if done.held {
+            return Ok(done.revision);
+        }
+        backoff.wait(done.store.0, deadline).await?;
+    }
+}
+
+/// Validates the current values against a new schema. The returned comparison fails if a value is written afterwards.
+async fn validate_current(
+    frontend: &Frontend,
+    path: &Path,
+    schema: &Bytes,
+    deadline: Instant,
+) -> Result<Compare, Error> {
+    let scope = path.schema_scope();
+    let revision = frontend.granted(deadline).await?;
+    let mut after = None;
+    loop {
+        let page = read::list(
+            frontend,
+            &scope,
+            after.as_ref(),
+            PAGE_VALUES,
+            Some(revision),
+            deadline,
+        )
+        .await?;
+        after = page.entries.last().map(|entry| entry.path.clone());
+        let values = Vec::from_iter(
+            page.entries
+                .into_iter()
+                .map(|entry| (entry.path, entry.record)),
+        );
+        let job = job(path, schema, &values);
+        if !job.values.is_empty() {
+            match worker::validate(vec![job], deadline).await {
+                Err(Error::SchemaViolation(found)) => return Err(Error::IncompatibleSchema(found)),
+                result => result?,
+            }
+        }
+        if !page.more {
+            break;
+        }
+    }
+    let (start, end) = scope.span();
+    Ok(Compare {
+        span: Some(Span {
+            end,
+            ..below(&start)
+        }),
+        relation: Relation::Less as i32,
+        target: Some(Target::ModRevision(
+            i64::try_from(revision.0 + 1).unwrap_or(i64::MAX),
+        )),
+    })
+}
+
+/// Deletes a schema, and returns whether it existed. `expect` tests its revision.
+pub async fn delete(
+    frontend: &Frontend,
+    path: &Path,
+    expect: Option<&Expect>,
+    deadline: Instant,
+) -> Result<(bool, Revision), Error> {
+    let key = path.schema();
+    let mut backoff = Backoff::default();
+    loop {
+        let old = expected_revision(frontend, &key, expect, deadline).await?;
+        let steps = TxnBuilder::new().if_changed(&key, old).remove(&key);
+        let done = frontend.execute(steps, None, deadline).await?;
+        if done.held {
+            return Ok((old > 0, done.store));
+        }
+        backoff.wait(done.store.0, deadline).await?;
+    }
+}
+
+/// Returns the revision of a schema, or 0 if it does not exist.
+async fn expected_revision(
+    frontend: &Frontend,
+    key: &Bytes,
+    expect: Option<&Expect>,
+    deadline: Instant,
+) -> Result<u64, Error> {
+    let found = frontend
+        .get(key.clone(), false, Revision(0), deadline)
+        .await?;
+    let revision = found.record.map_or(0, |record| record.mod_revision);
+    match expect.is_none_or(|expect| expect.holds(revision)) {
+        true => Ok(revision),
+        false => Err(Error::OtherSchemaRevision(revision)),
+    }
+}
