@@ -67,10 +67,13 @@ pub async fn publish(
             // Retention runs as the system principal, regardless of the publisher's permissions.
             let (frontend, topic) = (frontend.as_system(), topic.to_owned());
             tokio::spawn(async move {
-                let _turn = turn;
-                let deadline = Instant::now() + frontend.options().timeout;
-                if let Err(error) = retain::trim(&frontend, &topic, deadline).await {
-                    tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
+                let mut reserved = Some(turn);
+                while let Some(turn) = reserved {
+                    let deadline = Instant::now() + frontend.options().timeout;
+                    if let Err(error) = retain::trim(&frontend, &topic, deadline).await {
+                        tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
+                    }
+                    reserved = turn.finish();
                 }
             });
         }

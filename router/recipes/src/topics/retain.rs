@@ -1,6 +1,6 @@
 //! Retention of topics.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -112,38 +112,56 @@ pub(super) fn number(record: &Record) -> Option<u64> {
     std::str::from_utf8(&record.value).ok()?.parse().ok()
 }
 
-/// The topics that this router is currently trimming.
+/// The topics that this router is currently trimming, each with whether a later publication needs another run.
 #[derive(Debug, Default)]
-pub(crate) struct TrimmingTopics(Mutex<HashSet<String>>);
+pub(crate) struct TrimmingTopics(Mutex<HashMap<String, bool>>);
 
 /// Reserves the trimming of a topic until dropped. Concurrent runs would only duplicate work.
 pub(super) struct TrimGuard {
     frontend: Frontend,
     topic: String,
+    is_released: bool,
 }
 
 impl TrimGuard {
-    /// Returns `None` if the topic is already being trimmed.
+    /// Returns `None` if the topic is already being trimmed, and requests another run in that case.
     pub(super) fn take(frontend: &Frontend, topic: &str) -> Option<TrimGuard> {
-        let is_first = State::of(frontend).trimming.lock().insert(topic.to_owned());
-        is_first.then(|| TrimGuard {
+        let mut topics = State::of(frontend).trimming.lock();
+        let is_running = topics.contains_key(topic);
+        topics.insert(topic.to_owned(), is_running);
+        (!is_running).then(|| TrimGuard {
             frontend: frontend.clone(),
             topic: topic.to_owned(),
+            is_released: false,
         })
+    }
+
+    /// Ends a run. Keeps the reservation if another run was requested, and releases it atomically otherwise.
+    pub(super) fn finish(mut self) -> Option<TrimGuard> {
+        let mut topics = State::of(&self.frontend).trimming.lock();
+        let repeats = topics.get_mut(&self.topic).is_some_and(std::mem::take);
+        if !repeats {
+            topics.remove(&self.topic);
+        }
+        drop(topics);
+        self.is_released = !repeats;
+        repeats.then_some(self)
     }
 }
 
 impl Drop for TrimGuard {
     fn drop(&mut self) {
-        State::of(&self.frontend)
-            .trimming
-            .lock()
-            .remove(&self.topic);
+        if !self.is_released {
+            State::of(&self.frontend)
+                .trimming
+                .lock()
+                .remove(&self.topic);
+        }
     }
 }
 
 impl TrimmingTopics {
-    fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, bool>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 }
