@@ -6,7 +6,8 @@
 use std::ffi::OsString;
 
 /// The options that all client commands share.
-const LONG: [&str; 8] = [
+const LONG: [&str; 9] = [
+    "--context",
     "--endpoints",
     "--timeout",
     "--output",

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use caucus_cli::{access, backup, cluster, compact, endpoints, kv, recipes, txn, watch};
+use caucus_cli::{access, backup, cluster, compact, context, endpoints, kv, recipes, txn, watch};
 use caucus_server::{cert, dev, doctor, rejoin, server};
 use clap::{Parser, Subcommand};
 
@@ -14,7 +14,7 @@ use clap::{Parser, Subcommand};
     about,
     disable_help_subcommand = true,
     after_help = "Client commands accept these options before or after the command name: --endpoints URL,URL (or \
-     CAUCUS_ENDPOINTS), --timeout SECONDS and -o table|json|yaml; --cacert, --cert and --key FILE for \
+     CAUCUS_ENDPOINTS) or --context NAME, --timeout SECONDS and -o table|json|yaml; --cacert, --cert and --key FILE for \
      https; and --user NAME:PASSWORD if authentication is enabled:\n  caucus --endpoints \
      http://10.0.0.1:7400 -o yaml kv list /config/"
 )]
@@ -84,8 +84,13 @@ pub(crate) enum Command {
     Merge(cluster::split::MergeArgs),
     /// Keep a directory in one group: merge it and prevent splits.
     Pin(cluster::split::PinArgs),
-    /// Show where the request load is highest.
-    Top(cluster::rebalance::Top),
+    /// Show request rates, latency, errors and hot spots.
+    Top(cluster::top::Top),
+    /// Show the cluster's events: joins, elections, moves, splits and backups.
+    Events(cluster::events::EventsArgs),
+    /// Save the endpoints and credentials of clusters, and switch between them.
+    #[command(subcommand)]
+    Context(context::Command),
     /// Enable, disable or show authentication.
     #[command(subcommand)]
     Auth(access::Auth),
@@ -128,4 +133,28 @@ pub(crate) enum Config {
     Server(server::ConfigCommand),
     #[command(flatten)]
     Recipe(recipes::config::Command),
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    fn without_view(command: &clap::Command, path: &str) -> Vec<String> {
+        let has_output = command.get_arguments().any(|it| it.get_id() == "output");
+        if has_output && !caucus_cli::views::exists(path) {
+            return vec![path.to_owned()];
+        }
+        let search = |inner: &clap::Command| {
+            without_view(inner, format!("{path} {}", inner.get_name()).trim())
+        };
+        command.get_subcommands().flat_map(search).collect()
+    }
+
+    #[test]
+    fn every_command_has_a_terminal_view_or_its_own_layout() {
+        let own_layout = ["kv export", "recover", "top", "events", "bench"];
+        assert_eq!(without_view(&Cli::command(), ""), own_layout);
+    }
 }

@@ -23,9 +23,9 @@ mod manual;
 use std::process::ExitCode;
 
 use caucus_cli::fatal::Fatal;
-use caucus_cli::run;
+use caucus_cli::{context, notice, run, views};
 use caucus_server::{cert, rejoin, server};
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use cli::{Cli, Command, Config};
 
@@ -40,16 +40,26 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     caucus_server::allow_huge_pages(false);
-    let args = arguments::arranged(&Cli::command(), std::env::args_os());
-    match check_test_binary().and_then(|()| execute(Cli::parse_from(args).command)) {
+    match check_test_binary().and_then(|()| execute(parse())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(fatal) => {
             if !fatal.message.is_empty() {
-                eprintln!("error: {}", fatal.message);
+                notice!("error: {}", fatal.message);
             }
             ExitCode::from(fatal.code)
         }
     }
+}
+
+/// Parses the command line and selects the command's terminal view. An invalid command line ends the process.
+fn parse() -> Command {
+    let root = Cli::command();
+    let args = arguments::arranged(&root, std::env::args_os());
+    let matches = root.get_matches_from(args);
+    views::select(&matches);
+    Cli::from_arg_matches(&matches)
+        .unwrap_or_else(|error| error.exit())
+        .command
 }
 
 /// Checks that a planted bug or a fail point is selected. A test binary refuses to run without one.
@@ -99,6 +109,8 @@ fn execute(command: Command) -> Result<(), Fatal> {
         Command::Merge(args) => run::merge(args),
         Command::Pin(args) => run::pin(args),
         Command::Top(args) => run::top(args),
+        Command::Events(args) => run::events(args),
+        Command::Context(command) => context::run(command),
         Command::Auth(command) => run::auth(command),
         Command::User(command) => run::user(command),
         Command::Role(command) => run::role(command),

@@ -121,6 +121,8 @@ pub fn command_of(binary: &Path, before: &[String], args: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
+    // The developer's current context must not direct a test to a real cluster.
+    command.env("CAUCUS_CONTEXTS_FILE", "/dev/null/contexts.toml");
     command
 }
 

@@ -10,6 +10,7 @@ use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
+use crate::notice;
 use crate::text;
 
 /// `caucus auth`.
@@ -318,7 +319,7 @@ pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
 fn key_prefix(argument: &str) -> &str {
     let prefix = argument.strip_suffix('*').unwrap_or(argument);
     if prefix.contains('*') || prefix.contains(",/") {
-        eprintln!(
+        notice!(
             "warning: `{prefix}` is one literal prefix; `*` and `,` inside it have no special meaning"
         );
     }
@@ -333,7 +334,7 @@ async fn list(target: ClientArgs, name: &str) -> Result<(), Fatal> {
 }
 
 /// Reads a password from the first line of a file, without the line ending.
-fn first_line(file: &str) -> Result<String, Fatal> {
+pub(crate) fn first_line(file: &str) -> Result<String, Fatal> {
     let text = text::read(Path::new(file))?;
     let line = text.lines().next().unwrap_or_default();
     match line.is_empty() {

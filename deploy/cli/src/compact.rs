@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, listed};
 use crate::fatal::Fatal;
+use crate::notice;
 
 /// Options of `caucus compact`.
 #[derive(Debug, clap::Args)]
@@ -45,7 +46,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         match cluster.connect()?.send_for_text(&http_request).await {
             // Another node may have run for longer.
             Err(error) if error.code() == Some("age_unknown") && untried > 1 => {
-                eprintln!("{error}; trying another node");
+                notice!("{error}; trying another node");
                 cluster.endpoints.rotate_left(1);
                 untried -= 1;
             }
@@ -61,7 +62,7 @@ fn request(body: &Value) -> Result<Ask, Fatal> {
 }
 
 /// The unit is mandatory: a number that was meant as hours must not be read as seconds.
-fn parse_seconds(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_seconds(text: &str) -> Result<u64, String> {
     let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
     let seconds = units.into_iter().find_map(|(unit, seconds)| {
         let count: u64 = text.strip_suffix(unit)?.parse().ok()?;

@@ -7,9 +7,13 @@ use std::time::Duration;
 
 pub use caucus_sdk::{Ask, Endpoints, Error, Problem};
 use caucus_sdk::{ClientFiles, Identity};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 pub use self::sign_in::SignIn;
+use crate::context::ContextSelection;
 use crate::fatal::Fatal;
+use crate::terminal::escape_line;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -20,8 +24,8 @@ pub fn variable(name: &'static str) -> Option<&'static str> {
 }
 
 /// The connection options of a cluster.
-#[derive(Debug, Clone, clap::Args)]
-pub struct Cluster {
+#[derive(Debug, clap::Args)]
+struct ConnectionArgs {
     /// Comma-separated node URLs, `http://HOST:PORT`. The command fails over if a node is down or frozen.
     #[arg(
         long,
@@ -31,19 +35,67 @@ pub struct Cluster {
         default_value = "http://127.0.0.1:7400",
         value_name = "URL"
     )]
-    pub endpoints: Vec<String>,
+    endpoints: Vec<String>,
 
     /// The timeout of one request, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
-    pub timeout: u64,
+    timeout: u64,
 
     /// The TLS options for `https://` endpoints.
     #[command(flatten)]
-    pub tls: TlsArgs,
+    tls: TlsArgs,
 
     /// The credentials.
     #[command(flatten)]
+    sign_in: SignIn,
+
+    #[command(flatten)]
+    context: ContextSelection,
+}
+
+/// The connection settings of a cluster, from options, a context or the environment.
+#[derive(Debug, Clone)]
+pub struct Cluster {
+    /// The node URLs.
+    pub endpoints: Vec<String>,
+    /// The timeout of one request, in seconds.
+    pub timeout: u64,
+    /// The TLS files for `https://` endpoints.
+    pub tls: TlsArgs,
+    /// The credentials.
     pub sign_in: SignIn,
+}
+
+impl FromArgMatches for Cluster {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Cluster, clap::Error> {
+        let args = ConnectionArgs::from_arg_matches(matches)?;
+        let mut cluster = Cluster {
+            endpoints: args.endpoints,
+            timeout: args.timeout,
+            tls: args.tls,
+            sign_in: args.sign_in,
+        };
+        let invalid = |fatal: Fatal| {
+            clap::Error::raw(ErrorKind::InvalidValue, escape_line(&fatal.message) + "\n")
+        };
+        args.context.apply(&mut cluster).map_err(invalid)?;
+        Ok(cluster)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Cluster::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for Cluster {
+    fn augment_args(command: Command) -> Command {
+        ConnectionArgs::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        ConnectionArgs::augment_args_for_update(command)
+    }
 }
 
 /// The certificate and key files for TLS endpoints.
@@ -120,7 +172,11 @@ pub fn listed(endpoints: &[String]) -> Vec<String> {
     endpoints.map(str::to_owned).collect()
 }
 
-fn connect(bases: &[String], timeout: Duration, files: &ClientFiles) -> Result<Endpoints, Fatal> {
+pub(crate) fn connect(
+    bases: &[String],
+    timeout: Duration,
+    files: &ClientFiles,
+) -> Result<Endpoints, Fatal> {
     let endpoints = Endpoints::with_tls(bases, timeout, files);
     // A TLS error names its file.
     endpoints.map_err(|bad| match bad.is_tls() {

@@ -19,5 +19,5 @@ pub(crate) async fn run(cluster: Cluster) -> Result<(), Fatal> {
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(())
+    crate::terminal::say("All endpoints are ready.")
 }

@@ -95,8 +95,13 @@ pub fn pin(args: cluster::split::PinArgs) -> Result<(), Fatal> {
 }
 
 /// Runs `caucus top`.
-pub fn top(args: cluster::rebalance::Top) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::rebalance::top(args))
+pub fn top(args: cluster::top::Top) -> Result<(), Fatal> {
+    block_on_main_thread(cluster::top::run(args))
+}
+
+/// Runs `caucus events`.
+pub fn events(args: cluster::events::EventsArgs) -> Result<(), Fatal> {
+    block_on_main_thread(cluster::events::run(args))
 }
 
 /// Runs `caucus auth`.

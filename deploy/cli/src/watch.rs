@@ -8,6 +8,7 @@ use crate::endpoints::{Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::json::{self, JsonShape};
 use crate::kv::encoded;
+use crate::notice;
 use crate::output::{self, cell, print_bytes};
 use crate::stream::{Message, MessageStream};
 
@@ -112,7 +113,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
                 return Err(Fatal::failed(problem));
             }
             Err(error) => {
-                eprintln!("{error}; trying another node");
+                notice!("{error}; trying another node");
                 endpoints.leave(at);
             }
         }
@@ -188,12 +189,15 @@ impl WatchPrinter {
         if message.event == "progress" && !self.progress {
             return false;
         }
-        let text = match self.form {
-            OutputFormat::Json => output::OutputFormat::Json.message(&message.text),
-            OutputFormat::Yaml => output::OutputFormat::Yaml.message(&message.text),
-            OutputFormat::Text => text(message),
+        let printed = match self.form {
+            OutputFormat::Json => output::OutputFormat::Json.print_message(&message.text),
+            OutputFormat::Yaml => output::OutputFormat::Yaml.print_message(&message.text),
+            OutputFormat::Text if crate::terminal::is_active() => {
+                output::OutputFormat::Table.print_message(&message.text)
+            }
+            OutputFormat::Text => print_bytes(text(message).as_bytes()),
         };
-        if print_bytes(text.as_bytes()).is_err() {
+        if printed.is_err() {
             // Standard output is closed.
             return true;
         }

@@ -5,6 +5,7 @@
 use caucus_accounts::{Accounts, Change, NewRole, Permission, ROOT, Role, UserSpec};
 use caucus_api::backup::ClusterMetadata;
 use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
 use caucus_etcd::bolt::{AUTH_ENABLED_KEY, BoltError, Database, RoleRecord, UserRecord};
 use caucus_ring::Rules;
 use tonic::Code;
@@ -24,7 +25,7 @@ pub(super) fn of_database(database: &Database) -> Result<ClusterMetadata, BoltEr
         converter.add_user(name, decode(&value)?);
     }
     for omission in &converter.omissions {
-        eprintln!("warning: not imported: {omission}");
+        notice!("warning: not imported: {omission}");
     }
     let is_enabled = |(key, value): &(Vec<u8>, Vec<u8>)| key == AUTH_ENABLED_KEY && value == &[1];
     Ok(ClusterMetadata {
@@ -63,7 +64,7 @@ pub(super) async fn of_server(source: &EtcdStore) -> Result<Option<ClusterMetada
 
 /// Warns that the source's users and roles are left out.
 pub(super) fn warn_of_omission(why: &str) {
-    eprintln!(
+    notice!(
         "warning: the source's users and roles are not imported: {why}; without `caucus auth enable`, the keys are open to all clients"
     );
 }

@@ -17,6 +17,7 @@ use caucus_backup::{Error, exceeded_limit};
 use caucus_cli::backup::MetadataRestore;
 use caucus_cli::endpoints::{Cluster, client_files};
 use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
 use caucus_cli::output::OutputFormat;
 use caucus_etcd::check::MAX_REQUEST_BYTES;
 use caucus_etcd::etcdserverpb::RangeRequest;
@@ -165,7 +166,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let mut target = EtcdStore::target(&args.cluster)?;
     if first.count == 0 && !args.prefix.is_empty() {
         let prefix = &args.prefix;
-        eprintln!("warning: the source has no keys with the prefix `{prefix}`");
+        notice!("warning: the source has no keys with the prefix `{prefix}`");
     }
     import_accounts(&args, &mut source, &mut target).await?;
     if args.dry_run {
@@ -234,7 +235,7 @@ async fn import_accounts(
     sign_in(args, source).await?;
     // Copying keys requires only write permission. Listing users, like writing them, requires the `admin` privilege.
     if target.count_accounts().await.is_err_and(is_denied) {
-        eprintln!(
+        notice!(
             "warning: the source's users and roles are not imported: writing them requires the `admin` privilege"
         );
         return Ok(());
@@ -243,7 +244,7 @@ async fn import_accounts(
     let endpoints = args.cluster.connect()?;
     let checked = MetadataRestore::check(&endpoints, ("the source", Some(metadata)), false).await?;
     if !args.quiet {
-        eprintln!("the source has {users} users and {roles} roles");
+        notice!("the source has {users} users and {roles} roles");
     }
     if !args.dry_run
         && let Some(token) = checked.apply(&endpoints, 0).await?
@@ -419,7 +420,7 @@ impl EtcdImport {
                 true => "were skipped",
                 false => "were copied without it",
             };
-            eprintln!("{} keys with a lease {done}", self.state.leased);
+            notice!("{} keys with a lease {done}", self.state.leased);
         }
         if self.failed > 0 {
             return Err(Fatal::failed(format!(
@@ -468,13 +469,13 @@ impl ImportProgress {
         self.bar.set_position(copied);
         if self.lines && self.last_reported.get().elapsed() >= LINE_EVERY {
             self.last_reported.set(Instant::now());
-            eprintln!("{copied} of {} keys", self.total);
+            notice!("{copied} of {} keys", self.total);
         }
     }
 
     fn report_progress(&self, what: &str) {
         if !self.quiet {
-            self.bar.suspend(|| eprintln!("{what}"));
+            self.bar.suspend(|| notice!("{what}"));
         }
     }
 

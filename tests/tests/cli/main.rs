@@ -2,7 +2,9 @@
 
 mod commands;
 mod compatibility;
+mod contexts;
 mod doctor;
 mod manual;
 mod recipes;
+mod terminal;
 mod verbatim;

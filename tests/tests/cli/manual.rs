@@ -80,14 +80,18 @@ fn tutorial_commands_print_the_documented_output() {
     let path = format!("{}:{inherited}", binaries.display());
     for (command, expected) in commands {
         eprintln!("$ {command}");
-        let mut bash = process::command_of(Path::new("bash"), &[], &["-c", command]);
-        bash.current_dir(directory.path())
+        // The tutorial shows the output on a terminal.
+        let mut shell =
+            process::command_of(Path::new("script"), &[], &["-qec", command, "/dev/null"]);
+        shell
+            .current_dir(directory.path())
+            .envs([("SHELL", "/bin/sh"), ("TERM", "dumb")])
             .env("PATH", &path)
             .env("no_proxy", "*")
             .env("CAUCUS_ENDPOINTS", format!("http://{}", cluster.address(1)));
-        let mut child = ChildProcess::start(bash, cluster.dir(), "tutorial");
+        let mut child = ChildProcess::start(shell, cluster.dir(), "tutorial");
         let code = child.wait(COMMAND_LIMIT);
-        assert_eq!(code, Some(0), "`{command}` failed: {}", child.stderr());
+        assert_eq!(code, Some(0), "`{command}` failed: {}", child.stdout());
         let output = child.stdout();
         let lines: Vec<&str> = output.lines().collect();
         assert!(

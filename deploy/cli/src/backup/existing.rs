@@ -5,6 +5,7 @@ use std::path::Path;
 use caucus_backup::{BackupName, Destination, Inventory};
 
 use crate::fatal::Fatal;
+use crate::notice;
 
 /// An open destination.
 pub(super) struct ExistingDestination {
@@ -56,6 +57,6 @@ fn split_folder(address: &str, folder: &Path) -> Result<(String, Option<String>)
 /// Prints a warning for each backup that is skipped because its manifest is unreadable.
 pub(super) fn warn_of_unreadable(inventory: &Inventory) {
     for unreadable in inventory.unreadable() {
-        eprintln!("warning: {}", unreadable.error);
+        notice!("warning: {}", unreadable.error);
     }
 }

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::remote::send_with_retry;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
+use crate::notice;
 
 /// The maximum number of names in a warning.
 const NAMES_MAX: usize = 20;
@@ -90,7 +91,7 @@ impl MetadataRestore {
             missing.push("the keys are open to all clients until `caucus auth enable`".to_owned());
         }
         for warning in missing {
-            eprintln!("warning: {warning}");
+            notice!("warning: {warning}");
         }
         Ok(MetadataRestore {
             metadata,
@@ -156,10 +157,10 @@ async fn send(
 
 fn warn_of_plan(plan: &Value, metadata: &ClusterMetadata) {
     if let Some(names) = names(&plan["kept"]) {
-        eprintln!("warning: the cluster keeps its own, different definition of {names}");
+        notice!("warning: the cluster keeps its own, different definition of {names}");
     }
     if let Some(names) = names(&plan["unusable_passwords"]) {
-        eprintln!(
+        notice!(
             "warning: these users need new passwords, because their password hashes are not supported: {names}"
         );
     }
@@ -167,13 +168,13 @@ fn warn_of_plan(plan: &Value, metadata: &ClusterMetadata) {
     let has_decisions = decisions.is_some_and(|splits| !splits.directories.is_empty());
     // A node of an earlier release ignores the splits, and its response lacks the field.
     if has_decisions && plan["skipped_splits"].is_null() {
-        eprintln!(
+        notice!(
             "warning: directory splits and pins are not restored, because the cluster is below format level 9"
         );
     }
     let root = metadata.users.iter().find(|user| user.name == "root");
     if metadata.auth_enabled && root.is_some_and(|root| root.password().is_empty()) {
-        eprintln!(
+        notice!(
             "warning: the source's user `root` has no password, and can authenticate only with a client certificate (`tls.client_ca`)"
         );
     }
@@ -184,7 +185,7 @@ fn warn_of_splits(response: &Value, reported: &[Value]) -> Vec<Value> {
     let all = response["skipped_splits"].as_array().into_iter().flatten();
     let skipped: Vec<Value> = all.filter(|one| !reported.contains(one)).cloned().collect();
     if let Some(names) = names(&Value::Array(skipped.clone())) {
-        eprintln!("warning: these splits and pins are not restored: {names}");
+        notice!("warning: these splits and pins are not restored: {names}");
     }
     skipped
 }

@@ -8,7 +8,10 @@ use bytes::Bytes;
 use caucus_api::backup::Lease;
 use caucus_backup::RestoreTarget;
 use futures::future::BoxFuture;
+use indicatif::ProgressBar;
 use tokio::time::{Instant, sleep_until};
+
+use crate::terminal::progress;
 
 /// The time between two progress lines. A shorter restore prints none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -20,6 +23,8 @@ pub(super) struct Metered<'a> {
     total: Option<u64>,
     bytes_per_second: Option<NonZeroU64>,
     state: Mutex<State>,
+    /// Replaces the progress lines on a terminal.
+    bar: ProgressBar,
 }
 
 struct State {
@@ -47,6 +52,7 @@ impl<'a> Metered<'a> {
             total,
             bytes_per_second,
             state: Mutex::new(state),
+            bar: progress::transfer(total.map_or("checking", |_| "restoring"), total),
         }
     }
 
@@ -95,7 +101,10 @@ impl RestoreTarget for Metered<'_> {
                 sleep_until(start).await;
             }
             self.target.write(entries).await?;
-            if let Some(line) = self.count(bytes, Instant::now()) {
+            self.bar.inc(bytes);
+            if let Some(line) = self.count(bytes, Instant::now())
+                && self.bar.is_hidden()
+            {
                 eprintln!("{line}");
             }
             Ok(())

@@ -25,7 +25,9 @@ pub(crate) use self::restore::restore;
 use crate::client_args::ClientArgs;
 use crate::clock::unix_ms;
 use crate::fatal::Fatal;
+use crate::notice;
 use crate::output::{OutputFormat, print_bytes};
+use crate::terminal::{self, progress, units};
 
 /// `caucus backup`.
 #[derive(Debug, Subcommand)]
@@ -151,25 +153,34 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
         release: env!("CARGO_PKG_VERSION").to_owned(),
         now_ms: unix_ms,
     };
-    let source = Remote::new(args.target.cluster.connect()?);
+    if args.place == "-" && terminal::is_active() {
+        return Err(Fatal::setup(
+            "a terminal cannot display an archive: redirect standard output to a file or a pipe",
+        ));
+    }
+    let bar = progress::transfer("backing up", None);
+    let source = Remote::new(args.target.cluster.connect()?).with_progress(bar.clone());
     if args.place == "-" {
         let out = std::io::BufWriter::new(std::io::stdout());
         let made = caucus_backup::write_tar(out, &source, &backup_options).await?;
-        eprintln!(
+        bar.finish_and_clear();
+        notice!(
             "saved {} entries at revision {}",
-            made.entries, made.revision
+            made.entries,
+            made.revision
         );
         warn_of_omissions(&made);
         return Ok(());
     }
     let made =
         caucus_backup::create(&Destination::open(&args.place)?, &source, &backup_options).await?;
+    bar.finish_and_clear();
     for warning in &made.warnings {
-        eprintln!("warning: {warning}");
+        notice!("warning: {warning}");
     }
     match made.backups.last() {
         Some(last) => warn_of_omissions(last),
-        None => eprintln!("nothing has changed since the last backup"),
+        None => notice!("nothing has changed since the last backup"),
     }
     print(args.target.output, &made.backups)
 }
@@ -181,7 +192,7 @@ fn warn_of_omissions(backup: &Manifest) {
         Some(_) => "users or roles: saving them requires the `admin` privilege",
         None => "users, roles, quotas or routing rules: the node runs an earlier release",
     };
-    eprintln!("warning: the backup {} contains no {omission}", backup.id);
+    notice!("warning: the backup {} contains no {omission}", backup.id);
 }
 
 async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Result<(), Fatal> {
@@ -197,12 +208,17 @@ async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Resu
     }
     let backups = names.iter().map(|name| inventory.named(name).cloned());
     let backups: Vec<Manifest> = backups.collect::<Result<_, _>>()?;
-    caucus_backup::verify(&place, &backups, &keys.read()?).await?;
+    let keys = keys.read()?;
+    progress::during("verifying", caucus_backup::verify(&place, &backups, &keys)).await?;
     let is_orphan = |name: &&String| inventory.chain_to(name).is_err();
     if let Some(name) = names.iter().rfind(is_orphan) {
-        eprintln!("warning: {name} cannot be restored: a backup that it builds on is missing");
+        notice!("warning: {name} cannot be restored: a backup that it builds on is missing");
     }
-    eprintln!("{} backups are intact", backups.len());
+    if terminal::is_active() {
+        let count = units::counted(backups.len() as u64, "backup");
+        return terminal::say(&format!("The check found no corruption in {count}."));
+    }
+    notice!("{} backups are intact", backups.len());
     Ok(())
 }
 
@@ -231,16 +247,22 @@ async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
         };
         names.extend(selected.into_iter().map(|backup| backup.id.clone()));
     }
+    if names.is_empty() {
+        return terminal::say("No backups match, so nothing was deleted.");
+    }
     for name in &names {
         place.remove(name).await?;
-        eprintln!("deleted {name}");
+        match terminal::is_active() {
+            true => terminal::say(&format!("Backup {name} was deleted."))?,
+            false => notice!("deleted {name}"),
+        }
     }
     Ok(())
 }
 
-/// Prints backups. A table sorts its columns by name, but `cluster` comes last: scripts rely on the positions of the others.
+/// Prints backups. A piped table sorts its columns by name, but `cluster` comes last: scripts rely on the positions of the others.
 fn print(form: OutputFormat, backups: &[Manifest]) -> Result<(), Fatal> {
-    if form != OutputFormat::Table {
+    if form != OutputFormat::Table || form.is_terminal_view() {
         return form.print(&shown(backups));
     }
     let rows: Vec<Value> = backups.iter().map(columns).collect();

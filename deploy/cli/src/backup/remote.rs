@@ -13,6 +13,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyDataStream;
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName};
+use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -35,6 +36,8 @@ pub struct Remote {
     is_full: bool,
     /// The highest zxid that imported znodes keep; `None` gives them new zxids, except in a full restore.
     zxids_up_to: Option<u64>,
+    /// Counts the bytes that a backup reads.
+    bar: ProgressBar,
 }
 
 impl Remote {
@@ -46,6 +49,7 @@ impl Remote {
             name,
             is_full: false,
             zxids_up_to: None,
+            bar: ProgressBar::hidden(),
         }
     }
 
@@ -55,6 +59,10 @@ impl Remote {
             is_full,
             ..Remote::new(endpoints)
         }
+    }
+
+    pub(super) fn with_progress(self, bar: ProgressBar) -> Remote {
+        Remote { bar, ..self }
     }
 
     /// Returns the endpoints of the cluster.
@@ -112,6 +120,9 @@ impl Remote {
                 )),
             }
         });
+        let bar = self.bar.clone();
+        let entries =
+            entries.inspect(move |chunk| bar.inc(chunk.as_ref().map_or(0, Bytes::len) as u64));
         Ok(Contents {
             cluster: text("caucus-cluster").to_owned(),
             revision: text("caucus-revision").parse().unwrap_or(0),

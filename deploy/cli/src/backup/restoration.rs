@@ -20,6 +20,7 @@ use super::metered::Metered;
 use crate::clock::unix_ms;
 use crate::endpoints::{self, Ask, Cluster, Endpoints};
 use crate::fatal::Fatal;
+use crate::notice;
 
 /// A restore or an import.
 pub struct Restoration<'a> {
@@ -60,6 +61,7 @@ impl Restoration<'_> {
         let checking = Metered::new(&rehearsal, None, None);
         let planned = write(&self.wanted, &checking).await?;
         let (keys, bytes) = (rehearsal.keys(), checking.bytes());
+        drop(checking);
         drop(rehearsal);
         let has_users = planned
             .metadata
@@ -82,7 +84,7 @@ impl Restoration<'_> {
         let mut metadata = None;
         if self.known.is_some() {
             if planned.has_outdated_users && !self.skip_users {
-                eprintln!(
+                notice!(
                     "warning: users and roles come from an earlier backup of the chain and may be outdated, because {} lacks them",
                     self.source
                 );

@@ -11,6 +11,7 @@ use super::keys::KeyringArgs;
 use super::restoration::Restoration;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
+use crate::notice;
 
 /// `caucus restore`.
 #[derive(Debug, clap::Args)]
@@ -140,9 +141,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let mut links = chain.links().iter();
     if let Some(link) = links.find(|link| link.key.is_some() && !link.has_mac()) {
         let id = &link.id;
-        eprintln!(
-            "warning: the manifest of {id} is not authenticated: an earlier release wrote it"
-        );
+        notice!("warning: the manifest of {id} is not authenticated: an earlier release wrote it");
     }
     done["backup"] = last.id.clone().into();
     done["backups"] = chain.links().iter().map(|link| link.id.clone()).collect();
@@ -159,7 +158,7 @@ fn warn_of_shortfall(chain: &Chain) {
         && let Some(shortfall) = point.shortfall
     {
         let time = time_of(point);
-        eprintln!(
+        notice!(
             "warning: the last known state before the requested time is that of {time}: {shortfall}"
         );
     }

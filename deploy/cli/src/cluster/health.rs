@@ -10,6 +10,7 @@ use super::{POLL_INTERVAL, get, table};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes};
+use crate::terminal::progress;
 
 /// Options that repeat a check until it passes.
 #[derive(Debug, clap::Args)]
@@ -35,6 +36,9 @@ impl WaitArgs {
             .wait_timeout
             .map(|seconds| Duration::from_secs(seconds.into()));
         let begun = Instant::now();
+        let _spinner = self
+            .wait
+            .then(|| progress::spinner("waiting for the check to pass"));
         loop {
             let response = endpoints.send_for_json(&get(path.to_owned())).await;
             let may_change = match &response {
@@ -54,6 +58,7 @@ pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), F
     let is_healthy = |cluster: &Value| cluster["status"] == "healthy";
     let cluster = wait.poll(target, "/v1/cluster", is_healthy).await?;
     match target.output {
+        form if form.is_terminal_view() => form.print(&cluster)?,
         OutputFormat::Table => print_bytes(table::status_text(&cluster).as_bytes())?,
         form @ (OutputFormat::Json | OutputFormat::Yaml) => {
             let fields = ["status", "problems", "epoch"];
@@ -74,6 +79,7 @@ pub(super) async fn safe_to_stop(
     let path = format!("/v1/nodes/{node}/safe-to-stop");
     let verdict = wait.poll(target, &path, is_safe).await?;
     match target.output {
+        form if form.is_terminal_view() => form.print(&verdict)?,
         OutputFormat::Table => {
             let not = if is_safe(&verdict) { "" } else { "not " };
             let mut text = format!("node {node} is {not}safe to stop\n");

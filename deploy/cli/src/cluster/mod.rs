@@ -1,14 +1,17 @@
-//! Operator commands: `caucus cluster`, `node`, `group`, `vnode`, `ring`, `rebalance`, `split` and `top`.
+//! Operator commands: `caucus cluster`, `node`, `group`, `vnode`, `ring`, `rebalance`, `split`, `top` and `events`.
 
+pub mod events;
 mod health;
+mod names;
 mod progress;
 pub mod rebalance;
 mod rebuild;
-mod recover;
+pub(crate) mod recover;
 pub(crate) mod ring;
 pub mod route;
 pub mod split;
 mod table;
+pub mod top;
 mod verify;
 
 use std::time::Duration;
@@ -18,9 +21,10 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::{Ask, Error};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
+use crate::terminal::{self, items, units};
 
 use self::health::WaitArgs;
 use self::progress::MoveProgressBar;
@@ -132,7 +136,7 @@ pub struct NodeChangeArgs {
 /// `caucus group`.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List all data groups.
+    /// List all data groups, and on a terminal also the placement group.
     List(ClientArgs),
     /// Show a group, its replicas and the number of entries by which each lags behind the leader.
     Show {
@@ -233,15 +237,17 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
             let request = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
             print_response(&args.target, &request.repeatable()).await
         }
-        None => print(args.target, "/v1/cluster".to_owned()).await,
+        None => print_nodes(args.target, "/v1/cluster".to_owned()).await,
     }
 }
 
 /// Runs `caucus node`.
 pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
     match command {
-        NodeCommand::List(target) => print(target, "/v1/nodes".to_owned()).await,
-        NodeCommand::Show { node, target } => print(target, format!("/v1/nodes/{node}")).await,
+        NodeCommand::List(target) => print_nodes(target, "/v1/nodes".to_owned()).await,
+        NodeCommand::Show { node, target } => {
+            print_nodes(target, format!("/v1/nodes/{node}")).await
+        }
         NodeCommand::SafeToStop { node, wait, target } => {
             health::safe_to_stop(node, &target, &wait).await
         }
@@ -259,8 +265,7 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
             if !wait {
                 return Ok(());
             }
-            change.emptied().await?;
-            change.make(Method::DELETE, "").await
+            change.remove_when_empty("").await
         }
         NodeCommand::Undrain(change) | NodeCommand::Add(change) => {
             change.make(Method::POST, "/add").await
@@ -272,8 +277,7 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
                 return Ok(());
             }
             // If the node had replicas, the first request only drained it. The same request now removes it.
-            change.emptied().await?;
-            change.make(Method::DELETE, how).await
+            change.remove_when_empty(how).await
         }
     }
 }
@@ -285,6 +289,16 @@ impl NodeChangeArgs {
 
     async fn make(&self, method: Method, how: &str) -> Result<(), Fatal> {
         print_response(&self.target, &self.request(method, how).repeatable()).await
+    }
+
+    async fn remove_when_empty(&self, how: &str) -> Result<(), Fatal> {
+        self.emptied().await?;
+        let request = self.request(Method::DELETE, how).repeatable();
+        let response = fetch_json(&self.target, &request).await?;
+        match self.target.output.is_terminal_view() {
+            true => terminal::say(&format!("Node {} was removed.", self.node)),
+            false => show(response, self.target.output),
+        }
     }
 
     /// Waits until the node has no replicas or no longer exists.
@@ -310,10 +324,11 @@ async fn wait_for(
 ) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let mut progress = MoveProgressBar::of(what);
+    let begun = tokio::time::Instant::now();
     loop {
         match endpoints.send_for_json(&get(path.to_owned())).await {
             Ok(shown) => match left(&shown) {
-                0 => return Ok(()),
+                0 => break,
                 left => progress.show(left),
             },
             Err(error) if error.is_retryable() => {}
@@ -321,12 +336,18 @@ async fn wait_for(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    drop(progress);
+    if target.output.is_terminal_view() {
+        let elapsed = units::duration(begun.elapsed().as_secs().max(1));
+        terminal::say(&format!("The operation finished after {elapsed}."))?;
+    }
+    Ok(())
 }
 
 /// Runs `caucus group`.
 pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
     match command {
-        GroupCommand::List(target) => print(target, "/v1/groups".to_owned()).await,
+        GroupCommand::List(target) => list_groups(target).await,
         GroupCommand::Show { group, target } => print(target, format!("/v1/groups/{group}")).await,
         GroupCommand::TransferLeader { group, to, target } => {
             let path = format!("/v1/groups/{group}/transfer-leader");
@@ -413,6 +434,37 @@ async fn print(target: ClientArgs, path: String) -> Result<(), Fatal> {
     print_response(&target, &get(path)).await
 }
 
+/// Prints a response that describes nodes. A terminal view includes their names.
+async fn print_nodes(target: ClientArgs, path: String) -> Result<(), Fatal> {
+    if !target.output.is_terminal_view() {
+        return print(target, path).await;
+    }
+    let (endpoints, request) = (target.cluster.connect()?, get(path));
+    let mut response = endpoints.send_for_json(&request).await?;
+    names::add(&mut response, &names::fetch(&endpoints).await);
+    target.output.print(&response)
+}
+
+async fn list_groups(target: ClientArgs) -> Result<(), Fatal> {
+    let endpoints = target.cluster.connect()?;
+    let mut groups = endpoints
+        .send_for_json(&get("/v1/groups".to_owned()))
+        .await?;
+    if target.output.is_terminal_view()
+        && let Ok(placement) = endpoints
+            .send_for_json(&get("/v1/groups/0".to_owned()))
+            .await
+    {
+        groups = [&[placement], items(&groups)].concat().into();
+    }
+    show(groups, target.output)
+}
+
+/// Whether the node runs an earlier release that lacks the requested route.
+fn is_unknown_route(error: &Error) -> bool {
+    error.code() == Some("not_found")
+}
+
 async fn print_response(target: &ClientArgs, request: &Ask) -> Result<(), Fatal> {
     show(fetch_json(target, request).await?, target.output)
 }
@@ -427,9 +479,8 @@ fn get(path: String) -> Ask {
 }
 
 fn show(mut response: Value, form: OutputFormat) -> Result<(), Fatal> {
-    match form {
-        OutputFormat::Table => table::shorten(&mut response),
-        OutputFormat::Json | OutputFormat::Yaml => {}
+    if form == OutputFormat::Table && !form.is_terminal_view() {
+        table::shorten(&mut response);
     }
     form.print(&response)
 }

@@ -1,6 +1,8 @@
 //! The progress bar for commands that wait for replicas or vnodes to move.
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
+
+use crate::terminal::progress;
 
 /// A progress bar that appears at the first update. It is hidden if standard error is not a terminal.
 pub(super) struct MoveProgressBar {
@@ -17,24 +19,16 @@ impl MoveProgressBar {
     /// Updates the bar with the number of remaining items.
     pub(super) fn show(&mut self, left: u64) {
         let bar = self.bar.get_or_insert_with(|| {
-            let template = "{bar:40} {pos}/{len} {msg}, {per_sec}, {elapsed} elapsed, {eta} left";
-            let style = ProgressStyle::with_template(template).expect("the template is valid");
-            ProgressBar::new(left)
-                .with_style(style)
-                .with_message(self.what)
+            let what = self.what;
+            let template = format!(
+                "{{spinner}} {{bar:30}} {{pos}}/{{len}} {what}, {{elapsed}} elapsed, {{eta}} left"
+            );
+            progress::start(&template, Some(left))
         });
         // The total may have grown since the last update.
         let all = bar.length().unwrap_or(0).max(left);
         bar.set_length(all);
         bar.set_position(all - left);
-    }
-}
-
-impl Drop for MoveProgressBar {
-    fn drop(&mut self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
     }
 }
 

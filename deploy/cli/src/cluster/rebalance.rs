@@ -1,7 +1,6 @@
-//! `caucus rebalance` and `caucus top`: rebalancing plans and hot spots.
+//! `caucus rebalance`: the status and the plans of rebalancing.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::ValueEnum;
 use hyper::Method;
@@ -11,6 +10,7 @@ use super::{fetch_json, get, print, print_response, show, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
+use crate::notice;
 use crate::output::OutputFormat;
 use crate::text;
 
@@ -51,35 +51,6 @@ pub enum RebalanceAction {
     Abort,
 }
 
-/// Options of `caucus top`.
-#[derive(Debug, clap::Args)]
-pub struct Top {
-    /// The unit to rank by load.
-    #[arg(long, value_enum, default_value = "group")]
-    by: TopUnit,
-    /// The maximum number of rows.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    limit: u32,
-    /// The refresh interval. The command repeats until Ctrl-C.
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
-    every: Option<u64>,
-    #[command(flatten)]
-    target: ClientArgs,
-}
-
-/// The unit by which requests are aggregated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum TopUnit {
-    /// Data groups.
-    Group,
-    /// Vnodes of the ring. A split vnode has one row for each of its groups.
-    Vnode,
-    /// The directories of the busiest keys.
-    Directory,
-    /// The busiest keys, estimated by sampling.
-    Key,
-}
-
 /// Runs `caucus rebalance`.
 pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
     let is_apply = args.what == RebalanceAction::Apply;
@@ -103,21 +74,6 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
     print_response(&args.target, &request.repeatable()).await
 }
 
-/// Runs `caucus top`.
-pub(crate) async fn top(args: Top) -> Result<(), Fatal> {
-    let by = args.by.to_possible_value();
-    let by = by.as_ref().map_or("group", |by| by.get_name());
-    let path = format!("/v1/top?by={by}&limit={}", args.limit);
-    loop {
-        print_response(&args.target, &get(path.clone())).await?;
-        let Some(seconds) = args.every else {
-            return Ok(());
-        };
-        tokio::time::sleep(Duration::from_secs(seconds)).await;
-        println!();
-    }
-}
-
 async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     let target = &args.target;
     let mut wanted = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
@@ -134,7 +90,7 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     let epoch = response["epoch"].as_u64();
     show(response, target.output)?;
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
-        eprintln!(
+        notice!(
             "to revert the plan, run `caucus rebalance apply {} --undo`",
             file.display()
         );

@@ -10,7 +10,8 @@ use super::{fetch_json, get, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::output::{OutputFormat, print_bytes};
+use crate::output::{OutputFormat, print_bytes, print_preview};
+use crate::terminal::progress;
 
 /// The time that a recovery may take beyond the request timeout.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -48,18 +49,18 @@ pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
         request.body(body.to_string()).wait(RECOVERY_TIMEOUT)
     };
     let plan = request(json!({ "groups": args.groups })).repeatable();
-    let plan = fetch_json(target, &plan).await?;
+    let plan = progress::during("inspecting the replicas", fetch_json(target, &plan)).await?;
     if args.dry_run {
         return show(&plan, target.output);
     }
-    eprint!("{}", text(&plan));
+    print_preview(&plan, &text(&plan))?;
     if !args.yes {
         confirm()?;
     }
     let before = fetch_json(target, &get("/v1/cluster".to_owned())).await?;
     let groups: Vec<&Value> = items(&plan["groups"]).map(|it| &it["group"]).collect();
     let confirmed = json!({ "groups": groups, "lost_nodes": plan["lost_nodes"] });
-    let report = fetch_json(target, &request(confirmed)).await?;
+    let report = progress::during("recovering", fetch_json(target, &request(confirmed))).await?;
     show(&report, target.output)?;
     match args.wait {
         true => {
@@ -125,6 +126,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 fn show(report: &Value, form: OutputFormat) -> Result<(), Fatal> {
     match form {
+        form if form.is_terminal_view() => form.print(report),
         OutputFormat::Table => print_bytes(text(report).as_bytes()),
         OutputFormat::Json | OutputFormat::Yaml => form.print(report),
     }
@@ -156,6 +158,13 @@ fn text(report: &Value) -> String {
             "  Group {group} continues from node {node}. {loss}"
         ));
     }
+    lines.extend(transaction_notes(report));
+    lines.join("\n") + "\n"
+}
+
+/// Describes the cross-group transactions that a recovery leaves partly applied.
+pub(crate) fn transaction_notes(report: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
     let partial = &report["partial_transactions"];
     if items(partial).next().is_some() {
         let revisions = listed(partial, REVISIONS_SHOWN_MAX);
@@ -170,7 +179,7 @@ fn text(report: &Value) -> String {
         ),
         None => "  No cross-group transaction is partly applied.".to_owned(),
     });
-    lines.join("\n") + "\n"
+    lines
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use super::{fetch_json, print, show, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
+use crate::terminal::progress;
 
 const PATH: &str = "/v1/splits";
 /// The time for which a node may scan a directory for split points. It is the longest timeout that a node accepts.
@@ -142,7 +143,7 @@ fn post(path: &str, body: &Value) -> Ask {
 
 /// Sends a change and prints the response. Then waits until the directory `awaited` has no keys left to move.
 async fn send(target: &ClientArgs, request: &Ask, awaited: Option<&str>) -> Result<(), Fatal> {
-    let response = fetch_json(target, request).await?;
+    let response = progress::during("planning the ranges", fetch_json(target, request)).await?;
     let epoch = response["epoch"].as_u64();
     show(response, target.output)?;
     match awaited {

@@ -1,4 +1,4 @@
-//! Human-readable output for operators: short table cells, and a paragraph per problem.
+//! Piped output of the operator commands: short table cells, and a paragraph per problem.
 
 use serde_json::{Value, json};
 

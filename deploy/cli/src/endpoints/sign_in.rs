@@ -1,4 +1,4 @@
-//! Credentials from options, endpoint URLs and the environment, in that order of precedence.
+//! Credentials from options, a context, endpoint URLs and the environment, in that order of precedence.
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
@@ -40,10 +40,18 @@ pub struct SignIn {
 enum CredentialSource {
     Environment,
     Url,
+    Context,
     CommandLine,
 }
 
 impl SignIn {
+    /// Replaces the user with that of a context.
+    pub(crate) fn use_context(&mut self, name: &str, password: Option<&str>) {
+        let user =
+            password.map_or_else(|| name.to_owned(), |password| format!("{name}:{password}"));
+        self.user = Some((user, CredentialSource::Context));
+    }
+
     /// The user name and password, if a user is given.
     pub fn credentials(&self) -> Result<Option<(&str, &str)>, Fatal> {
         self.resolve(None)

@@ -10,6 +10,7 @@ use super::lines::{self, ExportPage};
 use crate::endpoints::{Ask, Cluster, Endpoints};
 use crate::fatal::Fatal;
 use crate::output::print_bytes;
+use crate::terminal::progress;
 
 /// The number of keys per page.
 const PAGE_KEYS: u64 = 1000;
@@ -39,6 +40,9 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let mut pages = Pages::new(format!("/v1/kv?prefix={}", encoded(&args.prefix)), None);
     let (mut count, mut leased) = (0, 0);
+    // The output of a pipeline may appear on the terminal, where a bar would overwrite it.
+    let is_file = std::fs::metadata("/dev/stdout").is_ok_and(|output| output.is_file());
+    let bar = is_file.then(|| progress::transfer("exporting", None));
     while let Some(body) = pages.next(&endpoints).await? {
         let body = std::str::from_utf8(&body).map_err(not_a_listing)?;
         let mut page: ExportPage<'_> = serde_json::from_str(body).map_err(not_a_listing)?;
@@ -51,7 +55,11 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         let items = page.items.iter_mut();
         let text: String = items.map(|item| lines::to_line(item, body)).collect();
         print_bytes(text.as_bytes())?;
+        if let Some(bar) = &bar {
+            bar.inc(text.len() as u64);
+        }
     }
+    drop(bar);
     eprintln!("exported {count} keys");
     if leased > 0 {
         eprintln!(

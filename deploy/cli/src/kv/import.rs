@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 use super::lines::{self, ImportLine, KeyRules};
 use crate::endpoints::Cluster;
 use crate::fatal::Fatal;
+use crate::notice;
 use crate::output::OutputFormat;
 use crate::text;
 use sender::{ChunkOutcome, Sender};
@@ -244,7 +245,7 @@ impl Import {
 
     fn fail(&mut self, number: u64, reason: &str) {
         self.failed += 1;
-        self.bar.suspend(|| eprintln!("line {number}: {reason}"));
+        self.bar.suspend(|| notice!("line {number}: {reason}"));
     }
 
     fn report(self, elapsed: Duration) -> Result<(), Fatal> {
@@ -256,7 +257,7 @@ impl Import {
             ..
         } = self;
         let seconds = elapsed.as_secs_f64();
-        eprintln!("imported {written} keys in {seconds:.1} s, {retries} requests retried");
+        notice!("imported {written} keys in {seconds:.1} s, {retries} requests retried");
         match fatal_error {
             Some(reason) => Err(Fatal::failed(format!(
                 "gave up; the lines after the last reported one were not attempted: {reason}"

@@ -14,6 +14,7 @@ use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
 use crate::json::{JsonShape, Object};
 use crate::output::{OutputFormat, print_bytes};
+use crate::terminal::progress;
 use crate::text::read_bytes;
 
 /// The timeout for deleting a prefix, which is the longest that a node accepts.
@@ -167,7 +168,8 @@ async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
     let path = format!("/v1/txn?timeout={}", PREFIX_TIMEOUT.as_secs());
     let request = Ask::new(Method::POST, path).body(txn.to_string());
     let endpoints = target.cluster.connect()?;
-    let done = endpoints.send_for_json(&request.wait(PREFIX_TIMEOUT)).await;
+    let request = request.wait(PREFIX_TIMEOUT);
+    let done = progress::during("deleting", endpoints.send_for_json(&request)).await;
     let done = done.map_err(|error| match error.is_retryable() {
         true => Fatal::failed(format!(
             "{error}; keys may have been deleted, and running the command again deletes the rest"
@@ -285,9 +287,11 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
     }
     let mut whole = MergedPages::default();
     let mut pages = super::export::Pages::new(base, args.limit);
+    let spinner = progress::spinner("listing");
     while let Some(page) = pages.next(&endpoints).await? {
         whole.add(serde_json::from_slice(&page).map_err(Fatal::failed)?);
     }
+    drop(spinner);
     args.target.output.print(&whole.end())
 }
 

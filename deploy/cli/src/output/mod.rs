@@ -1,4 +1,4 @@
-//! Prints responses to standard output, as a human-readable table or as JSON or YAML. Values are printed verbatim.
+//! Prints responses to standard output, as a terminal view, a plain table, JSON or YAML. Values are printed verbatim.
 
 mod table;
 mod yaml;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::fatal::Fatal;
-use crate::json;
+use crate::{json, terminal, views};
 pub(crate) use table::cell;
 
 /// The output format.
@@ -24,9 +24,31 @@ pub enum OutputFormat {
 }
 
 impl OutputFormat {
-    /// Prints a response, or nothing if it is null.
+    /// Whether responses appear in the command's terminal view.
+    pub fn is_terminal_view(self) -> bool {
+        self == OutputFormat::Table && terminal::is_active()
+    }
+
+    fn view(self, response: &RawValue) -> Option<terminal::Screen> {
+        self.is_terminal_view()
+            .then(|| views::render(response))
+            .flatten()
+    }
+
+    /// Prints one message of a stream.
+    pub(crate) fn print_message(self, message: &RawValue) -> Result<(), Fatal> {
+        match self.view(message) {
+            Some(screen) => screen.print(),
+            None => print_bytes(self.message(message).as_bytes()),
+        }
+    }
+
+    /// Prints a response. A null response appears only in a terminal view.
     pub fn print(self, response: &(impl Serialize + ?Sized)) -> Result<(), Fatal> {
         let response = serde_json::value::to_raw_value(response).map_err(Fatal::failed)?;
+        if let Some(screen) = self.view(&response) {
+            return screen.print();
+        }
         match response.get() {
             "null" => Ok(()),
             _ => print_bytes(self.text(&response).as_bytes()),
@@ -53,8 +75,26 @@ impl OutputFormat {
     }
 }
 
-/// Writes to standard output. A closed pipe (`| head`) ends the process without a message.
+/// Prints the preview of a change to standard error: the command's view on a terminal, and `plain` elsewhere.
+pub(crate) fn print_preview(preview: &impl Serialize, plain: &str) -> Result<(), Fatal> {
+    let preview = serde_json::value::to_raw_value(preview).map_err(Fatal::failed)?;
+    match views::render(&preview).filter(|_| terminal::stderr_is_active()) {
+        Some(screen) => eprintln!("{}", screen.text()),
+        None => eprint!("{plain}"),
+    }
+    Ok(())
+}
+
+/// Writes to standard output, and escapes control characters on a terminal.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Fatal> {
+    match terminal::is_active() {
+        true => print_verbatim(terminal::escape_bytes(bytes).as_bytes()),
+        false => print_verbatim(bytes),
+    }
+}
+
+/// Writes to standard output. A closed pipe (`| head`) ends the process without a message.
+pub(crate) fn print_verbatim(bytes: &[u8]) -> Result<(), Fatal> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),

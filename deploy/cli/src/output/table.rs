@@ -1,4 +1,4 @@
-//! Formats responses as human-readable tables.
+//! Formats responses as plain tables for pipes. Scripts depend on this layout.
 
 use std::fmt::Write as _;
 

@@ -5,7 +5,8 @@ use serde_json::value::RawValue;
 
 use crate::endpoints::{Ask, Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
-use crate::output::{OutputFormat, print_bytes};
+use crate::notice;
+use crate::output::OutputFormat;
 use crate::stream::MessageStream;
 
 /// The delay before a closed stream is reopened.
@@ -17,9 +18,16 @@ pub struct RecipeArgs {
     #[command(flatten)]
     pub(super) cluster: Cluster,
 
-    /// The output format.
-    #[arg(short, long, value_enum, default_value = "json")]
+    /// The output format [default: table on a terminal, otherwise json].
+    #[arg(short, long, value_enum, default_value = default_output(), hide_default_value = true)]
     pub(super) output: OutputFormat,
+}
+
+fn default_output() -> &'static str {
+    match crate::terminal::is_active() {
+        true => "table",
+        false => "json",
+    }
 }
 
 /// A request built from the command line.
@@ -84,7 +92,7 @@ impl RecipeArgs {
             match self.follow_once(&endpoints, path, id, &mut last).await {
                 Ok(()) => {}
                 Err(error) if error.is_retryable() => {
-                    eprintln!("{error}; trying another node");
+                    notice!("{error}; trying another node");
                     endpoints.leave(endpoints.in_use());
                 }
                 Err(error) => return Err(error.into()),
@@ -102,7 +110,7 @@ impl RecipeArgs {
     ) -> Result<(), Error> {
         let mut messages = MessageStream::open(endpoints, path, *last).await?;
         while let Some(message) = messages.next().await? {
-            if print_bytes(self.output.message(&message.text).as_bytes()).is_err() {
+            if self.output.print_message(&message.text).is_err() {
                 // Standard output is closed.
                 std::process::exit(0);
             }

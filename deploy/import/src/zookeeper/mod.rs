@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
 use caucus_cli::output::OutputFormat;
 use serde_json::json;
 
@@ -101,7 +102,7 @@ pub struct Args {
 impl Args {
     fn report_progress(&self, what: &str) {
         if !self.quiet {
-            eprintln!("{what}");
+            notice!("{what}");
         }
     }
 }
@@ -122,7 +123,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         None => copy_ensemble(&args).await?,
     };
     for warning in acl_warnings::summarize(&tree.znodes) {
-        eprintln!("warning: {warning}");
+        notice!("warning: {warning}");
     }
     args.output.print(&json!({
         "nodes": tree.znodes.len(),
@@ -140,7 +141,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 async fn copy_data_dir(args: &Args, dir: &Path) -> Result<(SourceTree, PassTotals), Fatal> {
-    let mut warn = |warning: String| eprintln!("warning: {warning}");
+    let mut warn = |warning: String| notice!("warning: {warning}");
     let loaded = data_dir::load(dir, args.data_log_dir.as_deref(), &mut warn);
     let loaded = loaded.map_err(Fatal::setup)?;
     let tree = loaded.tree;

@@ -12,6 +12,7 @@ use caucus_api::znode;
 use caucus_backup::{RestoreTarget as _, revision_floor};
 use caucus_cli::backup::{Remote, begin};
 use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
 use caucus_zookeeper::Acl;
 use serde_json::json;
 
@@ -50,7 +51,7 @@ impl TargetTree {
         let mut remote = Remote::new(args.cluster.connect()?);
         let keeps_zxids = remote.keep_zxids(0).await?;
         if !keeps_zxids {
-            eprintln!(
+            notice!(
                 "warning: the cluster is below format level 10, so the znodes receive new zxids and the order of their zxids is lost; see `caucus cluster upgrade`"
             );
         }

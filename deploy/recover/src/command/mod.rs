@@ -11,6 +11,7 @@ use caucus_backup::{BackupOptions, Destination, Manifest};
 use caucus_cli::backup::read_key;
 use caucus_cli::clock::unix_ms;
 use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
 use caucus_cli::output::{OutputFormat, print_bytes};
 use caucus_cli::run::block_on_main_thread;
 use caucus_engine::Engine;
@@ -137,7 +138,7 @@ pub fn run(args: RecoverArgs) -> Result<(), Fatal> {
         let written = block_on_main_thread(write(to, &source, &options));
         source.bar.finish_and_clear();
         let name = written?.id;
-        eprintln!("wrote the backup {name}; load it into a new cluster with `caucus restore {to}`");
+        notice!("wrote the backup {name}; load it into a new cluster with `caucus restore {to}`");
         backup = Some(name);
     }
     match is_table {
@@ -208,7 +209,7 @@ fn plan(
         }
     });
     bar.finish_and_clear();
-    let warn = |_: &_| unusable.iter().for_each(|why| eprintln!("warning: {why}"));
+    let warn = |_: &_| unusable.iter().for_each(|why| notice!("warning: {why}"));
     let mut recovery = planned.inspect_err(warn)?;
     recovery.report.warnings.splice(..0, unusable);
     Ok(recovery)
@@ -249,7 +250,7 @@ async fn write(
             created => break created?,
         }
         if waited_s == 0 {
-            eprintln!(
+            notice!(
                 "waiting up to a minute for the claim of another or an interrupted run to expire"
             );
         }
@@ -257,7 +258,7 @@ async fn write(
         tokio::time::sleep(Duration::from_secs(1)).await;
     };
     for warning in &created.warnings {
-        eprintln!("warning: {warning}");
+        notice!("warning: {warning}");
     }
     let missing = || Fatal::failed("another process has written a backup to this destination");
     created.backups.pop().ok_or_else(missing)

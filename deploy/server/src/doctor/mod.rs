@@ -19,9 +19,11 @@ mod watchdog;
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use caucus_cli::context::ContextSelection;
 use caucus_cli::endpoints::{Cluster, SignIn, TlsArgs};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::output::{OutputFormat, print_bytes};
+use caucus_cli::terminal::progress;
 
 use self::finding::{Severity, to_json, to_text, worst};
 use self::machine::LocalMachine;
@@ -33,7 +35,7 @@ const ENDPOINT: &str = "http://127.0.0.1:7400";
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Comma-separated node URLs, `http://HOST:PORT`; any node is sufficient. The default is the local node from the
-    /// configuration, or `http://127.0.0.1:7400`.
+    /// configuration, the current context, or `http://127.0.0.1:7400`.
     #[arg(
         long,
         env = caucus_cli::endpoints::variable("CAUCUS_ENDPOINTS"),
@@ -54,6 +56,9 @@ pub struct Args {
     /// The credentials.
     #[command(flatten)]
     sign_in: SignIn,
+
+    #[command(flatten)]
+    context: ContextSelection,
 
     /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
@@ -79,20 +84,26 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         ([], None) => vec![ENDPOINT.to_owned()],
         (named, _) => named.to_vec(),
     };
-    let cluster = Cluster {
+    let mut cluster = Cluster {
         endpoints,
         timeout: args.timeout,
-        tls: args.tls,
+        tls: args.tls.clone(),
         sign_in: args.sign_in,
     };
+    if machine.is_none() || args.context.is_explicit() {
+        args.context.apply(&mut cluster)?;
+    }
+    let spinner = progress::spinner("running the checks");
     let watch = Duration::from_secs(args.watch);
     let mut findings = cluster::examine(&cluster, watch).await?;
     // The machine is checked last, because the disk test affects the nodes on the same disk.
     if let Some(machine) = machine {
-        findings.extend(machine.examine(cluster.tls).await);
+        findings.extend(machine.examine(args.tls).await);
     }
+    drop(spinner);
     findings.sort_by_key(|finding| Reverse(finding.severity));
     match args.output {
+        form if form.is_terminal_view() => form.print(&to_json(&findings))?,
         OutputFormat::Table => print_bytes(to_text(&findings).as_bytes())?,
         OutputFormat::Json | OutputFormat::Yaml => args.output.print(&to_json(&findings))?,
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_cli::endpoints::{Ask, Cluster};
+use caucus_cli::endpoints::{Ask, Cluster, SignIn};
 use futures::future::join_all;
 use hyper::Method;
 use serde_json::Value;
@@ -84,7 +84,8 @@ async fn scrape(address: &str, options: &Cluster, begun: Instant) -> Result<Scra
         endpoints: vec![format!("{scheme}://{address}")],
         timeout: options.timeout.min(SCRAPE_TIMEOUT_S),
         tls: options.tls.clone(),
-        sign_in: options.sign_in.clone(),
+        // Metrics require no authentication, and this address is not one of the given endpoints.
+        sign_in: SignIn::default(),
     };
     let endpoints = node.connect().map_err(|fatal| fatal.message)?;
     let request = Ask::new(Method::GET, "/metrics".to_owned());

@@ -9,7 +9,7 @@ use self::pages::UndoRequest;
 use self::summary::UndoSummary;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
-use crate::output::OutputFormat;
+use crate::output::{OutputFormat, print_preview};
 
 /// Options of `caucus kv undo`.
 #[derive(Debug, clap::Args)]
@@ -85,7 +85,7 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     preview.check_retention()?;
     if !args.yes {
         let text = serde_json::value::to_raw_value(&preview).map_err(Fatal::failed)?;
-        eprintln!("{}", OutputFormat::Table.text(&text));
+        print_preview(&preview, &(OutputFormat::Table.text(&text) + "\n"))?;
         confirm(writes)?;
     }
     request.dry_run = false;

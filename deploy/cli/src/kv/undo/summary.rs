@@ -8,6 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::pages::UndoPage;
 use crate::fatal::Fatal;
+use crate::notice;
 
 const WRITES: [&str; 3] = ["recreate", "revert", "delete"];
 const ENDED_LEASE: &str = "skip_ended_lease";
@@ -109,15 +110,15 @@ impl UndoSummary {
         if let (Some(requested), Some(time)) = (requested_time, &self.to_time)
             && second(requested) != second(time)
         {
-            eprintln!("warning: the last known state before {requested} is that of {time}");
+            notice!("warning: the last known state before {requested} is that of {time}");
         }
         if self.counts[ENDED_LEASE] > 0 {
-            eprintln!(
+            notice!(
                 "note: keys whose lease has ended are skipped; --detach-ended-leases restores them as permanent keys"
             );
         }
         if self.counts[RESERVED] > 0 {
-            eprintln!("note: keys under /@ belong to recipes and ZooKeeper trees, and are skipped");
+            notice!("note: keys under /@ belong to recipes and ZooKeeper trees, and are skipped");
         }
     }
 }

@@ -5,15 +5,18 @@ use toml::Table;
 const PREFIX: &str = "CAUCUS_";
 
 /// Variables of the command line and of test builds, without the prefix.
-const OTHER_NAMES: [&str; 10] = [
+const OTHER_NAMES: [&str; 13] = [
     "CACERT",
     "CERT",
     "CONFIG",
+    "CONTEXT",
+    "CONTEXTS_FILE",
     "ENDPOINTS",
     "FAIL_POINTS",
     "IMPORT_AUTH",
     "KEY",
     "PASSWORD",
+    "PLAIN",
     "PLANTED",
     "USER",
 ];

@@ -1,0 +1,232 @@
+//! `caucus events`: the timeline of a cluster.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{get, is_unknown_route};
+use crate::client_args::ClientArgs;
+use crate::clock::unix_ms;
+use crate::compact::parse_seconds;
+use crate::endpoints::{Ask, Endpoints};
+use crate::fatal::Fatal;
+use crate::kv::encoded;
+use crate::notice;
+use crate::output::{OutputFormat, print_bytes};
+use crate::terminal::{self, Screen, Tone, escape_line, items, plain, units};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The overlap of consecutive polls, which covers clock skew and briefly unreachable nodes.
+const OVERLAP_MS: u64 = 300_000;
+/// The most events that a response can contain.
+const EVENTS_MAX: u16 = 10_000;
+
+/// Options of `caucus events`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  caucus events --since 1h --kind election,node_down
+  caucus events --follow -o json")]
+pub struct EventsArgs {
+    /// Keep printing new events until Ctrl-C.
+    #[arg(short, long)]
+    follow: bool,
+    /// The maximum age of events, such as 90s, 30m, 1h or 7d.
+    #[arg(long, value_name = "AGE", value_parser = parse_seconds)]
+    since: Option<u64>,
+    /// Comma-separated kinds, such as node_down, or categories: node, election, move, split, backup and cluster.
+    #[arg(long)]
+    kind: Vec<String>,
+    /// The ID of the node that events must concern.
+    #[arg(long)]
+    node: Option<u32>,
+    /// The ID of the group that events must concern; 0 for the placement group.
+    #[arg(long)]
+    group: Option<u32>,
+    /// The maximum number of recent events.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=i64::from(EVENTS_MAX)))]
+    limit: u16,
+    #[command(flatten)]
+    target: ClientArgs,
+}
+
+impl EventsArgs {
+    fn request(&self, since_ms: u64) -> Ask {
+        // A follower must know all older events, or its next poll would print them as new.
+        let limit = if self.follow { EVENTS_MAX } else { self.limit };
+        let mut path = format!("/v1/events?limit={limit}&since_ms={since_ms}");
+        path.extend(self.node.map(|node| format!("&node={node}")));
+        path.extend(self.group.map(|group| format!("&group={group}")));
+        if !self.kind.is_empty() {
+            path += &format!("&kind={}", encoded(&self.kind.join(",")));
+        }
+        get(path)
+    }
+}
+
+/// The position in the timeline.
+#[derive(Default)]
+struct EventCursor {
+    since_ms: u64,
+    /// The times of the known events since `since_ms`, by ID.
+    seen: HashMap<String, u64>,
+    /// The warnings of the last poll, which are not repeated.
+    warnings: Vec<String>,
+}
+
+impl EventCursor {
+    /// Returns the unseen events of a response, oldest first.
+    fn advance<'a>(&mut self, page: &'a Value) -> Vec<&'a Value> {
+        let events = items(&page["events"]).iter().rev();
+        let unseen = events
+            .filter(|it| self.seen.insert(plain(&it["id"]), time_ms(it)).is_none())
+            .collect();
+        self.since_ms = self.since_ms.max(time_ms(page).saturating_sub(OVERLAP_MS));
+        self.seen.retain(|_, time_ms| *time_ms >= self.since_ms);
+        unseen
+    }
+
+    fn warn(&mut self, warnings: Vec<String>) {
+        for warning in warnings.iter().filter(|it| !self.warnings.contains(it)) {
+            notice!("warning: {warning}");
+        }
+        self.warnings = warnings;
+    }
+}
+
+fn time_ms(value: &Value) -> u64 {
+    value["time_ms"].as_u64().unwrap_or(0)
+}
+
+fn missing_nodes(page: &Value) -> Vec<String> {
+    let warning = |it: &Value| {
+        format!(
+            "events of node {} may be missing ({})",
+            it["node"],
+            plain(&it["reason"])
+        )
+    };
+    items(&page["missing"]).iter().map(warning).collect()
+}
+
+/// Runs `caucus events`.
+pub(crate) async fn run(args: EventsArgs) -> Result<(), Fatal> {
+    let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
+    let since_ms = args.since.map_or(0, |seconds| {
+        unix_ms().saturating_sub(seconds.saturating_mul(1000))
+    });
+    let page = first_page(&endpoints, &args.request(since_ms)).await?;
+    let mut cursor = EventCursor {
+        since_ms,
+        ..EventCursor::default()
+    };
+    cursor.warn(missing_nodes(&page));
+    if output != OutputFormat::Table && !args.follow {
+        return output.print(&page);
+    }
+    let events = cursor.advance(&page);
+    for event in &events[events.len().saturating_sub(args.limit.into())..] {
+        print(event, output)?;
+    }
+    if args.follow {
+        follow(&args, &endpoints, cursor).await
+    } else if events.is_empty() {
+        terminal::say("No events match.")
+    } else if page["more"] == true {
+        terminal::say("A higher --limit shows older events.")
+    } else {
+        Ok(())
+    }
+}
+
+/// Finds an endpoint that serves events. During a rolling upgrade, only some do.
+async fn first_page(endpoints: &Endpoints, request: &Ask) -> Result<Value, Fatal> {
+    for _ in 0..endpoints.len() {
+        match endpoints.send_for_json(request).await {
+            Err(error) if is_unknown_route(&error) => endpoints.leave(endpoints.in_use()),
+            response => return Ok(response?),
+        }
+    }
+    Err(Fatal::failed(
+        "the endpoints run an earlier release, which records no events; upgrade them first",
+    ))
+}
+
+async fn follow(
+    args: &EventsArgs,
+    endpoints: &Endpoints,
+    mut cursor: EventCursor,
+) -> Result<(), Fatal> {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match endpoints
+            .send_for_json(&args.request(cursor.since_ms))
+            .await
+        {
+            Ok(page) => {
+                let mut warnings = missing_nodes(&page);
+                if page["more"] == true {
+                    warnings.push(format!(
+                        "more than {EVENTS_MAX} recent events match, so some may be skipped"
+                    ));
+                }
+                cursor.warn(warnings);
+                for event in cursor.advance(&page) {
+                    print(event, args.target.output)?;
+                }
+            }
+            Err(error) if error.is_retryable() || is_unknown_route(&error) => {
+                let cause = error.code().unwrap_or("no response");
+                cursor.warn(vec![format!(
+                    "events are unavailable ({cause}); the command keeps retrying"
+                )]);
+                endpoints.leave(endpoints.in_use());
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn print(event: &Value, output: OutputFormat) -> Result<(), Fatal> {
+    if output != OutputFormat::Table {
+        return output
+            .print_message(&serde_json::value::to_raw_value(event).map_err(Fatal::failed)?);
+    }
+    let time = units::timestamp(time_ms(event));
+    let [severity, category, kind, message] =
+        ["severity", "category", "kind", "message"].map(|name| escape_line(&plain(&event[name])));
+    if !output.is_terminal_view() {
+        return print_bytes(format!("{time}\t{severity}\t{kind}\t{message}\n").as_bytes());
+    }
+    let mut screen = Screen::new();
+    screen.span(Tone::Faint, &time);
+    screen.span(Tone::Title, &format!("  {category:8}  "));
+    screen.paragraph(Tone::of_status(&severity), &message);
+    screen.print()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_event_is_returned_once_even_if_it_arrives_late() {
+        let mut cursor = EventCursor::default();
+        let mut poll = |now: u64, times: &[u64]| -> Vec<u64> {
+            let events: Value = times
+                .iter()
+                .map(|time| json!({"id": time, "time_ms": time}))
+                .collect();
+            let page = json!({"time_ms": now, "events": events});
+            cursor.advance(&page).into_iter().map(time_ms).collect()
+        };
+        assert_eq!(poll(30, &[30, 10]), [10, 30]);
+        assert_eq!(poll(OVERLAP_MS + 30, &[40, 30, 20, 10]), [20, 40]);
+        // The next endpoint has a slower clock.
+        assert_eq!(poll(50, &[50, 40, 30]), [50]);
+        assert_eq!((cursor.since_ms, cursor.seen.len()), (30, 3));
+    }
+}

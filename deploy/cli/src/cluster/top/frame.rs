@@ -1,0 +1,205 @@
+//! One frame of `caucus top`.
+
+use console::truncate_str;
+use serde_json::{Value, json};
+
+use crate::clock::unix_ms;
+use crate::endpoints::Error;
+use crate::terminal::CellFormat::{Bytes, ErrorRate, Latency, Name, Rate, Seconds, Status};
+use crate::terminal::{Column, Screen, Tone, items, units};
+
+/// The lines of a frame that are not rows of nodes or hot spots.
+const FIXED_LINES: usize = 14;
+
+const TRAFFIC: &[Column] = &[
+    ("Protocol", "protocol", Name),
+    ("Node", "node", Name),
+    ("Name", "name", Name),
+    ("Requests/s", "current.total.requests_per_s", Rate),
+    ("Errors/s", "current.total.errors_per_s", ErrorRate),
+    ("p50", "current.total.p50_ms", Latency),
+    ("p99", "current.total.p99_ms", Latency),
+    ("Uptime", "uptime_s", Seconds),
+    ("No data", "reason", Status),
+];
+
+const LOAD: &[Column] = &[
+    ("Vnode", "vnode", Name),
+    ("Group", "group", Name),
+    ("Requests/s", "requests_per_s", Rate),
+    ("Reads/s", "reads_per_s", Rate),
+    ("Writes/s", "writes_per_s", Rate),
+    ("Size", "bytes", Bytes),
+    ("Directory", "directory", Name),
+    ("Key", "key", Name),
+];
+
+/// The responses for one frame. Either may fail without the other.
+pub(super) struct TopSample {
+    pub(super) traffic: Result<Value, Error>,
+    pub(super) load: Result<Value, Error>,
+}
+
+impl TopSample {
+    /// Draws the frame. A live view has a `height`, which the nodes share with the hot spots.
+    pub(super) fn draw(&self, screen: &mut Screen, endpoint: &str, height: Option<usize>) {
+        let how_to_exit = height.map_or("", |_| "  Ctrl-C exits");
+        screen.span(Tone::Title, endpoint);
+        screen.line(
+            Tone::Faint,
+            &format!("  {}{how_to_exit}", units::timestamp(unix_ms())),
+        );
+        match &self.traffic {
+            Ok(traffic) => {
+                draw_totals(screen, traffic);
+                draw_nodes(
+                    screen,
+                    traffic,
+                    height.map_or(usize::MAX, |rows| {
+                        (rows.saturating_sub(FIXED_LINES) / 2).max(3)
+                    }),
+                );
+            }
+            Err(error) if crate::cluster::is_unknown_route(error) => {
+                screen.paragraph(
+                    Tone::Faint,
+                    "This node runs an earlier release, which reports no latency or errors.",
+                );
+            }
+            Err(error) => screen.paragraph(Tone::Bad, &format!("Traffic is unavailable: {error}")),
+        }
+        screen.gap();
+        match self.load.as_ref().map(items) {
+            Ok([]) => screen.line(Tone::Normal, "The latest sample contains no hot spots."),
+            Ok(rows) => screen.table(rows, LOAD),
+            Err(error) => {
+                screen.paragraph(Tone::Bad, &format!("Hot spots are unavailable: {error}"))
+            }
+        }
+    }
+}
+
+fn requests(rates: &Value) -> f64 {
+    rates["requests_per_s"].as_f64().unwrap_or(0.0)
+}
+
+fn draw_totals(screen: &mut Screen, traffic: &Value) {
+    let history: Vec<f64> = items(&traffic["history"])
+        .iter()
+        .map(|step| requests(&step["total"]))
+        .collect();
+    let peak = history.iter().copied().fold(0.0, f64::max);
+    if peak > 0.0 {
+        let bars = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+        let chart: String = history
+            .iter()
+            .map(|rate| bars[(rate / peak * 7.0).round() as usize])
+            .collect();
+        screen.span(Tone::Good, &chart);
+        screen.line(
+            Tone::Faint,
+            &format!("  5-minute peak: {} requests/s", units::rate(peak)),
+        );
+    }
+    let rows = ["http", "etcd", "zookeeper", "total"]
+        .map(|name| json!({ "protocol": name, "current": { "total": traffic["current"][name] } }));
+    screen.gap();
+    screen.table(&rows, TRAFFIC);
+}
+
+/// Draws the nodes in ID order. If they do not fit, the unresponsive and the busiest ones are kept.
+fn draw_nodes(screen: &mut Screen, traffic: &Value, rows_max: usize) {
+    let mut nodes = items(&traffic["nodes"]).to_vec();
+    nodes.sort_by(|a, b| {
+        requests(&b["current"]["total"]).total_cmp(&requests(&a["current"]["total"]))
+    });
+    let mut nodes = [items(&traffic["missing"]), &nodes].concat();
+    let hidden = nodes.len().saturating_sub(rows_max);
+    nodes.truncate(rows_max);
+    nodes.sort_by_key(|node| node["node"].as_u64());
+    screen.gap();
+    screen.table(&nodes, TRAFFIC);
+    if hidden > 0 {
+        screen.line(Tone::Faint, &omitted(hidden, "more node"));
+    }
+}
+
+fn omitted(count: usize, noun: &str) -> String {
+    format!(
+        "The option --once shows {}.",
+        units::counted(count as u64, noun)
+    )
+}
+
+/// Returns the sequences that overwrite the previous frame. The last row and column stay free, so nothing wraps or scrolls.
+pub(super) fn redraw(screen: &Screen, rows: usize, columns: usize) -> String {
+    let mut lines: Vec<String> = screen.text().lines().map(str::to_owned).collect();
+    if lines.len() >= rows {
+        let hidden = lines.drain(rows.saturating_sub(2)..).count();
+        lines.push(omitted(hidden, "more line"));
+    }
+    let lines = lines
+        .iter()
+        .map(|line| truncate_str(line, columns.max(2) - 1, "…") + "\x1b[K\n");
+    format!("\x1b[H{}\x1b[J", lines.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::endpoints::Problem;
+
+    fn refused(code: &str) -> Result<Value, Error> {
+        Err(Error::Refused(Problem {
+            code: code.to_owned(),
+            ..Problem::default()
+        }))
+    }
+
+    fn frame(traffic: Result<Value, Error>, load: Result<Value, Error>) -> String {
+        let mut screen = Screen::of_width(80);
+        TopSample { traffic, load }.draw(&mut screen, "http://a", Some(24));
+        redraw(&screen, 24, 80)
+    }
+
+    #[test]
+    fn each_half_of_a_frame_works_without_the_other() {
+        let old = frame(
+            refused("not_found"),
+            Ok(json!([{"group": 1, "reads_per_s": 1234.0}])),
+        );
+        assert!(
+            old.contains("earlier release") && old.contains("1,234"),
+            "{old}"
+        );
+        let outage = frame(
+            Ok(json!({"current": {"total": {"p99_ms": 2500}}})),
+            refused("unavailable"),
+        );
+        assert!(
+            outage.contains("2.5 s") && outage.contains("Hot spots are unavailable"),
+            "{outage}"
+        );
+    }
+
+    #[test]
+    fn a_large_cluster_fits_the_terminal() {
+        let nodes: Value = (1..100)
+            .map(|id| json!({"node": id, "current": {"total": {"requests_per_s": id}}}))
+            .collect();
+        let traffic = json!({"nodes": nodes, "missing": [{"node": 100, "reason": "timeout"}]});
+        let shown = frame(
+            Ok(traffic),
+            Ok(vec![json!({"key": "東".repeat(99)}); 50].into()),
+        );
+        assert_eq!(shown.matches('\n').count(), 23);
+        assert!(
+            shown
+                .lines()
+                .all(|line| console::measure_text_width(line) < 80)
+        );
+        for expected in ["timeout", "99.0", "95 more nodes", "東…", "more lines"] {
+            assert!(shown.contains(expected), "{expected}: {shown}");
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The file that stores the contexts.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::fatal::Fatal;
+use crate::text;
+
+/// The contents of the file.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct ContextFile {
+    pub(super) current: Option<String>,
+    pub(super) contexts: BTreeMap<String, SavedContext>,
+}
+
+/// The connection settings of one cluster.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SavedContext {
+    pub(super) endpoints: Vec<String>,
+    pub(super) cacert: Option<PathBuf>,
+    pub(super) cert: Option<PathBuf>,
+    pub(super) key: Option<PathBuf>,
+    pub(super) user: Option<String>,
+    pub(super) password: Option<String>,
+}
+
+fn location() -> Option<PathBuf> {
+    let path = |name| {
+        std::env::var_os(name)
+            .filter(|it| !it.is_empty())
+            .map(PathBuf::from)
+    };
+    path("CAUCUS_CONTEXTS_FILE").or_else(|| {
+        let base = path("XDG_CONFIG_HOME").filter(|base| base.is_absolute());
+        let base = base.or_else(|| Some(path("HOME")?.join(".config")))?;
+        Some(base.join("caucus/contexts.toml"))
+    })
+}
+
+fn file_error(path: &Path, reason: impl std::fmt::Display) -> Fatal {
+    Fatal::setup(format!("{}: {reason}", path.display()))
+}
+
+impl ContextFile {
+    /// Reads the user's contexts.
+    pub(super) fn load() -> Result<ContextFile, Fatal> {
+        location().map_or_else(
+            || Ok(ContextFile::default()),
+            |path| ContextFile::read(&path),
+        )
+    }
+
+    fn read(path: &Path) -> Result<ContextFile, Fatal> {
+        // A service account may have no accessible home directory.
+        let absent = [
+            ErrorKind::NotFound,
+            ErrorKind::NotADirectory,
+            ErrorKind::PermissionDenied,
+        ];
+        let metadata = match fs::metadata(path) {
+            Err(error) if absent.contains(&error.kind()) => return Ok(ContextFile::default()),
+            other => other.map_err(|error| file_error(path, error))?,
+        };
+        if !metadata.is_file() {
+            return Err(file_error(path, "the contexts must be in a regular file"));
+        }
+        if metadata.mode() & 0o077 != 0 {
+            return Err(file_error(
+                path,
+                "other users have access to this file of credentials; run `chmod 600` on it",
+            ));
+        }
+        let text = text::read(path)?;
+        // The parser's own message could quote a password.
+        toml::from_str(&text).map_err(|error| {
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            let line = before.filter(|byte| *byte == b'\n').count() + 1;
+            let expected = "a context is a TOML table with the list `endpoints` and the optional strings `cacert`, `cert`, \
+                            `key`, `user` and `password`";
+            file_error(path, format!("line {line} is invalid: {expected}"))
+        })
+    }
+
+    /// Changes the file atomically. A lock on its directory serializes concurrent commands.
+    pub(super) fn update(
+        change: impl FnOnce(&mut ContextFile) -> Result<(), Fatal>,
+    ) -> Result<(), Fatal> {
+        let path = location().ok_or_else(|| {
+            Fatal::setup("the contexts have no location: set HOME or CAUCUS_CONTEXTS_FILE")
+        })?;
+        // A symbolic link keeps pointing to the file.
+        let resolved = fs::canonicalize(&path).or_else(|_| std::path::absolute(&path));
+        let path = resolved.map_err(|error| file_error(&path, error))?;
+        let _lock =
+            lock(path.parent().unwrap_or(&path)).map_err(|error| file_error(&path, error))?;
+        let mut file = ContextFile::read(&path)?;
+        change(&mut file)?;
+        let text = toml::to_string(&file).map_err(|error| file_error(&path, error))?;
+        replace(&path, &text).map_err(|error| file_error(&path, error))
+    }
+
+    pub(super) fn named(&self, name: &str) -> Result<&SavedContext, Fatal> {
+        let missing = || format!("the context `{name}` does not exist; see `caucus context list`");
+        self.contexts
+            .get(name)
+            .ok_or_else(|| Fatal::setup(missing()))
+    }
+}
+
+fn lock(directory: &Path) -> io::Result<File> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)?;
+    let directory = File::open(directory)?;
+    directory.lock()?;
+    Ok(directory)
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension(format!("{:x}.tmp", fastrand::u64(..)));
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)?;
+    file.write_all(text.as_bytes())
+        .and_then(|()| file.sync_all())
+        .and_then(|()| fs::rename(&temporary, path))
+        .inspect_err(|_| drop(fs::remove_file(&temporary)))
+}

@@ -1,0 +1,8 @@
+//! Named contexts: the saved endpoints, certificates and credentials of clusters.
+
+mod command;
+mod file;
+mod selection;
+
+pub use command::{Command, run};
+pub use selection::ContextSelection;

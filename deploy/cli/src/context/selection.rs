@@ -1,0 +1,90 @@
+//! Decides whether a context applies to a command.
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+
+use super::file::ContextFile;
+use crate::endpoints::{Cluster, variable};
+use crate::fatal::Fatal;
+
+/// The option `--context`, and the sources of the options that compete with it.
+#[derive(Debug)]
+pub struct ContextSelection {
+    matches: ArgMatches,
+}
+
+impl ContextSelection {
+    /// Whether the command line names a context.
+    pub fn is_explicit(&self) -> bool {
+        self.has_option("context")
+    }
+
+    fn has_option(&self, id: &str) -> bool {
+        self.matches.value_source(id) == Some(ValueSource::CommandLine)
+    }
+
+    /// Applies the selected context. A context that does not supply the endpoints supplies nothing, so that its credentials
+    /// never reach another cluster.
+    pub fn apply(&self, cluster: &mut Cluster) -> Result<(), Fatal> {
+        match (self.matches.value_source("endpoints"), self.is_explicit()) {
+            (Some(ValueSource::CommandLine), true) => {
+                return Err(Fatal::setup(
+                    "--context and --endpoints cannot be combined: a context has its own endpoints",
+                ));
+            }
+            (Some(ValueSource::CommandLine | ValueSource::EnvVariable), false) => return Ok(()),
+            _ => {}
+        }
+        let file = ContextFile::load()?;
+        let Some(name) = self.matches.get_one("context").or(file.current.as_ref()) else {
+            return Ok(());
+        };
+        let context = file.named(name)?;
+        if context.cert.is_some() != context.key.is_some() {
+            return Err(Fatal::setup(format!(
+                "the context `{name}` must have both `cert` and `key`, or neither"
+            )));
+        }
+        cluster.endpoints.clone_from(&context.endpoints);
+        if context.cacert.is_some() && !self.has_option("tls_ca") {
+            cluster.tls.tls_ca.clone_from(&context.cacert);
+        }
+        if context.cert.is_some() && !self.has_option("tls_cert") {
+            cluster.tls.tls_cert.clone_from(&context.cert);
+            cluster.tls.tls_key.clone_from(&context.key);
+        }
+        if let Some(user) = context.user.as_ref().filter(|_| !self.has_option("user")) {
+            cluster
+                .sign_in
+                .use_context(user, context.password.as_deref());
+        }
+        Ok(())
+    }
+}
+
+// The derived implementations do not keep the source of a value.
+impl FromArgMatches for ContextSelection {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(ContextSelection {
+            matches: matches.clone(),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.matches.clone_from(matches);
+        Ok(())
+    }
+}
+
+impl Args for ContextSelection {
+    fn augment_args(command: Command) -> Command {
+        let option = Arg::new("context").long("context").value_name("NAME");
+        let option = option
+            .help("The saved endpoints and credentials to use [default: the current context]");
+        command.arg(option.env(variable("CAUCUS_CONTEXT")))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}

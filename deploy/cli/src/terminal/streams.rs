@@ -1,0 +1,74 @@
+//! Detects the terminal and its capabilities, and prints single messages.
+
+use std::io::{IsTerminal as _, stderr, stdout};
+
+use console::Term;
+
+use super::{Screen, Tone, escape_bytes};
+use crate::fatal::Fatal;
+
+/// The rows and columns of a terminal that does not report its size.
+const DEFAULT_SIZE: (u16, u16) = (24, 80);
+
+fn is_set(variable: &str) -> bool {
+    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
+}
+
+/// Whether standard output is formatted for a terminal.
+pub fn is_active() -> bool {
+    stdout().is_terminal() && !is_set("CAUCUS_PLAIN")
+}
+
+/// Whether standard error is formatted for a terminal.
+pub(crate) fn stderr_is_active() -> bool {
+    stderr().is_terminal() && !is_set("CAUCUS_PLAIN")
+}
+
+/// Whether the terminal understands escape sequences.
+pub(crate) fn can_redraw() -> bool {
+    std::env::var_os("TERM").is_some_and(|name| !name.is_empty() && name != "dumb")
+}
+
+pub(super) fn has_color() -> bool {
+    can_redraw() && !is_set("NO_COLOR")
+}
+
+/// Returns the numbers of rows and columns.
+pub(crate) fn size() -> (usize, usize) {
+    let size = Term::stdout()
+        .size_checked()
+        .or_else(|| Term::stderr().size_checked());
+    let (rows, columns) = size.unwrap_or(DEFAULT_SIZE);
+    (rows.into(), columns.into())
+}
+
+/// Prints a sentence if standard output is a terminal.
+pub(crate) fn say(sentence: &str) -> Result<(), Fatal> {
+    let mut screen = Screen::new();
+    if is_active() {
+        screen.line(Tone::Normal, sentence);
+    }
+    screen.print()
+}
+
+/// Prints a line to standard error. On a terminal, control characters are escaped and the severity is colored.
+pub fn print_notice(message: &str) {
+    if !stderr_is_active() {
+        return eprintln!("{message}");
+    }
+    let message = escape_bytes(message.as_bytes());
+    for (label, tone) in [("error:", Tone::Bad), ("warning:", Tone::Warning)] {
+        if let Some(rest) = message.strip_prefix(label) {
+            return eprintln!("{}{rest}", Screen::new().paint(tone, label));
+        }
+    }
+    eprintln!("{message}");
+}
+
+/// Like `eprintln!`, for a message that may quote keys, values or names.
+#[macro_export]
+macro_rules! notice {
+    ($($argument:tt)+) => {
+        $crate::terminal::print_notice(&format!($($argument)+))
+    };
+}

@@ -1,0 +1,19 @@
+//! The terminal view of each command: the columns of its tables, and its sentences.
+//!
+//! ```text
+//!   command ── response ── OutputFormat::print ─┬─ pipe, JSON or YAML ── the stable format
+//!                                               └─ terminal ── the view of the command ── Screen
+//! ```
+
+mod access;
+mod backups;
+mod cluster;
+mod config;
+mod health;
+mod keys;
+mod placement;
+mod recipes;
+mod view;
+
+pub(crate) use view::render;
+pub use view::{exists, select};
