@@ -98,7 +98,7 @@ impl Router {
                     Err(failed) => failed,
                     Ok((sent, pending)) => {
                         let limit = self.shared.options.attempt_timeout;
-                        let extended = match slow::is_scan(&body) {
+                        let extended = match slow::is_scan(&body) || retry.may_queue() {
                             true => Some(deadline),
                             false => retry.extended_limit(limit).map(|it| deadline.min(now + it)),
                         };

@@ -23,7 +23,7 @@ impl Router {
             unknown: false,
         })?;
         let is_write = matches!(body, RequestBody::Write(_));
-        let retry = Retry::new(is_write, u64::from(group));
+        let retry = Retry::new(is_write, u64::from(group)).with_queueing(is_write);
         let target = RouteTarget::Group(&table, GroupId(group));
         match self
             .run_target(target, body, 0, retry, deadline, None)

@@ -71,6 +71,8 @@ pub(crate) struct Retry {
     is_redirected: bool,
     /// How the write may be skipped if it is a no-op.
     no_op_mode: NoOpMode,
+    /// Whether the request may wait in a lock queue. A retry would not leave that queue, but join it a second time.
+    may_queue: bool,
 }
 
 impl Retry {
@@ -87,7 +89,19 @@ impl Retry {
             seen: None,
             is_redirected: false,
             no_op_mode: NoOpMode::Execute,
+            may_queue: false,
         }
+    }
+
+    /// Sets whether the request may wait in a lock queue.
+    #[must_use]
+    pub(crate) fn with_queueing(self, may_queue: bool) -> Retry {
+        Retry { may_queue, ..self }
+    }
+
+    /// Returns whether the request may wait in a lock queue.
+    pub(crate) fn may_queue(&self) -> bool {
+        self.may_queue
     }
 
     /// Allows the write to be skipped if it would change nothing.

@@ -7,6 +7,7 @@ use arc_swap::ArcSwapOption;
 use caucus_api::shard::ReadMark;
 use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
+use tokio::time::Instant;
 
 /// The routing state, built once per map. State that changes between maps is kept in atomics.
 pub(crate) struct RoutingTable {
@@ -31,6 +32,8 @@ pub(crate) struct GroupRoute {
     leader_only_until_ms: AtomicU64,
     /// The leader's latest invitation to send an early grant, which serves one write.
     read_mark: ArcSwapOption<ReadMark>,
+    /// The last node that confirmed its leadership for a probe, and the time until which that result is reused.
+    probe: ArcSwapOption<(NodeId, Instant)>,
 }
 
 impl RoutingTable {
@@ -54,6 +57,7 @@ impl RoutingTable {
                     answered_ms: AtomicU64::new(known.map_or(0, GroupRoute::answered_ms)),
                     leader_only_until_ms: AtomicU64::new(0),
                     read_mark: ArcSwapOption::empty(),
+                    probe: ArcSwapOption::empty(),
                 }
             })
             .collect();
@@ -173,6 +177,17 @@ fn voters(group: &Group) -> Vec<NodeId> {
 impl GroupRoute {
     pub(crate) fn id(&self) -> GroupId {
         self.id
+    }
+
+    /// Records a successful probe of a node.
+    pub(crate) fn record_probe(&self, node: NodeId, valid_until: Instant) {
+        self.probe.store(Some(Arc::new((node, valid_until))));
+    }
+
+    /// Whether a recent probe of the node has succeeded.
+    pub(crate) fn has_passed_probe(&self, node: NodeId, now: Instant) -> bool {
+        let probe = self.probe.load().as_deref().copied();
+        probe.is_some_and(|(probed, valid_until)| probed == node && now < valid_until)
     }
 
     pub(crate) fn can_serve(&self) -> bool {

@@ -1,8 +1,9 @@
 //! Distinguishes a slow request from a dead node.
 //!
 //! An attempt normally ends after the attempt timeout, and the request is retried. Retries alone would never finish a
-//! long scan, or a write to a group with slow disks. For scans, and for other requests after their first timeout, the
-//! router therefore keeps waiting while the node confirms its leadership for cheap reads.
+//! long scan, or a write to a group with slow disks, and they would lengthen a lock queue. For scans, cross-group
+//! transactions, and other requests after their first timeout, the router therefore keeps waiting while the node
+//! confirms its leadership for cheap reads.
 
 use std::pin::pin;
 
@@ -17,6 +18,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::Router;
 use crate::attempt::{RouteTarget, Sent};
 use crate::retry::Retry;
+
+/// A successful probe serves all waiting requests for this fraction of the attempt timeout.
+const PROBE_SHARING_DIVISOR: u32 = 16;
 
 /// Whether a request's duration depends on the amount of stored data.
 pub(crate) fn is_scan(body: &RequestBody) -> bool {
@@ -71,11 +75,22 @@ impl Router {
 
     async fn still_leads(&self, sent: &Sent, deadline: Instant) -> bool {
         let (target, now) = (RouteTarget::Group(&sent.table, sent.group), Instant::now());
+        let Some(group) = sent.table.group(sent.group) else {
+            return false;
+        };
+        if group.has_passed_probe(sent.node, now) {
+            return true;
+        }
         let body = probe(&VnodeSet::new());
         let Ok((to, pending)) = self.send(target, &body, 0, Some(sent.node), now, deadline) else {
             return false;
         };
         let is_listed = |reply: Reply| matches!(reply.body, Some(ReplyBody::Listed(_)));
-        to.node == sent.node && pending.await.is_ok_and(is_listed)
+        let leads = to.node == sent.node && pending.await.is_ok_and(is_listed);
+        if leads {
+            let shared_for = self.shared.options.attempt_timeout / PROBE_SHARING_DIVISOR;
+            group.record_probe(sent.node, now + shared_for);
+        }
+        leads
     }
 }

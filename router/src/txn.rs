@@ -55,6 +55,7 @@ struct TxnIdentity {
 /// The routing of a transaction under one map.
 struct TxnRoute {
     home: GroupId,
+    is_cross_group: bool,
     /// The encoded write.
     write: Bytes,
 }
@@ -227,11 +228,12 @@ impl Router {
         let plan = plan(table.map(), txn, under);
         let body = RequestBody::Write(plan.write);
         let target = RouteTarget::Group(table, plan.home);
+        let retry = retry.clone().with_queueing(plan.is_cross_group);
         let sent = self.run_target(
             target,
             &body,
             under.at_least.0,
-            retry.clone().with_no_op_mode(under.no_op_mode),
+            retry.with_no_op_mode(under.no_op_mode),
             deadline,
             None,
         );
@@ -254,6 +256,7 @@ fn plan(map: &ClusterMap, txn: &mut Txn, under: TxnIdentity) -> TxnRoute {
     let key = smallest_key(txn);
     let home = map.home(&key);
     let shares = shares(map, txn, home);
+    let is_cross_group = shares.is_some();
     // The transaction is moved into the message and back, because a clone would cost more than the encoding.
     let lent = std::mem::take(txn);
     let action = match shares {
@@ -285,6 +288,7 @@ fn plan(map: &ClusterMap, txn: &mut Txn, under: TxnIdentity) -> TxnRoute {
     }
     TxnRoute {
         home,
+        is_cross_group,
         write: encoded,
     }
 }

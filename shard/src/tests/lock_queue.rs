@@ -117,6 +117,23 @@ async fn waiter_fails_at_its_deadline_and_the_next_one_proceeds() {
     cluster.end().await;
 }
 
+#[tokio::test]
+async fn aborted_waiter_never_takes_the_lock() {
+    let cluster = TestShardCluster::one().await;
+    let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+    cluster.leader(2).await;
+    cluster.block_status_queries();
+    let lock = |attempt| cluster.send(1, cluster.lock(2, [&home, &key], attempt, KEY_ORDERED));
+    lock(1000).reply().await;
+    let (aborted, next) = (lock(1001), lock(1002));
+    cluster.unlock(2, &home, 1001).await;
+    cluster.unlock(2, &home, 1000).await;
+    assert_eq!(failure(aborted.reply().await), Failure::Conflict);
+    let vote = next.reply().await.body;
+    assert!(matches!(vote, Some(ReplyBody::Prepared(_))), "{vote:?}");
+    cluster.end().await;
+}
+
 /// A decision waits for a holder with a smaller home key. It restarts for a larger one, which might wait for it.
 #[tokio::test]
 async fn decision_waits_only_in_the_order_of_home_keys() {

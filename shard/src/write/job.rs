@@ -1,5 +1,7 @@
 //! A write that is queued for a log entry.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_api::shard::{EarlyGrant, ReadMark};
 use caucus_state::WriteKeys;
@@ -21,9 +23,19 @@ pub(crate) struct WriteJob {
     pub(crate) revisions: u32,
     pub(crate) deadline: Instant,
     /// The write's place in the group's lock queue, once it has waited there.
-    pub(crate) queue_place: Option<u64>,
+    pub(crate) queue_place: Option<QueuePlace>,
     pub(crate) early_grant: Option<MarkedGrant>,
 }
+
+/// A write's place in a lock queue. Places are ordered by arrival.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QueuePlace {
+    pub(crate) number: u64,
+    pub(crate) since: Instant,
+}
+
+/// The most time that a waiting Prepare reserves for its log entry and its vote.
+const VOTE_RESERVE_MAX: Duration = Duration::from_millis(250);
 
 /// An early grant, with a read mark of this leader that is older than it.
 pub(crate) type MarkedGrant = (Box<EarlyGrant>, Box<ReadMark>);
@@ -33,6 +45,33 @@ pub(crate) type MarkedGrant = (Box<EarlyGrant>, Box<ReadMark>);
 pub(crate) const KEY_ORDERED: u64 = u64::MAX;
 
 impl WriteJob {
+    /// Returns the time at which the write leaves the lock queue. A participant's Prepare leaves before its deadline:
+    /// an overloaded queue would otherwise pass the lock only to attempts that are about to be aborted.
+    pub(crate) fn wait_deadline(&self) -> Instant {
+        match (self.joined_attempt(), self.queue_place) {
+            (Some(_), Some(place)) => {
+                self.deadline - VOTE_RESERVE_MAX.min((self.deadline - place.since) / 8)
+            }
+            _ => self.deadline,
+        }
+    }
+
+    /// Returns the attempt of a participant's Prepare.
+    pub(crate) fn joined_attempt(&self) -> Option<u64> {
+        match self.step {
+            Some(Step::Join { attempt, .. }) => Some(attempt),
+            Some(_) | None => None,
+        }
+    }
+
+    /// Returns the attempt of a participant's Commit or Abort.
+    pub(crate) fn ended_attempt(&self) -> Option<u64> {
+        match self.step {
+            Some(Step::End { attempt, .. }) => Some(attempt),
+            Some(_) | None => None,
+        }
+    }
+
     /// Whether the write takes locks.
     pub(crate) fn is_prepare(&self) -> bool {
         matches!(self.step, Some(Step::Drive | Step::Join { .. }))

@@ -5,6 +5,7 @@ use crate::support;
 use std::time::Duration;
 
 use caucus_api::shard::{Put, RequestId, Write};
+use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, WriteAction};
 use caucus_frontend::http::HttpOptions;
 use caucus_router::{Op, OpAnswer, Router, RouterOptions};
@@ -140,6 +141,36 @@ async fn a_scan_is_repeated_only_if_its_node_fails_a_probe() {
     assert_eq!(slow.status, 504);
     server.groups.fail([None, None]);
     assert_eq!(client.get("/v1/kv?prefix=/a/b/").await.status, 200);
+}
+
+/// The group never responds to the first attempt, and rejects a second one.
+#[tokio::test]
+async fn a_cross_group_transaction_is_repeated_only_if_its_node_fails_a_probe() {
+    let options = RouterOptions {
+        attempt_timeout: Duration::from_millis(1000),
+        ..RouterOptions::default()
+    };
+    let server = FrontendServer::without_map(options, HttpOptions::default()).await;
+    server.maps.publish(support::map(1));
+    let keys = (0..32).map(|number| format!("/a/{number}/k").into());
+    let txn = keys.fold(TxnBuilder::new(), |txn, key| txn.put(&key, Put::default()));
+    let txn = txn.build();
+    for (script, attempts) in [
+        (vec![None], 1),
+        (vec![None, None, Some(Failure::Conflict)], 2),
+    ] {
+        let before = server.groups.ids().len();
+        server.groups.fail(script);
+        let deadline = Instant::now() + attempts * Duration::from_millis(1600);
+        assert!(
+            server
+                .router
+                .txn(txn.clone(), None, deadline)
+                .await
+                .is_err()
+        );
+        assert_eq!(server.groups.ids().len() - before, attempts as usize);
+    }
 }
 
 #[tokio::test]

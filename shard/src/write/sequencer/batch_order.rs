@@ -39,7 +39,7 @@ pub(super) fn arrange(jobs: &mut Vec<WriteJob>) -> (ClaimedKeys, Vec<WriteJob>) 
     if jobs.iter().any(WriteJob::is_cleanup) {
         jobs.sort_by_key(|job| !job.is_cleanup());
     }
-    prepares.sort_by_key(|job| job.queue_place.unwrap_or(u64::MAX));
+    prepares.sort_by_key(|job| job.queue_place.map_or(u64::MAX, |place| place.number));
     let mut claimed = ClaimedKeys::default();
     jobs.extend(prepares.extract_if(.., |job| claimed.claim(job)));
     (claimed, prepares)
@@ -52,7 +52,7 @@ mod tests {
 
     use super::*;
     use crate::caller::Caller;
-    use crate::write::job::Step;
+    use crate::write::job::{QueuePlace, Step};
 
     const JOIN: Option<Step> = Some(Step::Join {
         attempt: 1,
@@ -83,7 +83,10 @@ mod tests {
                     encoded: Bytes::new(),
                     revisions: 1,
                     deadline: now,
-                    queue_place: Some(queue_place),
+                    queue_place: Some(QueuePlace {
+                        number: queue_place,
+                        since: now,
+                    }),
                     early_grant: None,
                 }
             });

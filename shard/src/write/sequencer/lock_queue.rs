@@ -3,7 +3,7 @@
 //! A waiting write has no revision and no log entry. When a lock is released, the queue passes on all writes that take no
 //! lock, and the first Prepare on each key. The queue's view of the locks may lag behind the log, which is authoritative.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use caucus_api::Failure;
@@ -16,7 +16,7 @@ use super::batch_order::{ClaimedKeys, arrange};
 use super::waiters::Waiters;
 use crate::caller::{blocked_by_transaction, too_many_blocked};
 use crate::replica::LocalReplica;
-use crate::write::job::{KEY_ORDERED, Step, WriteJob};
+use crate::write::job::{KEY_ORDERED, QueuePlace, Step, WriteJob};
 
 /// The maximum number of writes per group that wait for locks.
 const WAITING_MAX: usize = 4096;
@@ -76,6 +76,7 @@ impl LockQueue {
         }
         let (claimed, later) = arrange(jobs);
         later.into_iter().for_each(|job| self.enqueue(job));
+        self.remove_ended_attempts(jobs);
         let finished = (!claimed.is_empty()).then(CancellationToken::new)?;
         self.in_flight.push_back((claimed, finished.clone()));
         Some(finished.drop_guard())
@@ -98,7 +99,11 @@ impl LockQueue {
             let (expired, next) = waiting.remove_expired(now);
             self.deadline = next;
             for job in expired {
-                job.caller.fail(blocked_by_transaction());
+                // A coordinator would repeat its Prepare after any other failure, at the end of the queue.
+                match job.joined_attempt() {
+                    Some(_) => job.caller.fail(Failure::Deadline { unknown: false }),
+                    None => job.caller.fail(blocked_by_transaction()),
+                }
             }
         }
         let mut claimed = ClaimedKeys::default();
@@ -151,6 +156,24 @@ impl LockQueue {
         self.is_changed = true;
     }
 
+    /// Rejects the waiting Prepares of the attempts that a batch ends. No coordinator would release their locks, which
+    /// would block the queue until recovery does.
+    fn remove_ended_attempts(&mut self, batch: &[WriteJob]) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let ended = BTreeSet::from_iter(batch.iter().filter_map(WriteJob::ended_attempt));
+        if ended.is_empty() {
+            return;
+        }
+        let has_ended = |job: &WriteJob| job.joined_attempt().is_some_and(|it| ended.contains(&it));
+        for job in self.waiting.remove_matching(has_ended) {
+            self.is_changed = true;
+            job.caller.fail(Failure::Conflict);
+        }
+        self.deadline = self.deadline.filter(|_| !self.waiting.is_empty());
+    }
+
     fn remove_finished_entries(&mut self) {
         let before = self.in_flight.len();
         self.in_flight
@@ -201,10 +224,14 @@ impl LockQueue {
                 return job.caller.fail(too_many_blocked());
             }
             self.replica.meters.write_locked.increment(1);
-            job.queue_place = Some(self.next_place);
+            job.queue_place = Some(QueuePlace {
+                number: self.next_place,
+                since: Instant::now(),
+            });
             self.next_place += 1;
         }
-        self.deadline = Some(job.deadline.min(self.deadline.unwrap_or(job.deadline)));
+        let deadline = job.wait_deadline();
+        self.deadline = Some(deadline.min(self.deadline.unwrap_or(deadline)));
         self.waiting.insert(job);
     }
 

@@ -56,20 +56,26 @@ impl Waiters {
         removed
     }
 
-    /// Removes the writes whose deadline has passed, and returns them with the earliest remaining deadline.
+    /// Removes the writes whose wait has timed out, and returns them with the time of the next timeout.
     pub(super) fn remove_expired(&mut self, now: Instant) -> (Vec<WriteJob>, Option<Instant>) {
-        let mut expired = Vec::new();
+        let expired = self.remove_matching(|job| job.wait_deadline() <= now);
+        let remaining = self.lanes.iter().flat_map(|lane| &lane.0);
+        (expired, remaining.map(WriteJob::wait_deadline).min())
+    }
+
+    /// Removes the matching writes from all lanes.
+    pub(super) fn remove_matching(&mut self, matches: impl Fn(&WriteJob) -> bool) -> Vec<WriteJob> {
+        let mut removed = Vec::new();
         self.lanes.retain_mut(|WaiterLane(jobs)| {
-            if jobs.iter().any(|job| job.deadline <= now) {
+            if jobs.iter().any(&matches) {
                 let mut all = Vec::from(std::mem::take(jobs));
-                expired.extend(all.extract_if(.., |job| job.deadline <= now));
+                removed.extend(all.extract_if(.., |job| matches(job)));
                 *jobs = all.into();
             }
             !jobs.is_empty()
         });
-        self.count -= expired.len();
-        let remaining = self.lanes.iter().flat_map(|lane| &lane.0);
-        (expired, remaining.map(|job| job.deadline).min())
+        self.count -= removed.len();
+        removed
     }
 
     /// Removes all writes.
@@ -86,7 +92,7 @@ impl WaiterLane {
 
     /// Moves a repeated Prepare of the lock's holder to the front. Its coordinator needs the vote to release the lock.
     pub(super) fn promote(&mut self, holder: u64) {
-        let is_repeated = |job: &WriteJob| matches!(job.step, Some(Step::Join { attempt, .. }) if attempt == holder);
+        let is_repeated = |job: &WriteJob| job.joined_attempt() == Some(holder);
         let at = self.0.iter().position(is_repeated);
         if let Some(job) = at.and_then(|at| self.0.remove(at)) {
             self.0.push_front(job);
@@ -111,6 +117,7 @@ mod tests {
 
     use super::*;
     use crate::caller::Caller;
+    use crate::write::job::QueuePlace;
 
     /// A Prepare whose attempt is its place in the queue.
     fn prepare(place: u64, key: &'static str, writes: bool, priority: u64) -> WriteJob {
@@ -129,7 +136,10 @@ mod tests {
             encoded: Bytes::new(),
             revisions: 1,
             deadline: Instant::now() + Duration::from_secs(3600 * (1 + place % 2)),
-            queue_place: Some(place),
+            queue_place: Some(QueuePlace {
+                number: place,
+                since: Instant::now(),
+            }),
             early_grant: None,
         }
     }
@@ -140,7 +150,7 @@ mod tests {
             holder.into_iter().for_each(|it| lane.promote(it));
             lane.first().queue_place
         });
-        removed.into_iter().map(|(_, place)| place).collect()
+        removed.into_iter().map(|(_, place)| place.number).collect()
     }
 
     #[test]
@@ -171,12 +181,26 @@ mod tests {
     }
 
     #[test]
+    fn prepare_expires_while_its_coordinator_still_waits() {
+        let mut waiters = Waiters::default();
+        let job = prepare(0, "a", true, 0);
+        let deadline = job.deadline;
+        waiters.insert(job);
+        let mut expired = |left_ms| {
+            waiters
+                .remove_expired(deadline - Duration::from_millis(left_ms))
+                .0
+        };
+        assert_eq!((expired(251).len(), expired(250).len()), (0, 1));
+    }
+
+    #[test]
     fn writes_expire_anywhere_in_a_lane() {
         let mut waiters = Waiters::default();
         (0..4).for_each(|place| waiters.insert(prepare(place, "a", true, 0)));
         let now = Instant::now() + Duration::from_secs(3600);
         let (expired, next) = waiters.remove_expired(now);
-        let places: Vec<_> = expired.iter().map(|job| job.queue_place).collect();
+        let places: Vec<_> = expired.iter().map(WriteJob::joined_attempt).collect();
         assert_eq!(places, [Some(0), Some(2)]);
         assert!(next.is_some_and(|next| next > now));
         assert_eq!((examined(&mut waiters, None), waiters.len()), (vec![1], 1));
