@@ -140,6 +140,7 @@ impl Controller {
                 tracing::info!(?answer, "controller step applied");
                 rebuild::record(&command);
                 log_scaling(&command);
+                record_colocation(&command, &health);
                 ControllerStepResult::Done
             }
             Err(ProposalError::Refused(refusal)) => {
@@ -171,6 +172,16 @@ impl Controller {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         decide(&catalog, &health, &self.beginning, self.limits)
+    }
+}
+
+fn record_colocation(command: &Command, health: &Health) {
+    if let Command::BeginMove(begun) = command
+        && health.colocation.as_ref() == Some(begun)
+    {
+        let (from, to, vnodes) = (begun.from.0, begun.to.0, &begun.vnodes);
+        tracing::info!(from, to, ?vnodes, "colocating contended vnodes");
+        crate::metrics::count_colocation();
     }
 }
 
@@ -234,6 +245,7 @@ pub(crate) fn decide(
             .or_else(even)
             .or_else(|| planner::split_move(catalog, &health.unready, &health.move_bytes, limits))
             .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due))
+            .or_else(|| health.colocation.clone().map(Command::BeginMove))
             .or_else(|| Some(Command::Split(SplitCommand::SetTarget(split?))));
     }
     // A node is registered before it reports its format level. Wait for the reports, because once groups exist the

@@ -22,6 +22,7 @@
 //! cluster map that it has applied. The leader serves all other requests.
 
 pub mod catalog;
+mod colocation;
 mod controller;
 mod early_grant;
 mod grants;

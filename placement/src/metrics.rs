@@ -21,6 +21,13 @@ caucus_metrics::table! {
     CHANGES = describe_gauge "caucus_placement_changing_groups" in Count;
     /// Automatic rebuilds of corrupt replicas that this node has started as the placement leader
     REBUILDS = describe_counter "caucus_placement_replica_rebuilds_total" in Count;
+    /// Moves of contended vnodes into one group that this node has started as the placement leader
+    COLOCATIONS = describe_counter "caucus_placement_colocation_moves_total" in Count;
+}
+
+/// Counts a move that colocates contended vnodes.
+pub(crate) fn count_colocation() {
+    metrics::counter!(COLOCATIONS).increment(1);
 }
 
 /// Counts an automatic rebuild.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use caucus_api::health::View;
 use caucus_api::placement::{HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported};
-use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, ReplicaRole, Vnode};
+use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, ReplicaId, ReplicaRole, Vnode};
 use tokio::sync::Notify;
 
 use crate::catalog::{Catalog, SplitTarget};
@@ -66,6 +66,10 @@ pub(crate) struct Health {
     pub(crate) is_due: bool,
     /// The next automatic split or merge.
     pub(crate) split: Option<SplitTarget>,
+    /// The next move that colocates contended vnodes.
+    pub(crate) colocation: Option<PlannedMove>,
+    /// The contended vnodes that cannot be colocated.
+    pub(crate) contention: Vec<Blocker>,
     /// Whether a routing rule change has timed out.
     pub(crate) are_rules_late: bool,
     /// The groups that cannot take keys, because they lack a quorum or disk space.
@@ -137,6 +141,7 @@ impl Reports {
             }
             liveness.report(&liveness_report, now);
             self.remember(&catalog, node, report.about.as_ref());
+            work.colocation.record(&report.contention, now);
             if let Some(load) = &report.load {
                 work.take(node, load, now);
                 work.splits.take(&catalog, &load.samples, now);
@@ -293,6 +298,8 @@ impl Reports {
         let Some(map) = self.view.map() else { return };
         health.unready = planner::unready_groups(catalog, able);
         health.group_target = work.due_target(planner::group_target(catalog, &health.live()), now);
+        health.colocation = work.next_colocation(catalog, self.limits, &health.unready, now);
+        health.contention = work.colocation.blockers().to_vec();
         health.weights = work.weights(catalog, map.ring());
         health.is_due = work.is_due(catalog, &health.weights, now);
         let conditions = SplitConditions {

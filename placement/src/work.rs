@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use caucus_api::placement::{HandOver, KeyLoad, Load, VnodeLoad as LoadReport};
-use caucus_ring::{GroupId, NodeId, Vnode};
+use caucus_ring::{GroupId, NodeId, PlannedMove, Vnode};
 
 use crate::catalog::Catalog;
-use crate::planner::{self, GroupTarget, VnodeLoad, Weights};
+use crate::colocation::{ColocationInputs, ColocationTracker};
+use crate::planner::{self, GroupTarget, PlannerLimits, VnodeLoad, Weights};
 use crate::split_tracker::SplitTracker;
 
 /// The time constant of the moving average of request rates.
@@ -31,6 +32,7 @@ const KEYS_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct LoadTracker {
     pub(crate) splits: SplitTracker,
+    pub(crate) colocation: ColocationTracker,
     /// By vnode and group. The group is 0 unless the vnode is split.
     vnodes: BTreeMap<(Vnode, u32), VnodeLoadRecord>,
     keys: BTreeMap<NodeId, Vec<KeyLoad>>,
@@ -138,6 +140,30 @@ impl LoadTracker {
             }
         }
         Weights::with_ranges(ring, &whole, &ranges, catalog.groups().count())
+            .with_colocated(self.colocation.colocated())
+    }
+
+    /// Returns the next move that colocates contended vnodes. Must be called periodically.
+    pub(crate) fn next_colocation(
+        &mut self,
+        catalog: &Catalog,
+        limits: PlannerLimits,
+        unready: &BTreeSet<GroupId>,
+        now: Duration,
+    ) -> Option<PlannedMove> {
+        let load = |vnode| {
+            self.vnodes
+                .get(&(vnode, 0))
+                .map(|known| known.now)
+                .unwrap_or_default()
+        };
+        let inputs = ColocationInputs {
+            catalog,
+            limits,
+            unready,
+            load: &load,
+        };
+        self.colocation.next(&inputs, now)
     }
 
     /// Whether vnodes should move because groups are imbalanced. Must be called periodically.

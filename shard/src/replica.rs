@@ -13,6 +13,7 @@ use crate::moves::PartOrder;
 use crate::node::samples::SizeSamples;
 use crate::read::Scans;
 use crate::txn::LiveAttempts;
+use crate::write::contention::ContentionTable;
 use crate::write::idempotency_clock::IdempotencyClock;
 use crate::write::inflight::InFlight;
 
@@ -28,6 +29,7 @@ pub(crate) struct LocalReplica {
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
     /// Orders the parts that another group sends during a vnode move.
     pub(crate) parts: PartOrder,
+    pub(crate) contention: ContentionTable,
     pub(crate) size_samples: SizeSamples,
     /// Shared by all groups of the node.
     pub(crate) scans: Arc<Scans>,

@@ -173,6 +173,7 @@ impl Reporter {
             leads: led.iter().map(lead).collect(),
             about: Some(self.about(stats)),
             load,
+            contention: self.shard.iter().flat_map(Shard::take_contention).collect(),
             ..Report::default()
         };
         let request = PlacementRequestBody::Report(report);

@@ -25,6 +25,7 @@ impl Placement {
             self.limits.is_auto,
         ));
         let held = held.chain(planner::explain_unready(&catalog, &health.unready));
+        let held = held.chain(health.contention);
         let skew = self.reports.split_blockers(term);
         let hot = planner::heaviest(&catalog, &health.weights).filter(|_| skew.is_empty());
         let held = held.chain(hot.map(|vnode| self.of_hot_spot(vnode, term)));

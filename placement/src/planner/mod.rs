@@ -51,6 +51,8 @@ pub struct PlannerLimits {
     pub is_auto: bool,
     /// Whether corrupt replicas and stores are rebuilt automatically.
     pub auto_rebuild: bool,
+    /// The mean number of transactions that must wait for locks before their vnodes are colocated, or 0 for never.
+    pub colocate_waiters: u32,
     /// The maximum number of concurrent vnode moves. Each move loads two groups.
     pub moves: usize,
     /// The maximum number of concurrent membership changes. Each copy loads two nodes.
@@ -62,6 +64,7 @@ impl Default for PlannerLimits {
         PlannerLimits {
             is_auto: true,
             auto_rebuild: true,
+            colocate_waiters: 8,
             moves: 2,
             replica_changes: 2,
         }
@@ -71,4 +74,4 @@ impl Default for PlannerLimits {
 #[cfg(test)]
 mod scaling_tests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -54,7 +54,8 @@ impl GroupShares {
             let Some(share) = share else { continue };
             share.sum += weight;
             // A split vnode has only the weight of its arc here, so a move would shift load unaccounted.
-            let is_movable = !catalog.splits().is_split(vnode) || pending.emptying.contains(&place);
+            let is_fixed = catalog.splits().is_split(vnode) || weights.colocated.contains(vnode);
+            let is_movable = !is_fixed || pending.emptying.contains(&place);
             if moved.is_none() && is_movable {
                 share.vnodes.push((weight, vnode));
             }

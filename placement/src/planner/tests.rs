@@ -161,6 +161,36 @@ fn arcs_alone() -> Weights {
     Weights::new(&Ring::new(4096).unwrap(), &BTreeMap::new(), 1)
 }
 
+/// Returns a catalog with active groups that can move vnodes.
+pub(crate) fn serving(vnodes: u32, groups: u32) -> Catalog {
+    let mut catalog = catalog(vnodes, groups, &[(Roles::ALL, ""); 3]);
+    let create = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
+    let activations = (1..=groups).map(GroupId).map(Command::ActivateGroup);
+    for command in [create, Command::RaiseLevel(2)]
+        .into_iter()
+        .chain(activations)
+    {
+        assert!(catalog.apply(command).answer.is_ok());
+    }
+    catalog
+}
+
+/// Starts a move with the command, and finishes it.
+pub(crate) fn complete_move(catalog: &mut Catalog, command: Command) {
+    let answer = catalog.apply(command).answer;
+    let Ok(CommandOutput::Moving(number)) = answer else {
+        panic!("{answer:?}");
+    };
+    for step in [MoveStep::Flip, MoveStep::End] {
+        assert!(
+            catalog
+                .apply(Command::StepMove(number, step))
+                .answer
+                .is_ok()
+        );
+    }
+}
+
 /// Executes the planner's steps until there are none. Returns the moved vnodes, once per move.
 fn settle(catalog: &mut Catalog, weights: &Weights) -> Vec<caucus_ring::Vnode> {
     let mut moved = Vec::new();
@@ -173,18 +203,7 @@ fn settle(catalog: &mut Catalog, weights: &Weights) -> Vec<caucus_ring::Vnode> {
             panic!("{command:?}");
         };
         moved.extend(begin.vnodes.iter());
-        let answer = catalog.apply(command).answer;
-        let Ok(CommandOutput::Moving(number)) = answer else {
-            panic!("{answer:?}");
-        };
-        for step in [MoveStep::Flip, MoveStep::End] {
-            assert!(
-                catalog
-                    .apply(Command::StepMove(number, step))
-                    .answer
-                    .is_ok()
-            );
-        }
+        complete_move(catalog, command);
         assert!(moved.len() <= 3 * 4096, "rebalancing does not converge");
     }
     moved

@@ -47,6 +47,8 @@ pub struct Weights {
     bytes: Vec<u64>,
     /// The weight of each group's parts of split vnodes, which vnode moves cannot balance.
     ranges: BTreeMap<GroupId, u64>,
+    /// The vnodes that stay in their groups, because transactions would otherwise contend for their locks.
+    pub(super) colocated: VnodeSet,
 }
 
 /// Returns the weight of everything that each group owns.
@@ -101,7 +103,14 @@ impl Weights {
             vnodes,
             bytes,
             ranges: by_group,
+            colocated: VnodeSet::new(),
         }
+    }
+
+    /// Excludes colocated vnodes from balancing.
+    #[must_use]
+    pub(crate) fn with_colocated(self, colocated: VnodeSet) -> Weights {
+        Weights { colocated, ..self }
     }
 
     /// Returns the weight of a group's parts of split vnodes.

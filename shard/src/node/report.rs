@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_api::placement::{HandOver, KeyLoad, Load, VnodeLoad};
+use caucus_api::placement::{Contention, HandOver, KeyLoad, Load, VnodeLoad};
 use caucus_engine::keys;
 use caucus_engine::{Space, SpaceState};
 use caucus_raft::run_blocking;
@@ -19,6 +19,8 @@ use crate::replica::LocalReplica;
 
 /// The maximum number of hot keys per report.
 const KEYS_MAX: usize = 16;
+/// The maximum number of contended vnode sets per report.
+const CONTENDED_SETS_MAX: usize = 256;
 /// The timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -46,6 +48,19 @@ impl Shard {
             })
         });
         led.collect()
+    }
+
+    /// Returns the costliest lock conflicts since the last call.
+    pub fn take_contention(&self) -> Vec<Contention> {
+        let replicas = self.replicas();
+        let mut all = Vec::from_iter(
+            replicas
+                .values()
+                .flat_map(|it| it.replica.contention.take()),
+        );
+        all.sort_by_key(|entry| std::cmp::Reverse(entry.wait_ms));
+        all.truncate(CONTENDED_SETS_MAX);
+        all
     }
 
     /// Updates the queue length gauges.

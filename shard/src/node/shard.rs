@@ -288,6 +288,7 @@ impl Shard {
             driven: Arc::default(),
             idempotency_clock: Mutex::new(time),
             parts: PartOrder::default(),
+            contention: Default::default(),
             size_samples: Default::default(),
             scans: self.inner.scans.clone(),
             meters: self.inner.meters.clone(),

@@ -18,7 +18,7 @@ const DECIDE_RESERVE: Duration = Duration::from_millis(500);
 /// The timeout of a step that ends an attempt, after which recovery takes over.
 pub(super) const END_WAIT: Duration = Duration::from_secs(10);
 /// The backoff after a conflict with an older transaction, which avoids an immediate second conflict.
-pub(super) const CONFLICT_PAUSE: Duration = Duration::from_millis(2);
+pub(crate) const CONFLICT_PAUSE: Duration = Duration::from_millis(2);
 
 /// The outcome of an attempt.
 pub(super) enum AttemptOutcome {

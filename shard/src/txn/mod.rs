@@ -39,6 +39,7 @@ use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::attempt::CONFLICT_PAUSE;
 use self::attempt_ids::AttemptIds;
 use self::forget::Forgetting;
 use self::live::AttemptGuard;

@@ -2,6 +2,7 @@
 
 mod backup;
 mod bootstrap;
+mod colocation;
 mod deployment;
 mod discovery;
 mod health;

@@ -289,6 +289,8 @@ pub(crate) struct Balance {
     pub(crate) auto: bool,
     /// Whether corrupt replicas and stores are rebuilt automatically.
     pub(crate) auto_rebuild: bool,
+    /// The mean number of transactions that must wait for locks before their vnodes are colocated, or 0 for never.
+    pub(crate) colocate_waiters: u32,
     /// The preferred zone of leaders, or empty for none.
     pub(crate) leader_zone: String,
     /// The maximum number of concurrent vnode moves.
@@ -305,6 +307,7 @@ impl Balance {
         PlannerLimits {
             is_auto: self.auto,
             auto_rebuild: self.auto_rebuild,
+            colocate_waiters: self.colocate_waiters,
             moves: self.moves,
             replica_changes: self.replica_changes,
         }

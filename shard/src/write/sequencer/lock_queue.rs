@@ -16,6 +16,7 @@ use super::batch_order::{ClaimedKeys, arrange};
 use super::waiters::Waiters;
 use crate::caller::{blocked_by_transaction, too_many_blocked};
 use crate::replica::LocalReplica;
+use crate::txn::CONFLICT_PAUSE;
 use crate::write::job::{KEY_ORDERED, QueuePlace, Step, WriteJob};
 
 /// The maximum number of writes per group that wait for locks.
@@ -77,6 +78,7 @@ impl LockQueue {
         let (claimed, later) = arrange(jobs);
         later.into_iter().for_each(|job| self.enqueue(job));
         self.remove_ended_attempts(jobs);
+        jobs.iter().for_each(|job| self.record_wait(job));
         let finished = (!claimed.is_empty()).then(CancellationToken::new)?;
         self.in_flight.push_back((claimed, finished.clone()));
         Some(finished.drop_guard())
@@ -99,6 +101,7 @@ impl LockQueue {
             let (expired, next) = waiting.remove_expired(now);
             self.deadline = next;
             for job in expired {
+                self.record_wait(&job);
                 // A coordinator would repeat its Prepare after any other failure, at the end of the queue.
                 match job.joined_attempt() {
                     Some(_) => job.caller.fail(Failure::Deadline { unknown: false }),
@@ -235,7 +238,18 @@ impl LockQueue {
         self.waiting.insert(job);
     }
 
+    /// Records the end of a write's wait, if it has waited.
+    fn record_wait(&self, job: &WriteJob) {
+        if let Some(place) = job.queue_place {
+            self.replica.contention.record(job, place.since.elapsed());
+        }
+    }
+
     fn abort(&self, job: WriteJob) {
+        let wait = job.queue_place.map(|place| place.since.elapsed());
+        self.replica
+            .contention
+            .record(&job, wait.unwrap_or_default() + CONFLICT_PAUSE);
         self.replica.meters.refused.increment(1);
         job.caller.fail(Failure::Conflict);
     }
