@@ -87,6 +87,7 @@ fn quorum_loss(cluster: &mut DevCluster, dig: &Dig) {
     dig.assert_output(SECRET, &["NXDOMAIN"]);
 
     cluster.revive(1);
+    cluster.revive(2);
     as_root(cluster, "auth disable");
     register(cluster, "web/d", "192.0.2.4", json!({}));
     dig.await_output(WEB, "ANSWER: 3,");
