@@ -26,6 +26,10 @@ pub fn variable(name: &'static str) -> Option<&'static str> {
 /// The connection options of a cluster.
 #[derive(Debug, clap::Args)]
 struct ConnectionArgs {
+    // This field must come first: clap discards the source of an option when it fills the option's field.
+    #[command(flatten)]
+    context: ContextSelection,
+
     /// Comma-separated node URLs, `http://HOST:PORT`. The command fails over if a node is down or frozen.
     #[arg(
         long,
@@ -48,9 +52,6 @@ struct ConnectionArgs {
     /// The credentials.
     #[command(flatten)]
     sign_in: SignIn,
-
-    #[command(flatten)]
-    context: ContextSelection,
 }
 
 /// The connection settings of a cluster, from options, a context or the environment.

@@ -56,6 +56,7 @@ fn credentials_apply_only_to_the_endpoints_of_their_context() {
     run(&format!("--context prod kv get /a {target}")).fails(2, &["cannot be combined"]);
     run("kv get /a --context ask").fails(2, &["a password is missing"]);
     run("kv get /a --user other").fails(2, &["a password is missing"]);
+    run(&format!("doctor --context prod {target}")).fails(2, &["cannot be combined"]);
     run("doctor --context typo").fails(2, &["`typo` does not exist"]);
     assert!(!run("context list -o json").succeeds().contains("secret"));
     // New endpoints do not inherit the saved credentials.

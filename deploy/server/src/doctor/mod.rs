@@ -34,6 +34,10 @@ const ENDPOINT: &str = "http://127.0.0.1:7400";
 /// Options of `caucus doctor`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    // This field must come first: clap discards the source of an option when it fills the option's field.
+    #[command(flatten)]
+    context: ContextSelection,
+
     /// Comma-separated node URLs, `http://HOST:PORT`; any node is sufficient. The default is the local node from the
     /// configuration, the current context, or `http://127.0.0.1:7400`.
     #[arg(
@@ -56,9 +60,6 @@ pub struct Args {
     /// The credentials.
     #[command(flatten)]
     sign_in: SignIn,
-
-    #[command(flatten)]
-    context: ContextSelection,
 
     /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
