@@ -35,13 +35,32 @@ fn compaction_of_missed_events(cluster: &DevCluster, dig: &Dig) {
             .sum("caucus_dns_cache_loads_total", &[("result", "done")])
     };
     let loads_before = loads(cluster);
+    // A round needs no snapshot if a replica can still serve the events.
+    let has_reloaded = (100..105).any(|host| {
+        let address = format!("192.0.2.{host}");
+        change_and_compact_while_frozen(cluster, &address);
+        dig.await_output(WEB, &address);
+        dig.assert_output(WEB, &["ANSWER: 1,"]);
+        loads(cluster) > loads_before
+    });
+    assert!(has_reloaded, "no compaction ended the watch");
+    register(cluster, "web/c", "192.0.2.3", json!({}));
+    dig.await_output(WEB, "ANSWER: 2,");
+}
+
+/// Replaces the healthy instance and compacts that change while node 3 is frozen.
+fn change_and_compact_while_frozen(cluster: &DevCluster, address: &str) {
+    let removed = |node: u32| {
+        Scrape::of(&mut cluster.client(node)).sum("caucus_shard_compacted_records_total", &[])
+    };
+    let removed_before = [(1, removed(1)), (2, removed(2))];
     process::send(cluster.pid(3), Signal::STOP);
     // Large values fill the leader's buffers for the frozen node, and then evict the changes from the change feed.
     let filler = json!("x".repeat(400_000));
     let fill = || (0..4).for_each(|_| send(cluster, "PUT", "/v1/kv/@service/web/filler", &filler));
     fill();
     set_status(cluster, "web/a", "critical");
-    register(cluster, "web/b", "192.0.2.2", json!({}));
+    register(cluster, "web/b", address, json!({}));
     fill();
     send(cluster, "PUT", "/v1/kv/last", &json!(1));
     let last = cluster.client(1).get("/v1/kv/last");
@@ -52,18 +71,12 @@ fn compaction_of_missed_events(cluster: &DevCluster, dig: &Dig) {
         "/v1/compact",
         &json!({"revision": revision}),
     );
-    for node in [1, 2] {
+    for (node, before) in removed_before {
         wait_until("the removal of history", LIMIT, || {
-            Scrape::of(&mut cluster.client(node)).sum("caucus_shard_compacted_records_total", &[])
-                >= 4.0
+            removed(node) >= before + 7.0
         });
     }
     process::send(cluster.pid(3), Signal::CONT);
-    dig.await_output(WEB, "192.0.2.2");
-    wait_until("a new snapshot", LIMIT, || loads(cluster) > loads_before);
-    dig.assert_output(WEB, &["ANSWER: 1,", "192.0.2.2"]);
-    register(cluster, "web/c", "192.0.2.3", json!({}));
-    dig.await_output(WEB, "ANSWER: 2,");
 }
 
 fn quorum_loss(cluster: &mut DevCluster, dig: &Dig) {
@@ -83,7 +96,7 @@ fn quorum_loss(cluster: &mut DevCluster, dig: &Dig) {
     // A restarted node loads its own replicas and its stored permissions.
     cluster.kill(3);
     cluster.try_revive(3);
-    dig.await_output(WEB, "192.0.2.2");
+    dig.await_output(WEB, "IN A 192.0.2.10");
     dig.assert_output(SECRET, &["NXDOMAIN"]);
 
     cluster.revive(1);
