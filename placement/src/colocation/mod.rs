@@ -1,4 +1,4 @@
-//! Moves vnodes into one group when cross-group transactions contend for their keys.
+//! Colocation of contended vnodes: they move into one group when cross-group transactions contend for their keys.
 //!
 //! A cross-group transaction holds its locks for several rounds of replication, which bounds the throughput of a hot
 //! key. Within one group, transactions take no locks and share log entries. `window` finds the contended vnodes in the

@@ -275,13 +275,10 @@ impl Shard {
         Ok(())
     }
 
-    fn start_tasks(&self, group: Group, published: Arc<ReplicaView>) {
+    fn new_replica(&self, group: Group, published: Arc<ReplicaView>) -> Arc<LocalReplica> {
         let (clock, options) = (&self.inner.parts.clock, &self.inner.parts.options);
-        let (writes, write_queue) = mpsc::channel(options.queue_writes_max);
-        let (reads, read_queue) = mpsc::channel(options.queue_reads_max);
-        let (follows, follow_queue) = mpsc::channel(options.queue_reads_max);
         let time = IdempotencyClock::new(clock.clone(), options.idempotency_window);
-        let replica = Arc::new(LocalReplica {
+        Arc::new(LocalReplica {
             group,
             published,
             inflight: Arc::default(),
@@ -292,7 +289,15 @@ impl Shard {
             size_samples: Default::default(),
             scans: self.inner.scans.clone(),
             meters: self.inner.meters.clone(),
-        });
+        })
+    }
+
+    fn start_tasks(&self, group: Group, published: Arc<ReplicaView>) {
+        let options = &self.inner.parts.options;
+        let (writes, write_queue) = mpsc::channel(options.queue_writes_max);
+        let (reads, read_queue) = mpsc::channel(options.queue_reads_max);
+        let (follows, follow_queue) = mpsc::channel(options.queue_reads_max);
+        let replica = self.new_replica(group, published);
         let txns = TxnCoordinator::new(
             replica.clone(),
             self.inner.parts.others.clone(),
