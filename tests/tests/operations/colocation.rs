@@ -39,7 +39,8 @@ fn contended_directories_move_into_one_group() {
     let endpoint = format!("http://{}", cluster.address(1));
     let caucus = |command: &str| run_at(&endpoint, command);
     let owner = |number| {
-        let group = caucus(&format!("ring show --key {}", key(number))).json()["group"].as_u64();
+        let group =
+            caucus(&format!("ring show -o json --key {}", key(number))).json()["group"].as_u64();
         group.expect("a group")
     };
     let are_colocated = || (1..COUNTERS).all(|number| owner(number) == owner(0));
