@@ -17,7 +17,7 @@ use crate::json::{self, ObjectWriter};
 use crate::openapi::{self, Operation, fields, text, word};
 use crate::operator::no_map;
 use crate::params::{Params, impossible};
-use crate::problem::{Problem, invalid};
+use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
 const PARAMS: &[&str] = &["source", "service", "tag", "healthy", "port", "timeout"];
@@ -47,6 +47,7 @@ pub(super) fn operations() -> Vec<Operation> {
             openapi::range(1..=65_535),
             "a port that replaces the port of every target",
         )
+        .fails(&[Code::BadName])
         .gives(200, openapi::list(group.named("TargetGroup"))),
     ]
 }
