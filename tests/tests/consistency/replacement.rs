@@ -42,9 +42,10 @@ fn all_nodes_and_some_groups_are_replaced() {
         std::thread::scope(|scope| {
             let (over, keeper) = held.keep(scope, scene);
             let done = travel(nemesis);
+            // On a busy machine, the check takes longer than the TTL, so the renewals must continue.
+            held.check(scene);
             drop(over);
             keeper.join().expect("all leases survive");
-            held.check(scene);
             done
         })
     });
