@@ -281,6 +281,7 @@ fn clients_cannot_increase_label_cardinality() {
         "kind",
         "le",
         "method",
+        "protocol",
         "reason",
         "result",
         "route",
