@@ -12,6 +12,7 @@ mod follower_reads;
 mod global_reads;
 mod history;
 mod lease;
+mod lock_fairness;
 mod lock_waits;
 mod marks;
 mod moved_leases;
@@ -52,7 +53,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
