@@ -310,7 +310,7 @@ impl Shard {
         let sequencer = Sequencer {
             replica: replica.clone(),
             queue: write_queue,
-            locks: LockQueue::new(replica.clone()),
+            locks: LockQueue::new(replica.clone(), options.reservation_timeout),
             txns: txns.clone(),
             revisions: self.inner.revisions.clone(),
             sessions: self.inner.sessions.clone(),

@@ -1,8 +1,10 @@
 //! Tests of transactions that contend for keys, and of the revisions that their steps take.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use caucus_api::shard::{Abort, Participant, Prepare, RangeRead, Request, Txn};
-use caucus_api::txn::only;
+use caucus_api::shard::{Abort, Participant, Prepare, RangeRead, Reply, Request, Txn};
+use caucus_api::txn::{TxnBuilder, only};
 use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::FormatLevel;
 use prost::Message;
@@ -19,6 +21,20 @@ fn increments(keys: [&Bytes; 2]) -> Txn {
     }
 }
 
+async fn with_reservation_timeout(timeout: Duration) -> TestShardCluster {
+    let mut options = without_oracle_timeout();
+    options.reservation_timeout = timeout;
+    TestShardCluster::start(1, options).await
+}
+
+#[track_caller]
+fn assert_prepared(reply: Reply) {
+    assert!(
+        matches!(reply.body, Some(ReplyBody::Prepared(_))),
+        "{reply:?}"
+    );
+}
+
 impl TestShardCluster {
     /// Builds a step that the other group, as the coordinator, sends to `group`.
     fn step(&self, group: u32, home: &Bytes, action: WriteAction) -> Request {
@@ -31,20 +47,33 @@ impl TestShardCluster {
 
     /// Builds a Prepare that locks `key` in `group`.
     fn lock(&self, group: u32, [home, key]: [&Bytes; 2], attempt: u64, priority: u64) -> Request {
+        let txn = TxnBuilder::new().add(key, 1);
+        self.prepare_step((group, home), txn, [attempt, priority], true)
+    }
+
+    /// Builds a Prepare that takes a shared lock in group 2. Unless it always `waits`, its attempt is its age.
+    fn share(&self, [home, key]: [&Bytes; 2], attempt: u64, waits: bool) -> Request {
+        self.prepare_step((2, home), TxnBuilder::new().read(key), [attempt; 2], waits)
+    }
+
+    fn prepare_step(
+        &self,
+        (group, home): (u32, &Bytes),
+        txn: TxnBuilder,
+        [attempt, priority]: [u64; 2],
+        waits: bool,
+    ) -> Request {
         let participants = [1, 2].map(|group| Participant {
             group,
             vnodes: self.vnodes(group).to_packed().into(),
         });
         let prepare = Prepare {
-            txn: Some(Txn {
-                then: vec![add(key, 1)],
-                ..Txn::default()
-            }),
+            txn: Some(txn.build()),
             coordinator: 3 - group,
             participants: participants.into(),
             attempt,
             priority,
-            waits: true,
+            waits,
             ..Prepare::default()
         };
         self.step(group, home, WriteAction::Prepare(prepare))
@@ -83,8 +112,7 @@ async fn waiters_get_a_lock_in_arrival_order_without_the_oracle() {
         (attempt, cluster.send(1, request))
     };
     for (attempt, pending) in (0..WAITERS).map(send).collect::<Vec<_>>() {
-        let vote = pending.reply().await.body;
-        assert!(matches!(vote, Some(ReplyBody::Prepared(_))), "{vote:?}");
+        assert_prepared(pending.reply().await);
         cluster.unlock(2, &home, attempt).await;
     }
     let entries = cluster.log_index(2).await - before;
@@ -112,8 +140,7 @@ async fn waiter_fails_at_its_deadline_and_the_next_one_proceeds() {
         "{refused:?}"
     );
     cluster.unlock(2, &home, 1000).await;
-    let vote = patient.reply().await.body;
-    assert!(matches!(vote, Some(ReplyBody::Prepared(_))), "{vote:?}");
+    assert_prepared(patient.reply().await);
     cluster.end().await;
 }
 
@@ -129,8 +156,82 @@ async fn aborted_waiter_never_takes_the_lock() {
     cluster.unlock(2, &home, 1001).await;
     cluster.unlock(2, &home, 1000).await;
     assert_eq!(failure(aborted.reply().await), Failure::Conflict);
-    let vote = next.reply().await.body;
-    assert!(matches!(vote, Some(ReplyBody::Prepared(_))), "{vote:?}");
+    assert_prepared(next.reply().await);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn shared_locks_do_not_overtake_a_waiting_put() {
+    let cluster = with_reservation_timeout(Duration::from_secs(60)).await;
+    let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+    cluster.leader(2).await;
+    cluster.block_status_queries();
+    let share = |key, attempt, waits| cluster.send(1, cluster.share([&home, key], attempt, waits));
+    assert_prepared(share(&key, 1000, true).reply().await);
+    let put = cluster.send(
+        1,
+        Request {
+            group: 2,
+            ..cluster.put(&key, "1")
+        },
+    );
+    let waiting = [share(&key, 1001, true), share(&key, 999, false)];
+    // A younger transaction with locks elsewhere restarts, because the holder might wait for it.
+    assert_eq!(
+        failure(share(&key, 1002, false).reply().await),
+        Failure::Conflict
+    );
+    // The reservation delays neither the holder's repeated Prepare nor other keys.
+    let other = cluster.key(2, 1);
+    assert_prepared(share(&key, 1000, true).reply().await);
+    assert_prepared(share(&other, 1003, true).reply().await);
+    assert_eq!(cluster.nodes[&1].shard.prepared(2).len(), 2);
+
+    cluster.unlock(2, &home, 1000).await;
+    put.reply().await;
+    assert_eq!(cluster.read_of(2, &key).await, text("1"));
+    for pending in waiting {
+        assert_prepared(pending.reply().await);
+    }
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn reservation_ends_when_its_waiter_leaves() {
+    let cluster = with_reservation_timeout(Duration::from_secs(60)).await;
+    let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+    cluster.leader(2).await;
+    cluster.block_status_queries();
+    let share = |attempt| cluster.send(1, cluster.share([&home, &key], attempt, true));
+    assert_prepared(share(1000).reply().await);
+    let writer = cluster.send(1, cluster.lock(2, [&home, &key], 1001, KEY_ORDERED));
+    let reader = share(1002);
+    assert_prepared(share(1000).reply().await);
+    assert_eq!(cluster.nodes[&1].shard.prepared(2).len(), 1);
+    cluster.unlock(2, &home, 1001).await;
+    assert_eq!(failure(writer.reply().await), Failure::Conflict);
+    assert_prepared(reader.reply().await);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn stalled_holder_does_not_block_the_other_keys_of_its_waiters() {
+    let cluster = with_reservation_timeout(Duration::from_millis(50)).await;
+    let (home, key, other) = (cluster.key(1, 0), cluster.key(2, 0), cluster.key(2, 1));
+    cluster.leader(2).await;
+    cluster.block_status_queries();
+    let lock = |key, attempt| cluster.send(1, cluster.lock(2, [&home, key], attempt, KEY_ORDERED));
+    assert_prepared(lock(&key, 1000).reply().await);
+    let both = TxnBuilder::new().add(&key, 1).add(&other, 1);
+    let waiter = cluster.send(
+        1,
+        cluster.prepare_step((2, &home), both, [1001, KEY_ORDERED], true),
+    );
+    assert_prepared(lock(&other, 1002).reply().await);
+    for attempt in [1000, 1002] {
+        cluster.unlock(2, &home, attempt).await;
+    }
+    assert_prepared(waiter.reply().await);
     cluster.end().await;
 }
 

@@ -169,7 +169,9 @@ bugs! {
     /// A single-key write ignores the locks of prepared transactions.
     LOCKS_IGNORED = "locks-ignored", breaks [4], seen by ["replay", "elle"];
     /// A decision waits for a lock regardless of the order of home keys, so two transactions deadlock.
-    WAITS_OUT_OF_KEY_ORDER = "waits-out-of-key-order", breaks [12], seen by ["deadlocks"];
+    WAITS_OUT_OF_KEY_ORDER = "waits-out-of-key-order", breaks [12], seen by ["lock_liveness"];
+    /// A Prepare overtakes the waiting writes to its keys, so overlapping shared locks starve them.
+    PREPARE_PASSES_WAITERS = "prepare-passes-waiters", breaks [12], seen by ["lock_liveness"];
     /// A Commit without a revision of its own does not raise the group's highest revision.
     COMMIT_LEAVES_HIGHEST = "commit-leaves-highest", breaks [2, 8], seen by ["replay", "watched"];
     /// A Prepare does not record the group's highest revision, so a delayed duplicate commits again.

@@ -8,7 +8,7 @@ use caucus_state::txn::ReadWriteSet;
 
 use crate::write::job::WriteJob;
 
-/// The keys that the Prepares of one entry lock.
+/// The keys that the Prepares of one entry lock, or that waiting writes reserve.
 #[derive(Debug, Default)]
 pub(super) struct ClaimedKeys(ReadWriteSet);
 
@@ -17,16 +17,28 @@ impl ClaimedKeys {
         self.0 == ReadWriteSet::default()
     }
 
-    /// Whether a transaction conflicts with these keys.
+    /// Whether a write conflicts with these keys.
     pub(super) fn blocks(&self, job: &WriteJob) -> bool {
-        matches!(&job.keys, WriteKeys::Many(set) if set.conflicts_with(&self.0))
+        match &job.keys {
+            WriteKeys::Key(key) => self.0.accesses_key(key),
+            WriteKeys::Many(set) => set.conflicts_with(&self.0),
+            WriteKeys::Nothing => false,
+        }
+    }
+
+    pub(super) fn add(&mut self, job: &WriteJob) {
+        match &job.keys {
+            WriteKeys::Key(key) => self.0.key(key, true),
+            WriteKeys::Many(set) => self.0.extend(set),
+            WriteKeys::Nothing => {}
+        }
     }
 
     /// Adds the keys of a Prepare, unless it conflicts with an earlier one. Returns whether it was added.
     pub(super) fn claim(&mut self, job: &WriteJob) -> bool {
         let is_free = !self.blocks(job);
-        if is_free && let WriteKeys::Many(set) = &job.keys {
-            self.0.extend(set);
+        if is_free {
+            self.add(job);
         }
         is_free
     }

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use caucus_api::Failure;
 use caucus_state::Holder;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::batch_order::{ClaimedKeys, arrange};
+use super::reservations::{KeyReservations, LockObstacle};
 use super::waiters::Waiters;
 use crate::caller::{blocked_by_transaction, too_many_blocked};
 use crate::replica::LocalReplica;
@@ -26,6 +27,8 @@ const WAITING_MAX: usize = 4096;
 pub(crate) struct LockQueue {
     replica: Arc<LocalReplica>,
     waiting: Waiters,
+    /// Each scan of the queue rebuilds the reservations in arrival order.
+    reservations: KeyReservations,
     next_place: u64,
     /// No waiting write has an earlier deadline.
     deadline: Option<Instant>,
@@ -41,17 +44,21 @@ pub(crate) struct LockQueue {
 /// The action for a write, given the current locks.
 enum LockDecision {
     Proceed,
-    Wait,
+    /// The write waits, and reserves its keys.
+    Wait(LockObstacle),
+    /// The write waits for the reservation of an earlier write.
+    Yield,
     /// Waiting could cause a deadlock, so the write's transaction restarts.
     Abort,
 }
 
 impl LockQueue {
-    pub(crate) fn new(replica: Arc<LocalReplica>) -> LockQueue {
+    pub(crate) fn new(replica: Arc<LocalReplica>, reservation_timeout: Duration) -> LockQueue {
         LockQueue {
             lock_changes: replica.published.prepared().watch(),
             replica,
             waiting: Waiters::default(),
+            reservations: KeyReservations::new(reservation_timeout),
             next_place: 0,
             deadline: None,
             in_flight: VecDeque::new(),
@@ -68,15 +75,19 @@ impl LockQueue {
         self.remove_finished_entries();
         if !self.in_flight.is_empty() || !self.replica.published.prepared().is_empty() {
             for job in std::mem::take(jobs) {
-                match self.decide(&job) {
+                // A write that has been released precedes the remaining waiters.
+                match self.decide(&job, job.queue_place.is_none()) {
                     LockDecision::Proceed => jobs.push(job),
-                    LockDecision::Wait => self.enqueue(job),
+                    LockDecision::Wait(obstacle) => self.enqueue(job, Some(obstacle)),
+                    LockDecision::Yield => self.enqueue(job, None),
                     LockDecision::Abort => self.abort(job),
                 }
             }
         }
         let (claimed, later) = arrange(jobs);
-        later.into_iter().for_each(|job| self.enqueue(job));
+        for job in later {
+            self.enqueue(job, Some(LockObstacle::Entry));
+        }
         self.remove_ended_attempts(jobs);
         jobs.iter().for_each(|job| self.record_wait(job));
         let finished = (!claimed.is_empty()).then(CancellationToken::new)?;
@@ -88,12 +99,12 @@ impl LockQueue {
     /// if something has changed.
     pub(super) fn release(&mut self, ready: &mut VecDeque<WriteJob>) {
         if self.waiting.is_empty() {
-            return;
+            return self.clear_reservations();
         }
         self.remove_finished_entries();
         self.is_changed |= self.lock_changes.borrow_and_update().has_changed();
         let now = Instant::now();
-        if !std::mem::take(&mut self.is_changed) && self.deadline.is_some_and(|at| at > now) {
+        if !std::mem::take(&mut self.is_changed) && self.next_timer().is_some_and(|at| at > now) {
             return;
         }
         let mut waiting = std::mem::take(&mut self.waiting);
@@ -110,17 +121,24 @@ impl LockQueue {
             }
         }
         let mut claimed = ClaimedKeys::default();
+        self.clear_reservations();
         let leaving = waiting.remove_first(|lane| {
             let prepared = self.replica.published.prepared();
             if let Some(holder) = prepared.conflicting_holder(&lane.first().keys) {
                 lane.promote(holder.attempt);
             }
             let job = lane.first();
-            match self.decide(job) {
-                LockDecision::Proceed if !job.is_prepare() || claimed.claim(job) => Some(true),
-                LockDecision::Proceed | LockDecision::Wait => None,
-                LockDecision::Abort => Some(false),
-            }
+            let obstacle = match self.decide(job, true) {
+                LockDecision::Proceed if !job.is_prepare() || claimed.claim(job) => {
+                    return Some(true);
+                }
+                LockDecision::Proceed => LockObstacle::Entry,
+                LockDecision::Wait(obstacle) => obstacle,
+                LockDecision::Yield => return None,
+                LockDecision::Abort => return Some(false),
+            };
+            self.reservations.add(job, obstacle, now);
+            None
         });
         for (job, proceeds) in leaving {
             self.has_released |= proceeds && job.is_prepare();
@@ -141,7 +159,7 @@ impl LockQueue {
 
     /// Completes when [`release`](Self::release) may have work to do.
     pub(super) async fn changed(&mut self) {
-        let Some(deadline) = self.deadline else {
+        let Some(deadline) = self.next_timer() else {
             return std::future::pending().await;
         };
         let entry_finished = async {
@@ -157,6 +175,18 @@ impl LockQueue {
             () = sleep_until(deadline) => {}
         }
         self.is_changed = true;
+    }
+
+    /// Returns the time at which a wait or a reservation expires, if any write waits.
+    fn next_timer(&self) -> Option<Instant> {
+        let deadline = self.deadline?;
+        Some(deadline.min(self.reservations.expiry().unwrap_or(deadline)))
+    }
+
+    fn clear_reservations(&mut self) {
+        let prepared = self.replica.published.prepared();
+        self.reservations
+            .clear(|attempt| prepared.get(attempt).is_some());
     }
 
     /// Rejects the waiting Prepares of the attempts that a batch ends. No coordinator would release their locks, which
@@ -184,21 +214,40 @@ impl LockQueue {
         self.is_changed |= self.in_flight.len() < before;
     }
 
-    fn decide(&self, job: &WriteJob) -> LockDecision {
-        let prepared = self.replica.published.prepared();
-        let Some(holder) = prepared.conflicting_holder(&job.keys) else {
-            // An entry always finishes, so this wait cannot cause a deadlock.
-            return match self.in_flight.iter().any(|(keys, _)| keys.blocks(job)) {
-                true => LockDecision::Wait,
-                false => LockDecision::Proceed,
-            };
+    /// `is_last` states that all current reservations belong to earlier writes.
+    fn decide(&self, job: &WriteJob, is_last: bool) -> LockDecision {
+        let own = self.obstacle(job);
+        let yields = is_last && job.is_prepare();
+        let Some(obstacle) = own.or_else(|| yields.then(|| self.reservations.obstacle(job))?)
+        else {
+            return LockDecision::Proceed;
         };
-        match job.step {
-            // A repeated Prepare finds its own locks, and must get its vote again.
-            Some(Step::Join { attempt, .. }) if attempt == holder.attempt => LockDecision::Proceed,
-            _ if self.may_wait(job, holder) => LockDecision::Wait,
-            _ => LockDecision::Abort,
+        let prepared = self.replica.published.prepared();
+        let is_holder = |attempt| match own {
+            Some(LockObstacle::Holder(holder)) => holder.attempt == attempt,
+            Some(LockObstacle::Entry) => false,
+            None => prepared.get(attempt).is_some(),
+        };
+        // A repeated Prepare already has its locks, and must get its vote again.
+        if job.joined_attempt().is_some_and(is_holder) {
+            return LockDecision::Proceed;
         }
+        match obstacle {
+            LockObstacle::Holder(holder) if !self.may_wait(job, holder) => LockDecision::Abort,
+            // An entry always finishes, so a wait for it cannot cause a deadlock.
+            LockObstacle::Holder(_) | LockObstacle::Entry => {
+                own.map_or(LockDecision::Yield, LockDecision::Wait)
+            }
+        }
+    }
+
+    fn obstacle(&self, job: &WriteJob) -> Option<LockObstacle> {
+        let prepared = self.replica.published.prepared();
+        if let Some(holder) = prepared.conflicting_holder(&job.keys) {
+            return Some(LockObstacle::Holder(holder));
+        }
+        let is_claimed = self.in_flight.iter().any(|(keys, _)| keys.blocks(job));
+        is_claimed.then_some(LockObstacle::Entry)
     }
 
     /// Whether a write may wait for a lock. A transaction that holds locks elsewhere waits only for those that follow it
@@ -221,7 +270,7 @@ impl LockQueue {
     }
 
     /// Adds a write to the queue. A write that has waited before keeps its place.
-    fn enqueue(&mut self, mut job: WriteJob) {
+    fn enqueue(&mut self, mut job: WriteJob, obstacle: Option<LockObstacle>) {
         if job.queue_place.is_none() {
             if self.waiting.len() >= WAITING_MAX {
                 return job.caller.fail(too_many_blocked());
@@ -232,6 +281,9 @@ impl LockQueue {
                 since: Instant::now(),
             });
             self.next_place += 1;
+        }
+        if let Some(obstacle) = obstacle {
+            self.reservations.add(&job, obstacle, Instant::now());
         }
         let deadline = job.wait_deadline();
         self.deadline = Some(deadline.min(self.deadline.unwrap_or(deadline)));

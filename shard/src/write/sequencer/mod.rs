@@ -23,6 +23,7 @@ mod lock_queue;
 #[cfg(feature = "planted")]
 mod planted;
 mod replies;
+mod reservations;
 mod waiters;
 
 use std::collections::{HashMap, HashSet, VecDeque};

@@ -105,6 +105,11 @@ impl ReadWriteSet {
         Some((all.clone().min()?.to_vec(), all.max()?.to_vec()))
     }
 
+    /// Whether a key is read or written.
+    pub fn accesses_key(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key) || self.ranges.iter().any(|range| range.holds(key))
+    }
+
     /// Whether a key is written.
     pub fn writes_key(&self, key: &[u8]) -> bool {
         self.keys.get(key).copied().unwrap_or(false)
@@ -166,7 +171,7 @@ struct HeldLocks {
 }
 
 /// The holder of a conflicting lock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Holder {
     /// The attempt that holds the lock.
     pub attempt: u64,
