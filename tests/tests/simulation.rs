@@ -96,6 +96,13 @@ fn simulated_seeds_pass_with_a_stale_oracle_and_duplicate_steps() {
 }
 
 #[test]
+fn simulated_seeds_colocate_contended_keys() {
+    let seeds = ["--from", FIRST, "--seeds", "8", "--length", "30"];
+    let (holds, output) = sim(&[&seeds[..], &["--with", "contention"]].concat());
+    assert!(holds && output.contains("completed-colocation"), "{output}");
+}
+
+#[test]
 fn simulated_seeds_pass_with_a_group_recovery() {
     let seeds = ["--from", FIRST, "--seeds", "12", "--length", "20"];
     let (holds, output) = sim(&[&seeds[..], &["--with", "recover-group"]].concat());

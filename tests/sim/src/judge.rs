@@ -65,7 +65,7 @@ pub(crate) fn end(world: &mut SimWorld) {
     if let Some(why) = splits::unfinished(world) {
         return world.fail(why);
     }
-    crate::deadlocks::check(world, router);
+    crate::lock_liveness::check(world, router);
     let end = world.now + LIMIT;
     while let Some(why) = crate::repairs::missing(world).or_else(|| differences(world)) {
         if world.now >= end {

@@ -13,7 +13,7 @@
 mod backups;
 mod census;
 mod clients;
-mod deadlocks;
+mod contention;
 mod duplicates;
 mod entropy;
 mod group_recovery;
@@ -23,6 +23,7 @@ mod judge;
 mod leaders;
 mod ledger;
 mod lessees;
+mod lock_liveness;
 mod lockers;
 mod many;
 mod moves;

@@ -11,6 +11,7 @@ use caucus_ring::{GroupId, Revision};
 use serde_json::json;
 
 use crate::backups;
+use crate::contention::contend;
 use crate::moves::{move_replica, move_vnodes};
 use crate::plan::SimFaultKind;
 use crate::rules::set_rule;
@@ -202,7 +203,7 @@ impl Nemesis {
         let all = 0..world.hosts.len();
         let mut cuts = Vec::new();
         let host = match kind {
-            kind if kind == RouterKill || kind.is_operator_request() => self.host(world, fronts)?,
+            kind if kind == RouterKill || kind.is_request() => self.host(world, fronts)?,
             _ => self.host(world, nodes.clone())?,
         };
         let mut hosts = vec![host];
@@ -250,6 +251,7 @@ impl Nemesis {
             MoveReplica => move_replica(world, host, random.fork()),
             MoveVnodes => move_vnodes(world, host, random.fork()),
             Split => split(world, host, random.fork()),
+            Contention => contend(world, host, random.fork()),
             SetRule => set_rule(world, host, random.fork()),
             BackUp => back_up(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
@@ -272,7 +274,7 @@ impl Active {
         matches!(
             self.kind,
             SimFaultKind::Reset | SimFaultKind::TransferLeadership
-        ) || self.kind.is_operator_request()
+        ) || self.kind.is_request()
     }
 }
 
@@ -338,6 +340,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             | SimFaultKind::SlowLinks
             | SimFaultKind::StaleOracle
             | SimFaultKind::DuplicateSteps
+            | SimFaultKind::Contention
             | SimFaultKind::OracleMinority
             | SimFaultKind::Storm
             | SimFaultKind::Reset

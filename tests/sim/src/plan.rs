@@ -91,6 +91,8 @@ pub(crate) enum SimFaultKind {
     StaleOracle,
     /// Participants receive delayed duplicates of the steps of transactions. No seed draws this fault.
     DuplicateSteps,
+    /// Many transactions contend for a few keys. No seed draws this fault.
+    Contention,
     /// A machine loses power, and states are recovered offline from copies of disks. No seed draws this fault.
     OfflineRecover,
     /// A group loses a majority of its nodes and is recovered, once per run. No seed draws this fault.
@@ -141,9 +143,10 @@ impl SimFaultKind {
         ])
     }
 
-    /// Whether the fault is an operator request, which has no duration.
-    pub(crate) fn is_operator_request(self) -> bool {
+    /// Whether the fault consists of requests from a front, and needs no healing.
+    pub(crate) fn is_request(self) -> bool {
         let requests = [
+            SimFaultKind::Contention,
             SimFaultKind::Compact,
             SimFaultKind::MoveReplica,
             SimFaultKind::MoveVnodes,
@@ -162,6 +165,7 @@ impl SimFaultKind {
             SimFaultKind::SlowLinks,
             SimFaultKind::StaleOracle,
             SimFaultKind::DuplicateSteps,
+            SimFaultKind::Contention,
         ];
         let all = || SimFaultKind::all().chain(on_request);
         all().find(|kind| kind.name() == name).ok_or_else(|| {
@@ -204,6 +208,7 @@ impl SimFaultKind {
             SimFaultKind::SlowLinks => "slow-links",
             SimFaultKind::StaleOracle => "stale-oracle",
             SimFaultKind::DuplicateSteps => "duplicate-steps",
+            SimFaultKind::Contention => "contention",
             SimFaultKind::OfflineRecover => "offline-recover",
             SimFaultKind::RecoverGroup => "recover-group",
         }
@@ -363,8 +368,13 @@ impl SimPlan {
 
     fn large_enough(mut self) -> SimPlan {
         if self.recovers_groups() {
-            // A corrupt disk would be a third lost node, and a chain of backups does not span lost writes.
-            let excluded = [SimFaultKind::Wipe, SimFaultKind::Rot, SimFaultKind::BackUp];
+            // A corrupt disk would be a third lost node, and the checks of backups and counters allow no lost writes.
+            let excluded = [
+                SimFaultKind::Wipe,
+                SimFaultKind::Rot,
+                SimFaultKind::BackUp,
+                SimFaultKind::Contention,
+            ];
             self.kinds.retain(|kind| !excluded.contains(kind));
             self.nodes = self.nodes.max(5);
             self.rates.resize(self.nodes, 1000);

@@ -3,6 +3,7 @@
 use std::panic;
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::sync::atomic::Ordering;
 
 use caucus_history::history::Type;
 use serde_json::{Value, json};
@@ -179,6 +180,10 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
         let written = std::fs::create_dir_all(&order.keep)
             .and_then(|()| std::fs::write(&file, history.to_text()));
         kept = written.is_ok().then(|| file.display().to_string());
+    }
+    let colocated = world.scene.contention.colocated.load(Ordering::Relaxed);
+    if colocated > 0 {
+        world.faults.insert("completed-colocation", colocated);
     }
     let (digest, packets) = world.trace.digest();
     let value = json!({

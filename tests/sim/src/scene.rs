@@ -12,6 +12,7 @@ use caucus_router::{Outcome, Router};
 use tokio::time::Instant;
 
 use crate::backups::Saved;
+use crate::contention::ContentionBursts;
 use crate::plan::SimPlan;
 use crate::wire::SimNetwork;
 
@@ -33,6 +34,7 @@ pub(crate) struct Scene {
     pub(crate) ledger: crate::ledger::Ledger,
     /// Each writer that a split has started holds a clone.
     pub(crate) split_writers: Arc<()>,
+    pub(crate) contention: ContentionBursts,
 }
 
 impl Scene {
@@ -47,6 +49,7 @@ impl Scene {
             saved: Mutex::default(),
             ledger: crate::ledger::Ledger::default(),
             split_writers: Arc::default(),
+            contention: ContentionBursts::default(),
         })
     }
 }
