@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_accounts::ChangeEnvelope;
 use caucus_api::PlacementResponseBody;
+use caucus_api::limits::ACCOUNTS_ACK_TIMEOUT;
 use caucus_api::placement::{AccountsSince, OperationResult, Response};
 use caucus_ring::NodeId;
 use prost::Message;
@@ -19,8 +20,6 @@ use crate::service::Placement;
 
 /// The maximum time that a request waits for an accounts change.
 const ACCOUNTS_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A node that has not acknowledged a change within this time is partitioned or stalled.
-const ACK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The accounts version that each node reports it is enforcing.
 #[derive(Debug)]
@@ -69,7 +68,7 @@ impl Placement {
             };
             nodes.iter().all(has_acked)
         });
-        if timeout(ACK_TIMEOUT, all).await.is_err() {
+        if timeout(ACCOUNTS_ACK_TIMEOUT, all).await.is_err() {
             tracing::warn!(
                 version,
                 "timed out waiting for all nodes to acknowledge a change to users or roles"

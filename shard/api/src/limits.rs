@@ -1,5 +1,7 @@
 //! Request limits, in bytes unless the name says otherwise.
 
+use std::time::Duration;
+
 /// The maximum size of a key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 /// The maximum size of a value: the most that an etcd put can carry within [`REQUEST_BYTES_MAX`].
@@ -37,3 +39,6 @@ pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
 pub const NUMBER_TYPE: &str = "application/vnd.caucus.integer";
 /// The maximum number of time marks that one query selects.
 pub const TIME_MARKS_MAX: usize = 10_000;
+/// The maximum time that a change to users or roles waits for the acknowledgements of all nodes. A slower node is
+/// partitioned or stalled.
+pub const ACCOUNTS_ACK_TIMEOUT: Duration = Duration::from_secs(4);

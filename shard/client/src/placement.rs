@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::limits::ACCOUNTS_ACK_TIMEOUT;
 use caucus_api::placement::error::Code;
+use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Backing, GrantRequest, LastGranted, Request, Response};
 use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::shard::EarlyGrant;
@@ -152,12 +154,11 @@ impl PlacementClient {
         if let Some(last) = self.read_local_oracle(&request, deadline).await {
             return Ok(last);
         }
-        let request_body = Bytes::from(request.encode_to_vec());
         let mut search = LeaderSearch {
             pending_addr: None,
             last: "no address is known".to_owned(),
         };
-        let searching = self.search(request_body, &mut search);
+        let searching = self.send_to_leader(&request, &mut search);
         let searched = timeout_at(deadline, searching).await;
         searched.unwrap_or_else(|_| {
             // The replica did not respond. If it stayed the cached leader, every later request with an equally short
@@ -255,13 +256,32 @@ impl PlacementClient {
         self.known().addrs = Arc::new(addrs);
     }
 
+    async fn send_to_leader(
+        &self,
+        request: &Request,
+        search: &mut LeaderSearch,
+    ) -> Result<PlacementResponseBody, PlacementError> {
+        let mut limit = self.shared.options.attempt_timeout;
+        if let Some(PlacementRequestBody::Operate(operate)) = &request.body
+            && matches!(operate.operation, Some(Operation::ChangeAccounts(_)))
+        {
+            // The leader may wait for a dead node before it responds. A probe finds the leader first, so that the
+            // longer timeout is not spent on a stalled replica.
+            let body = Some(PlacementRequestBody::LastGranted(LastGranted::default()));
+            self.search(&Request { body }, limit, search).await?;
+            limit += ACCOUNTS_ACK_TIMEOUT;
+        }
+        self.search(request, limit, search).await
+    }
+
     /// Tries the known leader and then each replica in turn, following redirects.
     async fn search(
         &self,
-        request_body: Bytes,
+        request: &Request,
+        limit: Duration,
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
-        let options = &self.shared.options;
+        let request_body = Bytes::from(request.encode_to_vec());
         loop {
             let (addrs, mut named, first) = {
                 let known = self.known();
@@ -273,7 +293,6 @@ impl PlacementClient {
             let first = first % addrs.len().max(1);
             let mut round = addrs.iter().cycle().skip(first).take(addrs.len());
             while let Some(addr) = named.take().or_else(|| round.next().cloned()) {
-                let limit = options.attempt_timeout;
                 let addr = &*search.pending_addr.insert(addr);
                 match self.send_once(addr, request_body.clone(), limit).await {
                     PlacementAttempt::Answer(answer) => {
@@ -305,7 +324,7 @@ impl PlacementClient {
             if all_seeds || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len()) {
                 return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
             }
-            sleep(options.pause).await;
+            sleep(self.shared.options.pause).await;
         }
     }
 

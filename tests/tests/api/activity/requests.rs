@@ -172,6 +172,8 @@ fn permissions_hide_keys_and_users(cluster: &mut DevCluster) {
     run_at(&endpoint, "user set ann --roles viewer --new-password pw").succeeds();
     enable_auth(&endpoint);
     cluster.kill(3);
+    // The placement leader waits for the dead node's acknowledgement, for longer than an ordinary attempt lasts.
+    run_at(&endpoint, "role set unused --user root:secret --timeout 15").succeeds();
     let get = |user, target| {
         request_as(&mut cluster.client(1), user, ("GET", target), &Value::Null).done()
     };
