@@ -2,12 +2,12 @@
 
 use caucus_api::TxnOpAnswer;
 use caucus_api::shard::{Answer, Changed, Problem, Ranged, Record, Sequenced};
-use caucus_api::txn::TxnBuilder;
+use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_ring::Revision;
 use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
 use tokio::time::Instant;
 
-use crate::Frontend;
+use crate::{AuthAction, Frontend};
 
 impl Frontend {
     /// Executes a transaction of a known structure, at most once per idempotency key.
@@ -19,6 +19,22 @@ impl Frontend {
     ) -> Result<ExecutedTxn, Error> {
         let transacted = self.txn(txn.build(), name, deadline).await?;
         ExecutedTxn::new(transacted, name.is_some())
+    }
+
+    /// Like [`execute`](Self::execute), but appends the compares and reads of `system`, for which the principal needs no
+    /// permission. The server chooses these keys, and must not return their values to the client.
+    pub async fn execute_with_system_reads(
+        &self,
+        txn: TxnBuilder,
+        system: TxnBuilder,
+        deadline: Instant,
+    ) -> Result<ExecutedTxn, Error> {
+        let (mut txn, system) = (txn.build(), system.build());
+        assert!(reads_only(&system), "every write requires permission");
+        self.enter(AuthAction::Txn(&txn), deadline).await?;
+        txn.compares.extend(system.compares);
+        txn.then.extend(system.then);
+        ExecutedTxn::new(self.authorized_txn(txn, None, deadline).await?, false)
     }
 }
 

@@ -183,11 +183,21 @@ impl Frontend {
     /// Executes a transaction. The principal needs permission for every branch.
     pub async fn txn(
         &self,
-        mut txn: Txn,
+        txn: Txn,
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         self.enter(AuthAction::Txn(&txn), deadline).await?;
+        self.authorized_txn(txn, name, deadline).await
+    }
+
+    /// Executes a transaction whose key permissions have been checked.
+    pub(crate) async fn authorized_txn(
+        &self,
+        mut txn: Txn,
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<Transacted, Error> {
         self.check_alarms(|| StoreEffect::of_txn(&txn))?;
         self.allow_leases_of_txn(&mut txn, deadline).await?;
         self.check_quota_for_txn(&txn, deadline).await?;

@@ -12,8 +12,7 @@ use crate::directory;
 const PATH_BYTES_MAX: usize = 1024;
 /// The key prefix of current values within a namespace.
 const VALUES: &str = "v/";
-/// The key prefix of schemas. It extends the key of the retention policy, which every publisher may read, so one prefix
-/// permission covers both.
+/// The key prefix of schemas. It extends the key of the retention policy, so one prefix permission covers both.
 const SCHEMAS: &str = "p/";
 /// The segment of a schema's path that matches every layer.
 const ANY_LAYER: &str = "*/";

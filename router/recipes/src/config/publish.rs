@@ -193,7 +193,9 @@ pub async fn publish(
         }
         let time_ms = (frontend.options().unix_ms)();
         let steps = write(publication, name, &known, time_ms);
-        let done = frontend.execute(steps, None, deadline).await?;
+        let done = frontend
+            .execute_with_system_reads(steps, known.schemas.if_unchanged(), deadline)
+            .await?;
         if done.held {
             let versions = publication.edits.iter().zip(&known.paths);
             let versions =
@@ -272,8 +274,10 @@ async fn read_state(
             });
     }
     let schemas = Schemas::of(publication.edits.iter().map(|(path, ..)| path));
-    let steps = schemas.add_reads(steps);
-    let mut done = frontend.execute(steps, None, deadline).await?;
+    // A publisher's role may predate schemas, so it needs no permission on their keys.
+    let mut done = frontend
+        .execute_with_system_reads(steps, schemas.reads(), deadline)
+        .await?;
     let count = publication.edits.len();
     let first_schema = count * READS_OF_PATH + spaces.len() * READS_OF_SPACE;
     Ok(PublishSnapshot {
@@ -353,14 +357,14 @@ fn check(
     }
 }
 
-/// Builds the transaction that applies the publication if no path or schema has changed since it was read.
+/// Builds the transaction that applies the publication if no path has changed since it was read.
 fn write(
     publication: &Publication,
     name: Option<IdempotencyKey>,
     known: &PublishSnapshot,
     time_ms: u64,
 ) -> TxnBuilder {
-    let mut steps = known.schemas.if_unchanged(TxnBuilder::new());
+    let mut steps = TxnBuilder::new();
     for ((path, ..), before) in publication.edits.iter().zip(&known.paths) {
         steps = steps.if_changed(&path.newest(), before.revision);
     }

@@ -23,6 +23,7 @@ fn schemas_are_enforced() {
         external_references(&cluster),
         concurrent_changes(&cluster),
         restore_and_permissions(&cluster),
+        publisher_needs_no_permission_on_schemas(),
         a_corrupt_schema_blocks_publications(client),
     );
 }
@@ -233,6 +234,33 @@ fn concurrent_changes(cluster: &DevCluster) {
         });
         statuses.sort_unstable();
         assert_eq!(statuses, [200, 422], "round {round}");
+    }
+}
+
+/// Roles that predate schemas may name the exact key of the retention policy.
+fn publisher_needs_no_permission_on_schemas() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let run = |command: &str| run_at(&cluster.endpoints(), command);
+    let file = cluster.dir().join("schema.json");
+    std::fs::write(&file, size_up_to(10).to_string()).expect("the directory is writable");
+    run(&format!("config schema set old/pool {}", file.display())).succeeds();
+    let mut permissions = vec![json!({"access": "read", "key": "/@config/old/p"})];
+    for part in ["v", "h", "m", "r", "a"] {
+        permissions.push(json!({"access": "readwrite", "prefix": format!("/@config/old/{part}/")}));
+    }
+    cluster
+        .client(1)
+        .put("/v1/roles/publisher", &json!({"permissions": permissions}))
+        .done();
+    run("user set ann --roles publisher --new-password pw").succeeds();
+    run("user set root --roles root --new-password pw").succeeds();
+    run("auth enable").succeeds();
+
+    let as_ann = |command: &str| run(&format!("config {command} --user ann:pw"));
+    as_ann(r#"set old/pool {"size":10}"#).succeeds();
+    as_ann(r#"set old/pool {"size":11}"#).fails(1, &["maximum of 10"]);
+    for command in ["schema get old/pool", "set other/pool 1"] {
+        as_ann(command).fails(1, &["permission_denied"]);
     }
 }
 

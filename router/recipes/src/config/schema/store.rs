@@ -30,13 +30,13 @@ impl Schemas {
         Schemas(candidates.flatten().map(|path| (path, None)).collect())
     }
 
-    pub(in crate::config) fn add_reads(&self, steps: TxnBuilder) -> TxnBuilder {
+    pub(in crate::config) fn reads(&self) -> TxnBuilder {
         self.0
             .keys()
-            .fold(steps, |steps, path| steps.read(&path.schema()))
+            .fold(TxnBuilder::new(), |steps, path| steps.read(&path.schema()))
     }
 
-    /// Takes the results of [`add_reads`](Self::add_reads), which start at operation `first`.
+    /// Takes the results of [`reads`](Self::reads), which start at operation `first`.
     pub(in crate::config) fn with_results(
         mut self,
         done: &mut ExecutedTxn,
@@ -49,13 +49,15 @@ impl Schemas {
     }
 
     /// Requires that no schema has been created, changed or deleted since it was read.
-    pub(in crate::config) fn if_unchanged(&self, steps: TxnBuilder) -> TxnBuilder {
-        self.0.iter().fold(steps, |steps, (path, schema)| {
-            steps.if_changed(
-                &path.schema(),
-                schema.as_ref().map_or(0, |record| record.mod_revision),
-            )
-        })
+    pub(in crate::config) fn if_unchanged(&self) -> TxnBuilder {
+        self.0
+            .iter()
+            .fold(TxnBuilder::new(), |steps, (path, schema)| {
+                steps.if_changed(
+                    &path.schema(),
+                    schema.as_ref().map_or(0, |record| record.mod_revision),
+                )
+            })
     }
 
     /// Validates each value against the schemas that apply to it.
@@ -78,7 +80,7 @@ impl Schemas {
         deadline: Instant,
     ) -> Result<(Schemas, Revision), Error> {
         let schemas = Schemas::of([path]);
-        let steps = schemas.add_reads(TxnBuilder::new());
+        let steps = schemas.reads();
         let mut done = frontend.execute(steps, None, deadline).await?;
         Ok((schemas.with_results(&mut done, 0), done.store))
     }
