@@ -188,20 +188,11 @@ async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem
     let known = frontend.enforced_accounts(deadline).await?;
     let name = frontend.user_name();
     let effective = name.and_then(|name| known.permissions_of(name));
-    let has = |duty: &ClusterPrivilege| {
+    let duty = highest_privilege(|duty| {
         effective
             .as_ref()
-            .is_some_and(|effective| effective.has(*duty))
-    };
-    let duties = [
-        ClusterPrivilege::Admin,
-        ClusterPrivilege::Rebalance,
-        ClusterPrivilege::Status,
-    ];
-    let duty = duties
-        .into_iter()
-        .find(has)
-        .unwrap_or(ClusterPrivilege::None);
+            .is_some_and(|effective| effective.has(duty))
+    });
     let mut state = json!({
         "enabled": known.accounts().is_on(),
         "version": known.accounts().version(),
@@ -461,6 +452,16 @@ fn role(name: &str, role: &Role) -> Value {
         shown["limits"][word] = most.into();
     }
     shown
+}
+
+fn highest_privilege(has: impl Fn(ClusterPrivilege) -> bool) -> ClusterPrivilege {
+    let descending = [
+        ClusterPrivilege::Admin,
+        ClusterPrivilege::Rebalance,
+        ClusterPrivilege::Status,
+    ];
+    let highest = descending.into_iter().find(|privilege| has(*privilege));
+    highest.unwrap_or(ClusterPrivilege::None)
 }
 
 fn word_of(duty: ClusterPrivilege) -> &'static str {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use caucus_access::{AuthAction, Frontend};
-use caucus_accounts::{ClusterPrivilege, ROOT};
+use caucus_accounts::ROOT;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{json_of, permission, word_of};
+use super::{highest_privilege, json_of, permission, word_of};
 use crate::problem::Problem;
 use crate::reply::Answer;
 
@@ -30,18 +30,11 @@ pub(super) async fn permissions(frontend: &Frontend, deadline: Instant) -> Resul
         permissions = distinct.map(permission::shown).collect();
     }
     let may = |action| matches!(frontend.judge(&action), Some(Ok(())));
-    let duties = [
-        ClusterPrivilege::Admin,
-        ClusterPrivilege::Rebalance,
-        ClusterPrivilege::Status,
-    ];
-    let duty = duties
-        .into_iter()
-        .find(|duty| may(AuthAction::ClusterPrivilege(*duty)));
+    let duty = highest_privilege(|duty| may(AuthAction::ClusterPrivilege(duty)));
     let mut body = json!({
         "enabled": accounts.is_on(),
         "roles": roles,
-        "duty": word_of(duty.unwrap_or(ClusterPrivilege::None)),
+        "duty": word_of(duty),
         "privileges": Vec::from_iter(may(AuthAction::Compact).then_some("compact")),
         "permissions": permissions,
     });
