@@ -91,8 +91,6 @@ fn lock_with_fencing_rejects_the_stale_holder() {
     }
 }
 
-const ROUNDS: u32 = 10;
-
 /// A client that waits for longer than its own TTL is still granted the lock, although its key no longer exists.
 #[test]
 fn lock_is_granted_to_a_waiter_whose_lease_expired() {
@@ -100,18 +98,12 @@ fn lock_is_granted_to_a_waiter_whose_lease_expired() {
     let Some(members) = Members::start(&[]) else {
         return;
     };
-    // The bug requires both leases to expire together, which a busy machine may prevent.
-    let has_it = (0..ROUNDS).any(|_| {
-        let recorder = Recorder::new();
-        for member in 0..2 {
-            _ = lock(
-                &recorder,
-                &mut EtcdGatewayClient::new(&members.address(member)),
-                SHORT_S,
-            );
-        }
-        let found = judge("etcd lock without lease", &recorder.history());
-        failing_checkers(&found) == ["locks"]
-    });
-    assert!(has_it);
+    let recorder = Recorder::new();
+    // The waiter's lease expires well before the holder's.
+    for (member, ttl_s) in [(0, 4 * SHORT_S), (1, SHORT_S)] {
+        let mut gateway = EtcdGatewayClient::new(&members.address(member));
+        lock(&recorder, &mut gateway, ttl_s);
+    }
+    let found = judge("etcd lock without lease", &recorder.history());
+    assert_eq!(failing_checkers(&found), ["locks"]);
 }
