@@ -60,8 +60,11 @@ class Cluster(System):
         for node in self.nodes:
             self.await_ready(node, self.endpoints[node - 1])
 
+    def settings_of(self, node: int) -> list[str]:
+        return self.settings
+
     def launch(self, node: int) -> None:
-        self.spawn(f"n{node}", [str(self.binary), "server", "--config", f"n{node}.toml", *self.settings])
+        self.spawn(f"n{node}", [str(self.binary), "server", "--config", f"n{node}.toml", *self.settings_of(node)])
         self.nodes[node] = self.processes[-1]
 
     def await_ready(self, node: int, endpoint: str) -> None:
@@ -148,6 +151,24 @@ class Cluster(System):
             earlier, removed = removed, self.metric(COMPACTED_RECORDS)
             if removed == earlier:
                 return {"seconds": end - begin, "cpu_s": total_cpu_seconds(self) - cpu_s, "records": int(removed - before)}
+
+
+class ZonedCluster(Cluster):
+    """Each node has its own zone, and the oracle and all leaders are in the first one."""
+
+    def __init__(self, name: str, directory: pathlib.Path, binary: pathlib.Path) -> None:
+        super().__init__(name, directory, binary, ["balance.auto=true", "balance.leader_zone=zone-1"])
+
+    def settings_of(self, node: int) -> list[str]:
+        return [*self.settings, "--set", f"node.zone=zone-{node}"]
+
+    def start(self) -> None:
+        super().start()
+        self.wait_until(lambda: self.leaders() == {1}, self.directory / "n1.log")
+
+    def leaders(self) -> set[int | None]:
+        oracle = int(self.request("/v3/maintenance/status", {}).get("leader", 0))
+        return {oracle, *(group["leader"] for group in self.request("/v1/cluster")["groups"])}
 
 
 def setting(text: str) -> str:
