@@ -6,6 +6,7 @@ use caucus_engine::Error;
 use caucus_ring::VnodeRanges;
 use caucus_state::VnodeHolding;
 use caucus_state::range_scan::FirstKeys;
+use caucus_state::resolved::ResolvedReplicas;
 use serde::Serialize;
 
 use crate::plan::OfflineRecovery;
@@ -117,6 +118,17 @@ impl RecoveryReport {
     }
 }
 
+impl SurvivingReplica {
+    /// Returns the revision through which the replica's leader had confirmed that the committed part lacks no change.
+    /// The log of an idle group does not show that.
+    fn recorded_resolved(&self) -> u64 {
+        let record = ResolvedReplicas::load(&*self.survivor.store);
+        let last = self.log.committed.checked_sub(1);
+        last.and_then(|last| record.revision(self.stored.group, self.stored.replica, last))
+            .unwrap_or(0)
+    }
+}
+
 impl GroupRecovery {
     fn of(replica: &SurvivingReplica) -> GroupRecovery {
         GroupRecovery {
@@ -202,7 +214,7 @@ impl OfflineRecovery {
 
     fn acknowledged_through(&self, group: &RecoveredGroup) -> u64 {
         if !group.replica.has_quorum {
-            return group.resolved();
+            return group.resolved().max(group.replica.recorded_resolved());
         }
         // Only the decision of a coordinator without a quorum can have been lost.
         let has_quorum = |id: u32| {

@@ -10,19 +10,17 @@
 
 use std::time::Duration;
 
-use caucus_engine::{Engine, Space, WriteBatch, keys};
+use caucus_engine::{Engine, WriteBatch};
 use caucus_raft::Group;
 use caucus_state::ReplicaView;
+use caucus_state::resolved::{ResolvedPosition, ResolvedReplica, ResolvedReplicas};
 use futures::future::join_all;
-use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::handle::ReplicaHandle;
 use super::shard::Shard;
 
-/// The `record` of [`keys::node`] that stores [`ResolvedReplicas`]. This value is persisted and must never change.
-const RESOLVED: u8 = 71;
 /// The minimum pause between rounds, and the timeout of a round.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A round costs a request for each idle replica, so the pause grows by one interval for this many replicas.
@@ -33,63 +31,22 @@ const SYNC_PAUSE_FACTOR: u32 = 20;
 /// The number of positions that are kept for each replica.
 const POSITIONS_MAX: usize = 4;
 
-#[derive(Clone, PartialEq, Message)]
-struct ResolvedReplicas {
-    #[prost(message, repeated, tag = "1")]
-    replicas: Vec<ResolvedReplica>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ResolvedReplica {
-    #[prost(uint32, tag = "1")]
-    group: u32,
-    #[prost(uint64, tag = "2")]
-    replica: u64,
-    /// In ascending order.
-    #[prost(message, repeated, tag = "3")]
-    positions: Vec<ResolvedPosition>,
-}
-
-/// No log entry after `index` makes a change at or below `revision`.
-#[derive(Clone, Copy, PartialEq, Message)]
-struct ResolvedPosition {
-    #[prost(uint64, tag = "1")]
-    revision: u64,
-    #[prost(uint64, tag = "2")]
-    index: u64,
-}
-
-impl ResolvedReplicas {
-    /// An unreadable record counts as empty, which only makes reads without a quorum older.
-    fn load(engine: &dyn Engine) -> ResolvedReplicas {
-        let stored = engine.get(Space::State, &keys::node(RESOLVED));
-        let decoded = stored.ok().flatten().map(ResolvedReplicas::decode);
-        decoded.and_then(Result::ok).unwrap_or_default()
+/// Returns the stored positions of a replica together with its current one.
+fn advanced(stored: &ResolvedReplicas, handle: &ReplicaHandle) -> ResolvedReplica {
+    let (group, published) = (&handle.replica.group, &handle.replica.published);
+    let mut positions = stored.positions(group.id(), group.replica()).to_vec();
+    // Load the revision first, so that the index covers it.
+    let revision = published.feed().position();
+    let index = published.position().index;
+    let known = positions.last().map_or(0, |last| last.revision);
+    if revision > known.max(published.highest()) {
+        positions.push(ResolvedPosition { revision, index });
+        positions.drain(..positions.len().saturating_sub(POSITIONS_MAX));
     }
-
-    fn positions(&self, group: &Group) -> &[ResolvedPosition] {
-        let id = (group.id(), group.replica());
-        let found = self.replicas.iter().find(|it| (it.group, it.replica) == id);
-        found.map_or(&[], |found| &found.positions)
-    }
-
-    /// Returns the stored positions of a replica together with its current one.
-    fn advanced(&self, handle: &ReplicaHandle) -> ResolvedReplica {
-        let (group, published) = (&handle.replica.group, &handle.replica.published);
-        let mut positions = self.positions(group).to_vec();
-        // Load the revision first, so that the index covers it.
-        let revision = published.feed().position();
-        let index = published.position().index;
-        let known = positions.last().map_or(0, |last| last.revision);
-        if revision > known.max(published.highest()) {
-            positions.push(ResolvedPosition { revision, index });
-            positions.drain(..positions.len().saturating_sub(POSITIONS_MAX));
-        }
-        ResolvedReplica {
-            group: group.id(),
-            replica: group.replica(),
-            positions,
-        }
+    ResolvedReplica {
+        group: group.id(),
+        replica: group.replica(),
+        positions,
     }
 }
 
@@ -97,9 +54,8 @@ impl ResolvedReplicas {
 pub(super) fn restore(group: &Group, published: &ReplicaView) {
     let stored = ResolvedReplicas::load(group.view().engine().as_ref());
     let applied = published.position().index;
-    let mut positions = stored.positions(group).iter();
-    if let Some(position) = positions.rfind(|position| position.index <= applied) {
-        published.feed().resolve_up_to(position.revision);
+    if let Some(revision) = stored.revision(group.id(), group.replica(), applied) {
+        published.feed().resolve_up_to(revision);
     }
 }
 
@@ -120,12 +76,12 @@ impl Shard {
             handles.sort_unstable_by_key(|handle| handle.replica.group.id());
             resolve_all(&handles).await;
             let now = ResolvedReplicas {
-                replicas: handles.iter().map(|it| stored.advanced(it)).collect(),
+                replicas: handles.iter().map(|it| advanced(&stored, it)).collect(),
             };
             let is_new = |replica| !stored.replicas.contains(replica);
             if now.replicas.iter().any(is_new) {
                 let mut batch = WriteBatch::new();
-                batch.put(Space::State, keys::node(RESOLVED), now.encode_to_vec());
+                now.store(&mut batch);
                 match engine.write(batch.essential()) {
                     Ok(()) => (stored, needs_sync) = (now, true),
                     Err(error) => {

@@ -78,6 +78,7 @@ pub(crate) mod read_cache;
 mod recent_commits;
 pub mod record;
 mod replica_view;
+pub mod resolved;
 pub mod rules;
 pub mod samples;
 mod settle;

@@ -1,6 +1,7 @@
 //! The choice and the replay of replicas.
 
-use caucus_engine::{Space, keys};
+use caucus_engine::{Engine as _, Space, WriteBatch, keys};
+use caucus_state::resolved::{ResolvedPosition, ResolvedReplica, ResolvedReplicas};
 
 use super::disk::*;
 use crate::{MissingGroup, RecoverError, RecoveryOptions};
@@ -23,6 +24,26 @@ fn entries_beyond_the_commit_index_are_kept_but_prove_nothing() {
     let group = &report.groups[0];
     assert_eq!((group.complete_through, group.unconfirmed_entries), (10, 1));
     assert_eq!(caucus_state::highest(&disks[0].engine, STATE), Ok(10));
+}
+
+#[test]
+fn an_idle_group_is_complete_through_the_revision_that_its_node_has_recorded() {
+    let mut disks = [1, 2, 3].map(TestDisk::new);
+    disks[0].put(10, &key(1)).flush();
+    disks[1].put(20, &key(2)).flush();
+    assert_eq!(recover(&disks).0.complete_through, 0);
+    // The second position of the idle group follows an entry that its disk lacks.
+    let positions = [(8, 0), (20, 1)].map(|(revision, index)| ResolvedPosition { revision, index });
+    let replicas = vec![ResolvedReplica {
+        group: 3,
+        replica: 1,
+        positions: positions.to_vec(),
+    }];
+    let mut batch = WriteBatch::new();
+    ResolvedReplicas { replicas }.store(&mut batch);
+    disks[2].engine.write(batch).unwrap();
+    let (report, _) = recover(&disks);
+    assert_eq!((report.complete_through, report.revision), (8, 20));
 }
 
 #[test]
