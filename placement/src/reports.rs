@@ -188,6 +188,7 @@ impl Reports {
             let (map, nodes) = (self.view.map()?, self.all(catalog, liveness, now));
             let accounts = self.view.accounts();
             let view = View::new(&map, Some(&nodes)).with_alarms(accounts.alarms());
+            let view = view.with_unfinished_restores(accounts.restores().unfinished.len());
             *last = Some((now, view.summary()));
         }
         last.as_ref().map(|(_, summary)| summary.clone())

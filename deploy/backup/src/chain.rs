@@ -39,6 +39,17 @@ impl Chain {
                 (point.revision, Some(point))
             }
         };
+        // A later generation can start at the revision at which the earlier one ends.
+        let is_later = |pair: &[Manifest]| {
+            matches!(when, RestorePoint::Time(time_ms) if pair[1].time_ms > time_ms)
+                && pair[0].revision >= until
+                && !pair[1].is_of(pair[0].generation)
+                && pair[1].kind == Kind::Full
+        };
+        let all = all
+            .windows(2)
+            .position(is_later)
+            .map_or(all, |last| &all[..=last]);
         let fulls = || all.iter().filter(|backup| backup.kind == Kind::Full);
         let full = fulls().rfind(reached(until));
         let none = |why: String| Error::NoBackup(format!("that reaches revision {until}: {why}"));
@@ -54,6 +65,9 @@ impl Chain {
         while at < until {
             let next = all.iter().filter(|backup| backup.kind == Kind::Changes);
             let next = next.filter(|backup| backup.revision > at);
+            // An earlier release can extend a chain, but records no generation.
+            let next =
+                next.filter(|backup| backup.generation.is_none() || full.is_of(backup.generation));
             // An overlapping backup repeats some changes, in the same order.
             let next = next.filter(|backup| backup.after.is_some_and(|after| after <= at));
             let Some(next) = next.max_by_key(|backup| backup.revision.min(until)) else {

@@ -19,7 +19,7 @@ const FILL_TIME: Duration = Duration::from_secs(1);
 /// The content of the claim file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
-    /// The random ID of the writer.
+    /// A random ID that is unique to one attempt.
     pub(crate) writer: String,
     /// The time of the last heartbeat, by the writer's clock; 0 if the backup was abandoned.
     pub(crate) alive_ms: u64,
@@ -87,7 +87,7 @@ impl<'a> Claim<'a> {
             begun: None,
             signed: None,
         };
-        if !place.put_new(FILE, to_file(&state)?).await? {
+        if !create(place, &state).await? {
             let mut before = read(place).await?;
             if before.is_none() {
                 tokio::time::sleep(FILL_TIME).await;
@@ -105,7 +105,7 @@ impl<'a> Claim<'a> {
             }
             place.delete(FILE).await?;
             // Only one of several competing writers succeeds.
-            if !place.put_new(FILE, to_file(&state)?).await? {
+            if !create(place, &state).await? {
                 return Err(Error::InProgress { ago_s: 0 });
             }
         }
@@ -164,6 +164,16 @@ impl<'a> Claim<'a> {
     pub(crate) async fn end(self) -> Result<(), Error> {
         self.place.delete(FILE).await
     }
+}
+
+/// Creates the claim file; `false` if another writer has created it.
+async fn create(place: &Destination, state: &State) -> Result<bool, Error> {
+    if place.put_new(FILE, to_file(state)?).await? {
+        return Ok(true);
+    }
+    // The S3 client repeats a request whose response was an error, although the store may have executed it.
+    let there = read(place).await?;
+    Ok(there.is_some_and(|there| there.writer == state.writer))
 }
 
 /// Returns `None` if the file is missing or malformed.

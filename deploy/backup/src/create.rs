@@ -30,12 +30,16 @@ pub struct SourceRequest {
     pub after: Option<u64>,
     /// The first key to read; empty for all keys.
     pub from: Bytes,
+    /// The generation that the cluster's history must have; `None` if it is unknown.
+    pub generation: Option<u64>,
 }
 
 /// A cluster's response to a read.
 pub struct Contents {
     /// The cluster's ID.
     pub cluster: String,
+    /// The generation of the cluster's history; `None` if the source does not report it.
+    pub generation: Option<u64>,
     /// The revision of the contents.
     pub revision: u64,
     /// Encoded entries in chunks with arbitrary boundaries. The last entry reports whether the stream is complete.
@@ -45,8 +49,10 @@ pub struct Contents {
 /// The reason that a cluster rejected a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SourceError {
-    /// The requested revision has been compacted.
+    /// The requested revision has been compacted, or the requested generation has ended.
     Compacted,
+    /// A restore or an import is unfinished. The text is the cluster's.
+    RestoreUnfinished(String),
     /// Any other failure.
     Other(String),
 }
@@ -85,7 +91,7 @@ pub struct Created {
 }
 
 /// Completes an interrupted backup, and then makes an incremental one. The backup is a full one if the cluster has no intact chain
-/// with the same key in the destination, or has compacted the changes since its last backup.
+/// with the same key and generation in the destination, or has compacted the changes since its last backup.
 ///
 /// # Errors
 ///
@@ -98,13 +104,24 @@ pub async fn create(
     let mut writer = [0; 16];
     rand::fill(&mut writer)
         .map_err(|_| Error::Cluster("the system's random number generator failed".to_owned()))?;
+    // The first read precedes the claim, so that a refusal leaves the state of an interrupted backup alone.
+    let nothing = SourceRequest {
+        after: Some(LAST_REVISION),
+        ..SourceRequest::default()
+    };
+    let Contents {
+        cluster,
+        generation,
+        ..
+    } = source.read(nothing).await.map_err(refused)?;
     let destination = (place, backup_options.key.as_deref());
     let mut claim = Claim::take(destination, sha256(&writer), (backup_options.now_ms)()).await?;
     let mut backup_writer = BackupWriter {
         place,
         source,
         backup_options,
-        cluster: String::new(),
+        cluster,
+        generation,
         inventory: Inventory::default(),
         begun: None,
     };
@@ -127,6 +144,8 @@ struct BackupWriter<'a> {
     backup_options: &'a BackupOptions,
     /// The ID of the source.
     cluster: String,
+    /// The generation of the source at the start. All backups of this run belong to it.
+    generation: Option<u64>,
     inventory: Inventory,
     /// The progress of the current backup.
     begun: Option<PartialBackup>,
@@ -144,11 +163,6 @@ impl BackupWriter<'_> {
             made.backups.push(resumed);
             self.inventory = self.place.list().await?;
         }
-        let nothing = SourceRequest {
-            after: Some(LAST_REVISION),
-            ..SourceRequest::default()
-        };
-        self.cluster = self.source.read(nothing).await.map_err(refused)?.cluster;
         let unreadable = self.inventory.unreadable().iter();
         made.warnings = unreadable.map(|one| one.error.to_string()).collect();
         let (mut revision, mut is_full) = (None, false);
@@ -171,11 +185,29 @@ impl BackupWriter<'_> {
                 revision,
                 ..SourceRequest::default()
             };
-            let contents = self.source.read(request).await.map_err(refused)?;
+            let contents = self.read(request).await.map_err(refused)?;
             let full = self.write(claim, Kind::Full, None, contents).await?;
             made.backups.push(full);
         }
         Ok(made)
+    }
+
+    /// Reads from the cluster and the generation at which this run started.
+    async fn read(&self, request: SourceRequest) -> Result<Contents, SourceError> {
+        let generation = self.generation;
+        let request = SourceRequest {
+            generation,
+            ..request
+        };
+        let contents = self.source.read(request).await?;
+        if contents.cluster != self.cluster {
+            let why = "the endpoints belong to different clusters";
+            return Err(SourceError::Other(why.to_owned()));
+        }
+        match contents.generation.unwrap_or(0) == generation.unwrap_or(0) {
+            true => Ok(contents),
+            false => Err(SourceError::Compacted),
+        }
     }
 
     /// The cluster's last backup, if an incremental backup that builds on it can be restored with the current key.
@@ -200,7 +232,12 @@ impl BackupWriter<'_> {
             last.key.as_deref(),
             key,
         ) {
-            (Ok(chain), ..) if chain.links().iter().all(has_same_key) => return Some(last.clone()),
+            (Ok(chain), ..) if chain.links().iter().all(has_same_key) => {
+                if chain.links()[0].is_of(self.generation) {
+                    return Some(last.clone());
+                }
+                "precedes a group recovery, restore or import"
+            }
             (_, Some(_), None) => "is encrypted, but no key was given: this one is NOT encrypted",
             (_, Some(mark), Some(key)) if mark != key.mark() => {
                 "uses a different key: keep that key for the earlier backups"
@@ -223,8 +260,7 @@ impl BackupWriter<'_> {
         let PartialBackup { manifest, last } = &interrupted.begun;
         let mut request = SourceRequest {
             revision: Some(manifest.revision),
-            after: None,
-            from: Bytes::new(),
+            ..SourceRequest::default()
         };
         match manifest.kind {
             Kind::Full => {
@@ -240,8 +276,9 @@ impl BackupWriter<'_> {
         }
         if interrupted.has_same_key
             && manifest.format <= FORMAT
-            && let Ok(contents) = self.source.read(request).await
-            && contents.cluster == manifest.cluster
+            && manifest.cluster == self.cluster
+            && manifest.is_of(self.generation)
+            && let Ok(contents) = self.read(request).await
         {
             return self
                 .continue_backup(claim, interrupted.begun, contents)
@@ -261,10 +298,10 @@ impl BackupWriter<'_> {
             after: Some(base.revision),
             ..SourceRequest::default()
         };
-        let contents = match self.source.read(request).await {
+        let contents = match self.read(request).await {
             Ok(contents) => contents,
             Err(SourceError::Compacted) => return Ok(IncrementalOutcome::BaseCompacted),
-            Err(SourceError::Other(why)) => return Err(Error::Cluster(why)),
+            Err(error) => return Err(refused(error)),
         };
         match contents.revision.cmp(&base.revision) {
             Ordering::Less => Err(Error::Cluster(format!(
@@ -295,10 +332,6 @@ impl BackupWriter<'_> {
         after: Option<u64>,
         contents: Contents,
     ) -> Result<Manifest, Error> {
-        if contents.cluster != self.cluster {
-            let why = "the endpoints belong to different clusters";
-            return Err(Error::Cluster(why.to_owned()));
-        }
         let mut name = BackupName::new(kind, contents.revision, &contents.cluster);
         // An existing backup is never overwritten, and the new one sorts after it.
         name.number = self.inventory.next_number(&name);
@@ -363,12 +396,13 @@ enum IncrementalOutcome {
 }
 
 fn refused(refused: SourceError) -> Error {
-    Error::Cluster(match refused {
-        SourceError::Compacted => {
-            "the revision of this backup has been compacted: try again".to_owned()
-        }
-        SourceError::Other(why) => why,
-    })
+    match refused {
+        SourceError::Compacted => Error::Cluster(
+            "the history of this backup has been compacted or replaced: try again".to_owned(),
+        ),
+        SourceError::RestoreUnfinished(why) => Error::RestoreUnfinished(why),
+        SourceError::Other(why) => Error::Cluster(why),
+    }
 }
 
 fn begin(
@@ -381,6 +415,7 @@ fn begin(
         id: BackupName::new(kind, contents.revision, &contents.cluster).to_string(),
         format: FORMAT,
         cluster: contents.cluster.clone(),
+        generation: contents.generation,
         kind,
         after,
         revision: contents.revision,

@@ -12,6 +12,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 
 use crate::address::Address;
+use crate::bucket::Bucket;
 use crate::inventory::{Inventory, Unreadable};
 use crate::manifest::{self, Manifest};
 use crate::{BackupName, Error, folder, part, s3};
@@ -23,6 +24,8 @@ const READS: usize = 16;
 #[derive(Clone)]
 pub struct Destination {
     store: Arc<dyn ObjectStore>,
+    /// The store, if it is an S3 bucket.
+    bucket: Option<Arc<Bucket>>,
     root: Path,
     /// The percent-encoded form of the prefix, if it differs. Earlier releases stored backups there.
     encoded_root: Option<Path>,
@@ -58,19 +61,30 @@ impl Destination {
     ///
     /// [`Error::InvalidDestination`] or [`Error::Open`]. A missing bucket is only noticed by the first request.
     pub fn open(place: &str) -> Result<Destination, Error> {
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.to_string_lossy().into()))
+        });
+        Destination::open_with(place, variables)
+    }
+
+    pub(crate) fn open_with(
+        place: &str,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Destination, Error> {
         let failed = |why: String| Error::Open {
             place: place.to_owned(),
             why,
         };
         match Address::parse(place)? {
             Address::Bucket { bucket, prefix } => {
-                let variables = std::env::vars_os().filter_map(|(name, value)| {
-                    Some((name.into_string().ok()?, value.to_string_lossy().into()))
-                });
                 let builder = s3::builder(variables).map_err(failed)?;
-                let store = builder.with_bucket_name(bucket).build();
-                let store = store.map_err(|error| failed(explain(&error)))?;
-                Ok(Destination::in_bucket(Arc::new(store), &prefix, place))
+                let bucket = Bucket::new(builder.with_bucket_name(bucket));
+                let bucket = bucket.map_err(|error| failed(explain(&error)))?;
+                let store = Arc::new(bucket.client.clone());
+                Ok(Destination {
+                    bucket: Some(Arc::new(bucket)),
+                    ..Destination::in_bucket(store, &prefix, place)
+                })
             }
             Address::Folder(folder) => {
                 std::fs::create_dir_all(&folder).map_err(|error| failed(error.to_string()))?;
@@ -78,6 +92,7 @@ impl Destination {
                 let store = store.map_err(|error| failed(explain(&error)))?;
                 Ok(Destination {
                     store: Arc::new(store.with_fsync(true)),
+                    bucket: None,
                     root: Path::default(),
                     encoded_root: None,
                     folder: Some(folder),
@@ -92,6 +107,7 @@ impl Destination {
         let root = Path::parse(prefix).unwrap_or_else(|_| encoded.clone());
         Destination {
             store,
+            bucket: None,
             encoded_root: (encoded != root).then_some(encoded),
             root,
             folder: None,
@@ -134,11 +150,20 @@ impl Destination {
         found.map_err(|error| self.failed(file, &error))
     }
 
+    async fn put_as(&self, path: &Path, bytes: Vec<u8>, mode: PutMode) -> object_store::Result<()> {
+        let payload = PutPayload::from(bytes);
+        let put = match &self.bucket {
+            Some(bucket) => bucket.put(path, payload, mode).await,
+            None => self.store.put_opts(path, payload, mode.into()).await,
+        };
+        put.map(drop)
+    }
+
     /// Writes a file atomically.
     pub(crate) async fn put(&self, file: &str, bytes: Vec<u8>) -> Result<(), Error> {
         let path = join(&self.root, file);
-        let put = self.store.put(&path, bytes.into()).await;
-        put.map(drop).map_err(|error| self.failed(file, &error))
+        let put = self.put_as(&path, bytes, PutMode::Overwrite).await;
+        put.map_err(|error| self.failed(file, &error))
     }
 
     /// Creates a file; `false` if it exists. In a folder, a reader can see the file before its content.
@@ -147,10 +172,9 @@ impl Destination {
             let create = move |path: &FilePath| folder::create_new(path, &bytes);
             return self.locally((folder, file), create).await;
         }
-        let (path, payload) = (join(&self.root, file), PutPayload::from(bytes.clone()));
-        let put = self.store.put_opts(&path, payload, PutMode::Create.into());
-        match put.await {
-            Ok(_) => Ok(true),
+        let path = join(&self.root, file);
+        match self.put_as(&path, bytes.clone(), PutMode::Create).await {
+            Ok(()) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             // Without conditional writes, two writers that start at the same moment can both succeed.
             Err(
@@ -187,10 +211,20 @@ impl Destination {
     async fn names_below(&self, root: &Path, below: &str) -> object_store::Result<Vec<String>> {
         let path = join(root, below);
         let prefix = Some(&path).filter(|path| !path.as_ref().is_empty());
-        let found = self.store.list_with_delimiter(prefix).await?;
-        let files = found.objects.into_iter().map(|object| object.location);
-        let paths = files.chain(found.common_prefixes);
-        let names = paths.filter_map(|path| path.filename().map(str::to_owned));
+        let paths = match (self.store.list_with_delimiter(prefix).await, &self.bucket) {
+            (Ok(found), _) => {
+                let files = found.objects.into_iter().map(|object| object.location);
+                files.chain(found.common_prefixes).collect()
+            }
+            // The narrower listing is only a fallback, because a bucket policy may allow just the exact prefix.
+            (Err(object_store::Error::InvalidPath { .. }), Some(bucket)) => {
+                bucket.own_paths(&path).await?
+            }
+            (Err(error), _) => return Err(error),
+        };
+        let names = paths
+            .iter()
+            .filter_map(|path| path.filename().map(str::to_owned));
         Ok(names.collect())
     }
 

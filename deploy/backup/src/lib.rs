@@ -12,7 +12,8 @@
 //! last, so a folder without a manifest is not a backup.
 //!
 //! A *full* backup contains all keys at one revision. An *incremental* backup contains all changes from the revision of
-//! another backup up to its own, so a store can be restored to any revision in between.
+//! another backup up to its own, so a store can be restored to any revision in between. Both must have the same *generation*:
+//! a cluster starts a new one whenever it discards or replaces its history.
 //!
 //! ```
 //! use caucus_backup::{Destination, Error, RestorePoint};
@@ -31,6 +32,7 @@
 //! restore.
 
 mod address;
+mod bucket;
 mod chain;
 mod claim;
 mod create;
@@ -190,6 +192,9 @@ pub enum Error {
         /// Seconds since the last heartbeat of that backup.
         ago_s: u64,
     },
+    /// The cluster takes no backups now. The text is the cluster's.
+    #[error("{0}")]
+    RestoreUnfinished(String),
     /// An error from the cluster that is being backed up or restored.
     #[error("{0}")]
     Cluster(String),

@@ -45,6 +45,9 @@ pub struct Manifest {
     pub format: u32,
     /// The ID of the cluster.
     pub cluster: String,
+    /// The generation of the cluster's history. Absent if the writer or the node had an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
     /// Whether the backup is full or incremental.
     pub kind: Kind,
     /// The base revision of an incremental backup.
@@ -157,6 +160,11 @@ impl Manifest {
         let time = OffsetDateTime::from_unix_timestamp((self.time_ms / 1000) as i64).ok();
         let time = time.and_then(|time| time.format(&Rfc3339).ok());
         time.unwrap_or_else(|| self.time_ms.to_string())
+    }
+
+    /// Whether the backup belongs to a generation. An absent generation counts as the first one.
+    pub(crate) fn is_of(&self, generation: Option<u64>) -> bool {
+        self.generation.unwrap_or(0) == generation.unwrap_or(0)
     }
 
     /// Whether the manifest has a MAC.

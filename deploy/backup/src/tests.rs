@@ -1,6 +1,8 @@
 //! Tests against a fake store with a complete history.
 
+mod buckets;
 mod destinations;
+mod generations;
 mod keys;
 mod metadata;
 mod selection;
@@ -28,6 +30,8 @@ struct FakeStore {
     cluster: &'static str,
     changes: Vec<(Bytes, Option<Bytes>)>,
     compacted: u64,
+    /// `None`: the store is of a release without generations.
+    generation: Option<u64>,
     /// `None`: the store is of a release whose backups have no metadata.
     metadata: Option<ClusterMetadata>,
     /// The number of bytes after which the stream is truncated.
@@ -121,6 +125,7 @@ impl BackupSource for FakeStore {
         });
         let contents = Contents {
             cluster: format!("c{}", self.cluster),
+            generation: self.generation,
             revision,
             entries: Box::pin(futures::stream::iter(pieces.collect::<Vec<_>>())),
         };

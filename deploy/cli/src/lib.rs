@@ -22,6 +22,7 @@ mod ready;
 pub mod recipes;
 pub mod run;
 pub mod secrets;
+mod signals;
 mod stream;
 pub mod terminal;
 pub mod text;

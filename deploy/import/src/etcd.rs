@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use caucus_backup::{Error, exceeded_limit};
-use caucus_cli::backup::MetadataRestore;
+use caucus_cli::backup::{MetadataRestore, RecordedRestore};
 use caucus_cli::endpoints::{Cluster, client_files};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
@@ -168,8 +168,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         let prefix = &args.prefix;
         notice!("warning: the source has no keys with the prefix `{prefix}`");
     }
-    import_accounts(&args, &mut source, &mut target).await?;
     if args.dry_run {
+        import_accounts(&args, &mut source, &target).await?;
         let reached = target.range(&count(&args.prefix, 0)).await;
         reached.map_err(|status| target.failure(&status))?;
         check_limits(&args, &source, state).await?;
@@ -186,17 +186,30 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
             counted.map_or(first.count, |counted| counted.count)
         }
     };
-    let mut copy = EtcdImport {
-        progress: ImportProgress::new(u64::try_from(total).unwrap_or(0), args.quiet),
-        args,
-        source,
-        target,
-        state,
-        failed: 0,
+    let recorded = RecordedRestore {
+        cluster: &args.cluster,
+        prefix: &args.prefix,
+        replaces_history: args.prefix.is_empty(),
+        next_step: "run the command again; with the same --resume file, it continues the copy",
     };
-    copy.progress.set(copy.state.copied);
-    copy.all().await?;
-    copy.end().await
+    let copied = recorded.run(async |restore| {
+        restore.token = import_accounts(&args, &mut source, &target).await?;
+        if let Some(token) = &restore.token {
+            target.set_token(token)?;
+        }
+        let mut copy = EtcdImport {
+            progress: ImportProgress::new(u64::try_from(total).unwrap_or(0), args.quiet),
+            args: &args,
+            source,
+            target,
+            state,
+            failed: 0,
+        };
+        copy.progress.set(copy.state.copied);
+        copy.all().await?;
+        copy.end().await
+    });
+    copied.await
 }
 
 async fn sign_in(args: &Args, source: &mut EtcdStore) -> Result<(), Fatal> {
@@ -208,14 +221,15 @@ async fn sign_in(args: &Args, source: &mut EtcdStore) -> Result<(), Fatal> {
     source.sign_in(name, password).await
 }
 
-/// Imports users, roles and the authentication setting before any key. A dry run only checks them.
+/// Imports users, roles and the authentication setting before any key. A dry run only checks them. Returns the token
+/// for further requests, if the import has enabled authentication.
 async fn import_accounts(
     args: &Args,
     source: &mut EtcdStore,
-    target: &mut EtcdStore,
-) -> Result<(), Fatal> {
+    target: &EtcdStore,
+) -> Result<Option<String>, Fatal> {
     if args.skip_users {
-        return Ok(());
+        return Ok(None);
     }
     let is_denied = |status: Status| status.code() == Code::PermissionDenied;
     if !args.prefix.is_empty() {
@@ -226,10 +240,10 @@ async fn import_accounts(
         {
             accounts::warn_of_omission("--prefix imports only keys");
         }
-        return Ok(());
+        return Ok(None);
     }
     let Some(metadata) = accounts::of_server(source).await? else {
-        return Ok(());
+        return Ok(None);
     };
     // The token may have expired during the download.
     sign_in(args, source).await?;
@@ -238,7 +252,7 @@ async fn import_accounts(
         notice!(
             "warning: the source's users and roles are not imported: writing them requires the `admin` privilege"
         );
-        return Ok(());
+        return Ok(None);
     }
     let (users, roles) = (metadata.users.len(), metadata.roles.len());
     let endpoints = args.cluster.connect()?;
@@ -246,12 +260,10 @@ async fn import_accounts(
     if !args.quiet {
         notice!("the source has {users} users and {roles} roles");
     }
-    if !args.dry_run
-        && let Some(token) = checked.apply(&endpoints, 0).await?
-    {
-        target.set_token(&token)?;
+    match args.dry_run {
+        true => Ok(None),
+        false => checked.apply(&endpoints, 0).await,
     }
-    Ok(())
 }
 
 /// Reads the keys that remain to be copied, and fails on the first one that the cluster would reject for its size.
@@ -309,8 +321,8 @@ fn range(prefix: &str, from: Vec<u8>) -> RangeRequest {
     }
 }
 
-struct EtcdImport {
-    args: Args,
+struct EtcdImport<'a> {
+    args: &'a Args,
     source: EtcdStore,
     target: EtcdStore,
     state: State,
@@ -318,7 +330,7 @@ struct EtcdImport {
     progress: ImportProgress,
 }
 
-impl EtcdImport {
+impl EtcdImport<'_> {
     async fn all(&mut self) -> Result<(), Fatal> {
         loop {
             let page = RangeRequest {

@@ -81,6 +81,7 @@ impl OfflineRecovery {
         }
         recovery.choose_cut(options)?;
         recovery.warn_of_unrecorded_transactions();
+        recovery.warn_of_unfinished_restore();
         recovery.summarize()?;
         Ok(recovery)
     }
@@ -188,6 +189,15 @@ impl OfflineRecovery {
         Ok(lagging
             .map(|group| (group.resolved(), group.id(), removed))
             .min())
+    }
+
+    fn warn_of_unfinished_restore(&mut self) {
+        let accounts = self.placement.as_ref().map(|it| it.catalog.accounts());
+        if accounts.is_some_and(|accounts| !accounts.restores().unfinished.is_empty()) {
+            let warning =
+                "a restore or import was unfinished, so the state may hold only a part of its keys";
+            self.report.warnings.push(warning.to_owned());
+        }
     }
 
     /// Earlier releases record cross-group transactions only in the Raft log, which may have been purged.

@@ -48,6 +48,7 @@ impl RecoveredSource {
         }
         Ok(Contents {
             cluster: self.cluster.clone(),
+            generation: None,
             revision: self.recovery.report.backup_revision,
             entries: futures::stream::poll_fn(move |context| receiver.poll_recv(context)).boxed(),
         })

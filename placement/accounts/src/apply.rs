@@ -68,7 +68,7 @@ pub enum AccountRefusal {
     EmptyRange,
     /// The change would exceed the maximum number of users, roles, permissions or quotas.
     #[error(
-        "limit exceeded: at most 100,000 users, 10,000 roles, 1,000 permissions per role and 100 quotas"
+        "limit exceeded: at most 100,000 users, 10,000 roles, 1,000 permissions per role and 100 quotas, alarms or unfinished restores"
     )]
     TooMany,
 }
@@ -179,6 +179,8 @@ impl Accounts {
             Change::RaiseSequenceOffset(offset) => self.raise_sequence_offset(offset),
             Change::ActivateAlarm(alarm) => self.activate_alarm(alarm)?,
             Change::DeactivateAlarm(alarm) => self.deactivate_alarm(alarm),
+            Change::StartRestore(start) => self.start_restore(start)?,
+            Change::EndRestore(prefix) => self.end_restore(&prefix),
         };
         if has_changed {
             self.head.version = version;

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::{Alarm, Permission, Quota, Role};
+use crate::{Alarm, Permission, Quota, RestoreStart, Role};
 
 /// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Message)]
@@ -13,7 +13,7 @@ pub struct ChangeEnvelope {
     /// `None` if the change comes from a later release and is unknown to this one.
     #[prost(
         oneof = "Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71, 80, 81"
     )]
     pub change: Option<Change>,
 }
@@ -73,6 +73,12 @@ pub enum Change {
     /// Clears an alarm. Requires format level 10.
     #[prost(message, tag = "71")]
     DeactivateAlarm(Alarm),
+    /// Records the start of a restore or an import. Requires format level 12.
+    #[prost(message, tag = "80")]
+    StartRestore(RestoreStart),
+    /// Records the end of the restore or import with this prefix. Requires format level 12.
+    #[prost(string, tag = "81")]
+    EndRestore(String),
 }
 
 /// A user name and a password hash.
@@ -147,6 +153,11 @@ impl Change {
         matches!(self, Change::SetUser(user) if !user.sasl_digest.is_empty())
     }
 
+    /// Whether the change affects the record of restores and imports.
+    pub fn records_restore(&self) -> bool {
+        matches!(self, Change::StartRestore(_) | Change::EndRestore(_))
+    }
+
     /// Returns the operation name and its target, without secrets.
     pub fn summary(&self) -> (&'static str, &str) {
         match self {
@@ -166,6 +177,8 @@ impl Change {
             Change::RaiseSequenceOffset(_) => ("sequence_offset_raise", ""),
             Change::ActivateAlarm(alarm) => ("alarm_activate", alarm.kind().name()),
             Change::DeactivateAlarm(alarm) => ("alarm_deactivate", alarm.kind().name()),
+            Change::StartRestore(start) => ("restore_start", &start.prefix),
+            Change::EndRestore(prefix) => ("restore_end", prefix),
             Change::SetQuota(quota) => {
                 let prefix = str::from_utf8(&quota.prefix);
                 ("quota_set", prefix.unwrap_or("a non-UTF-8 prefix"))

@@ -31,6 +31,7 @@ mod alarms;
 mod apply;
 mod change;
 mod permissions;
+mod restores;
 mod state;
 
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub use change::{
     Change, ChangeEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
 pub use permissions::EffectivePermissions;
+pub use restores::{RestoreStart, Restores};
 pub use state::{
     Access, Accounts, AccountsDelta, ClusterPrivilege, Permission, Quota, Role, User, UserLimits,
 };

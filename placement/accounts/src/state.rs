@@ -197,6 +197,9 @@ pub(crate) struct AccountsHeader {
     /// The active alarms, sorted.
     #[prost(message, repeated, tag = "70")]
     pub(crate) alarms: Vec<crate::Alarm>,
+    /// Absent until the first restore or import at format level 12.
+    #[prost(message, optional, tag = "80")]
+    pub(crate) restores: Option<crate::Restores>,
 }
 
 impl fmt::Debug for AccountsHeader {

@@ -32,11 +32,13 @@ pub enum FormatLevel {
     Zxids = 10,
     /// The steps of a cross-group transaction, except its decision, need no revision.
     UnnumberedSteps = 11,
+    /// The formats of the fourth release. The cluster records restores and imports.
+    FourthRelease = 12,
 }
 
 impl FormatLevel {
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::UnnumberedSteps;
+    pub const LATEST: FormatLevel = FormatLevel::FourthRelease;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {

@@ -108,6 +108,9 @@ impl Catalog {
         if matches!(change, caucus_accounts::Change::ActivateAlarm(_)) {
             level::needs(cluster, FormatLevel::Zxids)?;
         }
+        if change.records_restore() {
+            level::needs(cluster, FormatLevel::FourthRelease)?;
+        }
         let format = match cluster.pending.supports(FormatLevel::Privileges) {
             true => RoleFormat::WithPrivileges,
             false => RoleFormat::Legacy,

@@ -8,7 +8,7 @@
 //! The next page is read while the current one is sent, so at most two pages are in memory.
 
 use bytes::{Bytes, BytesMut};
-use caucus_accounts::{Access, ClusterPrivilege};
+use caucus_accounts::{Access, ClusterPrivilege, Restores};
 use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind, Lease};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::Item;
@@ -30,6 +30,7 @@ const OVERLOAD_MAX: Duration = Duration::from_secs(40);
 /// The backoff after a page was rejected.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(500);
 const CHANGES_TIMED_OUT: &str = "timed out waiting for the changes of a group";
+const HISTORY_REPLACED: &str = "a group recovery, restore or import has replaced the cluster's history; start a new full backup";
 
 /// The parameters of a backup read.
 #[derive(Debug, Clone, Default)]
@@ -42,6 +43,8 @@ pub struct BackupSelection {
     pub from: Bytes,
     /// The highest backup format that the reader knows. The stream has no entry kinds of later formats; 0 means format 1.
     pub format: u32,
+    /// The [generation](Frontend::generation) that the history must have; `None` for any.
+    pub generation: Option<u64>,
 }
 
 /// The reason why the contents of a backup cannot be read.
@@ -50,6 +53,14 @@ pub enum ContentsError {
     /// The requested changes were compacted. The text names the oldest available revision.
     #[error("{0}")]
     Compacted(String),
+    /// A recovery, a restore or an import has replaced the history that the reader wants to continue.
+    #[error("{HISTORY_REPLACED}")]
+    HistoryReplaced,
+    /// The cluster holds only a part of a restore or an import.
+    #[error(
+        "the cluster takes no backups while a restore or import is unfinished; see `caucus cluster status`"
+    )]
+    RestoreUnfinished,
     /// A group did not answer the watch before the deadline.
     #[error("{CHANGES_TIMED_OUT}")]
     Silent,
@@ -62,12 +73,14 @@ pub enum ContentsError {
 }
 
 impl ContentsError {
-    /// Whether the requested revision was compacted, so that only a new full backup can succeed.
+    /// Whether the requested history is gone, so that only a new full backup can succeed.
     pub fn is_compacted(&self) -> bool {
         match self {
-            ContentsError::Compacted(_) => true,
+            ContentsError::Compacted(_) | ContentsError::HistoryReplaced => true,
             ContentsError::Store(error) => matches!(error.reason, Reason::Compacted { .. }),
-            ContentsError::Silent | ContentsError::Lease(_) => false,
+            ContentsError::RestoreUnfinished | ContentsError::Silent | ContentsError::Lease(_) => {
+                false
+            }
         }
     }
 }
@@ -87,22 +100,21 @@ impl Frontend {
     ///
     /// # Errors
     ///
-    /// [`ContentsError::Compacted`] if the requested history is compacted, or another error if the groups do not respond.
+    /// See [`ContentsError`].
     pub async fn contents(
         &self,
         wanted: BackupSelection,
         deadline: Instant,
     ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
+        let lost_nodes = self.shared.router.lost_node_count();
         // List leases before choosing the revision, so that any key at that revision has one of these leases or a newer
         // one.
         let leases = self.leases(deadline).await?;
-        let revision = match wanted.revision {
-            Some(revision) => {
-                self.check_granted(revision, deadline).await?;
-                revision
-            }
-            None => self.granted(deadline).await?,
-        };
+        let (revision, restores) = self.backup_revision(wanted.revision, deadline).await?;
+        let generation = self.generation_with(&restores);
+        if wanted.generation.is_some_and(|wanted| wanted != generation) {
+            return Err(ContentsError::HistoryReplaced);
+        }
         let mut first = BytesMut::new();
         if wanted.format >= 2 {
             self.metadata(deadline).await?.append(&mut first);
@@ -139,7 +151,11 @@ impl Frontend {
         let is_backup = wanted.after.is_none_or(|after| after <= revision);
         let is_full = wanted.after.is_none();
         let rest = unfold((rest, self.clone()), move |(rest, frontend)| async move {
-            let (entries, rest) = next(rest).await?;
+            let (mut entries, mut rest) = next(rest).await?;
+            // A recovered group serves the same revision without its lost writes.
+            if frontend.shared.router.lost_node_count() != lost_nodes {
+                (entries, rest) = (failed(HISTORY_REPLACED.to_owned()), BackupRemainder::Failed);
+            }
             let is_complete = matches!(rest, BackupRemainder::Complete);
             if is_backup && (is_complete || matches!(rest, BackupRemainder::Failed)) {
                 frontend.record_manual_backup(revision, is_full, is_complete);
@@ -147,6 +163,26 @@ impl Frontend {
             Some((entries, (rest, frontend)))
         });
         Ok((revision, first.chain(rest).boxed()))
+    }
+
+    /// Chooses the revision of a backup, at a time when no restore or import was unfinished.
+    async fn backup_revision(
+        &self,
+        wanted: Option<Revision>,
+        deadline: Instant,
+    ) -> Result<(Revision, Restores), ContentsError> {
+        let before = self.finished_restores(deadline).await?;
+        let revision = match wanted {
+            Some(revision) => {
+                self.check_granted(revision, deadline).await?;
+                revision
+            }
+            None => self.granted(deadline).await?,
+        };
+        match self.finished_restores(deadline).await? == before {
+            true => Ok((revision, before)),
+            false => Err(ContentsError::RestoreUnfinished),
+        }
     }
 
     /// Returns the current cluster metadata. Users and roles include password hashes, so they require the `admin`

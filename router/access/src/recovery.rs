@@ -1,8 +1,10 @@
-//! Authorization and audit of group recoveries.
+//! The authorization, the audit line and the events of a group recovery.
 
 use std::collections::BTreeSet;
 
 use caucus_accounts::ClusterPrivilege;
+use caucus_activity::events::ClusterEvent;
+use caucus_ring::{GroupId, NodeId};
 use caucus_router::{Error, RecoveryError, RecoveryReport};
 use serde_json::json;
 use tokio::time::Instant;
@@ -47,7 +49,8 @@ impl Frontend {
             let about = || json!({ "groups": groups, "lost_nodes": lost_nodes });
             let draft = this.draft("recover_groups", about);
             let done = this.shared.router.recover_groups(&groups, &lost_nodes);
-            this.audited(draft, done.await).await
+            let done = done.await.inspect(|report| this.record_recovery(report));
+            this.audited(draft, done).await
         });
         let stopped = |_| {
             Err(RecoveryError::Interrupted(
@@ -55,5 +58,19 @@ impl Frontend {
             ))
         };
         Ok(recovering.await.unwrap_or_else(stopped))
+    }
+
+    fn record_recovery(&self, report: &RecoveryReport) {
+        let Some(activity) = self.shared.activity.get() else {
+            return;
+        };
+        for recovered in &report.groups {
+            activity.record(ClusterEvent::group_recovered(
+                GroupId(recovered.group),
+                NodeId(recovered.node),
+                recovered.complete_revision,
+                self.shared.router.lost_node_count(),
+            ));
+        }
     }
 }

@@ -8,6 +8,7 @@
 //! A restore only adds what the cluster lacks. It therefore never changes the caller's own credentials, and a repeated
 //! request continues where an interrupted one stopped.
 
+mod record;
 mod splits;
 
 use std::sync::Arc;

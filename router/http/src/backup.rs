@@ -6,9 +6,11 @@
 //! | `POST /v1/restore/begin` | checks that the store is empty and advances its revision past the backup's |
 //! | `POST /v1/restore/metadata` | adds the routing rules, directory splits, quotas, roles and users of a backup |
 //! | `POST /v1/restore` | applies the puts and deletes of a backup |
+//! | `POST /v1/restore/state` | records the start or the end of a restore or an import |
 
 mod contents;
 mod metadata;
+mod state;
 mod trees;
 
 use std::sync::Arc;
@@ -88,7 +90,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 "only the changes after this revision",
             )
             .answers_with(200, MEDIA_TYPE, text())
-            .fails(&[Code::Compacted, Code::FutureRevision]),
+            .fails(&[Code::Compacted, Code::FutureRevision, Code::InProgress]),
         openapi::post("begin_restore", "/v1/restore/begin", begin)
             .query(TIMEOUT)
             .takes::<Begin>()
@@ -116,6 +118,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 Code::MixedVersions,
             ]),
         metadata::operation(),
+        state::operation(),
     ]
 }
 
@@ -143,7 +146,14 @@ pub(super) async fn restore(
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     let path = parts.uri.path();
-    if !["/v1/restore", "/v1/restore/begin", metadata::PATH].contains(&path) {
+    if ![
+        "/v1/restore",
+        "/v1/restore/begin",
+        metadata::PATH,
+        state::PATH,
+    ]
+    .contains(&path)
+    {
         return Err(Problem::new(Code::NotFound, "there is no such route"));
     }
     if parts.method != Method::POST {
@@ -156,6 +166,9 @@ pub(super) async fn restore(
     };
     let params = Params::parse(parts.uri.query(), allowed)?;
     let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    if path == state::PATH {
+        return state::record(frontend, payload, deadline).await;
+    }
     if path != "/v1/restore" {
         return prepare(frontend, payload, deadline).await;
     }

@@ -71,6 +71,12 @@ pub enum RecoveryError {
 }
 
 impl Router {
+    /// Returns the number of nodes that recoveries have declared lost. The number grows before this router can read from
+    /// a group that has lost writes.
+    pub fn lost_node_count(&self) -> usize {
+        self.shared.placement.lost_node_count()
+    }
+
     /// Describes the recovery of `groups`, or of all groups without a quorum if the set is empty. Changes nothing. The
     /// survivors may not have applied their whole logs, so the report may overstate the loss.
     pub async fn plan_recovery(

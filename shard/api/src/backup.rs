@@ -30,6 +30,9 @@ use crate::shard::Item;
 pub const FORMAT: u32 = 2;
 /// The request header in which a client states the highest format that it reads. The default is format 1.
 pub const FORMAT_HEADER: &str = "caucus-backup-format";
+/// The header with the generation of a cluster's history (protocols.md §17). A response states the current generation,
+/// and a request states the one that it requires.
+pub const GENERATION_HEADER: &str = "caucus-generation";
 
 /// The media type of a stream of entries.
 pub const MEDIA_TYPE: &str = "application/vnd.caucus.backup";

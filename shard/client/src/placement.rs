@@ -123,6 +123,11 @@ impl PlacementClient {
         client
     }
 
+    /// Returns the number of nodes that this node has fenced because a group recovery declared them lost.
+    pub fn lost_node_count(&self) -> usize {
+        self.shared.peers.fence().subscribe().borrow().len()
+    }
+
     /// Registers the node's own replica, whose vote is attached to every later oracle request. Only the first call has an
     /// effect.
     pub fn set_local(&self, local: impl LocalPlacement) {

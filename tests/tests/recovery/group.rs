@@ -30,6 +30,8 @@ fn groups_and_the_placement_group_continue_after_two_of_five_nodes_are_lost() {
     site.run("group recover 99 --yes")
         .fails(1, &["there is no group"]);
     site.run("cluster status --wait").succeeds();
+    let backups = site.path("backups");
+    site.run(&format!("backup create {backups}")).succeeds();
 
     site.kill(1);
     site.kill(2);
@@ -42,6 +44,8 @@ fn groups_and_the_placement_group_continue_after_two_of_five_nodes_are_lost() {
     assert!(status.stdout.contains("caucus group recover"), "{status:?}");
     let plan = runbook.run_next(&site).succeeds();
     assert!(plan.contains("to be fenced permanently: 1, 2"), "{plan}");
+    runbook.replace("/backups/caucus", &backups);
+    assert!(runbook.run_next(&site).succeeds().contains("-full-"));
     runbook.run_next(&site).succeeds();
     let report = std::fs::read_to_string(site.path("recovery.json")).expect("the report");
     let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
@@ -54,12 +58,22 @@ fn groups_and_the_placement_group_continue_after_two_of_five_nodes_are_lost() {
         .run_next(&site)
         .succeeds();
     assert_eq!(site.run("kv get /accounts/a").succeeds().trim(), "1");
+    assert!(runbook.run_next(&site).succeeds().contains("-full-"));
 
     for key in 0..KEYS {
         let value = site.run(&format!("kv get /app/{key}/k")).succeeds();
         assert_eq!(value.trim(), format!("v{key}"));
     }
     site.run_anonymously("kv get /app/0/k").fails(1, &[]);
+    every_group_has_three_replicas(&site);
+    wait_until("the audit line", LIMIT, || {
+        let audit = std::fs::read_to_string(site.path("audit.jsonl")).unwrap_or_default();
+        audit.contains(r#""did":"recover_groups""#)
+    });
+    lost_nodes_stop_and_rejoin_empty(&mut site);
+}
+
+fn every_group_has_three_replicas(site: &Site) {
     let cluster = site.run("cluster --output json").json();
     let groups = cluster["groups"].as_array().expect("groups");
     for group in groups.iter().chain([&cluster["placement"]]) {
@@ -69,11 +83,6 @@ fn groups_and_the_placement_group_continue_after_two_of_five_nodes_are_lost() {
             "{cluster}"
         );
     }
-    wait_until("the audit line", LIMIT, || {
-        let audit = std::fs::read_to_string(site.path("audit.jsonl")).unwrap_or_default();
-        audit.contains(r#""did":"recover_groups""#)
-    });
-    lost_nodes_stop_and_rejoin_empty(&mut site);
 }
 
 fn lost_nodes_stop_and_rejoin_empty(site: &mut Site) {

@@ -2,6 +2,7 @@
 //! cluster with TLS and users (`caucus_tests::site`).
 
 mod addresses;
+mod backup_chain;
 mod corruption;
 mod divergence;
 mod group;
@@ -10,3 +11,4 @@ mod majority;
 mod survivor;
 mod total_loss;
 mod undo;
+mod unfinished_restore;

@@ -4,6 +4,7 @@ mod existing;
 mod keys;
 mod metadata;
 mod metered;
+mod record;
 mod remote;
 mod restoration;
 mod restore;
@@ -18,6 +19,7 @@ use self::existing::{ExistingDestination, warn_of_unreadable};
 use self::keys::KeyringArgs;
 pub use self::keys::read_key;
 pub use self::metadata::MetadataRestore;
+pub use self::record::{RecordedRestore, RestoreProgress};
 pub use self::remote::Remote;
 pub use self::restoration::{Restoration, begin};
 pub use self::restore::RestoreArgs;
@@ -32,7 +34,7 @@ use crate::terminal::{self, progress, units};
 /// `caucus backup`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create an incremental backup, or a full one if the cluster has no backup with this key.
+    /// Create an incremental backup, or a full one if no earlier backup can serve as its base.
     #[command(
         after_help = "All groups are backed up at one revision while the cluster keeps serving. An interrupted backup is \
      resumed.\n\nExamples:\n  caucus backup create /backups/caucus\n  caucus backup create \

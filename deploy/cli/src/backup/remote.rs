@@ -5,7 +5,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{Entry, FORMAT, FORMAT_HEADER, Kind, Lease, MEDIA_TYPE};
+use caucus_api::backup::{
+    Entry, FORMAT, FORMAT_HEADER, GENERATION_HEADER, Kind, Lease, MEDIA_TYPE,
+};
 use caucus_api::placement::TimeMark;
 use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
 use futures::future::BoxFuture;
@@ -95,9 +97,15 @@ impl Remote {
         if !wanted.from.is_empty() {
             path += &format!("from64={}", encoded(&BASE64_STANDARD.encode(&wanted.from)));
         }
-        let request = Ask::new(Method::GET, path);
-        let request = request.header(HeaderName::from_static(FORMAT_HEADER), &FORMAT.to_string());
-        let request = request.expect("a number is a valid header value");
+        let mut request = Ask::new(Method::GET, path);
+        let generation = wanted.generation.map(|number| (GENERATION_HEADER, number));
+        for (name, number) in generation
+            .into_iter()
+            .chain([(FORMAT_HEADER, u64::from(FORMAT))])
+        {
+            let added = request.header(HeaderName::from_static(name), &number.to_string());
+            request = added.expect("a number is a valid header value");
+        }
         let mut left = self.endpoints.len();
         let response = loop {
             left -= 1;
@@ -125,6 +133,7 @@ impl Remote {
             entries.inspect(move |chunk| bar.inc(chunk.as_ref().map_or(0, Bytes::len) as u64));
         Ok(Contents {
             cluster: text("caucus-cluster").to_owned(),
+            generation: text(GENERATION_HEADER).parse().ok(),
             revision: text("caucus-revision").parse().unwrap_or(0),
             entries: Box::pin(entries),
         })
@@ -202,6 +211,7 @@ impl BackupSource for Remote {
         let opened = self.open(request);
         let refused = |error: Error| match error.code() {
             Some("compacted") => SourceError::Compacted,
+            Some("in_progress") => SourceError::RestoreUnfinished(error.to_string()),
             _ => SourceError::Other(error.to_string()),
         };
         async move { opened.await.map_err(refused) }.boxed()

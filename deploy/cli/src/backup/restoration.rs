@@ -1,7 +1,7 @@
 //! Writing a backup or a snapshot into a cluster. A dry run performs all steps but the last.
 //!
 //! ```text
-//!  read everything, check limits ─▶ check the target ─▶ skip revisions, write the metadata, write the keys
+//!  read everything, check limits ─▶ check the target ─▶ skip revisions ─▶ record the start, write, record the end
 //! ```
 
 use std::borrow::Cow;
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::Remote;
 use super::metadata::{MetadataRestore, RETRY_AS_ROOT};
 use super::metered::Metered;
+use super::record::{RecordedRestore, RestoreProgress, with_token};
 use crate::clock::unix_ms;
 use crate::endpoints::{self, Ask, Cluster, Endpoints};
 use crate::fatal::Fatal;
@@ -81,44 +82,61 @@ impl Restoration<'_> {
         let floor = self.known.map_or(0, revision_floor);
         let checked = check_target(&endpoints, floor, &prefix).await;
         checked.map_err(|error| self.refused(error))?;
-        let mut metadata = None;
-        if self.known.is_some() {
-            if planned.has_outdated_users && !self.skip_users {
-                notice!(
-                    "warning: users and roles come from an earlier backup of the chain and may be outdated, because {} lacks them",
-                    self.source
-                );
-            }
-            let saved = (self.source, planned.metadata);
-            let checked = MetadataRestore::check(&endpoints, saved, self.skip_users).await?;
-            checked.describe(&mut summary);
-            metadata = Some(checked);
-        }
+        let metadata = self
+            .check_metadata(&endpoints, planned, &mut summary)
+            .await?;
         if self.dry_run {
             return Ok(summary);
         }
-        let (remote, wanted) = self.prepare(endpoints, metadata, &mut summary).await?;
-        let writing = Metered::new(&remote, Some(bytes), self.bytes_per_second);
-        match write(&wanted, &writing).await {
-            Ok(_) => Ok(summary),
-            Err(error) => {
-                let mut advice = clear(&remote, &prefix).await;
-                if summary["auth_enabled"] == true {
-                    advice = format!("{advice}; {RETRY_AS_ROOT}");
-                }
-                Err(Fatal::failed(format!("{error}; {advice}")))
-            }
-        }
+        let is_full = metadata.as_ref().is_some_and(MetadataRestore::is_supported);
+        let (floor, age) = self.gaps(is_full);
+        let begun = send_begin(&endpoints, &json!({ "above": floor, "prefix": prefix })).await;
+        summary["revisions_from"] = begun.map_err(|error| self.refused(error))?;
+        let recorded = RecordedRestore {
+            cluster,
+            prefix: &prefix,
+            replaces_history: self.known.is_some(),
+            next_step: &self.next_step(summary["auth_enabled"] == true),
+        };
+        let written = recorded.run(async |progress| {
+            let gaps = (floor, age.filter(|_| !self.keep_sequences));
+            let (endpoints, wanted) = self.prepare(endpoints, metadata, gaps, progress).await?;
+            let remote = Remote::for_restore(endpoints, is_full);
+            let writing = Metered::new(&remote, Some(bytes), self.bytes_per_second);
+            let Err(error) = write(&wanted, &writing).await else {
+                return Ok(());
+            };
+            progress.is_clean = clear(&remote, &prefix).await;
+            Err(self.failure(&error, progress.is_clean, summary["auth_enabled"] == true))
+        });
+        written.await?;
+        Ok(summary)
     }
 
-    /// Skips revisions and writes the metadata. Returns the target and the selection for writing the keys.
-    async fn prepare(
+    /// Checks the metadata of a full restore against the target, and adds it to the summary.
+    async fn check_metadata(
         &self,
-        mut endpoints: Endpoints,
-        metadata: Option<MetadataRestore>,
+        endpoints: &Endpoints,
+        planned: Restored,
         summary: &mut Value,
-    ) -> Result<(Remote, KeySelection), Fatal> {
-        let is_full = metadata.as_ref().is_some_and(MetadataRestore::is_supported);
+    ) -> Result<Option<MetadataRestore>, Fatal> {
+        if self.known.is_none() {
+            return Ok(None);
+        }
+        if planned.has_outdated_users && !self.skip_users {
+            notice!(
+                "warning: users and roles come from an earlier backup of the chain and may be outdated, because {} lacks them",
+                self.source
+            );
+        }
+        let saved = (self.source, planned.metadata);
+        let checked = MetadataRestore::check(endpoints, saved, self.skip_users).await?;
+        checked.describe(summary);
+        Ok(Some(checked))
+    }
+
+    /// Returns the revision that new revisions must exceed, and the age of the backup.
+    fn gaps(&self, is_full: bool) -> (u64, Option<BackupAge>) {
         let now_ms = unix_ms();
         let age = self
             .backup_ms
@@ -128,20 +146,52 @@ impl Restoration<'_> {
             (Some(known), Some(age)) if is_full => age.revision_floor(known),
             (known, _) => known.map_or(0, revision_floor),
         };
-        let body = json!({ "above": floor, "prefix": self.prefix() });
-        let begun = send_begin(&endpoints, &body).await;
-        summary["revisions_from"] = begun.map_err(|error| self.refused(error))?;
+        (floor, age)
+    }
+
+    /// Writes the metadata. Returns the endpoints and the selection for writing the keys. Without an age, sequences
+    /// have no gap.
+    async fn prepare(
+        &self,
+        mut endpoints: Endpoints,
+        metadata: Option<MetadataRestore>,
+        (floor, age): (u64, Option<BackupAge>),
+        progress: &mut RestoreProgress,
+    ) -> Result<(Endpoints, KeySelection), Fatal> {
         let mut wanted = self.wanted.clone();
         if let Some(metadata) = metadata {
-            let age = age.filter(|_| !self.keep_sequences);
             wanted.znode_gap = age.map_or(0, BackupAge::znode_gap);
-            let sequence_offset = age.map_or(0, |_| floor);
-            if let Some(token) = metadata.apply(&endpoints, sequence_offset).await? {
-                let header = format!("Bearer {token}").try_into();
-                endpoints = endpoints.with_token(header.map_err(Fatal::failed)?);
-            }
+            progress.token = metadata.apply(&endpoints, age.map_or(0, |_| floor)).await?;
         }
-        Ok((Remote::for_restore(endpoints, is_full), wanted))
+        if let Some(token) = &progress.token {
+            endpoints = with_token(endpoints, token)?;
+        }
+        Ok((endpoints, wanted))
+    }
+
+    fn next_step(&self, auth_enabled: bool) -> String {
+        let step = match &*self.prefix() {
+            "" => "run the command again on an empty cluster".to_owned(),
+            prefix => format!(
+                "delete the partial copy with `caucus kv del --prefix '{prefix}'`, and run the command again"
+            ),
+        };
+        match auth_enabled {
+            true => format!("{step}; {RETRY_AS_ROOT}"),
+            false => step,
+        }
+    }
+
+    fn failure(&self, error: &Error, is_clean: bool, auth_enabled: bool) -> Fatal {
+        let deleted = "the partially restored keys were deleted";
+        Fatal::failed(match (is_clean, auth_enabled) {
+            (true, true) => format!("{error}; {deleted}; {RETRY_AS_ROOT}"),
+            (true, false) => format!("{error}; {deleted}"),
+            (false, _) => {
+                let step = self.next_step(auth_enabled);
+                format!("{error}; the restore is partially written: {step}")
+            }
+        })
     }
 
     /// The prefix of the written keys.
@@ -202,14 +252,9 @@ async fn send_begin(endpoints: &Endpoints, body: &Value) -> Result<Value, endpoi
     Ok(endpoints.send_for_json(&begin).await?["revision"].take())
 }
 
-/// Deletes the keys that a failed restore has written, and describes the outcome.
-async fn clear(remote: &Remote, prefix: &str) -> String {
+/// Deletes the keys that a failed restore has written, and returns whether that succeeded.
+async fn clear(remote: &Remote, prefix: &str) -> bool {
     let delete = json!({ "then": [{ "delete": { "prefix": prefix } }] });
     let delete = Ask::new(Method::POST, "/v1/txn".to_owned()).body(delete.to_string());
-    match remote.endpoints().send(&delete.repeatable()).await {
-        Ok(_) => "the partially restored keys were deleted".to_owned(),
-        Err(_) => format!(
-            "the restore is partially written: delete all keys with the prefix `{prefix}` before you retry"
-        ),
-    }
+    remote.endpoints().send(&delete.repeatable()).await.is_ok()
 }

@@ -8,6 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::existing::{ExistingDestination, warn_of_unreadable};
 use super::keys::KeyringArgs;
+use super::record::abandon;
 use super::restoration::Restoration;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
@@ -27,8 +28,8 @@ use crate::notice;
 )]
 pub struct RestoreArgs {
     /// The folder or address that contains the backups.
-    #[arg(value_name = "DESTINATION")]
-    place: String,
+    #[arg(value_name = "DESTINATION", required_unless_present = "abandon")]
+    place: Option<String>,
     /// The name of the backup to restore, as `caucus backup list` shows it [default: the newest].
     backup: Option<String>,
     /// The ID, or an ID prefix, of the cluster whose backups to use. Required if the destination has backups of several
@@ -59,6 +60,10 @@ pub struct RestoreArgs {
     /// Check the backup and the target, and report what would be restored.
     #[arg(long)]
     dry_run: bool,
+    /// Give up the unfinished restores and imports under --prefix, so that backups resume. Their keys remain. With
+    /// --dry-run, only list them.
+    #[arg(long, conflicts_with_all = ["place", "to_prefix"])]
+    abandon: bool,
     #[command(flatten)]
     keys: KeyringArgs,
     #[command(flatten)]
@@ -103,8 +108,12 @@ impl RestoreArgs {
 
 /// Runs `caucus restore`.
 pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
+    let Some(place) = args.place.as_deref().filter(|_| !args.abandon) else {
+        let abandoned = abandon(&args.target.cluster, &args.prefix, args.dry_run).await?;
+        return args.target.output.print(&abandoned);
+    };
     let when = args.when()?;
-    let ExistingDestination { place, backup } = ExistingDestination::open(&args.place)?;
+    let ExistingDestination { place, backup } = ExistingDestination::open(place)?;
     let name = args.backup.as_deref().or(backup.as_deref());
     let inventory = place.list().await?;
     let chain = args.chain(&inventory, name, when)?;

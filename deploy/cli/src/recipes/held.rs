@@ -11,12 +11,12 @@ use rustix::process::{
 };
 use serde_json::json;
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::request::RecipeArgs;
 use crate::endpoints::Error;
 use crate::fatal::Fatal;
+use crate::signals::{Signals, terminate};
 
 /// The grace period between signalling the command and killing it.
 const GRACE: Duration = Duration::from_secs(5);
@@ -88,24 +88,6 @@ pub(super) async fn acquire<T>(
         release(acquired).await?;
     }
     terminate(signal)
-}
-
-/// Terminates this process with the default action of a signal. A shell stops a loop only if its command ended this
-/// way.
-#[allow(
-    unsafe_code,
-    reason = "no safe API restores the default action of a signal"
-)]
-fn terminate(received: Signal) -> ! {
-    unsafe extern "C" {
-        fn signal(number: std::ffi::c_int, handler: usize) -> usize;
-    }
-    const SIG_DFL: usize = 0;
-    // SAFETY: restoring the default action of a valid signal has no preconditions.
-    unsafe { signal(received.as_raw(), SIG_DFL) };
-    _ = kill_process(getpid(), received);
-    // The first process of a container ignores signals that have no handler.
-    std::process::exit(128 + received.as_raw())
 }
 
 /// Runs the command, or waits for a stop signal if there is none. Returns early if `lost` completes.
@@ -199,55 +181,6 @@ async fn end(child: &mut Child, mut signal: Signal, signals: &mut Signals) -> u8
     }
 }
 
-/// The signals that stop this process.
-pub(super) struct Signals {
-    term: unix::Signal,
-    int: unix::Signal,
-    hup: Option<unix::Signal>,
-    quit: Option<unix::Signal>,
-}
-
-impl Signals {
-    fn listen() -> Result<Signals, Fatal> {
-        let listen = |kind| unix::signal(kind).map_err(Fatal::failed);
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        // `nohup` makes this process ignore these signals, and intends that for the command too.
-        let unless_ignored = |kind: SignalKind| match is_ignored(&status, kind.as_raw_value()) {
-            true => Ok(None),
-            false => listen(kind).map(Some),
-        };
-        Ok(Signals {
-            hup: unless_ignored(SignalKind::hangup())?,
-            quit: unless_ignored(SignalKind::quit())?,
-            term: listen(SignalKind::terminate())?,
-            int: listen(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        tokio::select! {
-            () = recv_or_pend(Some(&mut self.term)) => Signal::TERM,
-            () = recv_or_pend(Some(&mut self.int)) => Signal::INT,
-            () = recv_or_pend(self.hup.as_mut()) => Signal::HUP,
-            () = recv_or_pend(self.quit.as_mut()) => Signal::QUIT,
-        }
-    }
-}
-
-async fn recv_or_pend(signal: Option<&mut unix::Signal>) {
-    match signal {
-        Some(signal) => _ = signal.recv().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Whether a process ignores a signal, according to `/proc/PID/status`.
-fn is_ignored(status: &str, signal: i32) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
-}
-
 /// Whether this process is in the terminal's foreground group, so that terminal signals reach it and its children.
 fn is_in_foreground() -> bool {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -266,10 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ignored_signals_and_foreground_group_are_parsed() {
-        let status = "Name:\tcaucus\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n";
-        assert!(is_ignored(status, 1) && is_ignored(status, 13));
-        assert!(!is_ignored(status, 3) && !is_ignored("", 1));
+    fn the_foreground_group_is_parsed() {
         assert!(is_foreground("7 (a) b) S 1 7 7 34816 7 0"));
         assert!(!is_foreground("7 (a) S 1 7 7 34816 9 0"));
         assert!(!is_foreground("7 (a) S 1 7 7 0 -1 0") && !is_foreground(""));

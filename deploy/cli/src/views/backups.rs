@@ -66,7 +66,25 @@ fn list(v: &mut CommandView<'_>) {
     }
 }
 
+fn abandoned(v: &mut CommandView<'_>) {
+    let prefixes = v.rows("prefixes");
+    match (prefixes.is_empty(), v.has("dry_run")) {
+        (true, _) => v.say("No matching restore or import is unfinished."),
+        (false, true) => v.say("The restores or imports into these prefixes are unfinished:"),
+        (false, false) => v.say(
+            "The restores or imports into these prefixes were abandoned, and their keys remain:",
+        ),
+    }
+    for prefix in prefixes {
+        // The quotes of JSON show the empty prefix.
+        v.screen.document(&prefix.to_string());
+    }
+}
+
 fn restore(v: &mut CommandView<'_>) {
+    if v.has("abandon") {
+        return abandoned(v);
+    }
     match v.has("dry_run") {
         true => v.say("The backup can be restored. The dry run changed nothing."),
         false => v.say("The restore is complete."),

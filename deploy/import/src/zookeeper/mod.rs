@@ -19,10 +19,13 @@ mod target;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use caucus_api::znode;
+use caucus_cli::backup::{RecordedRestore, RestoreProgress};
 use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
 use caucus_cli::output::OutputFormat;
+use caucus_zookeeper::client::Client;
 use serde_json::json;
 
 use self::ensemble::EnsembleError;
@@ -118,10 +121,36 @@ struct PassTotals {
 
 /// Runs the import and prints its summary.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
-    let (tree, totals) = match &args.data_dir {
-        Some(dir) => copy_data_dir(&args, dir).await?,
-        None => copy_ensemble(&args).await?,
+    match &args.data_dir {
+        Some(dir) => copy_data_dir(&args, dir).await,
+        None => copy_ensemble(&args).await,
+    }
+}
+
+/// Runs the part of the import that writes, while the cluster records the import as unfinished.
+async fn recorded(
+    args: &Args,
+    write: impl AsyncFnOnce(&mut RestoreProgress) -> Result<(), Fatal>,
+) -> Result<(), Fatal> {
+    let root = znode::root(&args.into);
+    let prefix = String::from_utf8_lossy(&root);
+    let next_step = match args.resume {
+        Some(_) => "run the command again with the same --resume file".to_owned(),
+        None => format!(
+            "delete the partial copy with `caucus kv del --prefix '{prefix}'`, and run the command again"
+        ),
     };
+    let recorded = RecordedRestore {
+        cluster: &args.cluster,
+        prefix: &prefix,
+        replaces_history: true,
+        next_step: &next_step,
+    };
+    recorded.run(write).await
+}
+
+/// Prints the summary, and fails if the import is incomplete.
+fn report(args: &Args, tree: &SourceTree, totals: &PassTotals) -> Result<(), Fatal> {
     for warning in acl_warnings::summarize(&tree.znodes) {
         notice!("warning: {warning}");
     }
@@ -140,7 +169,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     }
 }
 
-async fn copy_data_dir(args: &Args, dir: &Path) -> Result<(SourceTree, PassTotals), Fatal> {
+async fn copy_data_dir(args: &Args, dir: &Path) -> Result<(), Fatal> {
     let mut warn = |warning: String| notice!("warning: {warning}");
     let loaded = data_dir::load(dir, args.data_log_dir.as_deref(), &mut warn);
     let loaded = loaded.map_err(Fatal::setup)?;
@@ -156,20 +185,36 @@ async fn copy_data_dir(args: &Args, dir: &Path) -> Result<(SourceTree, PassTotal
     // `begin` compacts the cluster's history, so a tree that cannot be imported must fail first.
     target.check_limits(&tree)?;
     target.begin(tree.zxid).await?;
-    let totals = PassTotals {
-        passes: 1,
-        copied: target.write(&tree).await?,
-        is_complete: true,
-    };
-    Ok((tree, totals))
+    let copied = recorded(args, async |_| {
+        let totals = PassTotals {
+            passes: 1,
+            copied: target.write(&tree).await?,
+            is_complete: true,
+        };
+        report(args, &tree, &totals)
+    });
+    copied.await
 }
 
-/// Runs passes until one finds no changes.
-async fn copy_ensemble(args: &Args) -> Result<(SourceTree, PassTotals), Fatal> {
-    let mut target = TargetTree::open(args).await?;
+async fn copy_ensemble(args: &Args) -> Result<(), Fatal> {
+    let target = TargetTree::open(args).await?;
     let mut source = ensemble::connect(args).await?;
     let zxid = ensemble::latest_zxid(&mut source).await;
     target.begin(zxid.map_err(Fatal::failed)?).await?;
+    recorded(args, async |progress| {
+        run_passes(args, source, target, progress).await
+    })
+    .await
+}
+
+/// Runs passes until one finds no changes.
+async fn run_passes(
+    args: &Args,
+    mut source: Client,
+    mut target: TargetTree,
+    progress: &mut RestoreProgress,
+) -> Result<(), Fatal> {
+    progress.is_clean = target.is_new();
     let mut totals = PassTotals::default();
     let mut last = Instant::now();
     loop {
@@ -185,6 +230,7 @@ async fn copy_ensemble(args: &Args) -> Result<(SourceTree, PassTotals), Fatal> {
             }
         };
         target.check_limits(&tree)?;
+        progress.is_clean = false;
         let changed = target.write(&tree).await?;
         totals.passes += 1;
         totals.copied += changed;
@@ -194,7 +240,7 @@ async fn copy_ensemble(args: &Args) -> Result<(SourceTree, PassTotals), Fatal> {
             "{znodes} znodes, {changed} of them new or changed"
         ));
         if totals.is_complete || totals.passes >= PASSES_MAX {
-            return Ok((tree, totals));
+            return report(args, &tree, &totals);
         }
         last = Instant::now();
         tokio::time::sleep(PAUSE).await;

@@ -66,9 +66,14 @@ impl TargetTree {
         })
     }
 
+    /// Whether no znode has been copied yet, by this run or an earlier one.
+    pub(super) fn is_new(&self) -> bool {
+        self.copied.is_empty()
+    }
+
     /// Unless the import resumes, checks that the tree is empty and advances the revision above `zxid`.
     pub(super) async fn begin(&self, zxid: i64) -> Result<(), Fatal> {
-        if self.copied.is_empty() {
+        if self.is_new() {
             let root = String::from_utf8_lossy(&self.root);
             begin(self.remote.endpoints(), Some(unsigned(zxid)), &root).await?;
         }

@@ -36,7 +36,7 @@ use crate::config;
 
 /// The interval between checks of whether this node is the leader.
 const LEADER_CHECK_EVERY: Duration = Duration::from_millis(500);
-/// The delay before the next attempt while another writer holds the destination.
+/// The delay before the next attempt while another writer holds the destination, or a restore is unfinished.
 const BUSY_RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The delay before the next attempt after a failure.
 const FAILURE_RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -73,6 +73,8 @@ struct Term {
     has_listed: bool,
     /// Whether an attempt has found a backup to be due.
     has_started: bool,
+    /// Whether the due backup waits for a restore or an import.
+    is_postponed: bool,
 }
 
 impl BackupSchedule {
@@ -280,7 +282,7 @@ impl BackupSchedule {
         }
     }
 
-    /// Returns the time until the next backup is due; `None` while another writer holds the destination.
+    /// Returns the time until the next backup is due; `None` while a due backup has to wait.
     async fn back_up(
         &self,
         source: &LocalCluster,
@@ -323,8 +325,15 @@ impl BackupSchedule {
         };
         let made = match caucus_backup::create(&place, source, &backup_options).await {
             Err(Error::InProgress { .. }) => return Ok(None),
+            Err(Error::RestoreUnfinished(why)) => {
+                if !std::mem::replace(&mut term.is_postponed, true) {
+                    tracing::warn!(place = self.config.to, "backup postponed: {why}");
+                }
+                return Ok(None);
+            }
             made => made.map_err(|error| error.to_string())?,
         };
+        term.is_postponed = false;
         for warning in &made.warnings {
             tracing::warn!(place = self.config.to, "{warning}");
         }
@@ -369,6 +378,16 @@ impl LocalCluster {
     }
 }
 
+fn refused(error: ContentsError) -> SourceError {
+    if error.is_compacted() {
+        SourceError::Compacted
+    } else if matches!(error, ContentsError::RestoreUnfinished) {
+        SourceError::RestoreUnfinished(error.to_string())
+    } else {
+        SourceError::Other(error.to_string())
+    }
+}
+
 impl BackupSource for LocalCluster {
     fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
         let query = TimesQuery {
@@ -389,7 +408,10 @@ impl BackupSource for LocalCluster {
 
     fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
         async move {
+            let deadline = Instant::now() + self.0.options().timeout;
+            let generation = self.0.generation(deadline).await.map_err(refused)?;
             let wanted = BackupSelection {
+                generation: request.generation.or(Some(generation)),
                 revision: request.revision.map(Revision),
                 after: request.after.map(Revision),
                 from: request.from,
@@ -399,15 +421,11 @@ impl BackupSource for LocalCluster {
                     false => 1,
                 },
             };
-            let deadline = Instant::now() + self.0.options().timeout;
-            let refused = |problem: ContentsError| match problem.is_compacted() {
-                true => SourceError::Compacted,
-                false => SourceError::Other(problem.to_string()),
-            };
             let map = self.1.map();
             let (revision, entries) = self.0.contents(wanted, deadline).await.map_err(refused)?;
             Ok(Contents {
                 cluster: map.map_or_else(String::new, |map| map.cluster_id().to_string()),
+                generation: Some(generation),
                 revision: revision.0,
                 entries: Box::pin(entries.map(Ok::<Bytes, String>)),
             })

@@ -9,6 +9,7 @@ mod random;
 mod rebuilds;
 mod recovery;
 mod replicas;
+mod restores;
 mod splits;
 mod verbs;
 

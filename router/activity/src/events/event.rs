@@ -41,9 +41,12 @@ kinds! {
         ReplicaAdded "replica_added" ReplicaRemoved "replica_removed" VnodesMoved "vnodes_moved"
         GroupAdded "group_added" GroupRemoved "group_removed",
     "split": DirectorySplit "directory_split" DirectoryMerged "directory_merged",
-    "backup": BackupCompleted "backup_completed" BackupFailed "backup_failed",
+    "backup":
+        BackupCompleted "backup_completed" BackupFailed "backup_failed" RestoreStarted "restore_started"
+        RestoreFinished "restore_finished" RestoreAbandoned "restore_abandoned",
     "cluster":
-        FormatUpgraded "format_upgraded" RebalancingPaused "rebalancing_paused" RebalancingResumed "rebalancing_resumed",
+        FormatUpgraded "format_upgraded" RebalancingPaused "rebalancing_paused" RebalancingResumed "rebalancing_resumed"
+        GroupRecovered "group_recovered",
 }
 
 /// An event, as nodes exchange and store it. Kinds are text, so a node also keeps the events of later releases.
@@ -99,7 +102,10 @@ impl ClusterEvent {
             category: kind.category().to_owned(),
             is_warning: matches!(
                 kind,
-                ClusterEventKind::NodeDown | ClusterEventKind::BackupFailed
+                ClusterEventKind::NodeDown
+                    | ClusterEventKind::BackupFailed
+                    | ClusterEventKind::RestoreAbandoned
+                    | ClusterEventKind::GroupRecovered
             ),
             message: message.as_ref().chars().take(MESSAGE_CHARS_MAX).collect(),
             ..ClusterEvent::default()
@@ -134,6 +140,25 @@ impl ClusterEvent {
             .on_node(node)
             .in_groups([group])
             .subject(format!("{group}-{term}-{node}"))
+    }
+
+    /// Creates the event of a group that continues from the replica on one node. A data group has all of its writes up to
+    /// `complete_revision`. `lost_nodes` counts the nodes of all recoveries, and so identifies this one.
+    pub fn group_recovered(
+        group: GroupId,
+        node: NodeId,
+        complete_revision: Option<u64>,
+        lost_nodes: usize,
+    ) -> ClusterEvent {
+        let loss = match complete_revision {
+            Some(revision) => format!("its writes after revision {revision} may be lost"),
+            None => "recent changes of users and of the cluster map may be lost".to_owned(),
+        };
+        let name = group_name(group);
+        let message = format!("A recovery continued {name} from node {node}; {loss}");
+        let event = Self::new(ClusterEventKind::GroupRecovered, message);
+        let event = event.on_node(node).in_groups([group]);
+        event.subject(format!("{group}-{node}-{lost_nodes}"))
     }
 
     /// Adds an affected node.

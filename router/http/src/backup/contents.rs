@@ -1,11 +1,12 @@
 //! `GET /v1/backup`: the parameters and headers of a backup stream. [`Frontend::contents`] reads the entries.
 
 use std::convert::Infallible;
+use std::str::FromStr;
 
 use axum::body::Body;
 use bytes::Bytes;
 use caucus_access::{BackupSelection, ContentsError, Frontend};
-use caucus_api::backup::{FORMAT_HEADER, MEDIA_TYPE};
+use caucus_api::backup::{FORMAT_HEADER, GENERATION_HEADER, MEDIA_TYPE};
 use caucus_ring::Revision;
 use futures::StreamExt as _;
 use http::header::{CONTENT_TYPE, HeaderName};
@@ -13,6 +14,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response};
 use tokio::time::Instant;
 
+use super::REVISION_MAX;
 use crate::operator::no_map;
 use crate::params::Params;
 use crate::problem::{Code, Problem, invalid};
@@ -35,13 +37,9 @@ pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response
         let number = params.number(name, 1..=usize::MAX >> 1)?;
         Ok::<_, Problem>(number.map(|number| Revision(number as u64)))
     };
-    // A header instead of a parameter, because nodes of earlier releases reject unknown parameters.
-    let format = match parts.headers.get(FORMAT_HEADER) {
-        None => Some(1),
-        Some(format) => format.to_str().ok().and_then(|format| format.parse().ok()),
-    };
-    let wanted = BackupSelection {
-        format: format.ok_or_else(|| invalid(format!("`{FORMAT_HEADER}` must be a number")))?,
+    let mut wanted = BackupSelection {
+        format: numeric_header(parts, FORMAT_HEADER)?.unwrap_or(1),
+        generation: numeric_header(parts, GENERATION_HEADER)?,
         revision: revision("revision")?,
         after: revision("after")?,
         from: match params.get("from64") {
@@ -55,21 +53,42 @@ pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response
         ));
     }
     let cluster = frontend.map().ok_or_else(no_map)?.cluster_id().to_string();
+    let generation = frontend.generation(deadline).await?;
+    // A client of an earlier release states no generation, so it may be continuing a backup from before the recovery. A
+    // read after the highest revision only asks for the cluster ID.
+    let continues =
+        wanted.after.is_some_and(|after| after.0 <= REVISION_MAX) || !wanted.from.is_empty();
+    if wanted.generation.is_none() && continues && frontend.was_recovered() {
+        return Err(ContentsError::HistoryReplaced.into());
+    }
+    wanted.generation.get_or_insert(generation);
     let (revision, stream) = frontend.contents(wanted, deadline).await?;
     let mut response = Response::new(Body::from_stream(stream.map(Ok::<_, Infallible>)));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     reply::set_revision(headers, revision);
+    headers.insert(GENERATION_HEADER, generation.into());
     if let Ok(cluster) = HeaderValue::from_str(&cluster) {
         headers.insert(CLUSTER, cluster);
     }
     Ok(response)
 }
 
+/// Newer options are headers, because nodes of earlier releases reject unknown parameters.
+fn numeric_header<T: FromStr>(parts: &Parts, name: &str) -> Result<Option<T>, Problem> {
+    let parse = |value: &HeaderValue| {
+        let number = value.to_str().ok().and_then(|text| text.parse().ok());
+        number.ok_or_else(|| invalid(format!("`{name}` must be a number")))
+    };
+    parts.headers.get(name).map(parse).transpose()
+}
+
 impl From<ContentsError> for Problem {
     fn from(error: ContentsError) -> Problem {
         match error {
             ContentsError::Compacted(why) => Problem::new(Code::Compacted, why),
+            ContentsError::HistoryReplaced => Problem::new(Code::Compacted, error.to_string()),
+            ContentsError::RestoreUnfinished => Problem::new(Code::InProgress, error.to_string()),
             ContentsError::Silent => Problem::new(Code::Unavailable, error.to_string()),
             ContentsError::Store(error) => error.into(),
             ContentsError::Lease(error) => error.into(),

@@ -24,6 +24,7 @@ pub(super) struct ObservedCluster {
     /// The nodes' reports; `None` if no placement leader responded.
     pub(super) reported: Option<Reported>,
     alarms: Vec<Alarm>,
+    unfinished_restores: usize,
     /// The leader of each group as cached by this router, which may be stale.
     cached_leaders: HashMap<GroupId, NodeId>,
     /// The groups without a quorum. They have no leader, whatever was last reported or cached.
@@ -44,6 +45,7 @@ impl ObservedCluster {
             cached_leaders,
             reported: frontend.placement_report(deadline).await,
             alarms: frontend.alarms(),
+            unfinished_restores: frontend.unfinished_restore_count(),
             map,
             without_quorum: HashSet::from([GroupId::PLACEMENT]),
         };
@@ -59,7 +61,8 @@ impl ObservedCluster {
     /// Returns the input of the health model.
     pub(super) fn view(&self) -> View<'_> {
         let reports = self.reported.as_ref().map(|reported| &*reported.nodes);
-        View::new(&self.map, reports).with_alarms(&self.alarms)
+        let view = View::new(&self.map, reports).with_alarms(&self.alarms);
+        view.with_unfinished_restores(self.unfinished_restores)
     }
 
     /// Returns the placement leader's record of a node, or `None` if the release does not report it.

@@ -12,6 +12,7 @@ mod alarms;
 mod mismatch;
 mod problems;
 mod repair;
+mod restores;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -100,6 +101,8 @@ kinds! {
     ReplicaBehind "replica_behind",
     /// The last scheduled backup failed.
     BackupFailing "backup_failing",
+    /// A restore or an import is running, or was interrupted.
+    RestoreUnfinished "restore_unfinished",
     /// Nodes run different releases.
     MixedReleases "mixed_releases",
 }

@@ -42,6 +42,7 @@ pub struct View<'a> {
     /// False if no placement leader has responded.
     pub(super) has_reports: bool,
     pub(super) alarms: &'a [Alarm],
+    pub(super) unfinished_restores: usize,
     nodes: BTreeMap<u32, &'a NodeReport>,
     /// The replicas of reporting nodes, by group and replica id.
     replicas: BTreeMap<(u32, u64), &'a ReplicaReport>,
@@ -63,6 +64,7 @@ impl<'a> View<'a> {
             map,
             has_reports: reports.is_some(),
             alarms: &[],
+            unfinished_restores: 0,
             nodes: nodes.iter().map(|seen| (seen.node, seen)).collect(),
             replicas: replicas.map(|r| ((r.group, r.replica), r)).collect(),
             cut_off: BTreeSet::new(),

@@ -1,4 +1,4 @@
-//! `caucus import etcd`: a dry run fails where the import would, and errors name the remedy.
+//! `caucus import etcd`: a dry run fails where the import would, errors name the remedy, and backups respect the import.
 
 use std::path::Path;
 
@@ -61,4 +61,24 @@ fn a_dry_run_fails_where_the_import_would() {
     import(&from).assert_stderr(1, &["`/too/large`", "limit"]);
     import(&format!("{from} --prefix /key"))
         .assert_stderr(0, &["users and roles are not imported"]);
+}
+
+#[test]
+fn an_import_ends_the_backup_chain_and_pauses_backups_until_it_is_complete() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let (folder, endpoints) = (cluster.dir().join("saved"), cluster.endpoints());
+    let create = format!("backup create {} -o json", folder.display());
+    // The cluster itself acts as the source etcd. The large value exceeds etcd's request size limit.
+    let import = format!("import etcd --from {endpoints}");
+    let value = vec![b'x'; caucus_api::limits::VALUE_BYTES_MAX];
+    let put = format!("kv put /too/large - --endpoints {endpoints}");
+    feed(&mut command(&put), &value).succeeds();
+    run_at(&endpoints, "kv put /small 1").succeeds();
+    run_at(&endpoints, &create).succeeds();
+
+    run_at(&endpoints, &import).assert_stderr(1, &["could not be copied", "--abandon"]);
+    run_at(&endpoints, &create).fails(1, &["unfinished"]);
+    run_at(&endpoints, "kv del /too/large").succeeds();
+    run_at(&endpoints, &import).succeeds();
+    assert_eq!(run_at(&endpoints, &create).json()[0]["kind"], "full");
 }

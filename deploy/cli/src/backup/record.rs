@@ -1,0 +1,135 @@
+//! The cluster's record of an unfinished restore or import, which stops its backups.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::remote::send_with_retry;
+use crate::endpoints::{Ask, Cluster, Endpoints, Error};
+use crate::fatal::Fatal;
+use crate::notice;
+use crate::signals::{Signals, terminate};
+
+const NO_BACKUPS: &str =
+    "the cluster takes no backups until another run completes, or until `caucus restore --abandon`";
+
+/// The part of a restore or an import that writes to the cluster.
+pub struct RecordedRestore<'a> {
+    /// The target.
+    pub cluster: &'a Cluster,
+    /// The prefix of the written keys.
+    pub prefix: &'a str,
+    /// Whether the run replaces the cluster's history, which ends the chain of backups.
+    pub replaces_history: bool,
+    /// The operator's next step after an interruption.
+    pub next_step: &'a str,
+}
+
+/// The facts that the end of a run depends on.
+#[derive(Default)]
+pub struct RestoreProgress {
+    /// The token for further requests, once the run has enabled authentication.
+    pub token: Option<String>,
+    /// Whether the target is known to hold no keys of the source. A failure then leaves no record.
+    pub is_clean: bool,
+    is_unrecorded: bool,
+}
+
+impl RecordedRestore<'_> {
+    /// Records the start, runs `write`, and records the end. After an error or a signal, the record remains. A signal
+    /// ends the process, after a message with the next step.
+    pub async fn run<T>(
+        &self,
+        write: impl AsyncFnOnce(&mut RestoreProgress) -> Result<T, Fatal>,
+    ) -> Result<T, Fatal> {
+        let endpoints = self.cluster.connect()?;
+        let (mut signals, mut progress) = (Signals::listen()?, RestoreProgress::default());
+        let done = tokio::select! {
+            done = self.record(endpoints, write, &mut progress) => Ok(done),
+            signal = signals.next() => Err(signal),
+        };
+        let effect = match progress.is_unrecorded {
+            true => String::new(),
+            false => format!("; {NO_BACKUPS}"),
+        };
+        match done {
+            Ok(done) => done.map_err(|mut fatal| {
+                fatal.message += &effect;
+                fatal
+            }),
+            Err(signal) => {
+                let step = self.next_step;
+                notice!(
+                    "error: the command was interrupted, so keys may be missing: {step}{effect}"
+                );
+                terminate(signal)
+            }
+        }
+    }
+
+    async fn record<T>(
+        &self,
+        mut endpoints: Endpoints,
+        write: impl AsyncFnOnce(&mut RestoreProgress) -> Result<T, Fatal>,
+        progress: &mut RestoreProgress,
+    ) -> Result<T, Fatal> {
+        let (prefix, replaces_history) = (self.prefix, self.replaces_history);
+        let start =
+            json!({ "state": "started", "prefix": prefix, "replaces_history": replaces_history });
+        if let Err(error) = send(&endpoints, &start).await {
+            progress.is_unrecorded =
+                !error.is_retryable() || matches!(error, Error::NoAnswer { unsent: true, .. });
+            let lacking = match error.code() {
+                Some("not_found" | "404 Not Found" | "mixed_versions") => "format level 12",
+                Some("permission_denied") => "the `admin` privilege",
+                _ => return Err(error.into()),
+            };
+            notice!(
+                "warning: a backup during this run may hold only a part of its keys, because pausing backups requires {lacking}"
+            );
+            return write(progress).await;
+        }
+        let done = write(progress).await;
+        if done.is_err() && !progress.is_clean {
+            return done;
+        }
+        if let Some(token) = &progress.token {
+            endpoints = with_token(endpoints, token)?;
+        }
+        let ended = send(
+            &endpoints,
+            &json!({ "state": "finished", "prefix": prefix }),
+        )
+        .await;
+        progress.is_unrecorded = ended.is_ok();
+        let done = done?;
+        ended.map_err(|error| {
+            Fatal::failed(format!(
+                "all keys are written, but the cluster has not recorded that: {error}"
+            ))
+        })?;
+        Ok(done)
+    }
+}
+
+pub(super) fn with_token(endpoints: Endpoints, token: &str) -> Result<Endpoints, Fatal> {
+    let header = format!("Bearer {token}").try_into();
+    Ok(endpoints.with_token(header.map_err(Fatal::failed)?))
+}
+
+/// Clears the records of the unfinished restores and imports under a prefix, and returns the cluster's response.
+pub(super) async fn abandon(
+    cluster: &Cluster,
+    prefix: &str,
+    dry_run: bool,
+) -> Result<Value, Fatal> {
+    let body = json!({ "state": "abandoned", "prefix": prefix, "dry_run": dry_run });
+    Ok(send(&cluster.connect()?, &body).await?)
+}
+
+async fn send(endpoints: &Endpoints, body: &Value) -> Result<Value, Error> {
+    let request = Ask::new(Method::POST, "/v1/restore/state?timeout=60".to_owned());
+    let request = request.body(body.to_string()).repeatable();
+    send_with_retry(endpoints, &request.wait(Duration::from_secs(60))).await
+}

@@ -1,0 +1,42 @@
+//! The record of restores and imports in the catalog.
+
+use bytes::Bytes;
+use caucus_accounts::{Accounts, Change as AccountsChange, RestoreStart, Restores};
+use caucus_ring::FormatLevel;
+
+use super::registered;
+use crate::catalog::{Command, Refusal};
+
+#[test]
+fn level_12_adds_the_record_of_restores_to_stored_accounts() {
+    let change = |change| Command::decode(&Command::ChangeAccounts(change).encode()).unwrap();
+    let start = || {
+        change(AccountsChange::StartRestore(RestoreStart {
+            prefix: "/a".to_owned(),
+            replaces_history: true,
+        }))
+    };
+    let needed = FormatLevel::FourthRelease.number();
+    let (mut catalog, level) = (registered(), needed - 1);
+    assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
+    let offset = change(AccountsChange::RaiseSequenceOffset(7));
+    assert!(catalog.apply(offset).answer.is_ok());
+    for command in [start(), change(AccountsChange::EndRestore(String::new()))] {
+        let refused = catalog.apply(command).answer;
+        assert_eq!(refused, Err(Refusal::Level { needed, level }));
+    }
+
+    // The bytes of level 11 stay until the first restore.
+    assert!(catalog.apply(Command::RaiseLevel(needed)).answer.is_ok());
+    let before = [(0, Bytes::from_static(b"\x08\x01\xc0\x02\x07"))];
+    assert_eq!(catalog.accounts().records(0), before);
+    let stored = Accounts::read(before.into_iter()).unwrap();
+    assert_eq!(stored.restores(), &Restores::default());
+
+    assert!(catalog.apply(start()).answer.is_ok());
+    let after = b"\x08\x02\xc0\x02\x07\x82\x05\x08\x0a\x02/a\x10\x01\x18\x01";
+    let after = [(0, Bytes::from_static(after))];
+    assert_eq!(catalog.accounts().records(0), after);
+    let stored = Accounts::read(after.into_iter()).unwrap();
+    assert_eq!(stored.restores().unfinished, ["/a"]);
+}

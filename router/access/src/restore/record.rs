@@ -1,0 +1,120 @@
+//! The cluster's record of restores and imports, and the generation of its history (protocols.md §17).
+
+use caucus_accounts::{Access, Change, ClusterPrivilege, RestoreStart, Restores};
+use caucus_activity::events::{ClusterEvent, ClusterEventKind};
+use caucus_ring::FormatLevel;
+use tokio::time::Instant;
+
+use crate::{AccountChangeError, AuthAction, ContentsError, Frontend};
+
+impl Frontend {
+    /// Returns the number of unfinished restores and imports that this node knows of.
+    pub fn unfinished_restore_count(&self) -> usize {
+        let known = self.shared.auth_cache.now();
+        let restores = known.as_ref().map(|known| known.accounts().restores());
+        restores.map_or(0, |restores| restores.unfinished.len())
+    }
+
+    /// Records the start of a restore or an import. The cluster takes no backups until its end.
+    pub async fn start_restore(
+        &self,
+        start: RestoreStart,
+        deadline: Instant,
+    ) -> Result<(), AccountChangeError> {
+        self.allow_restore_record(deadline).await?;
+        self.change_accounts(Change::StartRestore(start), deadline)
+            .await?;
+        self.record_restore(ClusterEventKind::RestoreStarted, "started");
+        Ok(())
+    }
+
+    /// Records the end of the restore or import with exactly this prefix.
+    pub async fn finish_restore(
+        &self,
+        prefix: String,
+        deadline: Instant,
+    ) -> Result<(), AccountChangeError> {
+        self.allow_restore_record(deadline).await?;
+        self.change_accounts(Change::EndRestore(prefix), deadline)
+            .await?;
+        self.record_restore(ClusterEventKind::RestoreFinished, "finished");
+        Ok(())
+    }
+
+    /// Clears the records of the unfinished restores and imports under a prefix, and returns their prefixes.
+    pub async fn abandon_restores(
+        &self,
+        prefix: &str,
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<Vec<String>, AccountChangeError> {
+        self.allow_restore_record(deadline).await?;
+        let known = self.newest_accounts(deadline).await?;
+        let mut prefixes = known.accounts().restores().unfinished.clone();
+        prefixes.retain(|unfinished| unfinished.starts_with(prefix));
+        if dry_run || prefixes.is_empty() {
+            return Ok(prefixes);
+        }
+        for prefix in &prefixes {
+            self.change_accounts(Change::EndRestore(prefix.clone()), deadline)
+                .await?;
+        }
+        self.record_restore(ClusterEventKind::RestoreAbandoned, "was abandoned");
+        Ok(prefixes)
+    }
+
+    /// A record stops the backups of the whole cluster, so it requires the `admin` privilege.
+    async fn allow_restore_record(&self, deadline: Instant) -> Result<(), AccountChangeError> {
+        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+        self.allow(admin, deadline).await?;
+        // A placement replica of an older release could not decode the log entry.
+        if self.supports(FormatLevel::FourthRelease) {
+            return Ok(());
+        }
+        let why = "the record of restores requires format level 12; see `caucus cluster upgrade`";
+        let code = "mixed_versions".to_owned();
+        Err(AccountChangeError::Other(code, why.to_owned()))
+    }
+
+    fn record_restore(&self, kind: ClusterEventKind, verb: &str) {
+        if let Some(activity) = self.shared.activity.get() {
+            let event = ClusterEvent::new(kind, format!("A restore or import {verb}"));
+            activity.record(event);
+        }
+    }
+
+    /// Returns the current record, unless a restore or an import is unfinished.
+    pub(crate) async fn finished_restores(
+        &self,
+        deadline: Instant,
+    ) -> Result<Restores, ContentsError> {
+        let known = self.newest_accounts(deadline).await?;
+        let restores = known.accounts().restores();
+        match restores.unfinished.is_empty() {
+            true => Ok(restores.clone()),
+            false => Err(ContentsError::RestoreUnfinished),
+        }
+    }
+
+    /// Returns the generation of the cluster's history. Only backups of one generation form a chain.
+    ///
+    /// # Errors
+    ///
+    /// The principal may not read all keys, or the cluster takes no backups now.
+    pub async fn generation(&self, deadline: Instant) -> Result<u64, ContentsError> {
+        self.allow(AuthAction::Range(Access::Read, &[], &[]), deadline)
+            .await?;
+        let restores = self.finished_restores(deadline).await?;
+        Ok(self.generation_with(&restores))
+    }
+
+    /// A sum would not do: a recovery can lose the record of a restore.
+    pub(crate) fn generation_with(&self, restores: &Restores) -> u64 {
+        ((self.shared.router.lost_node_count() as u64) << 32) | restores.replacements
+    }
+
+    /// Whether a group recovery has declared a node of this cluster lost.
+    pub fn was_recovered(&self) -> bool {
+        self.shared.router.lost_node_count() > 0
+    }
+}

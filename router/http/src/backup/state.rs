@@ -1,0 +1,91 @@
+//! `POST /v1/restore/state`: records the start or the end of a restore or an import.
+
+use caucus_access::Frontend;
+use caucus_accounts::RestoreStart;
+use caucus_api::limits::KEY_BYTES_MAX;
+use http::StatusCode;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::accounts::refused;
+use crate::body;
+use crate::call::TIMEOUT;
+use crate::openapi::{self, Operation, fields, text};
+use crate::payload::Payload;
+use crate::problem::{Code, Problem, invalid};
+use crate::reply::{self, Answer};
+
+pub(super) const PATH: &str = "/v1/restore/state";
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum RestoreState {
+    Started,
+    Finished,
+    Abandoned,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RestoreStateChange {
+    /// The cluster takes no backups from `started` until `finished` or `abandoned`.
+    state: RestoreState,
+    /// The prefix of the written keys. `abandoned` also applies to all longer prefixes.
+    #[serde(default)]
+    prefix: String,
+    /// With `started`: the next backup is a full backup.
+    #[serde(default)]
+    replaces_history: bool,
+    /// With `abandoned`: lists the prefixes and changes nothing.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(super) fn operation() -> Operation {
+    let summary = "Records the start or the end of a restore or an import";
+    openapi::post("set_restore_state", PATH, summary)
+        .query(TIMEOUT)
+        .takes::<RestoreStateChange>()
+        .example(json!({ "state": "abandoned", "dry_run": true }))
+        .gives(200, fields().list("prefixes", text()))
+        .fails(&[Code::InvalidRequest, Code::MixedVersions])
+}
+
+/// Handles the request. The response lists the affected prefixes.
+pub(super) async fn record(
+    frontend: &Frontend,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let RestoreStateChange {
+        state,
+        prefix,
+        replaces_history,
+        dry_run,
+    } = body::parse(&payload.read().await?)?;
+    if prefix.len() > KEY_BYTES_MAX {
+        return Err(invalid(format!(
+            "the prefix must have at most {KEY_BYTES_MAX} bytes"
+        )));
+    }
+    let own = vec![prefix.clone()];
+    let prefixes = match state {
+        RestoreState::Abandoned => frontend.abandon_restores(&prefix, dry_run, deadline).await,
+        RestoreState::Started | RestoreState::Finished if dry_run => {
+            return Err(invalid("`dry_run` requires the state `abandoned`"));
+        }
+        RestoreState::Started => {
+            let start = RestoreStart {
+                prefix,
+                replaces_history,
+            };
+            frontend.start_restore(start, deadline).await.map(|()| own)
+        }
+        RestoreState::Finished => frontend
+            .finish_restore(prefix, deadline)
+            .await
+            .map(|()| own),
+    };
+    let body = json!({ "prefixes": prefixes.map_err(refused)? });
+    Ok(reply::json(StatusCode::OK, body.to_string().into_bytes()))
+}
