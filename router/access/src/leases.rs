@@ -19,6 +19,7 @@ use bytes::Bytes;
 use caucus_accounts::Access;
 use caucus_api::shard::{Put, Txn, Write};
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
+use caucus_ring::Revision;
 use caucus_router::{Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
@@ -239,8 +240,8 @@ impl Frontend {
         Ok(visible)
     }
 
-    /// Revokes a lease that the principal may use, and deletes its keys.
-    pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
+    /// Revokes a lease that the principal may use, and returns the revision that deleted its keys.
+    pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
         if !self.may_use_all_leases() {
             self.enter(AuthAction::SignedIn, deadline).await?;
             Box::pin(self.allow_uses(vec![(id, Use::Revoke)], deadline)).await?;
@@ -259,7 +260,7 @@ impl Frontend {
                     return Ok(());
                 }
             }
-            self.revoke_allowed(id, deadline).await
+            self.revoke_allowed(id, deadline).await.map(drop)
         };
         match Box::pin(revoked).await {
             Ok(()) | Err(LeaseError::NotFound | LeaseError::Exists) => Ok(()),
@@ -270,7 +271,7 @@ impl Frontend {
         }
     }
 
-    async fn revoke_allowed(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
+    async fn revoke_allowed(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
         let draft = self.draft("revoke_lease", || id.to_string().into());
         let work = self.shared.router.revoke(id, deadline);
         self.audited(draft, work.await).await

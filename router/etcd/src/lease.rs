@@ -172,9 +172,8 @@ impl EtcdServices {
     ) -> Result<LeaseRevokeResponse, Status> {
         self.learn_term(deadline).await?;
         let revoked = self.frontend.revoke(request.id as u64, deadline).await;
-        revoked.map_err(not_leased)?;
         Ok(LeaseRevokeResponse {
-            header: Some(self.header(self.frontend.highest())),
+            header: Some(self.header(revoked.map_err(not_leased)?)),
         })
     }
 

@@ -312,10 +312,12 @@ impl Router {
         Ok(all)
     }
 
-    /// Revokes a lease. When this returns, none of its keys is visible.
-    pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
+    /// Revokes a lease, and returns the revision of its keys' deletion. When this returns, none of them is visible.
+    pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
         match self.call_home(id, Call::Revoke(id), deadline).await? {
-            ReplyBody::Outcome(_) => Ok(()),
+            // A leader of an earlier release reports only its highest revision.
+            ReplyBody::Outcome(outcome) if outcome.revision == 0 => Ok(self.highest()),
+            ReplyBody::Outcome(outcome) => Ok(Revision(outcome.revision)),
             ReplyBody::Leases(_) => Err(LeaseError::NotFound),
             _ => Err(unexpected_reply(Outcome::Unknown).into()),
         }

@@ -222,7 +222,7 @@ impl Client {
                 // permissions.
                 let frontend = self.tree.frontend.as_system();
                 match frontend.revoke(self.session.id, deadline).await {
-                    Ok(()) | Err(LeaseError::NotFound) => {}
+                    Ok(_) | Err(LeaseError::NotFound) => {}
                     Err(error) => return Err(error.into()),
                 }
                 ran.ends = true;

@@ -197,7 +197,8 @@ impl Lessor {
         Ok(ReplyBody::Leases(Leases { leases }))
     }
 
-    /// Revokes a lease. Replies with an empty list if the lease does not exist.
+    /// Revokes a lease. Replies with an empty list if the lease does not exist, or if an interrupted revocation has already
+    /// deleted its keys.
     async fn revoke(&self, term: u64, id: u64, deadline: Instant) -> Result<ReplyBody, Failure> {
         let mut settled = self.parts.settled.subscribe();
         let grant = loop {
@@ -218,9 +219,15 @@ impl Lessor {
             this.settle();
             ended
         });
-        ending.await.unwrap_or_else(|_| Err(over()))?;
+        let deletion = ending.await.unwrap_or_else(|_| Err(over()))?;
         self.parts.replica.meters.leases_revoked.increment(1);
-        Ok(ReplyBody::Outcome(Outcome::default()))
+        Ok(match deletion {
+            Some(revision) => ReplyBody::Outcome(Outcome {
+                revision,
+                ..Outcome::default()
+            }),
+            None => ReplyBody::Leases(Leases::default()),
+        })
     }
 
     /// Waits until no prepared transaction attaches a key to the lease. The client of such a transaction may already

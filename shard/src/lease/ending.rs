@@ -35,16 +35,28 @@ const KEYS_MAX: usize = 1000;
 /// A lease to end: its id and its grant revision.
 pub(super) type LeaseToEnd = (u64, u64);
 
+/// The revisions of the steps that follow BEGIN.
+#[derive(Default)]
+struct LaterSteps {
+    /// The last removal of keys, if any were left.
+    removal: Option<u64>,
+    /// END, or 0 if no lease needed it.
+    end: u64,
+}
+
 impl Lessor {
     /// Ends leases, skipping those that are gone. Safe to restart at any step. If the batch has more keys than one
     /// transaction can remove, some leases remain afterwards.
+    ///
+    /// For a single lease, returns the revision that deleted its last keys, or that removed a lease without keys. `None`
+    /// means that an earlier attempt had begun to end the lease, and has left no keys.
     pub(super) async fn end(
         &self,
         term: u64,
         leases: &[LeaseToEnd],
         deadline: Instant,
-    ) -> Result<(), Failure> {
-        let mut by_steps = false;
+    ) -> Result<Option<u64>, Failure> {
+        let (mut by_steps, mut first_step) = (false, None::<u64>);
         loop {
             let (mut first, mut begun) = (Vec::new(), Vec::new());
             for &(id, grant) in leases {
@@ -57,7 +69,9 @@ impl Lessor {
                 }
             }
             if first.is_empty() {
-                return self.end_begun(term, &begun, deadline).await;
+                let later = self.end_begun(term, &begun, deadline).await?;
+                let last_step = first_step.map(|first| first.max(later.end));
+                return Ok(later.removal.or(last_step));
             }
             if planted::fails(planted::LEASE_ENDING) {
                 return Err(over());
@@ -69,14 +83,14 @@ impl Lessor {
                 .await?;
             planted::at(planted::LEASE_ENDED);
             match done.problem.map(|problem| problem.kind()) {
-                None => {}
+                None => first_step = Some(done.revision),
                 // A key was attached concurrently, or the transaction is too large. Neither prevents BEGIN.
                 Some(
                     ProblemKind::LeaseHasKeys
                     | ProblemKind::LeaseNotFound
                     | ProblemKind::TooManyBytes,
                 ) => by_steps = true,
-                Some(_) => return did(&done),
+                Some(_) => did(&done)?,
             }
         }
     }
@@ -116,10 +130,10 @@ impl Lessor {
         term: u64,
         leases: &[(u64, Lease)],
         deadline: Instant,
-    ) -> Result<(), Failure> {
+    ) -> Result<LaterSteps, Failure> {
         self.close(leases, deadline).await?;
         let txns = &self.parts.txns;
-        let mut keys_max = KEYS_MAX;
+        let (mut keys_max, mut steps) = (KEYS_MAX, LaterSteps::default());
         while !leases.is_empty() {
             let reading = leases
                 .iter()
@@ -137,17 +151,20 @@ impl Lessor {
                     }
                     Some(_) | None => did(&done)?,
                 }
+                steps.removal = Some(done.revision);
             }
             if whole > 0 {
                 let ended = leases[..whole].iter().map(|(id, lease)| {
                     TxnOp::Lease(step(LeaseStepKind::End, *id, lease.grant)).into()
                 });
-                return did(&txns
-                    .run_local_txn(all(ended.collect()), term, deadline)
-                    .await?);
+                let done = txns.run_local_txn(all(ended.collect()), term, deadline);
+                let done = done.await?;
+                did(&done)?;
+                steps.end = done.revision;
+                break;
             }
         }
-        Ok(())
+        Ok(steps)
     }
 
     /// Closes the leases in all registered groups, so that no more keys can be attached there.

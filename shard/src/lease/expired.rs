@@ -107,7 +107,7 @@ impl Lessor {
             };
             let deadline = Instant::now() + BATCH_TIMEOUT;
             match self.end(term, &[lease], deadline).await {
-                Ok(()) => break,
+                Ok(_) => break,
                 Err(failure) => {
                     let group = self.parts.replica.group.id();
                     tracing::debug!(

@@ -153,7 +153,7 @@ impl Lessee {
     async fn revoke(&self) {
         let begun = self.begin(json!({"do": "revoke"}));
         let revoked = self.router.revoke(self.lease, deadline()).await;
-        self.end(begun, revoked);
+        self.end(begun, revoked.map(drop));
     }
 
     /// Reads the lease's keys, and returns whether any of them exists.

@@ -186,8 +186,7 @@ async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
         }
         Method::DELETE => {
             let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-            frontend.revoke(lease, deadline).await?;
-            Ok(reply::done_at(frontend.highest()))
+            Ok(reply::done_at(frontend.revoke(lease, deadline).await?))
         }
         _ => Err(Problem::method_not_allowed("GET, DELETE")),
     }
