@@ -13,6 +13,7 @@ import (
 var leases = []check{
 	{"leases", leased},
 	{"rejected lease requests", refusedLeases},
+	{"the revision of a revocation", revocationRevision},
 	{"lease expiry", leaseEnds},
 	{"lease keepalives", leasesKept},
 }
@@ -50,6 +51,29 @@ func leased(t *T) {
 	told, err = t.TimeToLive(t.ctx, lease)
 	t.ok(err)
 	equal(t, "TTL of an unknown lease", told.TTL, -1)
+}
+
+// revocationRevision revokes leases beside other writes. The response names the revision that deleted the keys.
+func revocationRevision(t *T) {
+	prefix, keys := t.spread(8)
+	watch := t.Watch(t.ctx, prefix+"0", clientv3.WithPrefix(), clientv3.WithFilterPut(), clientv3.WithCreatedNotify())
+	equal(t, "created", t.next(watch).Created, true)
+	defer t.keepWriting([]string{t.dir + "other"}).stop()
+	for count := 1; count <= len(keys); count++ {
+		lease := t.grant(600)
+		for _, key := range keys[:count] {
+			_, err := t.Put(t.ctx, key, "x", clientv3.WithLease(lease))
+			t.ok(err)
+		}
+		revoked, err := t.Revoke(t.ctx, lease)
+		t.ok(err)
+		events := t.next(watch).Events
+		equal(t, "deletions in one response", len(events), count)
+		for n, event := range events {
+			equal(t, "key", string(event.Kv.Key), keys[count-1-n])
+			equal(t, "revision", event.Kv.ModRevision, revoked.Header.Revision)
+		}
+	}
 }
 
 func refusedLeases(t *T) {

@@ -20,7 +20,7 @@ import (
 )
 
 // The timeout of one check, long enough for a heavily loaded machine.
-const limit = 2 * time.Minute
+var limit = 2 * time.Minute
 
 // The credentials and the CA file of all clients.
 var user, authority string
@@ -42,6 +42,8 @@ func main() {
 	only := flag.String("run", "", "run only the checks whose names match this pattern")
 	flag.StringVar(&user, "user", "", "NAME:PASSWORD, if authentication is enabled")
 	flag.StringVar(&authority, "cacert", "", "CA file that verifies the nodes' certificates")
+	flag.IntVar(&progressRequests, "progress-requests", 200, "number of progress requests on busy watches")
+	flag.DurationVar(&limit, "timeout", limit, "timeout of each check")
 	flag.Parse()
 
 	checks := append(append(keys, watches...), leases...)

@@ -88,15 +88,21 @@ func (t *T) next(watch clientv3.WatchChan) clientv3.WatchResponse {
 
 // events waits for count events and lists them.
 func (t *T) events(watch clientv3.WatchChan, count int) string {
+	return t.eventsAfter(t.next(watch), watch, count)
+}
+
+// eventsAfter is like events, for a watch whose first response has been received.
+func (t *T) eventsAfter(told clientv3.WatchResponse, watch clientv3.WatchChan, count int) string {
 	var all []string
-	for len(all) < count {
-		told := t.next(watch)
+	for ; ; told = t.next(watch) {
 		t.ok(told.Err())
 		for _, event := range told.Events {
 			all = append(all, t.event((*mvccpb.Event)(event)))
 		}
+		if len(all) >= count {
+			return strings.Join(all, " ")
+		}
 	}
-	return strings.Join(all, " ")
 }
 
 func (t *T) event(event *mvccpb.Event) string {

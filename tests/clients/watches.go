@@ -17,6 +17,8 @@ var watches = []check{
 	{"a watch from the compacted revision", watchFromTheCompacted},
 	{"a watch from a future revision", watchFromTheFuture},
 	{"requested progress notifications", watchProgress},
+	{"progress notifications on busy watches", watchBusyProgress},
+	{"the order of a transaction's events", watchOrder},
 	{"a watch with large responses", watchMuch},
 	{"many watches", watchMany},
 }
@@ -116,10 +118,15 @@ func watchFromTheCompacted(t *T) {
 func watchFromTheFuture(t *T) {
 	now := t.put("a", "0")
 	watch := t.begun("a", clientv3.WithRev(now+3))
+	t.ok(t.RequestProgress(t.ctx))
+	// The server handles a stream's requests in order, so it has then seen the progress request.
+	t.begun("b")
 	for n := 1; n < 5; n++ {
 		t.put("a", fmt.Sprint(n))
 	}
-	equal(t, "from the third", t.events(watch, 2), "a=3 a=4")
+	first := t.next(watch)
+	equal(t, "progress below the start", first.IsProgressNotify(), false)
+	equal(t, "from the third", t.eventsAfter(first, watch, 2), "a=3 a=4")
 }
 
 func watchProgress(t *T) {
@@ -144,6 +151,37 @@ func watchProgress(t *T) {
 			t.fail("no progress notification was received")
 		}
 	}
+}
+
+// spread returns a prefix and keys below it, in descending order. Each key has its own directory.
+func (t *T) spread(count int) (string, []string) {
+	prefix := t.dir[:strings.Index(t.dir[1:], "/")+2]
+	var keys []string
+	for n := count - 1; n >= 0; n-- {
+		keys = append(keys, fmt.Sprintf("%s%03d/key", prefix, n))
+	}
+	return prefix, keys
+}
+
+// watchOrder expects the events of a transaction in the order of its operations, live and from history.
+func watchOrder(t *T) {
+	prefix, keys := t.spread(24)
+	live := t.Watch(t.ctx, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	equal(t, "created", t.next(live).Created, true)
+	var puts []clientv3.Op
+	for _, key := range keys {
+		puts = append(puts, clientv3.OpPut(key, "x"))
+	}
+	first, err := t.Txn(t.ctx).Then(puts...).Commit()
+	t.ok(err)
+	nested := clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(keys[9], clientv3.WithRange(keys[6]))}, nil)
+	_, err = t.Txn(t.ctx).Then(puts[3], nested, puts[20], clientv3.OpDelete(keys[0])).Commit()
+	t.ok(err)
+	want := strings.Join(keys, "=x ") + "=x " +
+		fmt.Sprintf("%s=x -%s -%s -%s %s=x -%s", keys[3], keys[9], keys[8], keys[7], keys[20], keys[0])
+	equal(t, "live events", t.events(live, 30), want)
+	past := t.Watch(t.ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(first.Header.Revision))
+	equal(t, "events from history", t.events(past, 30), want)
 }
 
 func watchMuch(t *T) {

@@ -14,7 +14,7 @@ use caucus_etcd::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use caucus_ring::Revision;
+use caucus_ring::{FormatLevel, Revision};
 use caucus_router::Written;
 use prost::Message;
 use tokio::time::Instant;
@@ -195,9 +195,13 @@ impl EtcdServices {
             return Box::pin(self.read_txn(&request, call_deadlines)).await;
         }
         self.learn_term(call_deadlines.next()).await?;
+        let mut txn = tree::txn(&request);
+        if self.frontend.supports(FormatLevel::FourthRelease) {
+            tree::order_events(&mut txn, &mut 0);
+        }
         let transacted = self
             .frontend
-            .txn_unless_no_op(tree::txn(&request), no_op_mode, &|| call_deadlines.next())
+            .txn_unless_no_op(txn, no_op_mode, &|| call_deadlines.next())
             .await
             .map_err(refused)?;
         if let Some(problem) = &transacted.done.problem {

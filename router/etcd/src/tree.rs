@@ -143,7 +143,24 @@ fn operation(op: &RequestOp) -> Operation {
         }),
         Request::RequestTxn(request) => TxnOp::Txn(txn(request)),
     });
-    Operation { operation }
+    Operation {
+        operation,
+        event_order: 0,
+    }
+}
+
+/// Makes the events of a transaction follow its operations, as in etcd. `next` is the number of the first write.
+pub(super) fn order_events(txn: &mut Txn, next: &mut u32) {
+    for step in txn.then.iter_mut().chain(&mut txn.otherwise) {
+        match &mut step.operation {
+            Some(TxnOp::Txn(inner)) => order_events(inner, next),
+            Some(TxnOp::Range(_)) | None => {}
+            Some(_) => {
+                step.event_order = *next;
+                *next += 1;
+            }
+        }
+    }
 }
 
 #[cfg(test)]

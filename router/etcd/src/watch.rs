@@ -1,16 +1,17 @@
 //! The Watch service, which multiplexes many watches on one stream.
 //!
 //! Responses are produced only as the client consumes them, so a slow client delays only its own watches. A watch from
-//! a future revision waits for that revision. A progress notification is sent only after every event up to its
-//! revision.
+//! a future revision waits for that revision. A progress notification follows every event up to its revision, and
+//! precedes every later one (`progress`).
 //!
 //! As in etcd, a watch may start at the compaction revision and receives the events of that revision.
 
 mod create;
 mod events;
 mod pace;
+mod progress;
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -31,14 +32,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::create::EtcdWatchOptions;
 use self::pace::WatchProgressState;
+use self::progress::{StreamProgress, Update};
 use super::oracle::OracleLoss;
 use super::reply::denied;
 use super::{EtcdServices, RpcResult};
 
 /// The maximum number of watches per stream.
 const WATCHES_MAX: usize = 1 << 20;
-/// The maximum number of pending progress requests. Beyond that, a new request replaces the newest pending one.
-const WANTED_MAX: usize = 16;
 /// The minimum interval between progress notifications for an idle watch, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -66,7 +66,7 @@ impl Watch for EtcdServices {
             open: HashMap::new(),
             next_id: 0,
             answers: VecDeque::new(),
-            wanted: Vec::new(),
+            progress: StreamProgress::default(),
             every,
             next_look: Instant::now() + every,
             notifying: 0,
@@ -96,8 +96,7 @@ struct EtcdWatchStream {
     /// The next candidate for an automatically assigned watch id.
     next_id: i64,
     answers: VecDeque<WatchResponse>,
-    /// The pending progress requests: each revision with the watches that have not reached it.
-    wanted: Vec<(Revision, HashSet<i64>)>,
+    progress: StreamProgress,
     /// The interval between checks for idle watches. `next_look` is the time of the next check.
     every: Duration,
     next_look: Instant,
@@ -119,12 +118,14 @@ impl EtcdWatchStream {
     /// Returns the next response, or `None` once the request stream is closed and no watch is open.
     async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
+            self.flush();
             if let Some(answer) = self.answers.pop_front() {
                 return Ok(Some(answer));
             }
             if self.request_stream.is_none() && self.open.is_empty() {
                 return Ok(None);
             }
+            let hold_deadline = self.progress.hold_deadline();
             tokio::select! {
                 received = next_request(&mut self.request_stream) => match received? {
                     Some(request) => self.handle_request(request).await?,
@@ -133,6 +134,7 @@ impl EtcdWatchStream {
                 },
                 message = self.watches.next() => self.take(message).await?,
                 () = sleep_until(self.next_look), if self.notifying > 0 => self.look(),
+                () = until(hold_deadline) => self.progress.stop_holding(),
                 revision = self.lately.answer() => self.notify(revision),
                 () = self.leader_gone.wait() => return Err(Refusal::NoLeader.into()),
                 () = self.etcd.shutdown.cancelled() => {
@@ -153,22 +155,12 @@ impl EtcdWatchStream {
                         canceled: true,
                         ..self.answer(watch_id, revision)
                     });
-                    self.reached(watch_id, u64::MAX);
                 }
                 Ok(())
             }
             Some(RequestUnion::ProgressRequest(_)) => {
                 let revision = self.etcd.frontend.granted(self.deadline()).await;
-                let revision = revision.map_err(interrupted)?;
-                let all: HashSet<i64> = self.open.keys().copied().collect();
-                for watch in &all {
-                    self.watches.reach(*watch as u64, revision);
-                }
-                if self.wanted.len() >= WANTED_MAX {
-                    self.wanted.pop();
-                }
-                self.wanted.push((revision, all));
-                self.reached(NO_WATCH, 0);
+                self.progress.request(revision.map_err(interrupted)?.0);
                 Ok(())
             }
             None => Ok(()),
@@ -220,12 +212,10 @@ impl EtcdWatchStream {
             });
             return Ok(());
         }
-        opened.map_err(interrupted)?;
+        let from = opened.map_err(interrupted)?;
         // A client applies a progress response to all watches that it has at that time, including this one.
-        for (revision, missing) in &mut self.wanted {
-            missing.insert(id);
-            self.watches.reach(id as u64, *revision);
-        }
+        self.progress.add(id, from.0 - 1, current.0);
+        self.join_requests(id);
         if wanted.progress_notify {
             if self.notifying == 0 {
                 self.next_look = Instant::now() + self.every;
@@ -254,6 +244,7 @@ impl EtcdWatchStream {
 
     /// Removes a watch and returns whether it existed.
     fn forget(&mut self, id: i64) -> bool {
+        self.progress.remove(id);
         let open = self.open.remove(&id);
         let notifies = open.as_ref().map(|open| open.wanted.progress_notify);
         self.notifying -= usize::from(notifies == Some(true));
@@ -283,22 +274,38 @@ impl EtcdWatchStream {
         let events: Vec<_> = events
             .map(|event| events::to_etcd_event(event, wanted.spec.previous))
             .collect();
-        let fragment = wanted.fragment;
-        let speaks = open.pace.advance(!events.is_empty());
-        if !events.is_empty() {
-            let answer = self.answer(id, Revision(through));
-            match fragment {
+        let notifies = open.pace.advance(!events.is_empty());
+        let update = Update {
+            watch: id,
+            events,
+            revision: through,
+        };
+        self.progress.advance(update, notifies, Instant::now());
+        Ok(())
+    }
+
+    /// Queues the responses that are ready, and asks the watches for the revision that a progress request needs.
+    fn flush(&mut self) {
+        while let Some(update) = self.progress.pop() {
+            let answer = self.answer(update.watch, Revision(update.revision));
+            let (open, events) = (self.open.get(&update.watch), update.events);
+            match open.is_some_and(|open| open.wanted.fragment) {
                 true => self.answers.extend(events::divided(answer, events)),
                 false => self.answers.push_back(WatchResponse { events, ..answer }),
             }
-        } else if speaks {
-            // A watch that waits for a future revision is ahead of the store, so cap the reported revision.
-            let through = Revision(through).min(self.etcd.frontend.highest());
-            let mark = self.answer(id, through);
-            self.answers.push_back(mark);
         }
-        self.reached(id, through);
-        Ok(())
+        if let Some(revision) = self.progress.take_unasked() {
+            for id in self.open.keys() {
+                self.watches.reach(*id as u64, Revision(revision));
+            }
+        }
+    }
+
+    /// Asks a new or reopened watch for the revision of the pending progress requests.
+    fn join_requests(&mut self, id: i64) {
+        if let Some(revision) = self.progress.wanted() {
+            self.watches.reach(id as u64, Revision(revision));
+        }
     }
 
     /// Reopens a watch whose client has lagged. Cancelling the watch instead would make the client treat it as
@@ -313,11 +320,7 @@ impl EtcdWatchStream {
         let spec = spec.clone();
         let opened = self.watches.open(id as u64, &spec, self.deadline()).await;
         opened.map_err(interrupted)?;
-        for (revision, missing) in &self.wanted {
-            if missing.contains(&id) {
-                self.watches.reach(id as u64, *revision);
-            }
-        }
+        self.join_requests(id);
         Ok(())
     }
 
@@ -329,25 +332,6 @@ impl EtcdWatchStream {
             cancel_reason,
             ..self.answer(id, self.etcd.frontend.highest())
         });
-        self.reached(id, u64::MAX);
-    }
-
-    /// Records that a watch has reached a revision, and responds to the progress requests that all watches have
-    /// reached.
-    fn reached(&mut self, id: i64, through: u64) {
-        for (revision, missing) in &mut self.wanted {
-            if through >= revision.0 {
-                missing.remove(&id);
-            }
-        }
-        let over = self
-            .wanted
-            .extract_if(.., |(_, missing)| missing.is_empty());
-        let over: Vec<(Revision, HashSet<i64>)> = over.collect();
-        for (revision, _) in over {
-            let mark = self.answer(NO_WATCH, revision);
-            self.answers.push_back(mark);
-        }
     }
 
     /// Finds the watches with `progress_notify` that have sent nothing since the last check.
@@ -372,10 +356,9 @@ impl EtcdWatchStream {
         let quiet = std::mem::take(&mut self.quiet);
         let Some(revision) = revision else { return };
         for id in quiet {
-            if self
-                .open
-                .get_mut(&id)
-                .is_some_and(|open| open.pace.request_progress())
+            let open = self.open.get_mut(&id);
+            if self.progress.has_started(id, revision.0)
+                && open.is_some_and(|open| open.pace.request_progress())
             {
                 self.watches.reach(id as u64, revision);
             }
@@ -398,6 +381,13 @@ impl EtcdWatchStream {
 /// Returns an error after which clients resume their watches. On most other errors they abandon all watches.
 fn interrupted(_: Error) -> Status {
     Refusal::Timeout.into()
+}
+
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
 }
 
 async fn next_request(

@@ -352,9 +352,7 @@ fn op_of(op: OpBody<'_>, body: &Bytes, count: &mut usize) -> Result<Operation, P
         }),
         OpBody::Txn(inner) => TxnOp::Txn(txn_of(inner, body, count)?),
     };
-    Ok(Operation {
-        operation: Some(kind),
-    })
+    Ok(kind.into())
 }
 
 fn number_of(change: NumberBody<'_>, by: fn(i64) -> By, body: &Bytes) -> Result<TxnOp, Problem> {

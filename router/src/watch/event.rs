@@ -19,9 +19,16 @@ pub struct Event {
     pub record: Option<Record>,
     /// The previous record, if it was requested and the key existed.
     pub previous: Option<Record>,
+    /// The rank of the event among those of its revision. Events of equal rank are ordered by key.
+    pub event_order: u32,
 }
 
 impl Event {
+    /// Returns the place of the event in the order that all watches share (protocols.md §7).
+    pub(super) fn place(&self) -> (u64, u32, &[u8]) {
+        (self.revision, self.event_order, &self.key)
+    }
+
     /// Returns the approximate memory size in bytes.
     pub(super) fn size(&self) -> usize {
         let size = |record: &Option<Record>| {
@@ -93,7 +100,7 @@ impl From<End> for GroupWatchEnd {
     }
 }
 
-/// Decodes the events from a group. Returns `None` if they are malformed.
+/// Decodes and orders the events from a group. Returns `None` if they are malformed.
 pub(super) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
     let record = |bytes: Bytes| match bytes.is_empty() {
         true => Some(None),
@@ -105,7 +112,13 @@ pub(super) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
             key: event.key,
             record: record(event.record)?,
             previous: record(event.previous)?,
+            event_order: event.event_order,
         }))
     });
-    events.collect()
+    let mut events: Vec<Arc<Event>> = events.collect::<Option<_>>()?;
+    // Within a revision, a group's order depends on the moves that brought the keys to it.
+    for revision in events.chunk_by_mut(|one, other| one.revision == other.revision) {
+        revision.sort_by(|one, other| one.place().cmp(&other.place()));
+    }
+    Some(events)
 }

@@ -443,6 +443,7 @@ mod tests {
             key: Bytes::from_static(b"k"),
             record: None,
             previous: None,
+            event_order: 0,
         })
     }
 

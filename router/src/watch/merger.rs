@@ -20,7 +20,7 @@ use super::group_follower::Command;
 use super::group_watches::GroupWatchId;
 use super::sender::{Credit, Offered, WatchMessage, WatchSender};
 
-/// The maximum number of pending progress requests. Beyond it, a new request replaces the highest one.
+/// The maximum number of pending progress requests. Beyond it, a new request merges with the highest one.
 const WANTED_MAX: usize = 16;
 
 /// The merger's input from one group.
@@ -83,10 +83,10 @@ impl Merger {
         let input = MergeInput {
             follower,
             group_watch,
-            position: 0,
+            position: self.delivered,
         };
         self.parts.insert(group, input);
-        self.positions.insert((0, group));
+        self.positions.insert((self.delivered, group));
     }
 
     /// Runs until the watch ends. `wants` receives the revisions of progress requests.
@@ -100,10 +100,9 @@ impl Merger {
                 message = messages.recv() => message,
                 wanted = wants.recv() => match wanted {
                     Some(wanted) => {
-                        if self.wanted.len() >= WANTED_MAX {
-                            self.wanted.pop_last();
-                        }
-                        self.wanted.insert(wanted);
+                        let is_full = self.wanted.len() >= WANTED_MAX;
+                        let replaced = is_full.then(|| self.wanted.pop_last()).flatten();
+                        self.wanted.insert(wanted.max(replaced.unwrap_or(0)));
                         None
                     }
                     // The watch was closed.
@@ -242,7 +241,10 @@ impl MergeBuffer {
         let later = self.events.split_off(&through.saturating_add(1));
         let ready = std::mem::replace(&mut self.events, later);
         self.shares = self.shares.split_off(&through.saturating_add(1));
-        ready.into_values().flatten().collect()
+        let mut ready: Vec<Arc<Event>> = ready.into_values().flatten().collect();
+        // The groups' parts of a revision arrive in any order.
+        ready.sort_by(|one, other| one.place().cmp(&other.place()));
+        ready
     }
 }
 
@@ -291,6 +293,7 @@ mod tests {
                 key: Bytes::new(),
                 record: None,
                 previous: None,
+                event_order: 0,
             });
             let update = WatchUpdate::Events {
                 events: Vec::from_iter((group == 1).then_some(event)),
@@ -312,6 +315,28 @@ mod tests {
                 }
             }
             (requests, revisions)
+        }
+    }
+
+    #[test]
+    fn order_within_a_revision_does_not_depend_on_arrival() {
+        let event = |(key, event_order): (&'static str, u32)| {
+            Arc::new(Event {
+                revision: 7,
+                key: key.into(),
+                record: None,
+                previous: None,
+                event_order,
+            })
+        };
+        let parts = [[("d", 0), ("b", 1)], [("c", 0), ("a", 2)]];
+        for arrival in [[0, 1], [1, 0]] {
+            let mut buffer = MergeBuffer::default();
+            for part in arrival {
+                buffer.add(parts[part].map(event).into(), None);
+            }
+            let keys: Vec<Bytes> = buffer.up_to(7).iter().map(|it| it.key.clone()).collect();
+            assert_eq!(keys, ["c", "d", "b", "a"]);
         }
     }
 

@@ -56,7 +56,7 @@ impl MockLeaderState {
             revision: *revision,
             key: KEY,
             record: Record::default().encode_to_vec().into(),
-            previous: Bytes::new(),
+            ..shard::Event::default()
         };
         ReplyBody::Followed(Followed {
             events: changes.map(event).collect(),

@@ -52,7 +52,7 @@ struct OpenWatch {
     serial: u64,
     spec: WatchSpec,
     open: WatchSources,
-    /// The revision of the last progress request.
+    /// The highest revision of any progress request.
     reach: Option<Revision>,
 }
 
@@ -321,7 +321,7 @@ impl Watches {
         let Some(opened) = self.open.get_mut(&watch) else {
             return;
         };
-        opened.reach = Some(revision);
+        opened.reach = opened.reach.max(Some(revision));
         match &opened.open {
             WatchSources::GroupWatches(group_watches) => {
                 for GroupWatch { follower, id, .. } in group_watches {

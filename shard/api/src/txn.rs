@@ -205,6 +205,7 @@ impl From<Operation> for shard::Operation {
     fn from(operation: Operation) -> shard::Operation {
         shard::Operation {
             operation: Some(operation),
+            event_order: 0,
         }
     }
 }

@@ -175,6 +175,7 @@ impl WatcherSession {
                 key: change.key.clone(),
                 record: change.record.clone().unwrap_or_default(),
                 previous: previous.cloned().unwrap_or_default(),
+                event_order: change.event_order,
             };
             bytes += size(&event);
             events.push(event);

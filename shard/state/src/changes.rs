@@ -54,6 +54,9 @@ pub struct ChangedKey {
     /// Whether the change replaced a record, which is then in the history under this revision.
     #[prost(bool, tag = "3")]
     pub(crate) replaces: bool,
+    /// See [`FeedChange::event_order`]. Always 0 below format level 12.
+    #[prost(uint32, tag = "4")]
+    pub(crate) event_order: u32,
 }
 
 /// Records how much history a replica has removed. Stored under revision 0, which no change uses.
@@ -116,6 +119,7 @@ pub(super) fn index(
             offset: change.revision - first,
             key: change.key.clone(),
             replaces: change.previous.is_some(),
+            event_order: change.event_order,
         };
         if first == block.start {
             own.changes.push(changed);
@@ -217,6 +221,7 @@ impl OpenRecord {
                 offset,
                 key: change.key.clone(),
                 replaces: change.replaces,
+                event_order: change.event_order,
             };
             changes.insert(
                 changes.partition_point(|known| known.offset <= offset),
@@ -327,7 +332,7 @@ impl HistoryQuery<'_> {
                 looked += 1;
                 let vnode = self.routing.vnode(&change.key);
                 if let Some(with_previous) = (self.wants)(&change.key, vnode) {
-                    let event = self.event(revision, (vnode, change.key), with_previous)?;
+                    let event = self.event(revision, vnode, change, with_previous)?;
                     if event.record.is_empty() && planted::is(planted::DELETES_NOT_REPLAYED) {
                         continue;
                     }
@@ -342,9 +347,11 @@ impl HistoryQuery<'_> {
     fn event(
         &self,
         revision: u64,
-        (vnode, key): (Vnode, Bytes),
+        vnode: Vnode,
+        change: ChangedKey,
         with_previous: bool,
     ) -> Result<Event, Error> {
+        let key = change.key;
         let at = ReadAt::Revision(revision);
         let record = versions::get(self.reader, self.storage, vnode, &key, at)?;
         let previous = match with_previous {
@@ -365,6 +372,7 @@ impl HistoryQuery<'_> {
             key,
             record: record.map_or_else(Bytes::new, |record| record.encode_to_vec().into()),
             previous: previous.unwrap_or_default(),
+            event_order: change.event_order,
         })
     }
 }

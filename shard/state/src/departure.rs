@@ -368,6 +368,7 @@ impl Departure {
                     revision,
                     key: change.key.clone(),
                     replaces: change.replaces,
+                    event_order: change.event_order,
                     commit: commit.take().map(Box::new),
                 }));
         }

@@ -33,6 +33,8 @@ pub struct FeedChange {
     pub record: Option<Bytes>,
     /// The encoded previous record; `None` if there was none.
     pub previous: Option<Bytes>,
+    /// The rank of the change among those of its revision. Changes of equal rank are ordered by key.
+    pub event_order: u32,
 }
 
 impl FeedChange {
@@ -250,6 +252,7 @@ mod tests {
             vnode: Vnode(0),
             record: Some(vec![0; size].into()),
             previous: None,
+            event_order: 0,
         }
     }
 

@@ -262,6 +262,7 @@ mod tests {
                 .as_ref()
                 .map(|to| prost::Message::encode_to_vec(to).into()),
             previous: None,
+            event_order: 0,
         }
     }
 

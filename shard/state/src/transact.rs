@@ -33,6 +33,7 @@ const ATTEMPTS_MAX: usize = 4096;
 /// The buffered writes of a transaction.
 pub(super) struct TxnWrites {
     keys: BTreeMap<Bytes, Option<api::Record>>,
+    event_orders: BTreeMap<Bytes, u32>,
     /// The same writes by operation, if each operation has its own revision.
     layers: Option<Vec<BTreeMap<Bytes, Option<api::Record>>>>,
     leases: LeaseChanges,
@@ -171,11 +172,12 @@ impl GroupState {
             .load()
             .transacted(routing, tree, &written.keys);
         let mut effects = self.effects(txn);
+        let event_orders = &written.event_orders;
         match written.layers {
-            None => effects.install_all(routing, written.keys, revision)?,
+            None => effects.install_all(routing, written.keys, event_orders, revision)?,
             Some(layers) => {
                 for (keys, revision) in layers.into_iter().zip(revision..) {
-                    effects.install_all(routing, keys, revision)?;
+                    effects.install_all(routing, keys, event_orders, revision)?;
                 }
             }
         }
@@ -223,6 +225,7 @@ impl GroupState {
         }
         let written = TxnWrites {
             keys: view.written,
+            event_orders: view.event_orders,
             layers: view.layers,
             leases: view.leases,
         };
@@ -492,10 +495,10 @@ impl GroupState {
         let store = self.store(txn, &routing, &vnodes, &occupied);
         let mut view = View::decided(store, revision);
         let answers = txn::answer_decided(tree, path, &mut view)?;
-        let (written, leases) = (view.written, view.leases);
+        let (written, event_orders, leases) = (view.written, view.event_orders, view.leases);
         self.published.load().transacted(&routing, tree, &written);
         let mut effects = self.effects(txn);
-        effects.install_all(&routing, written, revision)?;
+        effects.install_all(&routing, written, &event_orders, revision)?;
         effects.install_leases(&routing, leases);
         let commit = |prepare| CrossGroupCommit::new(prepare, attempt.attempt, revision, path);
         self.attempts.commits.extend(prepare.map(commit));

@@ -68,7 +68,7 @@ impl Effects<'_> {
                     new.znode = before.map(|before| znode::changed(&before, revision).into());
                 }
                 let (create_revision, version) = (new.create_revision, new.version);
-                self.install((vnode, &write.key, at), old, Some(&new), revision)?;
+                self.install((vnode, &write.key, at), old, Some(&new), (revision, 0))?;
                 Ok(Outcome {
                     kind: OutcomeKind::Put as i32,
                     revision,
@@ -78,7 +78,7 @@ impl Effects<'_> {
                 })
             }
             (Some(WriteAction::Delete(_)), Some(head)) => {
-                self.install((vnode, &write.key, at), old, None, revision)?;
+                self.install((vnode, &write.key, at), old, None, (revision, 0))?;
                 Ok(Outcome {
                     kind: OutcomeKind::Deleted as i32,
                     revision,
@@ -139,6 +139,7 @@ impl Effects<'_> {
         &mut self,
         routing: &Routing,
         written: BTreeMap<Bytes, Option<Record>>,
+        event_orders: &BTreeMap<Bytes, u32>,
         revision: u64,
     ) -> Result<(), caucus_engine::Error> {
         for (key, record) in written {
@@ -146,7 +147,8 @@ impl Effects<'_> {
             let at = keys::current(self.txn.storage(), vnode.0, &key);
             let old = self.old(vnode, &key, &at)?;
             if old.is_some() || record.is_some() {
-                self.install((vnode, &key, at), old, record.as_ref(), revision)?;
+                let place = (revision, event_orders.get(&key).copied().unwrap_or(0));
+                self.install((vnode, &key, at), old, record.as_ref(), place)?;
             }
         }
         Ok(())
@@ -158,7 +160,7 @@ impl Effects<'_> {
         (vnode, key, at): (Vnode, &Bytes, Bytes),
         old: Option<CachedRecord>,
         new: Option<&Record>,
-        revision: u64,
+        (revision, event_order): (u64, u32),
     ) -> Result<(), caucus_engine::Error> {
         self.published.load().wrote(vnode, key);
         let old_head = old.as_ref().map(|old| old.head);
@@ -195,6 +197,7 @@ impl Effects<'_> {
             vnode,
             record: encoded.clone(),
             previous,
+            event_order,
         });
         let new = new.zip(encoded);
         let new = new.map(|(new, encoded)| self.store((vnode, key), new, encoded));

@@ -237,6 +237,7 @@ pub(super) fn transfer(attempt: u64, groups: [u32; 2]) -> Prepare {
             put: Some(Put::default()),
             ..Place::default()
         })),
+        event_order: 0,
     };
     let participant = |group| Participant {
         group,

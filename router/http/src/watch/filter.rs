@@ -118,6 +118,7 @@ mod tests {
             key: "/a/b".into(),
             record,
             previous,
+            event_order: 0,
         }
     }
 

@@ -239,9 +239,7 @@ fn txn() -> Txn {
             ..Span::default()
         })
     };
-    let operation = |operation| Operation {
-        operation: Some(operation),
-    };
+    let operation = |operation: TxnOp| Operation::from(operation);
     let place = Place {
         key: text("/a"),
         put: Some(Put {
@@ -304,9 +302,7 @@ fn leases() {
         ttl_s: 30,
         ..LeaseStep::default()
     };
-    let operation = Operation {
-        operation: Some(TxnOp::Lease(step)),
-    };
+    let operation = Operation::from(TxnOp::Lease(step));
     check(operation, LEASE_OPERATION);
     let lease = Lease {
         grant: 9,

@@ -34,9 +34,7 @@ fn prepare() -> Prepare {
     };
     Prepare {
         txn: Some(Txn {
-            then: vec![Operation {
-                operation: Some(place),
-            }],
+            then: vec![Operation::from(place)],
             ..Txn::default()
         }),
         coordinator: 4,

@@ -148,6 +148,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
             key: change.key.clone(),
             record: encoded(&change.record),
             previous: encoded(&change.previous),
+            event_order: 0,
         })
     };
     let feed = rig.published.feed();
@@ -158,6 +159,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
             key: change.key.clone(),
             record: change.record.clone().unwrap_or_default(),
             previous: change.previous.clone().unwrap_or_default(),
+            event_order: change.event_order,
         });
         same!(
             found.collect::<Vec<_>>(),

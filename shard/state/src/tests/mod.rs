@@ -7,6 +7,7 @@ mod cases;
 mod check;
 mod conversion;
 mod counting;
+mod event_order;
 mod faults;
 mod generators;
 mod harness;

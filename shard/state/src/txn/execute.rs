@@ -152,6 +152,7 @@ pub(super) fn execute(step: &NumberedOp<'_>, view: &mut View<'_>) -> Result<Answ
         let key = span.as_ref().filter(|span| !span.range);
         key.is_some_and(|span| view.mine(&span.start).is_none())
     };
+    let order = step.operation.event_order;
     let answer = match &step.operation.operation {
         Some(TxnOp::Range(range)) if others(&range.span) => None,
         Some(TxnOp::Remove(remove)) if others(&remove.span) => None,
@@ -159,8 +160,8 @@ pub(super) fn execute(step: &NumberedOp<'_>, view: &mut View<'_>) -> Result<Answ
             Some(TxnOpAnswer::Ranged(read_aside(range, view)?))
         }
         Some(TxnOp::Range(range)) => Some(TxnOpAnswer::Ranged(read(range, view)?)),
-        Some(TxnOp::Place(place)) => put(place, view)?.map(TxnOpAnswer::Placed),
-        Some(TxnOp::Remove(remove)) => Some(TxnOpAnswer::Removed(delete(remove, view)?)),
+        Some(TxnOp::Place(place)) => put(place, order, view)?.map(TxnOpAnswer::Placed),
+        Some(TxnOp::Remove(remove)) => Some(TxnOpAnswer::Removed(delete(remove, order, view)?)),
         Some(TxnOp::Change(change)) => compute(change, view)?.map(TxnOpAnswer::Changed),
         Some(TxnOp::Lease(step)) => view.lease(step)?.map(TxnOpAnswer::Lease),
         Some(TxnOp::Sequence(sequence)) => {
@@ -238,7 +239,7 @@ fn read_aside(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
     }
 }
 
-fn put(place: &Place, view: &mut View<'_>) -> Result<Option<Placed>, ExecError> {
+fn put(place: &Place, event_order: u32, view: &mut View<'_>) -> Result<Option<Placed>, ExecError> {
     let Some(vnode) = view.mine(&place.key) else {
         return Ok(None);
     };
@@ -257,13 +258,13 @@ fn put(place: &Place, view: &mut View<'_>) -> Result<Option<Placed>, ExecError> 
         }
     }
     let new = record::successor(put, old.as_ref(), view.revision);
-    view.written.insert(place.key.clone(), Some(new));
+    view.write(&place.key, Some(new), event_order);
     Ok(Some(Placed {
         previous: old.filter(|_| place.previous),
     }))
 }
 
-fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, ExecError> {
+fn delete(remove: &Remove, event_order: u32, view: &mut View<'_>) -> Result<Removed, ExecError> {
     let Some(span) = &remove.span else {
         return Ok(Removed::default());
     };
@@ -278,7 +279,7 @@ fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, ExecError> {
     }
     let count = found.len() as u64;
     for (key, record) in &found {
-        view.written.insert(key.clone(), None);
+        view.write(key, None, event_order);
         // Only an ephemeral znode updates its parent's count. Otherwise the whole tree is being deleted.
         if record.znode.is_some() && remove.lease != 0 {
             znode::leave(key, view)?;

@@ -152,6 +152,8 @@ pub struct View<'a> {
     pub revision: u64,
     /// The transaction's writes: the new record of each key.
     pub written: BTreeMap<Bytes, Option<Record>>,
+    /// The event order of each written key, unless it is 0.
+    pub(crate) event_orders: BTreeMap<Bytes, u32>,
     /// The writes of each operation, if the transaction is a series of several.
     pub(crate) layers: Option<Vec<BTreeMap<Bytes, Option<Record>>>>,
     /// The transaction's lease changes.
@@ -168,6 +170,7 @@ impl<'a> View<'a> {
             when,
             revision,
             written: BTreeMap::new(),
+            event_orders: BTreeMap::new(),
             layers: None,
             leases: LeaseChanges::default(),
             room: Cell::new(TXN_BYTES_MAX),
@@ -205,11 +208,21 @@ impl<'a> View<'a> {
             .checked_sub(FORK_BYTES * self.written.len())?;
         Some(View {
             written: self.written.clone(),
+            // A fork's writes are never installed.
+            event_orders: BTreeMap::new(),
             layers: self.layers.clone(),
             leases: self.leases.clone(),
             room: Cell::new(room),
             ..*self
         })
+    }
+
+    /// Buffers the write of an operation.
+    pub(super) fn write(&mut self, key: &Bytes, record: Option<Record>, event_order: u32) {
+        if event_order > 0 {
+            self.event_orders.insert(key.clone(), event_order);
+        }
+        self.written.insert(key.clone(), record);
     }
 
     /// Charges a fork's reads to this view.

@@ -105,11 +105,7 @@ impl WatchExchange {
             let header = answer.header.expect("a header").revision;
             assert!(!answer.events.is_empty(), "{answer:?}");
             seen += answer.events.len();
-            let mut events: Vec<Event> = answer.events;
-            events.sort_by_key(|event| {
-                let kv = event.kv.clone().unwrap_or_default();
-                (kv.mod_revision, kv.key)
-            });
+            let events: Vec<Event> = answer.events;
             for event in &events {
                 let kv = event.kv.as_ref().expect("a key");
                 assert!(
@@ -204,7 +200,7 @@ async fn exchange(channel: Channel) -> Vec<String> {
     exchange.put("/w/1/a", "1").await;
     exchange.put("/w/2/b", "2").await;
     exchange.put("/x/other", "-").await;
-    exchange.put_both(["/w/1/a", "/w/3/c"], "both").await;
+    exchange.put_both(["/w/3/c", "/w/1/a"], "both").await;
     exchange.delete("/w/1/a").await;
     exchange.note_events("all", 5).await;
 
