@@ -5,6 +5,7 @@ mod go;
 mod http2;
 mod limits;
 mod object_storage;
+mod robustness;
 mod snapshot;
 
 use std::path::PathBuf;
