@@ -1,74 +1,38 @@
-//! The subset of the HPACK Huffman code (RFC 7541, appendix B) that an authority needs.
+//! A decoder for the HPACK Huffman code (RFC 7541, appendix B), which is canonical.
 
-/// For each code length in bits, the first code and the symbols in code order. Longer codes are omitted, because their
-/// symbols rarely occur in text.
-const CODES: [(u32, u32, &[u8]); 10] = [
-    (5, 0x0, b"012aceiost"),
-    (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
-    (7, 0x5c, b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz"),
-    (8, 0xf8, b"&*,;XZ"),
-    (10, 0x3f8, b"!\"()?"),
-    (11, 0x7fa, b"'+|"),
-    (12, 0xffa, b"#>"),
-    (13, 0x1ff8, b"\0$@[]~"),
-    (14, 0x3ffc, b"^}"),
-    (15, 0x7ffc, b"<`{"),
+/// The symbols with codes of at most 15 bits, in code order. No other symbol is valid in an authority.
+const SYMBOLS: &[u8; 95] = b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz\
+    &*,;XZ!\"()?'+|#>\0$@[]~^}<`{";
+/// The number of codes of each length, from 1 to 30 bits.
+const COUNTS: [u32; 30] = [
+    0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29,
+    0, 4,
 ];
+/// The position of the end-of-string symbol in code order. A string must not contain it.
+const END_OF_STRING: u32 = 256;
 
-/// The letter `a`, with a 5-bit code, the shortest length.
-const SHORT: (u32, u32) = (5, 0x3);
-/// The tilde, with a 13-bit code.
-const LONG: (u32, u32) = (13, 0x1ffd);
-
-/// Decodes a string. Returns `None` if the encoding is invalid or has symbols outside `CODES`.
+/// Decodes a string, with a zero for each symbol outside [`SYMBOLS`]. Returns `None` if the encoding is invalid.
 pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(coded.len() * 8 / 5);
-    let (mut code, mut bits) = (0, 0);
+    // `first` is the lowest code with `bits + 1` bits, and `skipped` is the number of shorter codes.
+    let (mut code, mut bits, mut first, mut skipped) = (0, 0, 0, 0);
     for byte in coded {
         for place in (0..8).rev() {
             code = (code << 1) | u32::from((byte >> place) & 1);
-            bits += 1;
-            if let Some(letter) = letter(bits, code) {
-                text.push(letter);
-                (code, bits) = (0, 0);
-            } else if bits > 15 {
-                return None;
+            let count = *COUNTS.get(bits)?;
+            if code - first >= count {
+                (bits, first, skipped) = (bits + 1, (first + count) << 1, skipped + count);
+                continue;
             }
+            match skipped + code - first {
+                END_OF_STRING => return None,
+                symbol => text.push(SYMBOLS.get(symbol as usize).copied().unwrap_or(0)),
+            }
+            (code, bits, first, skipped) = (0, 0, 0, 0);
         }
     }
     // The last byte must be padded with ones.
     (bits < 8 && code == (1 << bits) - 1).then_some(text)
-}
-
-fn letter(bits: u32, code: u32) -> Option<u8> {
-    let (_, first, letters) = CODES.iter().find(|(length, ..)| *length == bits)?;
-    letters.get(code.checked_sub(*first)? as usize).copied()
-}
-
-/// Fills `coded` with the encoding of `letters` characters: first tildes, then `a`s. Returns `false` if there are too
-/// many or too few characters for its length.
-pub(super) fn fill(coded: &mut [u8], letters: usize) -> bool {
-    let Some(spare) = (coded.len() * 8).checked_sub(letters * 5) else {
-        return false;
-    };
-    let long = spare / 8;
-    if long > letters {
-        return false;
-    }
-    let codes = (0..letters).map(|n| if n < long { LONG } else { SHORT });
-    let ones = (spare % 8) as u32;
-    let (mut held, mut bits, mut at) = (0, 0, 0);
-    for (length, code) in codes.chain([(ones, (1 << ones) - 1)]) {
-        held = (held << length) | code;
-        bits += length;
-        while bits >= 8 {
-            bits -= 8;
-            coded[at] = (held >> bits) as u8;
-            held &= (1 << bits) - 1;
-            at += 1;
-        }
-    }
-    true
 }
 
 #[cfg(test)]
@@ -94,38 +58,15 @@ mod tests {
             assert_eq!(decode(coded).as_deref(), Some(text.as_bytes()));
         }
         assert_eq!(decode(b""), Some(Vec::new()));
+        assert_eq!(decode(b"\xff\xff\xff\xf3"), Some(vec![0]), "a line feed");
         assert_eq!(decode(b"\xff\xff\xff\xff"), None, "contains the EOS symbol");
         assert_eq!(decode(b"\x18"), None, "padded with zeros");
     }
 
     #[test]
-    fn the_code_is_prefix_free() {
-        let all = CODES.iter().flat_map(|(bits, first, letters)| {
-            (0..letters.len() as u32).map(move |n| (*bits, first + n))
-        });
-        let all: Vec<_> = all.collect();
-        for (bits, code) in &all {
-            let begun = all
-                .iter()
-                .filter(|(more, longer)| more >= bits && longer >> (more - bits) == *code);
-            assert_eq!(begun.count(), 1, "{code:b}");
-        }
-    }
-
-    #[test]
-    fn any_length_can_be_filled() {
-        for letters in 0..40 {
-            for bytes in 0..80 {
-                let mut coded = vec![0; bytes];
-                let can = fill(&mut coded, letters);
-                assert_eq!(
-                    can,
-                    (letters * 5).div_ceil(8) <= bytes && bytes * 8 < letters * 13 + 8
-                );
-                if can {
-                    assert_eq!(decode(&coded).map(|text| text.len()), Some(letters));
-                }
-            }
-        }
+    fn the_code_is_complete() {
+        assert_eq!(COUNTS.iter().sum::<u32>(), END_OF_STRING + 1);
+        let space = COUNTS.iter().fold(0, |space, count| 2 * space + count);
+        assert_eq!(space, 1 << COUNTS.len());
     }
 }

@@ -1,19 +1,19 @@
 //! Preprocesses the bytes of a connection before the HTTP parser sees them.
 //!
-//! gRPC libraries let a client send any `:authority`, and etcd accepts it. Some releases of etcd's Go client send a
-//! value that is not a host: 3.5.0 sends a list of endpoints in every call, and 3.4.0 to 3.4.27 send a URL in calls to
-//! a specific node. RFC 9113 (section 8.3.1) forbids such values, and `h2` resets the stream. This module rewrites them
-//! to valid values, which is safe because the server does not use the authority of these calls.
+//! gRPC libraries let a client send any `:authority`, and etcd accepts it. gRPC's C core sends the list of its endpoints,
+//! and so does etcd's Go client 3.5.0. The Go clients 3.4.0 to 3.4.27 send a URL in calls to a specific node. RFC 9113
+//! (section 8.3.1) forbids such values, and `h2` resets the stream. This module rewrites them to valid values, which is
+//! safe because the server does not use the authority of these calls.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `reader` | reads a stream and buffers incomplete header blocks |
-//! | `frames` | finds the header blocks among the HTTP/2 frames |
-//! | `authority` | finds the `:authority` in a block and makes it valid |
-//! | `huffman` | implements the HPACK Huffman code |
+//! | `frames` | finds the header blocks among the HTTP/2 frames, and frames a repaired block |
+//! | `authority` | finds the `:authority` in a block, in any encoding, and makes it valid |
+//! | `huffman` | decodes the HPACK Huffman code |
 //!
-//! Invariant: no byte is added or removed, and a value also keeps its decoded length, so the dynamic tables on both
-//! sides evict the same entries. Input that cannot be parsed passes through unchanged, for `h2` to reject.
+//! Invariant: a value keeps its decoded length, so the dynamic tables on both sides evict the same entries. Input that
+//! cannot be parsed passes through unchanged, for `h2` to reject.
 
 mod authority;
 mod frames;
@@ -21,4 +21,4 @@ mod huffman;
 mod reader;
 
 pub(super) use frames::HEADERS_BYTES_MAX;
-pub(super) use reader::Reader;
+pub(super) use reader::RepairingReader;

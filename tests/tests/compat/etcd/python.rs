@@ -38,6 +38,17 @@ except grpc.RpcError as error:
     assert error.code() == grpc.StatusCode.OUT_OF_RANGE
 "#;
 
+/// gRPC's C core sends the whole list of addresses as the `:authority`, with a literal name.
+const SEVERAL_ENDPOINTS: &str = r#"
+import sys, grpc
+from etcd3 import etcdrpc
+for policy in ("pick_first", "round_robin"):
+    kv = etcdrpc.KVStub(grpc.insecure_channel("ipv4:" + sys.argv[1], [("grpc.lb_policy_name", policy)]))
+    for value in (b"1", b"2", b"3"):
+        kv.Put(etcdrpc.PutRequest(key=b"/py/several", value=value), timeout=30)
+        assert kv.Range(etcdrpc.RangeRequest(key=b"/py/several"), timeout=30).kvs[0].value == value
+"#;
+
 #[test]
 fn python_client_works_with_and_without_auth() {
     let has = Command::new(PYTHON).args(["-c", "import etcd3"]).output();
@@ -45,17 +56,19 @@ fn python_client_works_with_and_without_auth() {
         return report_skip("python3-etcd3 is not installed");
     }
     let cluster = DevCluster::start(Options::nodes(3));
-    run(&cluster.address(2), &[]);
+    python(PROGRAM, &cluster.address(2), &[]);
+    let all = [1, 2, 3].map(|node| cluster.address(node)).join(",");
+    python(SEVERAL_ENDPOINTS, &all, &[]);
     drop(cluster);
     let guarded = SecureCluster::start(3);
     let ca = guarded.ca.to_str().expect("the path is valid UTF-8");
     let (user, password) = SecureCluster::ROOT.split_once(':').expect("both");
-    run(&guarded.cluster.address(2), &[ca, user, password]);
+    python(PROGRAM, &guarded.cluster.address(2), &[ca, user, password]);
 }
 
-fn run(address: &str, shown: &[&str]) {
+fn python(program: &str, address: &str, shown: &[&str]) {
     let mut command = Command::new(PYTHON);
-    let done = command.args(["-c", PROGRAM, address]).args(shown).output();
+    let done = command.args(["-c", program, address]).args(shown).output();
     let done = done.expect("failed to start Python");
     let output = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{output}");

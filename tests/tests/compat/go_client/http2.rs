@@ -49,6 +49,7 @@ impl Http2 {
         stream
             .set_read_timeout(Some(RESPONSE_LIMIT))
             .expect("a socket");
+        stream.set_nodelay(true).expect("a socket");
         let mut http2 = Http2 { stream, next: 1 };
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         http2
@@ -60,10 +61,17 @@ impl Http2 {
     }
 
     fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        let frame = frame(kind, flags, stream, payload);
-        self.stream
-            .write_all(&frame)
-            .expect("failed to send the frame");
+        self.write(&frame(kind, flags, stream, payload));
+    }
+
+    pub(super) fn write(&mut self, frames: &[u8]) {
+        let written = self.stream.write_all(frames);
+        written.expect("failed to send the frames");
+    }
+
+    pub(super) fn new_stream(&mut self) -> u32 {
+        self.next += 2;
+        self.next - 2
     }
 
     /// Starts a gRPC call and sends each message in its own frame, all in one write. Returns the stream id.
@@ -112,8 +120,12 @@ impl Http2 {
         let mut block = vec![0x82, 0x86, 0x04];
         block.extend(text(target.as_bytes()));
         block.extend_from_slice(authority);
-        let stream = self.next;
-        self.next += 2;
+        self.send_block(&block)
+    }
+
+    /// Sends a request that has no body. Returns the stream id.
+    pub(super) fn send_block(&mut self, block: &[u8]) -> u32 {
+        let stream = self.new_stream();
         let pieces: Vec<&[u8]> = block.chunks(FRAME_BYTES_MAX).collect();
         for (n, piece) in pieces.iter().enumerate() {
             let (kind, begun) = match n {
@@ -166,12 +178,12 @@ impl Http2 {
     }
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-fn grpc_headers(method: &str) -> Vec<u8> {
+pub(super) fn grpc_headers(method: &str) -> Vec<u8> {
     // `:method: POST`, `:scheme: http`, and literals for `:path`, `:authority` and `content-type`.
     let mut block = vec![0x83, 0x86, 0x04];
     block.extend(text(method.as_bytes()));
