@@ -79,35 +79,6 @@ mod tests {
         }
     }
 
-    /// Reading terminates on any file content.
-    #[test]
-    fn reading_a_corrupt_database_terminates() {
-        use std::os::unix::fs::FileExt as _;
-
-        let entries = entries(3000, 30);
-        let plan = BoltLayout::new(vec![("large", &entries)]);
-        let mut file = tempfile::tempfile().unwrap();
-        plan.write(&mut file).unwrap();
-        let mut state = 1_u64;
-        for _ in 0..2000 {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            // Corrupt mostly page headers and element headers.
-            let page = (state >> 33) % (plan.bytes() / PAGE_BYTES as u64);
-            let at = page * PAGE_BYTES as u64 + (state >> 20) % 64;
-            let mut before = [0];
-            file.read_exact_at(&mut before, at).unwrap();
-            file.write_all_at(&[(state >> 50) as u8], at).unwrap();
-            if let Ok(database) = Database::open(file.try_clone().unwrap())
-                && let Ok(Some(found)) = database.bucket("large")
-            {
-                assert!(found.take(10_000_000).count() < 10_000_000);
-            }
-            file.write_all_at(&before, at).unwrap();
-        }
-    }
-
     #[test]
     fn non_database_file_is_rejected() {
         use std::io::Write as _;

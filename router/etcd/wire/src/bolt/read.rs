@@ -100,7 +100,7 @@ impl Database {
     ///
     /// [`BoltError`] if the file is unreadable or corrupt.
     pub fn bucket(&self, name: &str) -> Result<Option<BucketIter<'_>>, BoltError> {
-        let mut buckets = BucketIter::new(self, self.node(self.root)?);
+        let mut buckets = BucketIter::new(self, self.node(self.root, self.pages)?);
         while let Some((is_bucket, key, value)) = buckets.next_element()? {
             if key != name.as_bytes() || !is_bucket {
                 continue;
@@ -111,14 +111,15 @@ impl Database {
                     page: self.root,
                     bytes: value.get(16..).unwrap_or_default().to_vec(),
                 },
-                page => self.node(page)?,
+                page => self.node(page, self.pages)?,
             };
             return Ok(Some(BucketIter::new(self, node)));
         }
         Ok(None)
     }
 
-    fn node(&self, page: u64) -> Result<BoltNode, BoltError> {
+    /// Reads a node that may have at most `pages_max` pages.
+    fn node(&self, page: u64, pages_max: u64) -> Result<BoltNode, BoltError> {
         if page >= self.pages {
             return Err(BoltError::Page(page));
         }
@@ -127,7 +128,7 @@ impl Database {
         self.file.read_exact_at(&mut header, at)?;
         let pages = 1 + u64::from(word(&header, 12).unwrap_or(0));
         let length = pages * self.page_bytes;
-        if page + pages > self.pages || length > NODE_BYTES_MAX {
+        if pages > pages_max.min(self.pages - page) || length > NODE_BYTES_MAX {
             return Err(BoltError::Page(page));
         }
         let mut bytes = vec![0; length as usize];
@@ -176,24 +177,29 @@ impl BoltNode {
 /// Whether the value is a bucket, the key, and the value.
 type BucketEntry = (bool, Vec<u8>, Vec<u8>);
 
-/// An iterator over a bucket's entries.
+/// An iterator over a bucket's entries. It ends after the first error.
 #[derive(Debug)]
 pub struct BucketIter<'a> {
     database: &'a Database,
     /// The nodes from the root down, each with the index of its next element.
     path: Vec<(BoltNode, usize)>,
-    /// The remaining page budget. A tree visits each page once, so exceeding the budget means a cycle.
+    /// The number of pages, overflow pages included, that may still be read. A tree visits each page once, so the nodes
+    /// in memory never exceed the size of the file, and a cycle is an error.
     pages_left: u64,
+    /// The number of bytes of keys and values that may still be returned. The elements of a valid tree do not overlap.
+    bytes_left: u64,
 }
 
 impl<'a> BucketIter<'a> {
     fn new(database: &'a Database, root: BoltNode) -> BucketIter<'a> {
         BucketIter {
             database,
+            pages_left: database.pages - root.bytes.len() as u64 / database.page_bytes,
+            bytes_left: database.pages * database.page_bytes,
             path: vec![(root, 0)],
-            pages_left: database.pages,
         }
     }
+
     fn next_element(&mut self) -> Result<Option<BucketEntry>, BoltError> {
         while let Some((node, next)) = self.path.last_mut() {
             if *next >= node.count() {
@@ -205,14 +211,16 @@ impl<'a> BucketIter<'a> {
             *next += 1;
             match element {
                 Some(Element::Leaf(is_bucket, key, value)) => {
+                    let bytes = (key.len() + value.len()) as u64;
+                    self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(broken)?;
                     return Ok(Some((is_bucket, key, value)));
                 }
-                Some(Element::Branch(page)) if self.pages_left > 0 => {
-                    self.pages_left -= 1;
-                    let node = self.database.node(page)?;
+                Some(Element::Branch(page)) => {
+                    let node = self.database.node(page, self.pages_left)?;
+                    self.pages_left -= node.bytes.len() as u64 / self.database.page_bytes;
                     self.path.push((node, 0));
                 }
-                Some(Element::Branch(_)) | None => return Err(broken),
+                None => return Err(broken),
             }
         }
         Ok(None)
@@ -224,6 +232,9 @@ impl Iterator for BucketIter<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.next_element().transpose()?;
+        if next.is_err() {
+            self.path.clear();
+        }
         Some(next.map(|(_, key, value)| (key, value)))
     }
 }
