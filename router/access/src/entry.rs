@@ -251,4 +251,20 @@ mod tests {
         assert_eq!(parsed("cookie", "a=b; caucus_session=abc"), "token abc");
         assert_eq!(parsed("cookie", "a=b"), "nothing");
     }
+
+    #[test]
+    fn fuzz_credential_headers() {
+        let corpus = [
+            "Bearer abc",
+            "Basic YW5uOmE6Yg==",
+            "a=b; caucus_session=abc",
+        ];
+        caucus_fuzz::Fuzzer::new(corpus).run(|bytes| {
+            let found = [AUTHORIZATION, COOKIES].map(|name| {
+                let value = HeaderValue::from_bytes(bytes).ok()?;
+                shown(&HeaderMap::from_iter([(name, value)]))
+            });
+            found.iter().any(Option::is_some)
+        });
+    }
 }

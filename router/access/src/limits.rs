@@ -97,7 +97,7 @@ impl Growth {
     }
 }
 
-fn limited(limit: Limit, is_write: bool, why: String) -> Error {
+pub(crate) fn limited(limit: Limit, is_write: bool, why: String) -> Error {
     metrics::refused_at(limit).increment(1);
     Error {
         reason: Reason::Limited(why),

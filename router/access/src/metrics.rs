@@ -1,9 +1,9 @@
-//! Metrics of user limits and quotas.
+//! Metrics of user limits, connection limits and quotas.
 
 use metrics::{Counter, counter, gauge};
 
 caucus_metrics::table! {
-    /// Requests rejected by a user limit or a prefix quota, by limit
+    /// Requests rejected by a user limit, a connection limit or a prefix quota, by limit
     pub(crate) LIMITS_REFUSALS_TOTAL = describe_counter "caucus_limits_refusals_total" in Count by "limit";
     /// Keys under a prefix with a quota, as last counted by this node
     pub(crate) LIMITS_QUOTA_KEYS = describe_gauge "caucus_limits_quota_keys" in Count by "prefix";
@@ -11,7 +11,7 @@ caucus_metrics::table! {
     pub(crate) LIMITS_QUOTA_BYTES = describe_gauge "caucus_limits_quota_bytes" in Bytes by "prefix";
 }
 
-/// A resource that a user limit or a prefix quota restricts.
+/// A resource that a user limit, a connection limit or a prefix quota restricts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limit {
     Requests,
@@ -19,6 +19,9 @@ pub(crate) enum Limit {
     Leases,
     Keys,
     Bytes,
+    ConnectionRequests,
+    ConnectionResponses,
+    ConnectionWatches,
 }
 
 impl Limit {
@@ -29,6 +32,9 @@ impl Limit {
             Limit::Leases => "leases",
             Limit::Keys => "keys",
             Limit::Bytes => "bytes",
+            Limit::ConnectionRequests => "connection_requests",
+            Limit::ConnectionResponses => "connection_responses",
+            Limit::ConnectionWatches => "connection_watches",
         }
     }
 }

@@ -94,4 +94,18 @@ mod tests {
         assert_eq!(read(&here, "", 1000), bad);
         assert_eq!(issue(&here, "nobody", 1000), None);
     }
+
+    /// The input is tried as a token, and as the content of a token with a valid signature.
+    #[test]
+    fn fuzz_tokens() {
+        let accounts = accounts("a");
+        let (token, _) = issue(&accounts, ROOT, 1000).expect("the user exists");
+        let content = [&[0x7f; NUMBERS][..], ROOT.as_bytes()].concat();
+        caucus_fuzz::Fuzzer::new([token.as_bytes(), &content[..]]).run(|bytes| {
+            let is_valid = known(&accounts, &String::from_utf8_lossy(bytes), 1000).is_some();
+            assert_eq!(is_valid, bytes == token.as_bytes());
+            let signed = [bytes, hmac::sign(&key(&accounts), bytes).as_ref()].concat();
+            known(&accounts, &BASE64_URL_SAFE_NO_PAD.encode(signed), 1000).is_some()
+        });
+    }
 }

@@ -61,6 +61,8 @@ impl Watches {
         spec: &WatchSpec,
         deadline: Instant,
     ) -> Result<Revision, Error> {
+        self.close(watch);
+        let mut authorized = None;
         if !self.router.is_system() {
             let seen = AuthorizedRange {
                 start: spec.start.clone(),
@@ -69,9 +71,11 @@ impl Watches {
                 _ticket: self.router.acquire_watch_permit()?,
             };
             self.router.enter(seen.auth_action(), deadline).await?;
-            self.seen.insert(watch, seen);
+            authorized = Some((watch, seen));
         }
-        self.watches.open(watch, spec, deadline).await
+        let from = self.watches.open(watch, spec, deadline).await?;
+        self.seen.extend(authorized);
+        Ok(from)
     }
 
     /// Closes a watch, and returns whether it was open.
@@ -89,6 +93,9 @@ impl Watches {
     /// was revoked. Cancel safe.
     pub async fn next(&mut self) -> WatchMessage {
         let mut message = self.watches.next().await;
+        if let WatchUpdate::Ended(_) = &message.update {
+            self.seen.remove(&message.watch);
+        }
         if let WatchUpdate::Events { .. } = &message.update
             && let Some(seen) = self.seen.get_mut(&message.watch)
         {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::IntoResponse;
-use caucus_access::Frontend;
+use caucus_access::{Frontend, RequestCharge};
 use caucus_etcd::etcdserverpb::auth_server::AuthServer;
 use caucus_etcd::etcdserverpb::cluster_server::ClusterServer;
 use caucus_etcd::etcdserverpb::kv_server::{Kv, KvServer};
@@ -16,6 +16,7 @@ use caucus_etcd::gateway;
 use caucus_etcd::health::health_server::HealthServer;
 use caucus_etcd::v3electionpb::election_server::ElectionServer;
 use caucus_etcd::v3lockpb::lock_server::{Lock, LockServer};
+use futures::StreamExt as _;
 use futures::future::{BoxFuture, FutureExt, ready};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -32,6 +33,7 @@ use tonic::codegen::Service;
 use super::health::Serving;
 use super::leaderless::{self, LeaderMonitor};
 use super::oracle::Listeners;
+use super::reply::refused;
 use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
 use super::unary::framed;
 use super::{EtcdOptions, EtcdServices, NodeFacts, probes, unary};
@@ -145,7 +147,8 @@ impl Mount {
             true => gateway::MAX_MESSAGE_BYTES,
             false => DEFAULT_BYTES_MAX,
         };
-        let request = request.map(|body| SizeLimit::new(body, bytes_max));
+        let charge = request.extensions().get().cloned();
+        let request = request.map(|body| SizeLimit::new(body, bytes_max, charge));
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         let called = match service {
             "etcdserverpb.KV" => of(&self.kv, caller, kv).call(request),
@@ -170,6 +173,14 @@ impl Mount {
             }
         };
         Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
+    }
+
+    /// Returns the response to a gRPC call or a gateway request that was not admitted.
+    pub fn refusal(parts: &Parts, error: caucus_router::Error) -> Response<Body> {
+        match is_grpc(parts) {
+            true => refused(error).into_http(),
+            false => gateway::refusal(&refused(error)),
+        }
     }
 
     /// Serves a JSON gateway request. The request times out after `limit`, unless it is a call that blocks on other
@@ -207,7 +218,9 @@ impl Mount {
             return gateway::refusal(&status);
         }
         let path = request.uri().path().to_owned();
-        let called = timeout(limit, self.gateway.call(request.map(Body::new)));
+        let charge = request.extensions().get().cloned();
+        let request = request.map(|body| charged(body, charge));
+        let called = timeout(limit, self.gateway.call(request));
         match called.await {
             Ok(Ok(answer)) if wants_leader => self.leader.bound(&path, answer),
             Ok(Ok(answer)) => answer,
@@ -216,6 +229,20 @@ impl Mount {
             }
         }
     }
+}
+
+/// Counts the body of a gateway request against its connection's budget, up to the size of the gateway's buffer.
+fn charged(body: Incoming, charge: Option<RequestCharge>) -> Body {
+    let Some(charge) = charge else {
+        return Body::new(body);
+    };
+    let mut received = 0;
+    Body::from_stream(Body::new(body).into_data_stream().map(move |data| {
+        let data = data?;
+        received = gateway::MAX_BODY_BYTES.min(received + data.len());
+        charge.buffer(received).map_err(refused)?;
+        Ok::<_, axum::BoxError>(data)
+    }))
 }
 
 type FastPath = fn(Arc<EtcdServices>, Request<Incoming>) -> unary::Called;

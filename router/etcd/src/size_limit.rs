@@ -3,14 +3,20 @@
 //! tonic reports an oversized message as `OUT_OF_RANGE`, the code that etcd uses for compacted and future revisions. etcd
 //! reports it as `RESOURCE_EXHAUSTED`. This body reads the length prefixes first and fails with etcd's status, which tonic
 //! passes on for unary and streaming calls alike.
+//!
+//! tonic allocates a message's buffer as soon as the prefix arrives, so the declared length also counts against the budget of
+//! the connection.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::BoxError;
 use bytes::Bytes;
+use caucus_access::RequestCharge;
 use hyper::body::{Body, Frame};
 use tonic::Status;
+
+use super::reply::refused;
 
 /// The size of a message's prefix: the compression flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -21,6 +27,7 @@ pub(super) const DEFAULT_BYTES_MAX: usize = 4 << 20;
 pub(super) struct SizeLimit<B> {
     body: B,
     bytes_max: usize,
+    charge: Option<RequestCharge>,
     /// The prefix of the next message, of which `prefix_bytes` have arrived.
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
@@ -29,10 +36,11 @@ pub(super) struct SizeLimit<B> {
 }
 
 impl<B> SizeLimit<B> {
-    pub(super) fn new(body: B, bytes_max: usize) -> SizeLimit<B> {
+    pub(super) fn new(body: B, bytes_max: usize, charge: Option<RequestCharge>) -> SizeLimit<B> {
         SizeLimit {
             body,
             bytes_max,
+            charge,
             prefix: [0; PREFIX_BYTES],
             prefix_bytes: 0,
             remaining_bytes: 0,
@@ -57,6 +65,9 @@ impl<B> SizeLimit<B> {
                         "grpc: received message larger than max ({} vs. {})",
                         self.remaining_bytes, self.bytes_max
                     )));
+                }
+                if let Some(charge) = &self.charge {
+                    charge.buffer(self.remaining_bytes).map_err(refused)?;
                 }
             }
         }
@@ -100,7 +111,7 @@ mod tests {
         for cut in 0..stream.len() {
             let (first, rest) = stream.split_at(cut);
             for (bytes_max, is_accepted) in [(4, true), (3, false)] {
-                let mut limit = SizeLimit::new((), bytes_max);
+                let mut limit = SizeLimit::new((), bytes_max, None);
                 let checked = limit.check(first).and_then(|()| limit.check(rest));
                 assert_eq!(checked.is_ok(), is_accepted, "cut at {cut}");
             }

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 
 use axum::body::Body;
 use bytes::{BufMut, Bytes};
+use caucus_access::RequestCharge;
 use caucus_etcd::codec::SizedCodec;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -22,6 +23,7 @@ use tonic::codec::Codec;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::{Status, Streaming};
 
+use super::reply::refused;
 use super::size_limit::{DEFAULT_BYTES_MAX, PREFIX_BYTES, SizeLimit};
 
 /// The maximum message size on the fast path: one HTTP/2 frame, far below the limit of any call.
@@ -48,9 +50,10 @@ where
     Q: Message + Default + 'static,
     W: Future<Output = Result<Bytes, Status>> + Send,
 {
+    let charge = request.extensions().get().cloned();
     let (Parts { headers, .. }, body) = request.into_parts();
     Box::pin(async move {
-        let mut request = match receive(body, bytes_max).await {
+        let mut request = match receive(body, bytes_max, charge).await {
             Ok(message) => tonic::Request::new(message),
             Err(status) => return status.into_http(),
         };
@@ -59,7 +62,11 @@ where
     })
 }
 
-async fn receive<Q, B>(mut body: B, bytes_max: Option<usize>) -> Result<Q, Status>
+async fn receive<Q, B>(
+    mut body: B,
+    bytes_max: Option<usize>,
+    charge: Option<RequestCharge>,
+) -> Result<Q, Status>
 where
     Q: Message + Default + 'static,
     B: hyper::body::Body<Data = Bytes, Error: Into<axum::BoxError> + Send> + Send + Unpin + 'static,
@@ -67,12 +74,16 @@ where
     let first = body.frame().await;
     if body.is_end_stream()
         && let Some(Ok(frame)) = &first
-        && let Some(message) = frame.data_ref().and_then(|data| decode(data))
+        && let Some(data) = frame.data_ref()
+        && let Some(message) = decode(data)
     {
+        if let Some(charge) = charge {
+            charge.buffer(data.len()).map_err(refused)?;
+        }
         return Ok(message);
     }
     let all = StreamBody::new(stream::iter(first).chain(BodyStream::new(body)));
-    let all = SizeLimit::new(all, bytes_max.unwrap_or(DEFAULT_BYTES_MAX));
+    let all = SizeLimit::new(all, bytes_max.unwrap_or(DEFAULT_BYTES_MAX), charge);
     let decoder = SizedCodec::<(), Q>::default().decoder();
     let mut messages = Box::new(Streaming::new_request(decoder, all, None, bytes_max));
     let message = messages.message().await?;
@@ -173,7 +184,7 @@ mod tests {
     async fn fragmented_message_decodes_and_respects_the_size_limit() {
         let received = async |pieces: &[&'static [u8]], bytes_max| {
             let pieces = stream::iter(pieces.to_vec()).map(Ok::<_, Infallible>);
-            let put = receive::<PutRequest, _>(Body::from_stream(pieces), bytes_max).await;
+            let put = receive::<PutRequest, _>(Body::from_stream(pieces), bytes_max, None).await;
             put.map(|put| put.key).map_err(|status| status.code())
         };
         let whole = b"\0\0\0\0\x03\x0a\x01k";

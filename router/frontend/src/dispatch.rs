@@ -6,7 +6,7 @@ use axum::body::Body;
 use caucus_access::Frontend;
 use caucus_etcd_server::{Mount, is_gateway, is_grpc};
 use caucus_http::reply::Answer;
-use caucus_http::{Mounted, Mounts, Problem};
+use caucus_http::{Mounted, Mounts, Problem, RouterError};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Request, Response};
@@ -43,6 +43,10 @@ impl Mounts for Dispatch {
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>> {
         self.etcd.json(request, client_frontend, limit)
+    }
+
+    fn refusal(&self, parts: &Parts, error: RouterError) -> Response<Body> {
+        Mount::refusal(parts, error)
     }
 
     fn console(&self, parts: &Parts) -> Result<Answer, Problem> {

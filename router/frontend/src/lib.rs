@@ -38,7 +38,7 @@ pub use caucus_recipes as recipes;
 /// The client port, which serves the native API, the etcd API and the console.
 pub mod http {
     pub use caucus_access::BackupSelection;
-    pub use caucus_http::{Backups, Code, MetricsText, Problem, traces};
+    pub use caucus_http::{Backups, CoalescingStream, Code, MetricsText, Problem, traces};
 
     pub use crate::serve::{HttpOptions, ServingNode, serve};
 }

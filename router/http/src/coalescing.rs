@@ -3,23 +3,30 @@
 //! The HTTP/2 library writes each frame immediately, so many small responses would cost one system call each. This
 //! wrapper buffers them until the connection flushes. On HTTP/2 a flush also yields once, so that other ready tasks can
 //! add their responses to the same packet.
+//!
+//! `h2` queues a response for every request, even if the client reads nothing. An unauthenticated HTTP/2 client is
+//! therefore not read while its socket is full.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use caucus_access::ConnectionBudget;
 use caucus_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::wire::Reader;
+use super::wire::RepairingReader;
 
 /// The buffer size. Larger writes bypass the buffer.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// A stream that coalesces writes.
-pub(super) struct CoalescingStream {
+/// The stream of an HTTP server's connection. It coalesces writes, and repairs the HTTP/2 headers that it reads.
+pub struct CoalescingStream {
     stream: Stream,
-    reader: Reader,
+    reader: RepairingReader,
+    budget: ConnectionBudget,
+    /// Whether the last write or flush found the socket full.
+    is_full: bool,
     buffer: Vec<u8>,
     /// The number of buffered bytes that are already written.
     written: usize,
@@ -28,20 +35,37 @@ pub(super) struct CoalescingStream {
 }
 
 impl CoalescingStream {
-    pub(super) fn new(stream: Stream) -> CoalescingStream {
+    /// Wraps an accepted connection.
+    pub fn new(stream: Stream, budget: ConnectionBudget) -> CoalescingStream {
         CoalescingStream {
             stream,
-            reader: Reader::new(),
+            reader: RepairingReader::default(),
+            budget,
+            is_full: false,
             buffer: Vec::new(),
             written: 0,
             yielded: false,
         }
     }
 
+    /// Records whether a write found the socket full, and resumes paused reads.
+    fn track<T>(&mut self, written: Poll<T>, context: &Context<'_>) -> Poll<T> {
+        if self.is_paused() && written.is_ready() {
+            context.waker().wake_by_ref();
+        }
+        self.is_full = written.is_pending();
+        written
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_full && self.reader.is_http2() && !self.budget.is_trusted()
+    }
+
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.buffer.len() {
             let rest = &self.buffer[self.written..];
-            let count = ready!(Pin::new(&mut self.stream).poll_write(context, rest))?;
+            let written = Pin::new(&mut self.stream).poll_write(context, rest);
+            let count = ready!(self.track(written, context))?;
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -60,6 +84,10 @@ impl AsyncRead for CoalescingStream {
         context: &mut Context<'_>,
         bytes: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        // The pending write wakes this task.
+        if self.is_paused() {
+            return Poll::Pending;
+        }
         let CoalescingStream { stream, reader, .. } = self.get_mut();
         reader.poll_read(stream, context, bytes)
     }
@@ -75,7 +103,8 @@ impl AsyncWrite for CoalescingStream {
             ready!(self.drain(context))?;
         }
         if bytes.len() >= BUFFER_BYTES {
-            return Pin::new(&mut self.stream).poll_write(context, bytes);
+            let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+            return self.track(written, context);
         }
         self.buffer.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
@@ -89,7 +118,8 @@ impl AsyncWrite for CoalescingStream {
             return Poll::Pending;
         }
         ready!(self.drain(context))?;
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        self.track(flushed, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -118,7 +148,7 @@ mod tests {
                 all
             });
             let stream = TcpStream::connect(address).await.unwrap();
-            let mut gathering = CoalescingStream::new(Stream::Plain(stream));
+            let mut gathering = CoalescingStream::new(Stream::Plain(stream), Default::default());
             let mut received = vec![0; sent.len()];
             gathering.read_exact(&mut received).await.unwrap();
             assert_eq!(received, sent);

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Frontend, Peer};
+use caucus_access::{ConnectionBudget, Frontend, Peer};
 use caucus_tls::Stream;
 use futures::future::BoxFuture;
 use http::header::CONNECTION;
@@ -112,20 +112,28 @@ async fn serve_connection(
     (shutdown, grace_ended): (CancellationToken, CancellationToken),
 ) {
     let peer = Arc::new(peer);
-    let stream = TokioIo::new(CoalescingStream::new(stream));
+    let budget = ConnectionBudget::default();
+    let stream = TokioIo::new(CoalescingStream::new(stream, budget.clone()));
     let calls = ConnectionActivity::new();
     let service = service_fn(|request: Request<Incoming>| {
         let (dispatcher, peer, call) = (dispatcher.clone(), peer.clone(), calls.begin());
+        let is_old = request.version() < Version::HTTP_2;
+        // HTTP/1 serves one request at a time, so the limits of a request also bound its connection.
+        let budget = (!is_old).then(|| budget.clone());
         async move {
-            let is_old = request.version() < Version::HTTP_2;
             // Boxed because HTTP/2 moves the enclosing future several times before it is polled.
-            let mut answer = Box::pin(dispatcher.answer(request, &peer)).await;
+            let answering = Box::pin(dispatcher.answer(request, &peer, budget.as_ref()));
+            let (mut answer, charge) = answering.await;
             if is_old && dispatcher.is_leaving() {
                 // Announce the close in advance, so that no request is in flight when the connection closes.
                 let headers = answer.headers_mut();
                 headers.insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<_, Infallible>(answer.map(|body| TrackedBody { body, _call: call }))
+            Ok::<_, Infallible>(answer.map(|body| TrackedBody {
+                body,
+                charge,
+                _call: call,
+            }))
         }
     });
     let mut connection = pin!(builder.serve_connection(stream, service));

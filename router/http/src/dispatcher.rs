@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{AuthAction, Frontend, Peer};
+use caucus_access::{AuthAction, ConnectionBudget, Frontend, Peer, RequestCharge};
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::Trace;
 use futures::future::{BoxFuture, FutureExt};
@@ -33,6 +33,9 @@ use crate::metrics::HttpMetrics;
 use crate::recipes::Recipe;
 use crate::route::{KEY_PREFIX, Route, route};
 use crate::slow::SlowRequestGuard;
+
+/// The size of a header field beyond its name and value, as HTTP/2 counts it.
+const FIELD_BYTES: usize = 32;
 
 /// Dispatches the requests of all connections.
 pub(super) struct Dispatcher {
@@ -83,17 +86,37 @@ impl Dispatcher {
         self.frontend.is_leaving()
     }
 
-    pub(super) async fn answer(&self, request: Request<Incoming>, peer: &Peer) -> Response<Body> {
+    /// Handles a request. With a `budget`, also returns the request's share of it, which the response must keep.
+    pub(super) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        peer: &Peer,
+        budget: Option<&ConnectionBudget>,
+    ) -> (Response<Body>, Option<RequestCharge>) {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
         let route = route(&parts, |parts| self.mounts.select(parts));
         if route == Route::Auth && peer.is_encrypted {
             parts.extensions.insert(Encrypted);
         }
+        let charge = match budget.map(|budget| (budget, self.charge(budget, &mut parts))) {
+            None => None,
+            Some((_, Ok(charge))) => Some(charge),
+            Some((budget, Err(error))) => {
+                let refusal = self.over_budget(route, &parts, error);
+                return match budget.refusal() {
+                    None => (whole(refusal.map(|_| Default::default())), None),
+                    charge => (refusal, charge),
+                };
+            }
+        };
         let client_frontend = match self.frontend.identifies_clients() {
             true => Box::pin(self.frontend.admit(&parts.headers, peer)).await,
             false => None,
         };
+        if let Some((budget, frontend)) = budget.zip(client_frontend.as_ref()) {
+            budget.identify(frontend);
+        }
         let request_trace = self.tracer.begin(&parts.headers, started);
         let context = HttpRequestContext {
             route,
@@ -104,11 +127,42 @@ impl Dispatcher {
         let method = parts.method.clone();
         let answering = pin!(self.answer_at(context, parts, body));
         let Some(request_trace) = &request_trace else {
-            return answering.await;
+            return (answering.await, charge);
         };
         let answer = request_trace.trace.watch(answering).await;
         let (name, took) = ((&method, context.route.name()), started.elapsed());
         self.tracer.end(request_trace, name, answer.status(), took);
+        (answer, charge)
+    }
+
+    /// Counts a request against its connection's budget, before anything waits.
+    fn charge(
+        &self,
+        budget: &ConnectionBudget,
+        parts: &mut Parts,
+    ) -> Result<RequestCharge, caucus_router::Error> {
+        budget.identify(&self.frontend);
+        let fields = parts.headers.iter();
+        let fields = fields.map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
+        let path = parts.uri.path_and_query().map_or("", |path| path.as_str());
+        let host = parts.uri.authority().map_or("", |host| host.as_str());
+        let charge = budget.request(fields.sum::<usize>() + path.len() + host.len())?;
+        parts.extensions.insert(charge.clone());
+        Ok(charge)
+    }
+
+    fn over_budget(
+        &self,
+        route: Route,
+        parts: &Parts,
+        error: caucus_router::Error,
+    ) -> Response<Body> {
+        let answer = match route {
+            Route::Grpc | Route::Gateway => streamed(self.mounts.refusal(parts, error)),
+            _ => whole(Problem::from(error).into_response()),
+        };
+        self.metrics
+            .record(route, &parts.method, answer.status(), Duration::ZERO);
         answer
     }
 
@@ -148,7 +202,7 @@ impl Dispatcher {
         let cross_origin = match self.sites.examine(&parts) {
             Ok(cross_origin) => cross_origin,
             Err(problem) => {
-                let payload = Payload::new(body, self.body_timeout);
+                let payload = Payload::new(&parts, body, self.body_timeout);
                 return self.refuse(context, &parts.method, payload, problem).await;
             }
         };
@@ -172,7 +226,7 @@ impl Dispatcher {
         parts: Parts,
         body: Incoming,
     ) -> Response<Body> {
-        let mut payload = Payload::new(body, self.body_timeout);
+        let mut payload = Payload::new(&parts, body, self.body_timeout);
         // Reject unauthenticated clients first.
         if let Err(problem) = self.allow(context, AuthAction::SignedIn).await {
             return self.refuse(context, &parts.method, payload, problem).await;

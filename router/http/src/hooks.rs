@@ -63,6 +63,9 @@ pub trait Mounts: Send + Sync {
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>>;
 
+    /// Returns etcd's form of an error, for a gRPC call or a gateway request that the server has not admitted.
+    fn refusal(&self, parts: &Parts, error: caucus_router::Error) -> Response<Body>;
+
     /// Handles a request for a file of the console.
     fn console(&self, parts: &Parts) -> Result<Answer, Problem>;
 }

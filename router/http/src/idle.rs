@@ -3,10 +3,11 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_access::{BudgetReservation, RequestCharge};
 use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep};
 
@@ -78,7 +79,23 @@ impl Drop for ActivityGuard {
 /// A response body that keeps its request in flight until the body is consumed.
 pub(super) struct TrackedBody {
     pub(super) body: Body,
+    /// An HTTP/2 request's share of its connection's budget. The stream is reset if its data would exceed the budget.
+    pub(super) charge: Option<RequestCharge>,
     pub(super) _call: ActivityGuard,
+}
+
+/// Response data that counts against its connection's budget until `h2` has written it.
+struct UnsentData {
+    data: Bytes,
+    _reservation: BudgetReservation,
+    /// The stream's state outlives its body until then.
+    _charge: RequestCharge,
+}
+
+impl AsRef<[u8]> for UnsentData {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
 }
 
 impl hyper::body::Body for TrackedBody {
@@ -89,7 +106,21 @@ impl hyper::body::Body for TrackedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
+        let mut frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let (Some(charge), Some(Ok(frame))) = (&self.charge, &mut frame)
+            && let Some(data) = frame.data_mut()
+        {
+            let _reservation = match charge.response(data.len()) {
+                Ok(reservation) => reservation,
+                Err(error) => return Poll::Ready(Some(Err(error.into()))),
+            };
+            *data = Bytes::from_owner(UnsentData {
+                data: std::mem::take(data),
+                _reservation,
+                _charge: charge.clone(),
+            });
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -59,6 +59,8 @@ mod watch;
 mod wire;
 
 pub use backup::Backups;
+pub use caucus_router::Error as RouterError;
+pub use coalescing::CoalescingStream;
 pub use connection::{Server, ServerOptions};
 pub use hooks::{Hooks, MetricsText, Mounted, Mounts};
 pub use problem::{Code, Problem};

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use caucus_access::RequestCharge;
 use caucus_api::limits::REQUEST_BYTES_MAX;
+use http::request::Parts;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use tokio::time::timeout;
@@ -16,6 +18,7 @@ const DRAINED_BYTES_MAX: usize = 4 << 20;
 /// The body of one request.
 pub(crate) struct Payload {
     body: Incoming,
+    charge: Option<RequestCharge>,
     limit: Duration,
     /// The maximum body size in bytes.
     most: usize,
@@ -26,9 +29,10 @@ pub(crate) struct Payload {
 
 impl Payload {
     /// Wraps a body that must arrive within `limit`.
-    pub(crate) fn new(body: Incoming, limit: Duration) -> Payload {
+    pub(crate) fn new(parts: &Parts, body: Incoming, limit: Duration) -> Payload {
         Payload {
             body,
+            charge: parts.extensions.get().cloned(),
             limit,
             most: REQUEST_BYTES_MAX,
             taken: 0,
@@ -88,6 +92,10 @@ impl Payload {
         let data = self.next_data().await?;
         if self.taken > self.most {
             return Err(too_large(self.most));
+        }
+        if let Some(charge) = &self.charge {
+            // The buffer is allocated for the declared length.
+            charge.buffer(self.taken + self.body.size_hint().lower() as usize)?;
         }
         Ok(data)
     }

@@ -202,4 +202,21 @@ mod tests {
         let secret = stored(&[entry("digest", "bob:abc")], &[]).unwrap();
         assert_eq!(shown(&secret, true), [entry("digest", "bob:x")]);
     }
+
+    #[test]
+    fn fuzz_zookeeper_acls() {
+        let corpus = [
+            "ip 10.0.0.0/8",
+            "ip ::1",
+            "digest ann:x",
+            "sasl ann/host@REALM",
+            "x509 CN=ann,O=app",
+        ];
+        caucus_fuzz::Fuzzer::new(corpus).run_text(|text| {
+            let (scheme, id) = text.split_once(' ').unwrap_or((text, ""));
+            _ = digested(id);
+            let acl = stored(&[entry(scheme, id)], &[]);
+            acl.map(|acl| shown(&acl, true)).is_ok()
+        });
+    }
 }

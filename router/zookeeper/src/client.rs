@@ -196,19 +196,7 @@ impl Client {
             }
             Request::SetWatches2(set) => {
                 ran.notifications = self.restore_watches(set.once.clone(), deadline).await?;
-                let persistent = set
-                    .persistent
-                    .iter()
-                    .map(|path| (path, ZkWatchKind::Persistent));
-                let recursive = set
-                    .recursive
-                    .iter()
-                    .map(|path| (path, ZkWatchKind::Recursive));
-                for (path, kind) in persistent.chain(recursive) {
-                    self.tree
-                        .lane
-                        .add(&self.reader, path, kind, set.once.seen.cast_unsigned());
-                }
+                self.restore_persistent(set)?;
                 Ok(ZkResponse::Empty)
             }
             Request::AddWatch(watch) => self.add_watch(watch, seen, deadline).await?,
@@ -258,7 +246,7 @@ impl Client {
         let now = self.frontend.granted(deadline).await?;
         self.tree
             .lane
-            .add(&self.reader, &watch.path, kind, now.0.max(seen));
+            .add(&self.reader, &watch.path, kind, now.0.max(seen))?;
         Ok(Ok(ZkResponse::Number(0)))
     }
 

@@ -28,6 +28,10 @@ use super::wire::ZkFraming;
 
 /// The maximum number of queued requests. Reading pauses at this limit.
 const WAITING_MAX: usize = 1000;
+/// The size of the queued requests at which reading pauses.
+const WAITING_BYTES_MAX: usize = 2 << 20;
+/// The size of the output at which it is sent in the middle of a batch's responses.
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of queued events. A client that exceeds it is disconnected.
 const EVENTS_MAX: usize = 10_000;
 
@@ -35,6 +39,7 @@ const EVENTS_MAX: usize = 10_000;
 struct ZkConnection {
     wire: ZkFraming,
     queue: VecDeque<PipelinedRequest>,
+    queue_bytes: usize,
     client: Arc<Client>,
     place: SessionRegistration,
     stats: StatsEntry,
@@ -89,6 +94,7 @@ pub(super) async fn serve_client(
     let mut talk = ZkConnection {
         wire,
         queue: VecDeque::new(),
+        queue_bytes: 0,
         place: tree.keep(&session, number, cut.clone()),
         stats: tree.statistics.open(number, stats),
         client: Arc::new(Client {
@@ -141,12 +147,13 @@ impl ZkConnection {
                 {
                     self.place.release();
                 }
+                self.queue_bytes -= run.requests().iter().map(|it| it.bytes).sum::<usize>();
                 self.first_kind = run.requests()[0].request.kind();
                 self.run = Some(self.client.clone().run(run, self.seen));
                 self.begun = Instant::now();
             }
             // Everything that is ready is sent in one write.
-            let has_room = self.queue.len() < WAITING_MAX;
+            let has_room = self.has_room();
             let turn = tokio::select! {
                 biased;
                 ran = finish(&mut self.run) => ConnectionEvent::BatchFinished(ran),
@@ -161,7 +168,7 @@ impl ZkConnection {
                     if self.client.frontend.is_slow(took) {
                         super::slow::record(&self.client, &ran, took);
                     }
-                    if !self.write_all(ran.1?, took) {
+                    if !self.write_all(ran.1?, took).await? {
                         return self.flush(session_timeout).await;
                     }
                 }
@@ -183,6 +190,10 @@ impl ZkConnection {
         }
     }
 
+    fn has_room(&self) -> bool {
+        self.queue.len() < WAITING_MAX && self.queue_bytes < WAITING_BYTES_MAX
+    }
+
     /// Flushes the output. A client that reads nothing for a whole session timeout is disconnected.
     async fn flush(&mut self, session_timeout: Duration) -> Result<(), ZkFailure> {
         if self.wire.out.is_empty() {
@@ -200,11 +211,11 @@ impl ZkConnection {
     /// connection.
     fn take_requests(&mut self) -> Result<bool, ZkFailure> {
         let malformed = |Malformed| ZkFailure::Disconnect("malformed message".to_owned());
-        while self.queue.len() < WAITING_MAX
+        while self.has_room()
             && let Some(message) = self.wire.take().map_err(malformed)?
         {
             self.stats.lock().traffic.received += 1;
-            let mut input = Input::new(message);
+            let (bytes, mut input) = (message.len(), Input::new(message));
             let xid = i32::read(&mut input).map_err(malformed)?;
             let kind = i32::read(&mut input).map_err(malformed)?;
             match Request::read_any(kind, &mut input).map_err(malformed)? {
@@ -214,7 +225,9 @@ impl ZkConnection {
                 }
                 Some(request) => {
                     self.stats.lock().traffic.outstanding += 1;
-                    self.queue.push_back(PipelinedRequest { xid, request });
+                    let request = PipelinedRequest::new(xid, request, bytes);
+                    self.queue_bytes += request.bytes;
+                    self.queue.push_back(request);
                 }
                 None => {
                     self.write(xid, Code::Unimplemented, None);
@@ -242,7 +255,7 @@ impl ZkConnection {
 
     /// Writes a batch's responses, each after all events up to its revision. Returns `false` if the connection must
     /// close.
-    fn write_all(&mut self, ran: ZkBatchResult, took: Duration) -> bool {
+    async fn write_all(&mut self, ran: ZkBatchResult, took: Duration) -> Result<bool, ZkFailure> {
         let unix_ms = self.client.tree.now_ms();
         while let Ok(notification) = self.notifications.try_recv() {
             self.write_event(&notification);
@@ -271,11 +284,14 @@ impl ZkConnection {
                     self.write_event(&notification);
                 }
             }
+            if self.wire.out.len() >= OUTPUT_BYTES_MAX {
+                self.flush(self.client.session.session_timeout).await?;
+            }
         }
         if let Some(client) = ran.client {
             self.client = client.into();
         }
-        !ran.ends
+        Ok(!ran.ends)
     }
 
     fn write_event(&mut self, notification: &Notification) {

@@ -17,6 +17,11 @@ use super::pipeline::ZkBatch;
 use super::serve::Options;
 use super::write::refusal;
 
+/// The maximum number of identities of a connection. Each of its writes carries them all.
+const IDENTITIES_MAX: usize = 64;
+/// The maximum size of digest credentials, and of all identities of a connection together.
+const IDENTITY_BYTES_MAX: usize = 16 << 10;
+
 /// The result of an `auth` or `sasl` request: the client's new state and the response, or the error that ends the
 /// connection.
 pub(super) type AuthResult = Result<(Client, ZkResponse), Code>;
@@ -84,6 +89,20 @@ impl Client {
 
     async fn with_digest(&self, auth: &Auth) -> Option<Client> {
         let proof = std::str::from_utf8(auth.proof.as_ref()?).ok()?;
+        let id = acl::digested(proof);
+        let others = self.ids.iter().filter(|other| other.id != id);
+        let bytes = others.clone().map(|other| other.id.len()).sum::<usize>();
+        if others.count() >= IDENTITIES_MAX
+            || proof.len().max(bytes + id.len()) > IDENTITY_BYTES_MAX
+        {
+            let reason = format!(
+                "a ZooKeeper connection is limited to {IDENTITIES_MAX} identities with {IDENTITY_BYTES_MAX} bytes in total"
+            );
+            self.frontend
+                .reject_sign_in(&self.peer, None, &reason)
+                .await;
+            return None;
+        }
         let mut frontend = self.frontend.clone();
         // With authentication enabled, the credentials may also identify a Caucus user. Otherwise they serve only ACLs,
         // and the client keeps the user that it has.
@@ -97,7 +116,7 @@ impl Client {
                 frontend = admitted;
             }
         }
-        Some(self.with_identity(DIGEST, acl::digested(proof), frontend))
+        Some(self.with_identity(DIGEST, id, frontend))
     }
 
     pub(super) fn who_am_i(&self) -> ZkResponse {

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use caucus_zookeeper::Request;
 
-/// The maximum number of requests per batch.
+/// The maximum number of requests per batch, where each step of a `multiRead` counts. The first request may exceed it.
 const TOGETHER_MAX: usize = 256;
-/// The maximum data size of a batch of writes. The first request may exceed it.
+/// The maximum size of a batch. The first request may exceed it.
 const TOGETHER_BYTES: usize = 512 << 10;
 
 /// A request with the xid for its response.
@@ -14,6 +14,31 @@ const TOGETHER_BYTES: usize = 512 << 10;
 pub(super) struct PipelinedRequest {
     pub(super) xid: i32,
     pub(super) request: Request,
+    /// The approximate size in memory.
+    pub(super) bytes: usize,
+}
+
+impl PipelinedRequest {
+    pub(super) fn new(xid: i32, request: Request, message_bytes: usize) -> PipelinedRequest {
+        let steps = match &request {
+            Request::Multi(steps) | Request::MultiRead(steps) => steps.len(),
+            _ => 0,
+        };
+        let bytes = message_bytes + steps * size_of::<Request>();
+        PipelinedRequest {
+            xid,
+            request,
+            bytes,
+        }
+    }
+
+    /// The number of requests that this one counts as in a batch.
+    fn count(&self) -> usize {
+        match &self.request {
+            Request::MultiRead(steps) => steps.len().max(1),
+            _ => 1,
+        }
+    }
 }
 
 /// A batch of requests. The next batch starts only after this one has completed.
@@ -78,19 +103,6 @@ fn kind(request: &Request) -> ZkBatchKind {
     }
 }
 
-fn bytes(request: &Request) -> usize {
-    let data = match request {
-        Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) => {
-            &create.data
-        }
-        Request::CreateTtl(create) => &create.create.data,
-        Request::SetData(set) => &set.data,
-        Request::Multi(steps) => return steps.iter().map(bytes).sum(),
-        _ => return 0,
-    };
-    data.as_ref().map_or(0, |data| data.len())
-}
-
 /// Removes the next batch from the queue.
 pub(super) fn next(queue: &mut VecDeque<PipelinedRequest>) -> Option<ZkBatch> {
     let first = queue.pop_front()?;
@@ -98,14 +110,13 @@ pub(super) fn next(queue: &mut VecDeque<PipelinedRequest>) -> Option<ZkBatch> {
     if kind_of_all == ZkBatchKind::Alone {
         return Some(ZkBatch::Alone(first));
     }
-    let mut size = bytes(&first.request);
+    let (mut size, mut count) = (first.bytes, first.count());
     let mut run = vec![first];
-    while run.len() < TOGETHER_MAX
-        && let Some(next) = queue.front()
+    while let Some(next) = queue.front()
         && kind(&next.request) == kind_of_all
     {
-        size += bytes(&next.request);
-        if size > TOGETHER_BYTES {
+        (size, count) = (size + next.bytes, count + next.count());
+        if size > TOGETHER_BYTES || count > TOGETHER_MAX {
             break;
         }
         run.extend(queue.pop_front());
@@ -124,25 +135,21 @@ mod tests {
 
     #[test]
     fn consecutive_requests_of_one_kind_are_batched() {
-        let get = || Request::GetData(Read::default());
-        let set = |size| {
-            Request::SetData(SetData {
-                data: Some(vec![0; size].into()),
-                ..SetData::default()
-            })
-        };
+        let get = || (Request::GetData(Read::default()), 1);
+        let set = |size| (Request::SetData(SetData::default()), size);
         let requests = [
             get(),
             get(),
             set(1),
             set(TOGETHER_BYTES - 1),
             set(1),
-            Request::WhoAmI,
+            (Request::WhoAmI, 1),
             get(),
+            (Request::MultiRead(vec![get().0; TOGETHER_MAX]), 1),
         ];
         let pipelined = (1..).zip(requests);
         let mut queue: VecDeque<PipelinedRequest> = pipelined
-            .map(|(xid, request)| PipelinedRequest { xid, request })
+            .map(|(xid, (request, size))| PipelinedRequest::new(xid, request, size))
             .collect();
         let mut runs = Vec::new();
         while let Some(run) = next(&mut queue) {
@@ -152,6 +159,6 @@ mod tests {
                 ZkBatch::Alone(_) => (3, 1),
             });
         }
-        assert_eq!(runs, [(1, 2), (2, 2), (2, 1), (3, 1), (1, 1)]);
+        assert_eq!(runs, [(1, 2), (2, 2), (2, 1), (3, 1), (1, 1), (1, 1)]);
     }
 }

@@ -19,6 +19,10 @@ use super::watches::ZkWatchKind;
 
 /// The number of children listed per page.
 const PAGE: usize = 10_000;
+/// The number of steps of a `multiRead` that execute concurrently.
+const STEPS_MAX: usize = 64;
+/// The maximum size of the data, names and ACLs in the response to a `multiRead`.
+const MULTI_READ_BYTES_MAX: usize = 64 << 20;
 
 /// A znode as it was read.
 struct LoadedZnode {
@@ -56,7 +60,14 @@ impl Client {
             return self.look(request, seen, deadline).await;
         };
         Box::pin(self.tree.lane.ensure_started(deadline)).await?;
-        self.tree.lane.expect(&self.reader, path, kind);
+        if self.tree.lane.expect(&self.reader, path, kind).is_err() {
+            return Ok(ZkReadResult {
+                answer: Err(Code::QuotaExceeded),
+                at: u64::MAX,
+                shown: 0,
+                set: Vec::new(),
+            });
+        }
         let mut found = self.look(request, seen, deadline).await?;
         let is_set = match &found.answer {
             Ok(_) => true,
@@ -168,8 +179,17 @@ impl Client {
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
     ) -> Result<ZkResponse, ZkFailure> {
-        let found = reads.iter().map(|read| self.look(read, seen, deadline));
-        let found = try_join_all(found).await?;
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for steps in reads.chunks(STEPS_MAX) {
+            let looks = steps.iter().map(|read| self.look(read, seen, deadline));
+            for step in try_join_all(looks).await? {
+                bytes += step.answer.as_ref().map_or(0, response_bytes);
+                found.push(step);
+            }
+            if bytes > MULTI_READ_BYTES_MAX {
+                return Err(Code::QuotaExceeded.into());
+            }
+        }
         let done = reads.iter().zip(found).map(|(read, found)| {
             *at = (*at).min(found.at);
             *shown = (*shown).max(found.shown);
@@ -315,6 +335,20 @@ impl Client {
         let paths = paths.filter_map(|key| znode::path(&self.tree.root, key));
         let paths = paths.filter(|path| path.starts_with(prefix.as_bytes()));
         Ok(ZkResponse::Names(paths.map(|path| text(&path)).collect()))
+    }
+}
+
+/// Returns the approximate memory that the variable part of a response takes.
+fn response_bytes(response: &ZkResponse) -> usize {
+    match response {
+        ZkResponse::Data(Some(data), _) => data.len(),
+        ZkResponse::Names(names) | ZkResponse::Children(names, _) => {
+            size_of_val(&names[..]) + names.iter().map(String::len).sum::<usize>()
+        }
+        ZkResponse::Acl(acl, _) => {
+            size_of_val(&acl[..]) + acl.iter().map(|entry| entry.id.len()).sum::<usize>()
+        }
+        _ => 0,
     }
 }
 

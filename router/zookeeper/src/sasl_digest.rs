@@ -214,4 +214,14 @@ mod tests {
             assert_eq!(token, None, "{length}");
         }
     }
+
+    #[test]
+    fn fuzz_digest_md5() {
+        let quoted = format!(r#"{EXAMPLE} , authzid = "a\"b""#);
+        caucus_fuzz::Fuzzer::new([EXAMPLE, &quoted]).run(|token| {
+            let response = DigestResponse::parse(token);
+            let verified = response.map(|response| (response.user(), response.verify(&[0; 16])));
+            verified.is_ok_and(|(_, proof)| proof.is_none())
+        });
+    }
 }

@@ -18,6 +18,9 @@ use super::tree::write;
 /// The built-in znodes, which cannot be deleted.
 const OWN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
+/// The maximum size of the identities to which the `auth` entries of a batch's ACLs expand.
+const ACL_BYTES_MAX: usize = 16 << 20;
+
 /// The create modes of the protocol.
 mod flags {
     pub(super) const EPHEMERAL: i32 = 1;
@@ -68,6 +71,15 @@ impl Client {
         requests: &[PipelinedRequest],
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
+        let identities: usize = self
+            .ids
+            .iter()
+            .map(|id| size_of_val(id) + id.id.len())
+            .sum();
+        let expansions: usize = requests.iter().map(|it| auth_entries(&it.request)).sum();
+        if expansions * identities > ACL_BYTES_MAX {
+            return Err(Code::InvalidAcl.into());
+        }
         let units: Vec<Result<Vec<ValidatedZnodeStep>, Code>> = requests
             .iter()
             .map(|requests| self.unit(&requests.request))
@@ -243,6 +255,20 @@ pub(super) fn refusal(pipelined: &PipelinedRequest, code: Code) -> PendingZkRepl
         answer: Err(code),
         set: Vec::new(),
     }
+}
+
+/// Returns the number of ACL entries of a request that expand to the client's identities.
+fn auth_entries(request: &Request) -> usize {
+    let acl = match request {
+        Request::Create(body) | Request::Create2(body) | Request::CreateContainer(body) => {
+            &body.acl
+        }
+        Request::CreateTtl(body) => &body.create.acl,
+        Request::SetAcl(body) => &body.acl,
+        Request::Multi(steps) => return steps.iter().map(auth_entries).sum(),
+        _ => return 0,
+    };
+    acl.iter().filter(|entry| entry.scheme == "auth").count()
 }
 
 fn is_kind(flags: i32) -> bool {

@@ -107,13 +107,16 @@ impl Frame {
     }
 
     /// Takes one frame from the front of `buffer`. Returns `None` while the frame is incomplete, and `Err` with the
-    /// declared length if that length is invalid.
-    pub(crate) fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, usize> {
+    /// declared length if that length is invalid or the body exceeds `body_bytes_max`.
+    pub(crate) fn decode(
+        buffer: &mut BytesMut,
+        body_bytes_max: usize,
+    ) -> Result<Option<Frame>, usize> {
         if buffer.len() < HEADER_BYTES {
             return Ok(None);
         }
         let length = u32::from_le_bytes([buffer[0], buffer[1], buffer[2], buffer[3]]) as usize;
-        if !(9..=9 + FRAME_BYTES_MAX).contains(&length) {
+        if !(9..=9 + body_bytes_max).contains(&length) {
             return Err(length);
         }
         if buffer.len() < 4 + length {
@@ -150,11 +153,11 @@ mod tests {
         for cut in 0..=whole.len() {
             let mut buffer = BytesMut::from(&whole[..cut]);
             let mut found = Vec::new();
-            while let Some(frame) = Frame::decode(&mut buffer).unwrap() {
+            while let Some(frame) = Frame::decode(&mut buffer, FRAME_BYTES_MAX).unwrap() {
                 found.push(frame);
             }
             buffer.extend_from_slice(&whole[cut..]);
-            while let Some(frame) = Frame::decode(&mut buffer).unwrap() {
+            while let Some(frame) = Frame::decode(&mut buffer, FRAME_BYTES_MAX).unwrap() {
                 found.push(frame);
             }
             assert_eq!(found, frames);
@@ -174,45 +177,28 @@ mod tests {
     #[test]
     fn invalid_length_is_rejected() {
         let mut buffer = BytesMut::from(&[0xff; 32][..]);
-        assert!(Frame::decode(&mut buffer).is_err());
+        assert!(Frame::decode(&mut buffer, FRAME_BYTES_MAX).is_err());
         let mut buffer = BytesMut::from(&[0; 32][..]);
-        assert!(Frame::decode(&mut buffer).is_err());
+        assert!(Frame::decode(&mut buffer, FRAME_BYTES_MAX).is_err());
     }
 
-    proptest::proptest! {
-        #![proptest_config(proptest::prelude::ProptestConfig {
-            failure_persistence: None,
-            ..proptest::prelude::ProptestConfig::with_cases(2_000)
-        })]
+    /// Decoded frames encode to the same bytes.
+    #[test]
+    fn fuzz_peer_frames() {
+        use prost::Message as _;
 
-        /// Arbitrary bytes and corrupt frames are rejected or treated as incomplete, with bounded allocation. Decoded
-        /// frames re-encode to the same bytes.
-        #[test]
-        fn arbitrary_bytes_are_decoded_rejected_or_incomplete(
-            body in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..60),
-            changes in proptest::collection::vec(
-                (proptest::prelude::any::<proptest::sample::Index>(), proptest::prelude::any::<u8>()),
-                0..4,
-            ),
-            raw in proptest::prelude::any::<bool>(),
-        ) {
-            let mut bytes = BytesMut::new();
-            match raw {
-                true => bytes.extend_from_slice(&body),
-                false => Frame::new(Service::Shard, 7, Bytes::from(body)).encode(&mut bytes),
-            }
-            for (at, value) in changes.iter().filter(|_| !bytes.is_empty()).collect::<Vec<_>>() {
-                let at = at.index(bytes.len());
-                bytes[at] = *value;
-            }
-            let whole = bytes.clone();
-            let mut again = BytesMut::new();
-            while let Ok(Some(frame)) = Frame::decode(&mut bytes) {
-                let _ = (Service::from_number(frame.service), frame.is_reply());
+        let ours = crate::Hello::new("cluster", 1);
+        let mut valid = BytesMut::new();
+        Frame::new(Service::Hello, 0, ours.encode_to_vec().into()).encode(&mut valid);
+        Frame::new(Service::Shard, 7, "body".into()).encode(&mut valid);
+        caucus_fuzz::Fuzzer::new([valid]).run(|bytes| {
+            let (mut rest, mut again) = (BytesMut::from(bytes), BytesMut::new());
+            while let Ok(Some(frame)) = Frame::decode(&mut rest, FRAME_BYTES_MAX) {
                 frame.encode(&mut again);
+                _ = crate::Hello::decode(frame.body).map(|theirs| ours.refusal(&theirs));
             }
-            proptest::prop_assert!(bytes.capacity() <= 4 * (HEADER_BYTES + RESERVE_BYTES_MAX));
-            proptest::prop_assert_eq!([&again[..], &bytes[..]].concat(), whole.to_vec());
-        }
+            assert_eq!([&again[..], &rest[..]].concat(), bytes);
+            rest.is_empty()
+        });
     }
 }

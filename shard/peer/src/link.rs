@@ -2,13 +2,15 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Frame, Gone, Hello, Socket};
+use crate::{FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
 
 /// The maximum number of frames in the send queue of a link.
 const QUEUE_FRAMES_MAX: usize = 8192;
@@ -16,6 +18,17 @@ const QUEUE_FRAMES_MAX: usize = 8192;
 const WRITE_FRAMES_MAX: usize = 512;
 /// The maximum capacity of the write buffer that is kept between writes.
 const WRITE_BUFFER_KEPT_BYTES: usize = 1 << 20;
+/// The maximum size of the hello, the only frame that is read from an unidentified caller.
+const HELLO_BYTES_MAX: usize = 64 << 10;
+/// The time in which a caller must send its hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The side of a connection that a link is on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkEnd {
+    Dialing,
+    Accepting,
+}
 
 /// One end of a connection. Cheap to share; closed when its tasks end.
 #[derive(Debug)]
@@ -32,7 +45,12 @@ pub struct Link {
 impl Link {
     /// Starts the reader and writer tasks of a socket. `on_frame` receives every frame in order and must not block;
     /// returning `false` closes the link. `on_end` runs once, after the last frame.
-    pub(crate) fn start<F, E>(socket: Box<dyn Socket>, mut on_frame: F, on_end: E) -> Arc<Link>
+    pub(crate) fn start<F, E>(
+        socket: Box<dyn Socket>,
+        end: LinkEnd,
+        mut on_frame: F,
+        on_end: E,
+    ) -> Arc<Link>
     where
         F: FnMut(&Arc<Link>, Frame) -> bool + Send + 'static,
         E: FnOnce() + Send + 'static,
@@ -58,7 +76,7 @@ impl Link {
         tokio::spawn(async move {
             {
                 let _close = gone.clone().drop_guard();
-                let read = read_frames(reader, |frame| on_frame(&reading, frame));
+                let read = read_frames(reader, &reading, end, |frame| on_frame(&reading, frame));
                 gone.run_until_cancelled(read).await;
             }
             on_end();
@@ -147,28 +165,67 @@ async fn write_frames(mut socket: WriteHalf<Box<dyn Socket>>, mut queue: mpsc::R
 
 async fn read_frames(
     mut socket: ReadHalf<Box<dyn Socket>>,
+    link: &Link,
+    end: LinkEnd,
     mut on_frame: impl FnMut(Frame) -> bool,
 ) {
     let mut buffer = BytesMut::with_capacity(64 << 10);
+    let hello_deadline = Instant::now() + HELLO_TIMEOUT;
     loop {
-        loop {
-            match Frame::decode(&mut buffer) {
-                Ok(Some(frame)) => {
-                    if !on_frame(frame) {
-                        return;
-                    }
-                }
-                Ok(None) => break,
-                Err(length) => {
-                    tracing::warn!(length, "peer sent a frame with an invalid length");
+        // A rejected caller is read until the link closes, because unread data would reset the connection before the
+        // caller receives the reason.
+        if link.is_refused() {
+            buffer.clear();
+        }
+        let awaits_hello = end == LinkEnd::Accepting && link.hello().is_none();
+        let bytes_max = match awaits_hello {
+            true => HELLO_BYTES_MAX,
+            false => FRAME_BYTES_MAX,
+        };
+        match Frame::decode(&mut buffer, bytes_max) {
+            Ok(Some(frame)) => {
+                if !on_frame(frame) {
                     return;
                 }
+                continue;
+            }
+            Ok(None) => {}
+            Err(length) => {
+                tracing::warn!(
+                    length,
+                    bytes_max,
+                    "peer sent a frame with an invalid length"
+                );
+                return;
             }
         }
         buffer.reserve(16 << 10);
-        match socket.read_buf(&mut buffer).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
+        let read = socket.read_buf(&mut buffer);
+        let read = match awaits_hello {
+            true => timeout_at(hello_deadline, read).await,
+            false => Ok(read.await),
+        };
+        match read {
+            Ok(Ok(1..)) => {}
+            Ok(_) => return,
+            Err(_) => return tracing::debug!("peer sent no hello in time"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_without_a_hello_is_disconnected() {
+        let (ours, mut theirs) = tokio::io::duplex(64);
+        let link = Link::start(Box::new(ours), LinkEnd::Accepting, |_, _| true, || ());
+        theirs.write_all(&[99, 0, 0, 0]).await.unwrap();
+        tokio::time::sleep(HELLO_TIMEOUT / 2).await;
+        theirs.write_all(&[0; 20]).await.unwrap();
+        assert!(!link.is_gone());
+        tokio::time::sleep(HELLO_TIMEOUT * 3 / 4).await;
+        assert!(link.is_gone());
     }
 }

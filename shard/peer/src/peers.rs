@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::link::LinkEnd;
 use crate::{CallError, Calls, Fence, Frame, Gone, Hello, Link, Net, Service, Socket};
 
 /// Handles incoming frames that are not responses to calls.
@@ -351,7 +352,7 @@ impl Peer {
             }
             false
         };
-        let link = Link::start(socket, take, on_end);
+        let link = Link::start(socket, LinkEnd::Dialing, take, on_end);
         self.dialer.fence.track(&link);
         let hello = Bytes::from(self.dialer.hello().encode_to_vec());
         match link.send_now(Frame::new(Service::Hello, 0, hello)) {

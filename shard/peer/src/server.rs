@@ -8,6 +8,7 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use crate::link::LinkEnd;
 use crate::{Frame, Handler, Hello, Link, Listener, Service};
 
 /// How long a rejected link stays open, so that the caller can read the reason.
@@ -52,7 +53,7 @@ pub async fn serve(
         let cluster_name = options.cluster_name.clone();
         let take =
             move |link: &Arc<Link>, frame| on_frame(&cluster_name, handler.as_ref(), link, frame);
-        let link = Link::start(stream, take, || ());
+        let link = Link::start(stream, LinkEnd::Accepting, take, || ());
         let shutdown = shutdown.clone();
         tasks.spawn(async move {
             tokio::select! {
@@ -67,9 +68,6 @@ pub async fn serve(
 }
 
 fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: Frame) -> bool {
-    if link.is_refused() {
-        return true;
-    }
     if link.hello().is_some() {
         handler.frame(link, frame);
         return true;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_frontend::http::{Code, MetricsText};
+use caucus_frontend::http::{CoalescingStream, Code, MetricsText};
 use caucus_router::{Readiness, Router};
 use caucus_tls::ClientAcceptor;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -27,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of connections. Only probes are expected here.
 const CONNECTIONS_MAX: usize = 256;
+/// The maximum number of concurrent requests of an HTTP/2 connection.
+const STREAMS_MAX: u32 = 16;
 /// The maximum lifetime of a connection.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(10);
 /// The timeout of a readiness check of the groups.
@@ -91,7 +93,11 @@ impl ProbeServer {
         let mut builder = Builder::new(TokioExecutor::new());
         // Disable keep-alive, because the real API may serve the next request.
         builder.http1().timer(TokioTimer::new()).keep_alive(false);
-        builder.http2().timer(TokioTimer::new());
+        builder
+            .http2()
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_MAX);
+        let stream = CoalescingStream::new(stream, Default::default());
         let service = service_fn(move |request: Request<Incoming>| {
             let porter = self.clone();
             async move { Ok::<_, Infallible>(porter.response(request).await) }

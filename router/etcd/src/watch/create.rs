@@ -58,16 +58,17 @@ fn is_empty(create: &WatchCreateRequest) -> bool {
 fn first(create: &WatchCreateRequest) -> Bytes {
     match create.key.is_empty() {
         true => Bytes::from_static(&[0]),
-        false => create.key.clone(),
+        false => Bytes::copy_from_slice(&create.key),
     }
 }
 
+/// The keys are copied, because a slice would keep the buffer of the whole request alive.
 fn spec(create: &WatchCreateRequest, current: Revision) -> WatchSpec {
     let end = match &create.range_end[..] {
         [] => None,
         // An unbounded range.
         [0] => Some(Bytes::new()),
-        _ => Some(create.range_end.clone()),
+        _ => Some(Bytes::copy_from_slice(&create.range_end)),
     };
     let requested_revision = u64::try_from(create.start_revision).unwrap_or(0);
     let from = match requested_revision {

@@ -147,8 +147,13 @@ impl TreeWatch {
     }
 
     /// Registers a pending watch before the read that sets it.
-    pub(in super::super) fn expect(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) {
-        self.lock().add(reader, path, kind, 0, true);
+    pub(in super::super) fn expect(
+        &self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+    ) -> Result<(), caucus_router::Error> {
+        self.lock().add(reader, path, kind, 0, true)
     }
 
     /// Removes a pending watch whose read did not set it.
@@ -176,7 +181,10 @@ impl TreeWatch {
         if let Some(notification) = since.next() {
             return Some(notification);
         }
-        table.add(reader, path, kind, seen, false);
+        // The pending watch has just freed the same amount of the budget. Even so, no watch may be lost silently.
+        if table.add(reader, path, kind, seen, false).is_err() {
+            reader.cut.cancel();
+        }
         None
     }
 
@@ -187,8 +195,8 @@ impl TreeWatch {
         path: &str,
         kind: ZkWatchKind,
         seen: u64,
-    ) {
-        self.lock().add(reader, path, kind, seen, false);
+    ) -> Result<(), caucus_router::Error> {
+        self.lock().add(reader, path, kind, seen, false)
     }
 
     pub(in super::super) fn has(

@@ -1,6 +1,6 @@
 //! Restores a client's watches after a reconnect, and reports the changes that it missed.
 
-use caucus_zookeeper::{Code, EventType, Read, Request, SetWatches, Stat, ZkResponse};
+use caucus_zookeeper::{Code, EventType, Read, Request, SetWatches, SetWatches2, Stat, ZkResponse};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use tokio::time::Instant;
 
@@ -10,6 +10,13 @@ use crate::failure::ZkFailure;
 
 /// The maximum number of znodes checked concurrently.
 const LOOKS_MAX: usize = 64;
+/// The maximum number of checks in memory. Each is far larger than its path in the request.
+const PREPARED_MAX: usize = 4096;
+
+/// Clients ignore the error code of `setWatches`, so only a closed connection shows that watches are missing.
+fn not_restored(error: caucus_router::Error) -> ZkFailure {
+    ZkFailure::Disconnect(format!("cannot restore the watches: {error}"))
+}
 
 /// The state that a client had read when it set a watch.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,11 +68,32 @@ impl Client {
         let all = all
             .into_iter()
             .flat_map(|(of, paths)| paths.into_iter().map(move |path| (of, path)));
-        let looks = all.map(|(of, path)| self.restore_watch(of, path, seen, deadline));
-        let looks: Vec<_> = looks.collect();
-        let notification = iter(looks).buffered(LOOKS_MAX);
-        let notification: Vec<Option<Notification>> = notification.try_collect().await?;
-        Ok(notification.into_iter().flatten().collect())
+        let mut all = Vec::from_iter(all).into_iter();
+        let mut notifications = Vec::new();
+        while let Some(first) = all.next() {
+            let mut looks = Vec::new();
+            for (of, path) in std::iter::once(first).chain(all.by_ref().take(PREPARED_MAX - 1)) {
+                looks.push(self.restore_watch(of, path, seen, deadline));
+            }
+            let missed: Vec<_> = iter(looks).buffered(LOOKS_MAX).try_collect().await?;
+            notifications.extend(missed.into_iter().flatten());
+        }
+        Ok(notifications)
+    }
+
+    /// Restores the persistent watches.
+    pub(in super::super) fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
+        let seen = set.once.seen.cast_unsigned();
+        for (paths, kind) in [
+            (&set.persistent, ZkWatchKind::Persistent),
+            (&set.recursive, ZkWatchKind::Recursive),
+        ] {
+            for path in paths {
+                let added = self.tree.lane.add(&self.reader, path, kind, seen);
+                added.map_err(not_restored)?;
+            }
+        }
+        Ok(())
     }
 
     async fn restore_watch(
@@ -76,7 +104,8 @@ impl Client {
         deadline: Instant,
     ) -> Result<Option<Notification>, ZkFailure> {
         let lane = &self.tree.lane;
-        lane.expect(&self.reader, &path, of.kind());
+        lane.expect(&self.reader, &path, of.kind())
+            .map_err(not_restored)?;
         let exists = Request::Exists(Read { path, watch: false });
         let found = self.look(&exists, seen.cast_unsigned(), deadline).await?;
         let Request::Exists(Read { path, .. }) = exists else {

@@ -4,8 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{AuthAction, BudgetReservation, ConnectionBudget, Frontend};
 use caucus_accounts::Access;
+use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
 use caucus_zookeeper::EventType;
@@ -71,6 +72,7 @@ pub(in super::super) struct WatchSubscriber {
     ids: Arc<[ZnodeId]>,
     /// The number of this connection's watches in the table.
     watches: Arc<AtomicUsize>,
+    budget: ConnectionBudget,
 }
 
 impl WatchSubscriber {
@@ -88,6 +90,7 @@ impl WatchSubscriber {
             frontend: frontend.clone(),
             ids: ids.into(),
             watches: Arc::default(),
+            budget: ConnectionBudget::default(),
         }
     }
 
@@ -152,6 +155,7 @@ struct ZkWatch {
     buffered: Option<Vec<Notification>>,
     /// Events at or below this revision are ignored.
     seen: u64,
+    _reservation: BudgetReservation,
 }
 
 /// A connection with its watches.
@@ -211,7 +215,7 @@ impl ZkWatchTable {
         all.take(limit).collect()
     }
 
-    /// Adds a watch. `buffered` marks it as pending, with its read still in flight.
+    /// Adds a watch. `buffered` marks it as pending, with its read still in flight. Fails at the limit of the connection.
     pub(super) fn add(
         &mut self,
         reader: &WatchSubscriber,
@@ -219,7 +223,13 @@ impl ZkWatchTable {
         kind: ZkWatchKind,
         seen: u64,
         buffered: bool,
-    ) {
+    ) -> Result<(), caucus_router::Error> {
+        // No znode has such a path, so the watch could never fire.
+        if path.len() > KEY_BYTES_MAX {
+            return Ok(());
+        }
+        reader.budget.identify(&reader.frontend);
+        let _reservation = reader.budget.watch(path.len())?;
         let path = match self.paths.get_key_value(path) {
             Some((path, _)) => path.clone(),
             None => Arc::from(path),
@@ -234,7 +244,7 @@ impl ZkWatchTable {
         let watches = known.watches.entry(path.clone()).or_default();
         let is_same = |watch: &ZkWatch| watch.kind == kind && watch.buffered.is_none();
         if !buffered && watches.iter().any(is_same) {
-            return;
+            return Ok(());
         }
         // Most paths have a single watch per connection, and there are many paths.
         watches.reserve_exact(1);
@@ -242,12 +252,14 @@ impl ZkWatchTable {
             kind,
             buffered: buffered.then(Vec::new),
             seen,
+            _reservation,
         });
         self.paths.entry(path).or_default().insert(reader.number);
         reader.watches.fetch_add(1, Ordering::Release);
         self.count += 1;
         self.recursive += usize::from(kind == ZkWatchKind::Recursive);
         self.shown.set(self.count as f64);
+        Ok(())
     }
 
     /// Removes the oldest pending watch and returns its buffered events.

@@ -1,5 +1,8 @@
 //! HTTP/2 requests at the protocol's limits, and idle connections.
 
+mod encodings;
+mod memory;
+
 use caucus_tests::kv;
 use caucus_tests::{DevCluster, Options};
 use serde_json::json;
@@ -19,6 +22,8 @@ fn authority(value: &[u8]) -> Vec<u8> {
 fn http2_edge_cases_are_served() {
     let cluster = DevCluster::start(Options::nodes(1));
     an_authority_may_be_anything(&cluster);
+    encodings::every_encoding_is_accepted(&cluster);
+    encodings::every_framing_is_accepted(&cluster);
     long_keys_are_listed_in_pages(&cluster);
     a_burst_of_keepalives_is_answered(&cluster);
     a_burst_of_cancelled_calls_keeps_the_connection(&cluster);

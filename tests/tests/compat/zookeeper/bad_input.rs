@@ -4,13 +4,16 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use caucus_tests::process::run_at;
 use caucus_tests::random::Random;
 use caucus_tests::{DevCluster, Options, parts};
 use caucus_zookeeper::client::Client;
 use caucus_zookeeper::jute::{Jute as _, frame};
-use caucus_zookeeper::{ConnectRequest, Read, Request, WatchOf, ZkResponse};
+use caucus_zookeeper::{
+    Auth, Code, ConnectRequest, Read, Request, SetWatches2, WatchOf, ZkResponse,
+};
 
-use crate::zookeeper::calls::read;
+use crate::zookeeper::calls::{call, create, create_for, read, set};
 use crate::zookeeper::{SESSION_MS, address, run};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,8 +60,18 @@ fn malformed_input_does_not_affect_other_clients() {
         lengths(&here),
         operations(&here),
         corrupt_requests(&here),
-        many(&here)
+        many(&here),
+        run(identities_are_limited(&here)),
+        run(expansions_are_limited(&here))
     );
+    run(restore_watches(&here)).expect("the watches fit the higher limit");
+    for args in [
+        "user set root --roles root --new-password secret",
+        "auth enable",
+    ] {
+        run_at(&cluster.endpoints(), args).succeeds();
+    }
+    run(restore_watches(&here)).expect_err("the server closes the connection");
     assert_eq!(response(&here, b"ruok"), b"imok");
 }
 
@@ -127,4 +140,54 @@ fn many(here: &str) {
             assert_eq!(answer, Ok(ZkResponse::Names(vec!["zookeeper".to_owned()])));
         }
     });
+}
+
+fn digest(user: &str) -> Request {
+    Request::Auth(Auth {
+        kind: 0,
+        scheme: "digest".to_owned(),
+        proof: Some(format!("{user}:password").into()),
+    })
+}
+
+async fn identities_are_limited(here: &str) {
+    let mut client = Client::open(here, SESSION_MS).await.expect("a session");
+    let huge = digest(&"a".repeat(1_000_000));
+    assert_eq!(call(&mut client, huge).await, Err(Code::AuthFailed));
+    // The connection starts with the identity of its address, and a repeated identity counts once.
+    let mut client = Client::open(here, SESSION_MS).await.expect("a session");
+    for user in (1..64).chain([1]) {
+        assert!(call(&mut client, digest(&user.to_string())).await.is_ok());
+    }
+    assert_eq!(call(&mut client, digest("64")).await, Err(Code::AuthFailed));
+}
+
+/// Small requests that stand for much larger responses or writes.
+async fn expansions_are_limited(here: &str) {
+    let client = &mut Client::open(here, SESSION_MS).await.expect("a session");
+    for request in [
+        create("/large", 0),
+        set("/large", &vec![0; 1_000_000]),
+        digest(&"a".repeat(16_000)),
+    ] {
+        assert!(call(client, request).await.is_ok());
+    }
+    let reads = |count| Request::MultiRead(vec![Request::GetData(read("/large")); count]);
+    assert_eq!(
+        call(client, reads(70)).await.err(),
+        Some(Code::QuotaExceeded)
+    );
+    let creates = Request::Multi(vec![create_for("/own", 0, ("auth", "")); 1100]);
+    assert_eq!(call(client, creates).await.err(), Some(Code::InvalidAcl));
+}
+
+/// Restores watches that count as 2.5 MB.
+async fn restore_watches(here: &str) -> std::io::Result<()> {
+    let mut client = Client::open(here, SESSION_MS).await.expect("a session");
+    let persistent = (0..10_000).map(|number| format!("/{number}")).collect();
+    let watches = SetWatches2 {
+        persistent,
+        ..SetWatches2::default()
+    };
+    client.call(Request::SetWatches2(watches)).await.map(drop)
 }

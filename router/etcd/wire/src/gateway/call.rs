@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::answer::{failure, http_status, line, set_json, success};
-use super::messages::{JsonMessageError, JsonMessageReader, too_large};
+use super::messages::{JsonMessageError, JsonMessageReader, refusal, too_large};
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
 use crate::json;
 
@@ -175,7 +175,7 @@ async fn message<I: DeserializeOwned + Default>(
         if error.is::<http_body_util::LengthLimitError>() {
             return too_large(None);
         }
-        Status::invalid_argument(error.to_string())
+        refusal(&*error).unwrap_or_else(|| Status::invalid_argument(error.to_string()))
     })?;
     let message = json::parse(&body.to_bytes()).map_err(Status::invalid_argument)?;
     let metadata = metadata(&head.headers);

@@ -23,7 +23,7 @@ use crate::json;
 pub(super) enum JsonMessageError {
     /// The text is not JSON, or does not match the message type.
     Malformed(String),
-    /// The message exceeds the size limit.
+    /// The message exceeds the size limit, or the budget of its connection.
     TooLarge(Status),
 }
 
@@ -32,6 +32,12 @@ pub(super) fn too_large(length: Option<usize>) -> Status {
     let length = length.map_or_else(|| "max".to_owned(), |length| format!("{length} vs."));
     let text = format!("grpc: received message larger than max ({length} {MAX_MESSAGE_BYTES})");
     Status::resource_exhausted(text)
+}
+
+/// Returns the status with which the server has ended a request body, if that is the cause of the error.
+pub(super) fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Status> {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    causes.find_map(|cause| cause.downcast_ref::<Status>().cloned())
 }
 
 /// A body with several messages: concatenated, or with white space between them.
@@ -96,7 +102,10 @@ impl JsonMessageReader {
                         self.buffer.extend_from_slice(&data);
                     }
                 }
-                Some(Err(_)) => {
+                Some(Err(error)) => {
+                    if let Some(status) = refusal(&error) {
+                        return Some(Err(JsonMessageError::TooLarge(status)));
+                    }
                     self.buffer.clear();
                     self.ended = true;
                     _ = self.gone.take().map(|gone| gone.send(()));

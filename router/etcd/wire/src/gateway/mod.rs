@@ -37,7 +37,7 @@ mod messages;
 pub const MAX_MESSAGE_BYTES: usize = MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES;
 
 /// The maximum body size. Base64 expands three bytes to four, and field names add overhead.
-const MAX_BODY_BYTES: usize = MAX_MESSAGE_BYTES / 3 * 4 + MESSAGE_OVERHEAD_BYTES;
+pub const MAX_BODY_BYTES: usize = MAX_MESSAGE_BYTES / 3 * 4 + MESSAGE_OVERHEAD_BYTES;
 
 /// Returns the per-caller service implementation from the request's extensions, or else the shared one.
 fn of<T: Send + Sync + 'static>(request: &Request, server: &Arc<T>) -> Arc<T> {
