@@ -367,8 +367,9 @@ impl Args {
 /// Parses a duration such as `8`, `8s`, `500ms` or `2m`.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let count: u64 = digits
-        .parse()
+    let count = digits
+        .parse::<u32>()
+        .map(u64::from)
         .map_err(|_| format!("`{text}` is not a duration"))?;
     match &text[digits.len()..] {
         "" | "s" => Ok(Duration::from_secs(count)),
@@ -413,5 +414,11 @@ mod tests {
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         assert!(parse_duration("2h").is_err());
         assert!(parse_duration("s").is_err());
+    }
+
+    #[test]
+    fn fuzz_durations() {
+        caucus_fuzz::Fuzzer::new(["8", "500ms", "2m"])
+            .run_text(|text| parse_duration(text).is_ok());
     }
 }

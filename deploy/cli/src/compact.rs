@@ -85,4 +85,9 @@ mod tests {
             assert!(parse_seconds(text).is_err(), "{text}");
         }
     }
+
+    #[test]
+    fn fuzz_ages() {
+        caucus_fuzz::Fuzzer::new(["90s", "30m", "7d"]).run_text(|text| parse_seconds(text).is_ok());
+    }
 }

@@ -273,4 +273,19 @@ mod tests {
             assert_eq!(is_kept_as_text(content_type), is_text, "{content_type}");
         }
     }
+
+    #[test]
+    fn fuzz_text_encodings() {
+        caucus_fuzz::Fuzzer::new(saved(TEXT)).run(|bytes| {
+            let (mut lines, mut length) = (LineReader::new(bytes), 0);
+            while let Some(line) = futures::FutureExt::now_or_never(lines.next())
+                .unwrap()
+                .unwrap()
+            {
+                length += line.length;
+            }
+            assert_eq!(length, bytes.len());
+            decode(bytes).is_ok()
+        });
+    }
 }

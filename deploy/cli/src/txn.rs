@@ -243,4 +243,16 @@ mod tests {
             assert!(operation(wrong).unwrap_err().contains('`'), "{wrong}");
         }
     }
+
+    #[test]
+    fn fuzz_txn_short_forms() {
+        let corpus = [
+            "count(/b/*) < 3",
+            r#"value(/c(1)) != {"a": [1]}"#,
+            "put /a b c",
+            "increment /n -2",
+        ];
+        caucus_fuzz::Fuzzer::new(corpus)
+            .run_text(|text| compare(text).is_ok() | operation(text).is_ok());
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use caucus_access::ConnectionBudget;
 use caucus_etcd::etcdserverpb::lease_server::Lease;
 use caucus_etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -108,12 +109,15 @@ impl Lease for EtcdServices {
         let shutdown = self.shutdown.clone();
         let tracker = Arc::new(KeepaliveTracker::default());
         let beginning = tracker.clone();
+        let budget = ConnectionBudget::of(request.extensions(), &self.frontend);
         let answers = request
             .into_inner()
             .try_filter(move |request| ready(beginning.begin(request.id)))
             .map_ok(move |request| {
                 let (this, tracker) = (this.clone(), tracker.clone());
+                let charge = budget.request(0);
                 async move {
+                    let _charge = charge.map_err(refused)?;
                     let id = request.id;
                     let answer = this.keep_lease_alive(request).await;
                     tracker.end(id, answer)

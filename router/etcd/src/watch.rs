@@ -15,7 +15,7 @@ use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::time::Duration;
 
-use caucus_access::{PendingProgress, Watches};
+use caucus_access::{BudgetReservation, ConnectionBudget, PendingProgress, Watches};
 use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
 use caucus_etcd::etcdserverpb::watch_server::Watch;
 use caucus_etcd::etcdserverpb::{
@@ -37,8 +37,6 @@ use super::oracle::OracleLoss;
 use super::reply::denied;
 use super::{EtcdServices, RpcResult};
 
-/// The maximum number of watches per stream.
-const WATCHES_MAX: usize = 1 << 20;
 /// The minimum interval between progress notifications for an idle watch, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -61,6 +59,7 @@ impl Watch for EtcdServices {
         let every = self.frontend.spread(every.max(PROGRESS_INTERVAL_MIN));
         let session = EtcdWatchStream {
             watches: self.frontend.watches(),
+            budget: ConnectionBudget::of(request.extensions(), &self.frontend),
             etcd: self.clone(),
             request_stream: Some(request.into_inner()),
             open: HashMap::new(),
@@ -90,6 +89,7 @@ impl Watch for EtcdServices {
 struct EtcdWatchStream {
     etcd: EtcdServices,
     watches: Watches,
+    budget: ConnectionBudget,
     /// The request stream, or `None` after the client has closed it.
     request_stream: Option<Streaming<WatchRequest>>,
     open: HashMap<i64, OpenEtcdWatch>,
@@ -112,6 +112,7 @@ struct EtcdWatchStream {
 struct OpenEtcdWatch {
     wanted: EtcdWatchOptions,
     pace: WatchProgressState,
+    _reservation: BudgetReservation,
 }
 
 impl EtcdWatchStream {
@@ -175,14 +176,13 @@ impl EtcdWatchStream {
             if create.watch_id != 0 && self.open.contains_key(&create.watch_id) {
                 return Err(CancelReason::DuplicateId.to_string());
             }
-            if self.open.len() >= WATCHES_MAX {
-                return Err(format!(
-                    "caucus: a stream may have at most {WATCHES_MAX} watches"
-                ));
-            }
-            Ok(wanted)
+            let reservation = self.budget.watch(create.key.len() + create.range_end.len());
+            Ok((
+                wanted,
+                reservation.map_err(|error| format!("caucus: {}", error.reason))?,
+            ))
         });
-        let wanted = match wanted {
+        let (wanted, _reservation) = match wanted {
             Ok(wanted) => wanted,
             Err(reason) => {
                 self.answers.push_back(WatchResponse {
@@ -225,6 +225,7 @@ impl EtcdWatchStream {
         let open = OpenEtcdWatch {
             wanted,
             pace: WatchProgressState::default(),
+            _reservation,
         };
         self.open.insert(id, open);
         self.answers.push_back(WatchResponse {

@@ -68,3 +68,14 @@ impl UrlCredentials {
         Some(UrlCredentials { name, password })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_endpoint_urls() {
+        let corpus = ["https://ann:p%40ss@[::1]:7400/", "node-1:7400"];
+        caucus_fuzz::Fuzzer::new(corpus).run_text(|text| Address::parse(text).is_ok());
+    }
+}

@@ -207,4 +207,15 @@ mod tests {
             assert_eq!(messages.partial, b"{\"rest");
         }
     }
+
+    #[test]
+    fn fuzz_json_lines() {
+        caucus_fuzz::Fuzzer::new(["{\"a\":\"}\\\"\",\n\"b\":[1]}\n{}\n"]).run(|bytes| {
+            let mut lines = JsonLineSplitter::default();
+            bytes.chunks(7).for_each(|chunk| lines.add(chunk));
+            let whole: usize = lines.whole.iter().map(|line| line.len() + 1).sum();
+            assert_eq!(whole + lines.partial.len(), bytes.len());
+            lines.partial.is_empty()
+        });
+    }
 }

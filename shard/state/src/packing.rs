@@ -200,4 +200,11 @@ mod tests {
         assert!(is_logged(values.packed(&put.value)));
         assert!(!is_logged(values.packed(&put.value.slice(1..))));
     }
+
+    #[test]
+    fn fuzz_packed_values() {
+        let corpus = [pack(b"short"), pack(&b"compressible ".repeat(20))];
+        caucus_fuzz::Fuzzer::new(corpus)
+            .run(|bytes| unpack(&Bytes::copy_from_slice(bytes)).is_some());
+    }
 }

@@ -101,4 +101,12 @@ mod tests {
             r"1.2.840.113549.1.9.1=#1603614062,CN=ann,OU=\ a\=b \#1\ ,O=Müller\, Inc.,C=DE"
         );
     }
+
+    #[test]
+    fn fuzz_certificate_subjects() {
+        let valid = include_bytes!("../testdata/subject.der");
+        caucus_fuzz::Fuzzer::new([valid])
+            .cases(500)
+            .run(|der| rfc2253(&der.into()).is_some());
+    }
 }

@@ -100,6 +100,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-server",
         "activity api backup cli dns engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
     ),
+    (
+        "caucus-fuzz",
+        "api backup engine etcd placement raft recipes ring state zookeeper",
+    ),
     ("caucus", "bench cli import planted recover server"),
     (
         "caucus-tests",
@@ -206,15 +210,16 @@ fn crates_use_only_allowed_dependencies() {
     assert_eq!(seen.len(), ALLOWED_DEPENDENCIES.len(), "{seen:?}");
 }
 
-/// Returns the workspace crates in any dependency table.
+/// Returns the workspace crates in any dependency table. The tests of every crate may use the fuzz harness.
 fn uses(manifest: &toml::Table) -> BTreeSet<String> {
     let tables = ["dependencies", "dev-dependencies", "build-dependencies"];
     let tables = tables
         .iter()
-        .filter_map(|table| manifest.get(*table)?.as_table());
-    let names = tables.flat_map(toml::Table::keys);
+        .filter_map(|table| Some((*table, manifest.get(*table)?.as_table()?)));
+    let names = tables.flat_map(|(table, entries)| entries.keys().map(move |name| (table, name)));
     names
-        .filter_map(|name| Some(name.strip_prefix("caucus-")?.to_owned()))
+        .filter(|(table, name)| (*table, name.as_str()) != ("dev-dependencies", "caucus-fuzz"))
+        .filter_map(|(_, name)| Some(name.strip_prefix("caucus-")?.to_owned()))
         .collect()
 }
 

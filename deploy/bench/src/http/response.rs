@@ -260,4 +260,14 @@ mod tests {
         let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(HEAD_BYTES_MAX));
         assert!(parse(endless.as_bytes()).is_err());
     }
+
+    #[test]
+    fn fuzz_benchmark_responses() {
+        let corpus = [
+            "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok",
+            "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\nfffffffffffffff\r\na",
+            "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2;a\r\nok\r\n0\r\na: b\r\n\r\n",
+        ];
+        caucus_fuzz::Fuzzer::new(corpus).run(|bytes| parse(bytes).is_ok());
+    }
 }

@@ -304,4 +304,20 @@ mod tests {
         assert!(bytes.operation.contains("\"L3D/\""), "{}", bytes.operation);
         assert!(parse(1, "{\"key64\":\"?\",\"value\":1}", &shape).is_err());
     }
+
+    #[test]
+    fn fuzz_import_lines() {
+        let corpus = [
+            r#"{"key": "/a", "value": {"any": ["JSON", 1]}}"#,
+            r#"{"key64": "/w==", "value64": "iVBO", "content_type": "image/png"}"#,
+        ];
+        let rules = [None, Some("key".to_owned())].map(|key_field| KeyRules {
+            key_field,
+            prefix: "/p".to_owned(),
+        });
+        caucus_fuzz::Fuzzer::new(corpus).run_text(|text| {
+            _ = (opens_document(text), parse(1, text, &rules[1]));
+            parse(1, text, &rules[0]).is_ok()
+        });
+    }
 }

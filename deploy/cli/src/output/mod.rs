@@ -105,3 +105,28 @@ pub(crate) fn print_verbatim(bytes: &[u8]) -> Result<(), Fatal> {
         Err(error) => Err(Fatal::failed(format!("standard output: {error}"))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_printed_responses() {
+        let response = r#"{"event":"put","items":[{"key":"/a\u202e","value":{"b":[1.10,null]},"at":"x"}],"revision":7}"#;
+        caucus_fuzz::Fuzzer::new([response, r#""https://ann:secret@host --user ann:secret""#])
+            .run_text(|text| {
+                _ = (
+                    crate::secrets::redact(text),
+                    crate::stream::Message::of(text),
+                );
+                let response = json::value_of(text);
+                _ = (
+                    terminal::parse(&response),
+                    json::pretty(&response),
+                    yaml::text(&response),
+                    table::text(&response),
+                );
+                json::json_of(text).is_some()
+            });
+    }
+}

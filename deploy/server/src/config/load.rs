@@ -399,4 +399,28 @@ mod tests {
         let refused = message(Layers::reference().file(&path));
         assert!(refused.contains("line 2: not UTF-8"), "{refused}");
     }
+
+    /// The corpus assigns every field of the reference file.
+    #[test]
+    fn fuzz_configuration() {
+        let reference = Layers::reference()
+            .assignment("node.id=1")
+            .unwrap()
+            .read()
+            .unwrap();
+        let mut corpus = Vec::new();
+        for (section, fields) in &Layers::of(reference.clone()).merged {
+            let fields = fields.as_table().unwrap().iter();
+            corpus.extend(fields.map(|(name, value)| format!("{section}.{name}={value}")));
+        }
+        caucus_fuzz::Fuzzer::new(corpus)
+            .cases(200)
+            .run_text(|text| {
+                let (name, value) = text.split_once('=').unwrap_or((text, ""));
+                let variable = format!("CAUCUS_{}", name.replace('.', "_").to_uppercase());
+                _ = Layers::of(reference.clone()).environment([(variable, value.to_owned())]);
+                let layers = Layers::of(reference.clone()).assignment(text);
+                layers.and_then(Layers::check_with_warnings).is_ok()
+            });
+    }
 }

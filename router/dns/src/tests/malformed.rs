@@ -47,7 +47,7 @@ fn random_byte(rng: &mut Rng) -> u8 {
         .unwrap()
 }
 
-/// Returns a query that may have a random EDNS option, with up to three mutations.
+/// Returns a query that may have a random EDNS option.
 fn random_packet(rng: &mut Rng) -> Vec<u8> {
     let names = [
         "web.service",
@@ -65,44 +65,37 @@ fn random_packet(rng: &mut Rng) -> Vec<u8> {
         packet.extend([4 + length, 0, rng.u8(..16), 0, length]);
         packet.extend((0..length).map(|_| random_byte(rng)));
     }
-    for _ in 0..rng.usize(..4) {
-        let at = rng.usize(..packet.len());
-        match rng.u8(..8) {
-            0 => packet.truncate(at + 1),
-            1 => packet.insert(at, random_byte(rng)),
-            2 => packet.extend(packet[at..].repeat(rng.usize(..5))),
-            _ => packet[at] = random_byte(rng),
-        }
-    }
     packet
 }
 
 #[test]
-fn fuzzed_packets_get_a_valid_response_or_none() {
-    let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let mut rng = Rng::with_seed(seed);
+fn fuzz_dns_queries() {
+    let mut rng = Rng::with_seed(1);
+    let corpus = (0..200).map(|_| random_packet(&mut rng));
     let server = Server::new(100);
     server.register_many("web", 3);
     let mut codes = std::collections::BTreeSet::new();
-    for _ in 0..50_000 {
-        let packet = random_packet(&mut rng);
-        let response = server.responder.respond(&packet, Transport::Udp);
-        let is_query = packet.len() >= 12 && packet[2] < 0x80;
-        assert_eq!(response.is_some(), is_query, "{packet:?}");
-        let Some(bytes) = response else { continue };
-        let response =
-            Message::from_vec(&bytes).unwrap_or_else(|error| panic!("{error}: {packet:?}"));
-        assert_eq!(bytes[..2], packet[..2]);
-        assert_eq!(response.metadata.message_type, MessageType::Response);
-        // An error response must not amplify traffic.
-        let limit = if response.metadata.authoritative {
-            1232
-        } else {
-            packet.len()
-        };
-        assert!(bytes.len() <= limit, "{packet:?}");
-        codes.insert(u16::from(response.metadata.response_code));
-    }
+    caucus_fuzz::Fuzzer::new(corpus)
+        .cases(20_000)
+        .run(|packet| {
+            let response = server.responder.respond(packet, Transport::Udp);
+            let is_query = packet.len() >= 12 && packet[2] < 0x80;
+            assert_eq!(response.is_some(), is_query, "{packet:?}");
+            let Some(bytes) = response else { return false };
+            let response =
+                Message::from_vec(&bytes).unwrap_or_else(|error| panic!("{error}: {packet:?}"));
+            assert_eq!(bytes[..2], packet[..2]);
+            assert_eq!(response.metadata.message_type, MessageType::Response);
+            // An error response must not amplify traffic.
+            let limit = if response.metadata.authoritative {
+                1232
+            } else {
+                packet.len()
+            };
+            assert!(bytes.len() <= limit, "{packet:?}");
+            codes.insert(u16::from(response.metadata.response_code));
+            true
+        });
     // The cases reach NOERROR, FORMERR, NXDOMAIN, NOTIMP, REFUSED and BADVERS.
     assert_eq!(Vec::from_iter(codes), [0, 1, 3, 4, 5, 16]);
 }

@@ -1,8 +1,8 @@
-//! Fuzzes the server with corrupted requests. The node must respond or close the connection, and keep serving.
+//! Fuzzes the client port. The server must respond or close the connection, and keep serving.
 //!
-//! The seed corpus consists of valid requests: every operation in the OpenAPI document with its example and parameters,
-//! and etcd calls over HTTP/1.1 and HTTP/2. `FUZZ_SECONDS=3600` runs for that long, with a new seed for each request. A
-//! failure prints its seed, and `FUZZ_SEED` starts from it.
+//! The corpus has every operation of the OpenAPI document with its example and parameters, and etcd calls over the gateway
+//! and gRPC. The server runs on the test's thread, so that the limits of the harness apply to it. It has no placement
+//! group, so etcd calls are decoded and validated, but not executed.
 
 use std::panic::PanicHookInfo;
 use std::sync::{Mutex, Once};
@@ -13,23 +13,18 @@ use caucus_api::backup::{Deleted, Entry, Kind, MEDIA_TYPE};
 use caucus_api::shard::{Item, Record};
 use caucus_etcd::etcdserverpb as pb;
 use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use fastrand::Rng;
+use caucus_fuzz::Fuzzer;
 use prost::Message;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
 
 use crate::support::FrontendServer;
 
-/// The default seed, which makes runs reproducible.
-const SEED: u64 = 1;
-const CONNECTIONS: u64 = 300;
 /// A generous timeout for the server to respond or disconnect after the client has sent everything.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
-/// The time to keep reading once a response has started.
-const REST_MAX: Duration = Duration::from_secs(2);
+/// The number of times that the server may run before the client closes its side, which cancels the request.
+const TURNS: usize = 12;
 
 /// The panics that occurred outside test code.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -61,6 +56,21 @@ fn http1(method: &str, target: &str, content_type: &str, body: &[u8]) -> Vec<u8>
         );
     }
     [request.as_bytes(), b"\r\n", body].concat()
+}
+
+/// Gives a request the length of its actual body.
+fn with_length(request: &[u8]) -> Vec<u8> {
+    let end = request.windows(4).position(|end| end == b"\r\n\r\n");
+    let Some((head, body)) = end.map(|end| (&request[..end + 2], &request[end + 4..])) else {
+        return request.to_vec();
+    };
+    let lines = head.split_inclusive(|byte| *byte == b'\n');
+    let mut lines: Vec<_> = lines
+        .filter(|line| !line.starts_with(b"content-length"))
+        .collect();
+    let length = format!("content-length: {}\r\n\r\n", body.len());
+    lines.extend([length.as_bytes(), body]);
+    lines.concat()
 }
 
 /// Returns a valid value for a parameter, based on its schema.
@@ -115,7 +125,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the client bytes of an HTTP/2 connection with one gRPC call.
-fn grpc(path: &str, message: &impl Message) -> Vec<u8> {
+fn grpc(path: &str, message: &[u8]) -> Vec<u8> {
     const END_HEADERS: u8 = 4;
     const END_STREAM: u8 = 1;
     let mut headers = Vec::new();
@@ -135,20 +145,23 @@ fn grpc(path: &str, message: &impl Message) -> Vec<u8> {
             headers.extend(text.as_bytes());
         }
     }
-    let message = message.encode_to_vec();
     let length = u32::try_from(message.len()).expect("the message length fits in u32");
-    let message = [&[0], &length.to_be_bytes()[..], &message].concat();
+    let message = [&[0], &length.to_be_bytes()[..], message].concat();
     [
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         frame(4, 0, 0, &[]),
         frame(1, END_HEADERS, 1, &headers),
-        frame(0, END_STREAM, 1, &message),
+        message
+            .chunks(16 << 10)
+            .flat_map(|piece| frame(0, 0, 1, piece))
+            .collect(),
+        frame(0, END_STREAM, 1, &[]),
     ]
     .concat()
 }
 
-/// Adds etcd calls to the corpus.
-fn of_etcd(into: &mut Vec<Vec<u8>>) {
+/// Returns the paths and messages of gRPC calls.
+fn calls() -> [(&'static str, Vec<u8>); 5] {
     let key = || b"a".as_slice().into();
     let put = pb::PutRequest {
         key: key(),
@@ -183,13 +196,17 @@ fn of_etcd(into: &mut Vec<Vec<u8>>) {
         })),
     };
     let grant = pb::LeaseGrantRequest { ttl: 9, id: 7 };
-    into.extend([
-        grpc("/etcdserverpb.KV/Put", &put),
-        grpc("/etcdserverpb.KV/Range", &range),
-        grpc("/etcdserverpb.KV/Txn", &txn),
-        grpc("/etcdserverpb.Watch/Watch", &watch),
-        grpc("/etcdserverpb.Lease/LeaseGrant", &grant),
-    ]);
+    [
+        ("/etcdserverpb.KV/Put", put.encode_to_vec()),
+        ("/etcdserverpb.KV/Range", range.encode_to_vec()),
+        ("/etcdserverpb.KV/Txn", txn.encode_to_vec()),
+        ("/etcdserverpb.Watch/Watch", watch.encode_to_vec()),
+        ("/etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec()),
+    ]
+}
+
+/// Adds gateway calls to the corpus.
+fn of_gateway(into: &mut Vec<Vec<u8>>) {
     for (path, body) in [
         ("/v3/kv/put", r#"{"key": "YQ==", "value": "YQ=="}"#),
         (
@@ -237,106 +254,100 @@ async fn good_requests(server: &FrontendServer) -> Vec<Vec<u8>> {
         }
     }
     assert!(found.len() > 100, "{}", found.len());
-    of_etcd(&mut found);
+    for header in [
+        "if-match: \"1\", W/\"2\"",
+        "if-none-match: *",
+        "accept: application/x-ndjson; q=0.9, */*",
+        "idempotency-key: a",
+        "last-event-id: 7",
+        "origin: http://a",
+        "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+        "content-type: text/plain; charset=\"utf-8\"",
+    ] {
+        for line in ["GET /v1/kv/%2Fa", "PUT /v1/kv/%2Fa", "GET /v1/watch?key=a"] {
+            found.push(format!("{line} HTTP/1.1\r\nhost: a\r\n{header}\r\n\r\n").into());
+        }
+    }
+    of_gateway(&mut found);
     of_backups(&mut found);
     found
 }
 
-/// Applies a few random mutations.
-fn corrupt(bytes: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut Rng) {
-    const NUMBERS: [&str; 6] = [
-        "0",
-        "-1",
-        "4294967296",
-        "18446744073709551615",
-        "1e999",
-        "00",
-    ];
-    for _ in 0..rng.usize(1..=4) {
-        let from = rng.usize(0..=bytes.len());
-        let to = rng.usize(from..=bytes.len().min(from + 16));
-        match rng.u8(0..7) {
-            0 => bytes[from..to]
-                .iter_mut()
-                .for_each(|byte| *byte ^= 1 << rng.u8(0..8)),
-            1 => bytes[from..to]
-                .iter_mut()
-                .for_each(|byte| *byte = rng.u8(..)),
-            2 => drop(bytes.drain(from..to)),
-            3 => {
-                let again = bytes[from..to].repeat(rng.usize(1..100));
-                drop(bytes.splice(from..from, again));
-            }
-            4 => {
-                let number = NUMBERS[rng.usize(..NUMBERS.len())].bytes();
-                let is_digit = |byte: &u8| byte.is_ascii_digit();
-                if let Some(at) = bytes[from..].iter().position(is_digit) {
-                    drop(bytes.splice(from + at..=from + at, number));
-                }
-            }
-            5 => bytes.truncate(from),
-            _ => {
-                let other = &others[rng.usize(..others.len())];
-                let begin = rng.usize(..other.len());
-                drop(bytes.splice(from..to, other[begin..].iter().copied()));
-            }
-        }
-    }
-}
-
-/// Sends the bytes, half-closes the connection and reads the response for a limited time, because a watch never ends.
-async fn send(server: &FrontendServer, bytes: &[u8]) {
+/// Sends the bytes, half-closes the connection, and waits until the server responds or closes it. Returns whether the
+/// response had started before the half-close.
+async fn send(server: &FrontendServer, bytes: &[u8]) -> bool {
     let mut stream = TcpStream::connect(server.addr())
         .await
         .expect("failed to connect to the server");
+    // A long run would otherwise exhaust the ports with connections in TIME_WAIT.
+    rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).expect("a socket");
     // The server may reject the request and close the connection early.
-    if stream.write_all(bytes).await.is_err() || stream.shutdown().await.is_err() {
-        return;
+    if stream.write_all(bytes).await.is_err() {
+        return false;
     }
-    let mut first = [0];
-    if matches!(stream.read(&mut first).await, Ok(1)) {
-        let mut rest = Vec::new();
-        let mut stream = stream.take(ANSWER_BYTES_MAX);
-        _ = tokio::time::timeout(REST_MAX, stream.read_to_end(&mut rest)).await;
+    for _ in 0..TURNS {
+        tokio::task::yield_now().await;
     }
+    let mut start = [0; 256];
+    let length = stream.try_read(&mut start).unwrap_or(0);
+    if length == 0 && stream.shutdown().await.is_ok() {
+        _ = stream.read(&mut [0]).await;
+    }
+    let is_headers_frame = |head: &[u8]| matches!(head, [1, 4 | 5, 0, 0, 0, 1]);
+    start.starts_with(b"HTTP/1.1 2") || start.windows(6).any(is_headers_frame)
 }
 
-fn number(variable: &str) -> Option<u64> {
-    let given = std::env::var(variable).ok()?;
-    Some(given.parse().expect("a number"))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn corrupted_requests_cause_no_panic_or_hang() {
+/// Runs a fuzzer whose inputs `frame` converts to the bytes of a connection.
+fn run(corpus: impl FnOnce(Vec<Vec<u8>>) -> Vec<Vec<u8>>, frame: impl Fn(&[u8]) -> Vec<u8>) {
     note_panics();
-    let server = FrontendServer::open().await;
-    let good = good_requests(&server).await;
-    let seconds = number("FUZZ_SECONDS");
-    let first = number("FUZZ_SEED").unwrap_or(SEED);
-    let (begun, mut seed) = (Instant::now(), first);
-    loop {
-        let continues = match seconds {
-            Some(seconds) => begun.elapsed().as_secs() < seconds,
-            None => seed < first + CONNECTIONS,
-        };
-        if !continues {
-            break;
-        }
-        let mut rng = Rng::with_seed(seed);
-        let mut bytes = good[rng.usize(..good.len())].clone();
-        corrupt(&mut bytes, &good, &mut rng);
-        let sent = tokio::time::timeout(ANSWER_MAX, send(&server, &bytes)).await;
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().expect("a runtime");
+    let server = runtime.block_on(FrontendServer::open());
+    let corpus = corpus(runtime.block_on(good_requests(&server)));
+    let mut handled = 0;
+    Fuzzer::new(corpus).cases(300).run(|input| {
+        let bytes = frame(input);
+        let sending = async { tokio::time::timeout(ANSWER_MAX, send(&server, &bytes)).await };
+        handled += u64::from(runtime.block_on(sending).expect("the server responds"));
         let panics = std::mem::take(&mut *PANICS.lock().expect("a list"));
-        assert!(
-            sent.is_ok() && panics.is_empty(),
-            "seed {seed}: {panics:?}, answered: {}\n{}",
-            sent.is_ok(),
-            bytes.escape_ascii()
-        );
-        seed += 1;
-    }
-    assert_eq!(server.client().await.get("/healthz").await.status, 200);
-    server.close().await;
+        assert!(panics.is_empty(), "{panics:?}");
+        true
+    });
+    assert!(handled > 0, "no request reached a handler");
+    runtime.block_on(async {
+        assert_eq!(server.client().await.get("/healthz").await.status, 200);
+        server.close().await;
+    });
+}
+
+#[test]
+fn fuzz_http1_requests() {
+    // Half of the requests keep a length that may be wrong.
+    let frame = |request: &[u8]| match request.len() % 2 {
+        0 => with_length(request),
+        _ => request.to_vec(),
+    };
+    run(|requests| requests, frame);
+}
+
+#[test]
+fn fuzz_http2_connections() {
+    let connections = calls().map(|(path, message)| grpc(path, &message));
+    run(|_| connections.into(), <[u8]>::to_vec);
+}
+
+/// The first byte of an input selects the method.
+#[test]
+fn fuzz_grpc_messages() {
+    let numbered = (0..).zip(calls());
+    let corpus = numbered.map(|(number, (_, message))| [vec![number], message].concat());
+    run(
+        |_| corpus.collect(),
+        |input| {
+            let (number, message) = input.split_first().unwrap_or((&0, &[]));
+            grpc(calls()[usize::from(*number) % calls().len()].0, message)
+        },
+    );
 }
 
 /// An idle watch would otherwise wait forever.

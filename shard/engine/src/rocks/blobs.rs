@@ -219,3 +219,38 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
     let masked = crc32c::crc32c(bytes).rotate_right(15);
     masked.wrapping_add(0xa282_ead8).to_le_bytes()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The input is the head and the content of a record, and receives valid checksums.
+    #[test]
+    fn fuzz_blob_files() {
+        let valid = [
+            &1_u64.to_le_bytes()[..],
+            &2_u64.to_le_bytes(),
+            &[0; 8],
+            b"kvv",
+        ]
+        .concat();
+        caucus_fuzz::Fuzzer::new([valid]).run(|bytes| {
+            _ = BlobFile::parse(&String::from_utf8_lossy(bytes));
+            let (head, content) = bytes.split_at(bytes.len().min(24));
+            let mut file = HEADER_START.to_vec();
+            file.resize(HEADER_BYTES, 0);
+            let footer = [0; 28];
+            for part in [
+                head,
+                &checksum(head),
+                &checksum(content),
+                content,
+                &footer,
+                &checksum(&footer),
+            ] {
+                file.extend_from_slice(part);
+            }
+            matches!(find_defect(&file[..], 1), Ok(None))
+        });
+    }
+}

@@ -143,4 +143,14 @@ mod tests {
             assert_eq!(is_refused(), refused, "{name} {bytes}");
         }
     }
+
+    /// The input receives a valid checksum.
+    #[test]
+    fn fuzz_manifest_marks() {
+        caucus_fuzz::Fuzzer::new(["MANIFEST-000005 1234"]).run_text(|text| {
+            _ = Length::parse(text);
+            let mark = format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()));
+            Length::parse(&mark).is_some_and(|length| length.number().is_some())
+        });
+    }
 }

@@ -231,4 +231,13 @@ mod tests {
         let full = record(BLOCK_BYTES - HEADER_BYTES - 5);
         assert!(stays(&[&[&full[..], &[0; 5], &record(10)].concat()]));
     }
+
+    #[test]
+    fn fuzz_wal_files() {
+        caucus_fuzz::Fuzzer::new([[record(9), record(20), vec![0; 30]].concat()]).run(|bytes| {
+            let gap = zeros(bytes);
+            assert!(gap.map_or(link(bytes), |at| at + HEADER_BYTES) <= bytes.len());
+            gap.is_some()
+        });
+    }
 }

@@ -71,7 +71,7 @@ impl StoredReplica {
     /// node's synced mark, which records the commit index.
     pub fn extent(&self, store: &dyn Reader, marks: Option<&Path>) -> Result<LogExtent, Error> {
         let state = applied::read(store, self.state)?;
-        let applied = state.last.map_or(0, |last| last.index + 1);
+        let applied = state.last.map_or(0, |last| last.index.saturating_add(1));
         let mut extent = LogExtent {
             start: applied,
             applied,
@@ -95,7 +95,7 @@ impl StoredReplica {
         extent: &mut LogExtent,
     ) -> Result<(), Error> {
         let purged: Option<Purged> = self.meta(store, META_PURGED)?;
-        let start = purged.map_or(0, |purged| purged.log_id.index + 1);
+        let start = purged.map_or(0, |purged| purged.log_id.index.saturating_add(1));
         if start > extent.applied {
             return Err(corrupt("the log begins after the end of the state"));
         }
@@ -140,7 +140,10 @@ impl StoredReplica {
         let Some(mark) = marks.get(self.group, self.replica) else {
             return Ok(());
         };
-        extent.committed = (mark.committed + 1).clamp(extent.applied, extent.end);
+        extent.committed = mark
+            .committed
+            .saturating_add(1)
+            .clamp(extent.applied, extent.end);
         extent.has_diverged = mark.last == Some(crate::quarantine::DIVERGED);
         let term = extent.term;
         let last = extent.end.checked_sub(1).map(|index| LogId { term, index });

@@ -61,32 +61,29 @@ fn entries() -> Vec<Vec<u8>> {
     ]
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1_000) })]
-
-    #[test]
-    fn decoding_corrupt_entries_and_messages_does_not_panic(which in 0..4_usize, damage in damage(), random in prop::collection::vec(any::<u8>(), 0..60)) {
-        for bytes in [corrupted(entries()[which].clone(), &damage), random] {
-            let bytes = &bytes[..];
-            if let Ok(entry) = wire::WireEntry::decode(bytes) {
-                // The entry must round-trip, because it is forwarded to other replicas.
-                let entry = types::Entry::from(entry);
-                let again = wire::WireEntry::from(&entry);
-                prop_assert_eq!(types::Entry::from(again), entry);
-            }
-            if let Ok(applied) = Applied::decode(bytes) {
-                let _ = applied.meta();
-            }
-            let _ = wire::AppendRequest::decode(bytes).map(|request| {
-                request.entries.into_iter().map(types::Entry::from).collect::<Vec<_>>()
-            });
-            let _ = wire::VoteRequest::decode(bytes).map(|request| types::Vote::from(request.vote));
-            let _ = wire::ReadIndexRequest::decode(bytes);
-            let _ = (wire::To::decode(bytes), wire::BlankAnswer::decode(bytes));
-            let _ = wire::TransferRequest::decode(bytes);
-            let _ = wire::SnapshotChunk::decode(bytes);
+#[test]
+fn fuzz_raft_messages() {
+    caucus_fuzz::Fuzzer::new(entries()).run(|bytes| {
+        let entry = wire::WireEntry::decode(bytes).map(types::Entry::from);
+        if let Ok(entry) = &entry {
+            // The entry must round-trip, because it is forwarded to other replicas.
+            assert_eq!(&types::Entry::from(wire::WireEntry::from(entry)), entry);
         }
-    }
+        let applied = Applied::decode(bytes).map(|applied| applied.meta());
+        let _ = wire::AppendRequest::decode(bytes).map(|request| {
+            request
+                .entries
+                .into_iter()
+                .map(types::Entry::from)
+                .collect::<Vec<_>>()
+        });
+        let _ = wire::VoteRequest::decode(bytes).map(|request| types::Vote::from(request.vote));
+        let _ = wire::ReadIndexRequest::decode(bytes);
+        let _ = (wire::To::decode(bytes), wire::BlankAnswer::decode(bytes));
+        let _ = wire::TransferRequest::decode(bytes);
+        let _ = wire::SnapshotChunk::decode(bytes);
+        entry.is_ok() || applied.is_ok()
+    });
 }
 
 proptest! {

@@ -4,6 +4,7 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
+use caucus_fuzz::Fuzzer;
 use caucus_zookeeper::Acl;
 use caucus_zookeeper::jute::Jute;
 use caucus_zookeeper::operation::{CREATE, DELETE, ERROR, SET_DATA};
@@ -308,4 +309,58 @@ fn inconsistent_trees_are_refused() {
         dir.put("snapshot.0", &snapshot(&[ROOT, znode]))
             .fails(&[why]);
     }
+}
+
+/// The input is tried as a whole log, and as a transaction with a valid checksum.
+#[test]
+fn fuzz_zookeeper_logs() {
+    let bodies = [
+        create("/a", 1, true),
+        multi(&[create("/a", 1, false), delete("/a")]),
+        (
+            SET_DATA,
+            jute!(text("/"), text("set"), 1i32, DIGEST_VERSION, 5i64),
+        ),
+        (CLOSE_SESSION, jute!(vec![text("/a")])),
+    ];
+    let transaction =
+        |(kind, body): &Body| [jute!(SESSION, 1i32, 1i64, 1000i64, *kind), body.clone()].concat();
+    let corpus = bodies.iter().map(transaction).chain([log(1, &bodies[1..])]);
+    let dir = DataDirFixture::new();
+    Fuzzer::new(corpus).cases(1000).run(|bytes| {
+        let checksum = i64::from(adler2::adler32_slice(bytes));
+        let record = jute!(checksum, Some(Bytes::copy_from_slice(bytes)));
+        let framed = [log(1, &[]), record, b"B".to_vec()].concat();
+        dir.put("log.1", bytes).load().is_ok() | dir.put("log.1", &framed).load().is_ok()
+    });
+}
+
+/// The input receives a valid checksum.
+#[test]
+fn fuzz_zookeeper_snapshots() {
+    let trailer_bytes = jute!(0i64, text("/")).len();
+    let valid = snapshot(&[("", 0, 0, 1, -1), ("/x", 0, 0, 0, -1)]);
+    let dir = DataDirFixture::new();
+    dir.put("log.1", &three_creates().0);
+    Fuzzer::new([&valid[..valid.len() - trailer_bytes]]).run(|bytes| {
+        let trailer = jute!(i64::from(adler2::adler32_slice(bytes)), text("/"));
+        dir.put("snapshot.0", &[bytes, &trailer].concat())
+            .load()
+            .is_ok()
+    });
+}
+
+#[test]
+fn fuzz_snappy_streams() {
+    let block = snap::raw::Encoder::new()
+        .compress_vec(&snapshot(&[ROOT]))
+        .unwrap();
+    let blocks = jute!(Some(Bytes::from(block))).repeat(2);
+    let valid = [&b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01"[..], &blocks].concat();
+    Fuzzer::new([valid]).run(|bytes| {
+        let reader = super::snappy::SnappyReader::new(bytes);
+        reader
+            .and_then(|mut reader| std::io::copy(&mut reader, &mut std::io::sink()))
+            .is_ok()
+    });
 }

@@ -89,3 +89,38 @@ pub(super) fn run(jobs: &[Job], deadline: Instant) -> Result<(), Error> {
         false => Err(Error::SchemaViolation(violations)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An input is a schema, and on the next line a value.
+    #[test]
+    fn fuzz_config_schemas() {
+        let corpus = [
+            "{\"properties\": {\"a\": {\"$ref\": \"#/$defs/b%20c\"}}, \"$defs\": {\"b c\": {\"minimum\": 1}}}\n{\"a\": 2}",
+            "{\"items\": {\"anyOf\": [{\"pattern\": \"^[a-z]{1,9}\\\\d+$\"}, {\"enum\": [1, null]}]}}\n[\"a1\", 1]",
+        ];
+        let is_valid = |text: &str| {
+            let (schema, value) = text.split_once('\n').unwrap_or((text, "1"));
+            let path = Path::parse("app/a").expect("a path");
+            let record = Record {
+                value: value.to_owned().into(),
+                content_type: "application/json".to_owned(),
+                ..Record::default()
+            };
+            let job = Job {
+                path: path.clone(),
+                schema: schema.to_owned().into(),
+                values: vec![(path, record)],
+            };
+            run(&[job], Instant::now() + Duration::from_secs(3600)).is_ok()
+        };
+        let fuzzer = caucus_fuzz::Fuzzer::new(corpus)
+            .cases(300)
+            .cpu_max(TIME_LIMIT);
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+        let fuzzing = thread.spawn(move || fuzzer.run_text(is_valid));
+        fuzzing.expect("a thread").join().expect("no case fails");
+    }
+}

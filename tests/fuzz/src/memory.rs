@@ -1,0 +1,74 @@
+//! The allocator of every test binary that uses this crate. It measures the peak memory of the case on the current thread.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+/// A case that exceeds its limit by this much ends the process, before it can exhaust the machine.
+const EXCESS_BYTES_MAX: isize = 512 << 20;
+
+#[derive(Clone, Copy)]
+struct CaseMemory {
+    seed: Option<u64>,
+    bytes: isize,
+    peak_bytes: isize,
+    bytes_max: isize,
+}
+
+thread_local! {
+    static CASE: Cell<Option<CaseMemory>> = const { Cell::new(None) };
+}
+
+pub(crate) fn begin(seed: Option<u64>, bytes_max: usize) {
+    CASE.set(Some(CaseMemory {
+        seed,
+        bytes: 0,
+        peak_bytes: 0,
+        bytes_max: bytes_max.cast_signed(),
+    }));
+}
+
+/// Returns the peak since [`begin`].
+pub(crate) fn end() -> usize {
+    CASE.take()
+        .map_or(0, |case| case.peak_bytes.cast_unsigned())
+}
+
+fn count(freed: usize, allocated: usize) {
+    let Some(mut case) = CASE.take() else { return };
+    let change = allocated.cast_signed() - freed.cast_signed();
+    case.bytes = case.bytes.saturating_add(change);
+    case.peak_bytes = case.peak_bytes.max(case.bytes);
+    if case.bytes > case.bytes_max + EXCESS_BYTES_MAX {
+        crate::abort(case.seed, "allocates far more than its limit");
+    }
+    CASE.set(Some(case));
+}
+
+struct CountingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+#[allow(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
+// SAFETY: each method passes its arguments unchanged to the system allocator, and `count` never unwinds.
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count(0, layout.size());
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count(0, layout.size());
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        count(layout.size(), bytes);
+        unsafe { System.realloc(pointer, layout, bytes) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        count(layout.size(), 0);
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
