@@ -2,10 +2,8 @@
 
 use std::pin::Pin;
 
-use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
-use caucus_etcd::check::SESSION_TTL_S;
 use caucus_etcd::v3electionpb::election_server::Election;
 use caucus_etcd::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -14,13 +12,13 @@ use caucus_etcd::v3electionpb::{
 use caucus_etcd::{Refusal, check};
 use caucus_recipes::elections::{self, Observer};
 use caucus_recipes::queue::{HoldMode, WaitQueue};
+use caucus_router::{Outcome, Reason};
 use futures::Stream;
 use futures::stream::unfold;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::lease::not_leased;
-use super::lock::{ended, queue};
+use super::lock::queue;
 use super::reply::{self, refused};
 use super::{EtcdServices, RpcResult};
 use crate::metrics::EtcdCall;
@@ -90,22 +88,10 @@ impl EtcdServices {
     async fn run_campaign(
         &self,
         request: CampaignRequest,
-        (deadline, until): (Instant, Option<Instant>),
+        deadlines: (Instant, Option<Instant>),
     ) -> Result<CampaignResponse, Status> {
-        let queue = candidates(&request.name);
-        let put = put_of(request.value.clone());
-        let entered = self.enter(&queue, request.lease, put, deadline).await?;
-        let (mut attempt, seen) = entered;
-        if attempt.value != request.value {
-            // The client was already a candidate, with a different value.
-            let steps = TxnBuilder::new()
-                .if_created(&attempt.key, attempt.created)
-                .put_under_same_lease(&attempt.key, put_of(request.value));
-            let done = self.frontend.execute(steps, None, deadline).await;
-            done.map_err(refused)?;
-        }
-        let revision = attempt.wait(&queue, seen, until).await.map_err(ended)?;
-        let held = attempt.keep(revision);
+        let (queue, value) = (candidates(&request.name), Some(request.value));
+        let held = self.hold(&queue, request.lease, value, deadlines).await?;
         let leader = LeaderKey {
             name: request.name,
             key: held.key,
@@ -113,7 +99,7 @@ impl EtcdServices {
             lease: held.lease as i64,
         };
         Ok(CampaignResponse {
-            header: Some(self.header(revision)),
+            header: Some(self.header(held.revision)),
             leader: Some(leader),
         })
     }
@@ -126,30 +112,28 @@ impl EtcdServices {
         check::proclaim(&request).map_err(Refusal::relayed)?;
         self.learn_term(deadline).await?;
         let leader = request.leader.unwrap_or_default();
-        let mut put = put_of(request.value);
-        put.lease = match leader.lease {
-            0 => {
-                let granted = self
-                    .frontend
-                    .grant(None, SESSION_TTL_S as u64, None, deadline);
-                granted.await.map_err(not_leased)?.id
-            }
-            lease => lease as u64,
-        };
         let steps = TxnBuilder::new().if_created(&leader.key, created(&leader)?);
+        let lease = self.session(leader.lease, deadline).await?;
+        let put = Put {
+            value: request.value,
+            lease,
+            ..Put::default()
+        };
         let steps = steps.put(&leader.key, put);
-        let done = self.frontend.execute(steps, None, deadline);
-        let done = done.await.map_err(|error| match error.reason {
-            caucus_router::Reason::LeaseNotFound => Refusal::LeaseNotFound.relayed(),
-            _ => refused(error),
-        })?;
-        match (done.held, done.problem) {
-            (_, Some(_)) => Err(Refusal::LeaseNotFound.relayed()),
-            (false, None) => Err(Refusal::ElectionNotLeader.relayed()),
-            (true, None) => Ok(ProclaimResponse {
-                header: Some(self.header(done.revision)),
-            }),
-        }
+        let refusal = match self.frontend.execute(steps, None, deadline).await {
+            Ok(done) if done.problem.is_some() => Refusal::LeaseNotFound.relayed(),
+            Ok(done) if !done.held => Refusal::ElectionNotLeader.relayed(),
+            Ok(done) => {
+                let header = Some(self.header(done.revision));
+                return Ok(ProclaimResponse { header });
+            }
+            // The leader's key may be attached to the lease.
+            Err(error) if error.outcome == Outcome::Unknown => return Err(refused(error)),
+            Err(error) if error.reason == Reason::LeaseNotFound => Refusal::LeaseNotFound.relayed(),
+            Err(error) => refused(error),
+        };
+        self.end_session(leader.lease, lease).await;
+        Err(refusal)
     }
 
     async fn current_leader(
@@ -191,13 +175,6 @@ impl EtcdServices {
 
 fn candidates(name: &[u8]) -> WaitQueue {
     queue(name, |_| HoldMode::Exclusive)
-}
-
-fn put_of(value: Bytes) -> Put {
-    Put {
-        value,
-        ..Put::default()
-    }
 }
 
 /// Returns the leader key's creation revision. Zero is rejected, because a comparison with zero would match a missing

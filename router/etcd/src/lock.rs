@@ -1,6 +1,7 @@
 //! The Lock service, used by `etcdctl lock` and by clients without their own lock recipe.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::WriteAction;
@@ -9,9 +10,11 @@ use caucus_etcd::check::SESSION_TTL_S;
 use caucus_etcd::v3lockpb::lock_server::Lock;
 use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use caucus_etcd::{Refusal, check};
-use caucus_recipes::queue::{AttemptFailure, HoldMode, QueueAttempt, QueueEntry, WaitQueue};
+use caucus_recipes::queue::{
+    AttemptFailure, HeldEntry, HoldMode, QueueAttempt, QueueEntry, WaitQueue,
+};
 use caucus_ring::Revision;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
@@ -19,6 +22,9 @@ use super::lease::not_leased;
 use super::reply::refused;
 use super::{EtcdServices, RpcResult, client_timeout};
 use crate::metrics::EtcdCall;
+
+/// A wait ends at most this long before the client's deadline, so that the entry is gone when the client times out.
+const WITHDRAWAL_MARGIN_MAX: Duration = Duration::from_millis(250);
 
 #[tonic::async_trait]
 impl Lock for EtcdServices {
@@ -39,16 +45,13 @@ impl EtcdServices {
     async fn take_lock(
         &self,
         request: LockRequest,
-        (deadline, until): (Instant, Option<Instant>),
+        deadlines: (Instant, Option<Instant>),
     ) -> Result<LockResponse, Status> {
-        let put = Put::default();
         let queue = queue(&request.name, |_| HoldMode::Exclusive);
-        let entered = self.enter(&queue, request.lease, put, deadline).await?;
-        let (mut attempt, seen) = entered;
-        let revision = attempt.wait(&queue, seen, until).await.map_err(ended)?;
+        let held = self.hold(&queue, request.lease, None, deadlines).await?;
         Ok(LockResponse {
-            header: Some(self.header(revision)),
-            key: attempt.keep(revision).key,
+            header: Some(self.header(held.revision)),
+            key: held.key,
         })
     }
 
@@ -65,33 +68,67 @@ impl EtcdServices {
         })
     }
 
-    /// Enqueues a key attached to a lease. Lease 0 grants a new lease.
-    pub(super) async fn enter(
+    /// Enqueues a key attached to a lease, and waits until it is first. Lease 0 grants a new lease. `value` replaces
+    /// the value of an existing key.
+    pub(super) async fn hold(
         &self,
         queue: &WaitQueue,
-        lease: i64,
-        mut put: Put,
-        deadline: Instant,
-    ) -> Result<(QueueAttempt, caucus_recipes::queue::QueueSnapshot), Status> {
+        requested_lease: i64,
+        value: Option<Bytes>,
+        (deadline, until): (Instant, Option<Instant>),
+    ) -> Result<HeldEntry, Status> {
         self.learn_term(deadline).await?;
-        put.lease = match lease {
-            0 => {
-                let granted = self
-                    .frontend
-                    .grant(None, SESSION_TTL_S as u64, None, deadline);
-                granted.await.map_err(not_leased)?.id
-            }
-            lease => lease as u64,
+        let lease = self.session(requested_lease, deadline).await?;
+        let put = Put {
+            value: value.clone().unwrap_or_default(),
+            ..Put::default()
         };
-        let mut key = queue.prefix.to_vec();
-        key.extend_from_slice(hex(put.lease as i64).as_bytes());
+        let key = [&queue.prefix[..], hex(lease as i64).as_bytes()].concat();
         let entry = QueueEntry {
             key: key.into(),
-            put,
+            put: Put {
+                lease,
+                ..put.clone()
+            },
             grant_s: None,
         };
-        let entered = QueueAttempt::enter(&self.frontend, queue, entry, false, None, deadline);
-        entered.await.map_err(ended)
+        let held = async {
+            let entered = QueueAttempt::enter(&self.frontend, queue, entry, false, None, deadline);
+            let (mut attempt, seen) = entered.await?;
+            if value.is_some_and(|value| value != attempt.value) {
+                attempt.set_value(put, deadline).await?;
+            }
+            attempt.wait(seen, until.map(withdrawal_time)).await
+        };
+        let failure = match held.await {
+            Ok(held) => return Ok(held),
+            Err(failure) => failure,
+        };
+        self.end_session(requested_lease, lease).await;
+        if let (AttemptFailure::Late { .. }, Some(until)) = (&failure, until) {
+            // Go's client reports `context.DeadlineExceeded` only if its own deadline has passed.
+            sleep_until(until).await;
+        }
+        Err(ended(failure))
+    }
+
+    /// Returns the requested lease, or grants one if the request names none.
+    pub(super) async fn session(&self, requested: i64, deadline: Instant) -> Result<u64, Status> {
+        if requested != 0 {
+            return Ok(requested as u64);
+        }
+        let ttl_s = SESSION_TTL_S as u64;
+        let granted = self.frontend.grant(None, ttl_s, None, deadline);
+        Ok(granted.await.map_err(not_leased)?.id)
+    }
+
+    /// Revokes the lease that [`session`](Self::session) granted to a failed request.
+    pub(super) async fn end_session(&self, requested: i64, lease: u64) {
+        if requested == 0 {
+            let deadline = Instant::now() + self.frontend.options().timeout;
+            // If this fails, the lease expires.
+            _ = self.frontend.revoke_released(lease, deadline).await;
+        }
     }
 
     /// Returns the deadline of a single step, and the client's deadline for the wait.
@@ -101,6 +138,12 @@ impl EtcdServices {
         let until = client_timeout(metadata).and_then(|limit| Instant::now().checked_add(limit));
         (step, until)
     }
+}
+
+/// Returns the time at which a waiter leaves the queue. The margin is at most a tenth of the remaining wait.
+fn withdrawal_time(until: Instant) -> Instant {
+    let left = until.saturating_duration_since(Instant::now());
+    until - WITHDRAWAL_MARGIN_MAX.min(left / 10)
 }
 
 /// Returns the queue for a name: all keys under the prefix `name/`.
@@ -121,7 +164,7 @@ fn hex(lease: i64) -> String {
 
 /// Converts a failed wait in a queue to a gRPC status. Like etcd's, these services relay error texts without their
 /// codes.
-pub(super) fn ended(ended: AttemptFailure) -> Status {
+fn ended(ended: AttemptFailure) -> Status {
     match ended {
         AttemptFailure::Store(error) => refused(error),
         AttemptFailure::LeaseNotFound => Refusal::LeaseNotFound.relayed(),

@@ -218,7 +218,7 @@ codes! {
 pub struct Problem {
     pub(crate) code: Code,
     detail: Cow<'static, str>,
-    outcome: Option<Outcome>,
+    pub(crate) outcome: Option<Outcome>,
     /// For a failed condition, the key's current revision, or 0 if the key does not exist.
     found: Option<u64>,
     violations: Box<[FieldViolation]>,

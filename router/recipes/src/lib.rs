@@ -2,7 +2,8 @@
 //! directory, `/@kind/name/`, and therefore lives in one group.
 //!
 //! Recipes have no state machine of their own: their state can be read, watched and listed as keys. A single
-//! transaction decides each reported outcome.
+//! transaction decides each reported outcome. A refusal is sent only after the request's own keys are removed. A request
+//! that fails with some of its writes in place reports an unknown outcome.
 //!
 //! A recipe is a folder with its logic and, in `caucus-http`, its JSON representation, plus one line in the `Recipe`
 //! table. Only that crate depends on HTTP; `caucus-etcd-server` calls the same logic.
@@ -15,6 +16,7 @@ pub mod locks;
 pub mod members;
 mod metrics;
 pub(crate) mod mirror;
+mod outcome;
 mod place;
 pub mod queue;
 pub mod services;
@@ -24,6 +26,7 @@ mod written;
 
 pub use self::metrics::describe as describe_metrics;
 pub(crate) use mirror::{Mirror, RangeChanges};
+pub(crate) use outcome::after_write;
 pub use place::directory;
 pub(crate) use state::State;
 pub use written::Written;

@@ -51,6 +51,10 @@ pub(super) async fn greet(
     // Clients before 3.4 neither send nor expect the read-only flag.
     let has_read_only_flag = !input.is_empty();
     let seen = connect_request.last_zxid.max(0).cast_unsigned();
+    if connect_request.session == 0 {
+        // A rejected client must not leave a new session behind.
+        is_known(seen, tree).await?;
+    }
     let session = session(&connect_request, tree).await?;
     if session.is_some() {
         is_known(seen, tree).await?;

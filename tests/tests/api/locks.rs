@@ -53,9 +53,7 @@ fn a_mutex(cluster: &DevCluster, client: &mut Client) {
     let shown = show(client, "m");
     assert_eq!(shown["holders"][0]["owner"], json!("me"), "{shown}");
     assert_eq!(shown["holders"][0]["token"], first["token"]);
-    wait_until("timed-out waiters to leave the queue", LIMIT, || {
-        count(&show(client, "m")["waiters"]) == 0
-    });
+    assert_eq!(count(&shown["waiters"]), 0, "{shown}");
     let listed = client.get("/v1/locks");
     assert_eq!(listed.json()["locks"], json!(["m"]));
     assert_eq!(release(client, "m", &first).done()["released"], json!(true));

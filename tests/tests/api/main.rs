@@ -12,6 +12,7 @@ mod leases;
 mod locks;
 mod openapi;
 mod packages;
+mod refusals;
 mod registry;
 mod topics;
 mod transactions;

@@ -316,9 +316,7 @@ fn double(cluster: &DevCluster, client: &mut Client) {
     let few = json!({"parties": 2, "wait": 0.2});
     let late = client.post("/v1/barriers/d/enter", &few);
     assert_eq!(late.problem_code(), "not_acquired");
-    wait_until("the timed-out party to be removed", LIMIT, || {
-        client.get("/v1/barriers/d").done()["parties"] == json!(0)
-    });
+    assert_eq!(client.get("/v1/barriers/d").done()["parties"], json!(0));
     let bad = client.post("/v1/barriers/d/enter", &json!({"parties": 0}));
     assert_eq!(bad.status, 400);
 }

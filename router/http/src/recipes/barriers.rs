@@ -174,6 +174,12 @@ impl From<Error> for Problem {
         let code = match error {
             Error::Store(error) => return error.into(),
             Error::Late(_) => Code::NotAcquired,
+            // The departure is applied, so the outcome must not be `not_applied`.
+            Error::LeftEarly => {
+                let mut problem = Problem::new(Code::NotAcquired, error.to_string());
+                problem.outcome = Some(caucus_router::Outcome::Unknown);
+                return problem;
+            }
             Error::Lost => Code::SessionExpired,
             Error::Begun => Code::Begun,
             Error::NotIn => Code::NotHeld,

@@ -8,21 +8,24 @@
 //! ```
 //!
 //! The single `ready` key decides whether a round has started, so all parties agree even if one leaves at that moment.
-//! The last party to enter writes it; if that party is gone, its predecessor does.
+//! The last party to enter writes it; if that party is gone, its predecessor does. The write requires enough parties,
+//! and a party that times out leaves only while `ready` is missing, so a refused party never counts toward a round.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::ProblemKind;
-use caucus_api::shard::Put;
+use caucus_api::shard::compare::{Relation, Target};
+use caucus_api::shard::{Compare, Put};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LeaseError};
 use tokio::time::{Instant, interval_at, timeout_at};
 
-use super::directory;
 use super::mirror::Mirror;
+use super::queue::{release_entry, remove_entry};
+use super::{after_write, directory};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "barrier";
@@ -38,6 +41,9 @@ pub enum Error {
     /// The wait timed out.
     #[error("{0}")]
     Late(&'static str),
+    /// The party has left, but its wait for the other parties timed out.
+    #[error("this party has left, but other parties have not left yet")]
+    LeftEarly,
     /// The waiter's lease expired or was revoked.
     #[error("the lease has expired or was revoked")]
     Lost,
@@ -180,21 +186,44 @@ pub async fn enter(
     if !done.held {
         return Err(Error::Begun);
     }
+    if done.problem.is_some() {
+        // An earlier try of this request granted the lease.
+        return Err(Error::Lost);
+    }
     let mut party = Party {
         frontend: frontend.clone(),
+        place,
+        key,
         lease,
+        created: done.revision.0,
+        modified: done.revision.0,
         // A retry may be waiting on the same entry. If none is, the lease expires.
         stays: name.is_some(),
     };
-    let others = (&place, parties, ttl_s);
-    let revision = party.wait_for_others(others, &key, until, deadline).await?;
-    party.stays = true;
+    let waited = async {
+        if done.may_be_replayed {
+            party.take_over(deadline).await?;
+        }
+        party.wait_for_others(parties, ttl_s, until, deadline).await
+    };
+    let waited = waited.await;
+    // Only a failure of the store leaves the cleanup to the guard.
+    party.stays |= !matches!(waited, Err(Error::Store(_)));
     Ok(Entered {
-        key,
-        token: done.revision.0,
+        key: party.key.clone(),
+        token: party.created,
         lease,
-        revision,
+        revision: waited.map_err(Error::after_write)?,
     })
+}
+
+impl Error {
+    fn after_write(self) -> Error {
+        match self {
+            Error::Store(error) => Error::Store(after_write(error)),
+            refusal => refusal,
+        }
+    }
 }
 
 /// Resets the barrier for the next round if all parties have left. Returns whether they had.
@@ -211,7 +240,13 @@ async fn reset_if_empty(
 /// A guard that revokes the party's lease on drop, unless `stays` is set.
 struct Party {
     frontend: Frontend,
+    /// The barrier's directory.
+    place: Bytes,
+    key: Bytes,
     lease: u64,
+    created: u64,
+    /// The key's mod revision after this request's last write. Only the request that wrote last may remove the key.
+    modified: u64,
     stays: bool,
 }
 
@@ -229,16 +264,35 @@ impl Drop for Party {
 }
 
 impl Party {
+    fn under(&self, rest: &str) -> Bytes {
+        [&self.place[..], rest.as_bytes()].concat().into()
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.frontend.options().timeout
+    }
+
+    /// Claims the key of an earlier request with the same idempotency key, whose timeout then no longer removes it.
+    async fn take_over(&mut self, deadline: Instant) -> Result<(), Error> {
+        let steps = TxnBuilder::new().if_created(&self.key, self.created);
+        let touch = steps.touch(&self.key);
+        let touched = self.frontend.execute(touch, None, deadline).await?;
+        if !touched.held || touched.problem.is_some() {
+            return Err(self.lost().await);
+        }
+        self.modified = touched.revision.0;
+        Ok(())
+    }
+
     async fn wait_for_others(
         &self,
-        (place, parties, ttl_s): (&Bytes, usize, u64),
-        key: &Bytes,
+        parties: usize,
+        ttl_s: u64,
         until: Instant,
         deadline: Instant,
     ) -> Result<Revision, Error> {
-        let under = |rest: &[u8]| Bytes::from([&place[..], rest].concat());
-        let (ready, entered) = (under(b"ready"), under(b"in/"));
-        let mut mirror = Mirror::open(&self.frontend, place, deadline).await?;
+        let (ready, entered) = (self.under("ready"), self.under("in/"));
+        let mut mirror = Mirror::open(&self.frontend, &self.place, deadline).await?;
         let every = Duration::from_secs(ttl_s) / 3;
         let mut turns = interval_at(Instant::now() + every, every);
         while !mirror.keys().contains_key(&ready) {
@@ -248,33 +302,71 @@ impl Party {
             let last = entered
                 .iter()
                 .max_by_key(|(_, record)| record.create_revision);
-            if entered.len() >= parties && last.is_some_and(|(last, _)| *last == key) {
-                let steps = TxnBuilder::new().if_created(&ready, 0);
-                let steps = steps.put(&ready, Put::default());
-                let deadline = Instant::now() + self.frontend.options().timeout;
-                self.frontend.execute(steps, None, deadline).await?;
+            if entered.len() >= parties && last.is_some_and(|(last, _)| **last == self.key) {
+                self.start_round(parties).await?;
             }
             tokio::select! {
                 changed = mirror.next() => {
                     changed?;
                 }
                 _ = turns.tick() => self.alive().await?,
-                () = tokio::time::sleep_until(until) => {
-                    return Err(Error::Late("too few parties have entered"));
-                }
+                () = tokio::time::sleep_until(until) => return self.time_out().await,
             }
         }
         self.alive().await?;
         Ok(mirror.revision())
     }
 
+    /// Writes `ready`, unless a party has left since the mirror counted it.
+    async fn start_round(&self, parties: usize) -> Result<(), Error> {
+        let ready = self.under("ready");
+        let steps = TxnBuilder::new().if_created(&ready, 0);
+        let mut txn = steps.put(&ready, Put::default()).build();
+        txn.compares.push(Compare {
+            span: Some(below(&self.under("in/"))),
+            relation: Relation::Greater as i32,
+            target: Some(Target::Count((parties as u64).saturating_sub(1))),
+        });
+        self.frontend.txn(txn, None, self.deadline()).await?;
+        Ok(())
+    }
+
+    /// Leaves the barrier. If the round has started, it counted this party, and the request succeeds instead.
+    async fn time_out(&self) -> Result<Revision, Error> {
+        let (system, ready) = (self.frontend.as_system(), self.under("ready"));
+        let guard = TxnBuilder::new().if_changed(&self.key, self.modified);
+        let (guard, entry) = (guard.if_created(&ready, 0), (&self.key, Some(self.lease)));
+        let removed = remove_entry(&system, guard, entry, None, self.deadline()).await?;
+        if removed.is_none() {
+            let steps = TxnBuilder::new().if_created(&self.key, self.created);
+            let steps = steps.read(&ready);
+            let mut found = system.execute(steps, None, self.deadline()).await?;
+            if !found.held {
+                return Err(self.lost().await);
+            }
+            if found.record(0).is_some() {
+                return self.alive().await.map(|()| found.store);
+            }
+        }
+        Err(Error::Late("too few parties have entered"))
+    }
+
     async fn alive(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + self.frontend.options().timeout;
-        match self.frontend.keep_alive(self.lease, deadline).await {
+        match self.frontend.keep_alive(self.lease, self.deadline()).await {
             Ok(_) => Ok(()),
-            Err(LeaseError::NotFound | LeaseError::Exists) => Err(Error::Lost),
+            Err(LeaseError::NotFound | LeaseError::Exists) => Err(self.lost().await),
             Err(LeaseError::Store(error)) => Err(error.into()),
         }
+    }
+
+    /// Removes what remains of a party whose key or lease has ended, and returns the error to report.
+    async fn lost(&self) -> Error {
+        let (system, deadline) = (self.frontend.as_system(), self.deadline());
+        let removal = async {
+            release_entry(&system, &self.key, self.created, None, None, deadline).await?;
+            system.revoke_released(self.lease, deadline).await
+        };
+        removal.await.map_or_else(Error::Store, |()| Error::Lost)
     }
 }
 
@@ -307,17 +399,30 @@ pub async fn leave(
     if !done.held || done.problem.is_some() {
         return Err(Error::NotIn);
     }
+    let finished = finish_round(frontend, barrier, done.revision.0, until, deadline);
+    finished.await.map_err(Error::after_write)
+}
+
+/// Waits until the parties that had entered before revision `left` have left too.
+async fn finish_round(
+    frontend: &Frontend,
+    barrier: &str,
+    left: u64,
+    until: Instant,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    let mut mirror = Mirror::open(frontend, &inside(barrier, "in/"), deadline).await?;
     // A party that entered later belongs to the next round. That round can already have started, if others saw this one
     // finish first.
-    let left = done.revision.0;
-    let mut mirror = Mirror::open(frontend, &parties, deadline).await?;
     let is_of_round = |record: &caucus_api::shard::Record| record.create_revision < left;
     while mirror.keys().values().any(is_of_round) {
         match timeout_at(until, mirror.next()).await {
             Ok(changed) => _ = changed?,
-            Err(_) => return Err(Error::Late("other parties have not left yet")),
+            Err(_) => return Err(Error::LeftEarly),
         }
     }
+    // The wait may have outlasted the request's deadline.
+    let deadline = Instant::now() + frontend.options().timeout;
     reset_if_empty(frontend, barrier, deadline).await?;
     Ok(mirror.revision())
 }

@@ -110,9 +110,8 @@ pub async fn campaign(
     };
     let at_once = until.is_some_and(|until| until <= Instant::now());
     let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);
-    let (mut attempt, seen) = entered.await?;
-    let revision = attempt.wait(&queue, seen, until).await?;
-    Ok(attempt.keep(revision))
+    let (attempt, seen) = entered.await?;
+    Ok(attempt.wait(seen, until).await?)
 }
 
 /// Updates the leader's value.

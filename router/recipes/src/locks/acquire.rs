@@ -37,10 +37,12 @@ pub async fn acquire(
     };
     let at_once = acquire_options.wait.is_zero();
     let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);
-    let (mut attempt, seen) = entered.await?;
-    check_kinds(&attempt.value, &seen.items, acquire_options)?;
-    let revision = attempt.wait(&queue, seen, Some(until)).await?;
-    Ok(attempt.keep(revision))
+    let (attempt, seen) = entered.await?;
+    if let Err(refusal) = check_kinds(&attempt.value, &seen.items, acquire_options) {
+        attempt.abandon().await?;
+        return Err(refusal);
+    }
+    Ok(attempt.wait(seen, Some(until)).await?)
 }
 
 /// Checks that the requested kind is compatible with the queue. `mine` is the value of the attempt's own entry: a lease

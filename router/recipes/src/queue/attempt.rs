@@ -5,13 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::ProblemKind;
-use caucus_api::shard::{Item, Put, RangeRead};
+use caucus_api::shard::{Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LeaseError};
 use tokio::time::{Instant, sleep_until};
 
+use super::withdraw::{EntryClaim, Withdrawal, release_entry};
 use super::{QueueOrder, QueueSnapshot, QueueWaitResult, WaitQueue};
+use crate::after_write;
 
 /// The minimum interval between a waiter's lease keepalives.
 const KEEP_ALIVE_MIN: Duration = Duration::from_millis(300);
@@ -33,26 +35,18 @@ pub struct QueueEntry {
 
 /// A queue entry that has not been handed to the caller yet.
 ///
-/// Dropping it removes the entry, unless another request has since adopted it. A pre-existing entry is never removed,
-/// because the request that created it may already have reported it as held.
+/// Every refusal removes the entry before it is returned. A drop removes the entry in the background, which serves only
+/// cancelled requests and unknown outcomes.
 #[derive(Debug)]
 pub struct QueueAttempt {
     frontend: Frontend,
-    /// The key of its entry.
-    pub key: Bytes,
-    /// The create revision of its entry.
-    pub created: u64,
-    /// The entry's mod revision after this request's last write.
-    modified: u64,
+    claim: EntryClaim,
     /// The entry's value. A pre-existing entry keeps its original value.
     pub value: Bytes,
-    pub(crate) lease: u64,
-    own_lease: bool,
-    /// Whether the entry existed before this request.
-    found: bool,
+    lease: u64,
     /// Whether the request has an idempotency key, so that the entry may come from an earlier try.
     named: bool,
-    /// Whether cleanup is unnecessary because the entry belongs to the caller or is gone.
+    /// Whether cleanup is unnecessary because the entry belongs to someone else or is gone.
     done: bool,
 }
 
@@ -94,15 +88,10 @@ impl Drop for QueueAttempt {
         if self.done {
             return;
         }
-        let (frontend, key) = (self.frontend.clone(), self.key.clone());
-        let steps = TxnBuilder::new()
-            .if_changed(&key, self.modified)
-            .remove(&key);
-        let own_lease = Some(self.lease).filter(|_| self.own_lease);
+        let (claim, deadline) = (self.claim.clone(), self.deadline());
         tokio::spawn(async move {
-            let deadline = Instant::now() + frontend.options().timeout;
             // If this fails, the entry is removed when its lease expires.
-            _ = leave(&frontend, steps, own_lease, deadline).await;
+            _ = claim.abandon(deadline).await;
         });
     }
 }
@@ -136,8 +125,12 @@ impl QueueAttempt {
             steps = steps.grant(lease, ttl_s);
         }
         let steps = steps.put(&key, put).read(&key).range(some.clone());
-        // Touch an existing entry, so that the request that created it no longer removes it.
-        let steps = steps.otherwise().touch(&key).read(&key).range(some);
+        // A waiter claims an existing entry with a touch. A request that does not wait leaves it to its waiters.
+        let steps = match at_once {
+            false => steps.otherwise().touch(&key),
+            true => steps.otherwise().read(&key),
+        };
+        let steps = steps.read(&key).range(some);
         let done = frontend.execute(steps, name, deadline);
         let mut done = done.await.map_err(no_lease)?;
         match done.problem.map(|problem| problem.kind()) {
@@ -157,65 +150,103 @@ impl QueueAttempt {
             whole: whole && !others.more,
             items: others.items,
         };
+        let has_written = done.held || !at_once;
         let mut attempt = QueueAttempt {
             frontend: frontend.clone(),
-            key,
-            created: mine.create_revision,
-            modified: mine.mod_revision,
+            claim: EntryClaim {
+                frontend: frontend.as_system(),
+                queue: queue.clone(),
+                key,
+                created: mine.create_revision,
+                modified: if has_written { mine.mod_revision } else { 0 },
+                own_lease: grant_s.map(|_| lease),
+                found: !done.held,
+            },
             value: mine.value,
             lease,
-            own_lease: grant_s.is_some(),
-            found: !done.held,
             named: name.is_some(),
-            done: !done.held,
+            done: !has_written,
         };
-        if done.held && done.may_be_replayed {
+        let must_claim = match has_written {
+            true => done.may_be_replayed,
+            false => attempt.holds_in(&seen),
+        };
+        if must_claim {
             attempt.take_over(deadline).await?;
         }
         Ok((attempt, seen))
     }
 
-    /// Adopts the entry of an earlier request with the same idempotency key. That request may still be open on a frozen
-    /// node, and would remove the entry on noticing that its client has left, even if the entry is a holder by then.
+    /// Claims the entry of an earlier request. That request may still be open on a frozen node, and would remove the
+    /// entry on noticing that its client has left, even if the entry is a holder by then.
     async fn take_over(&mut self, deadline: Instant) -> Result<(), AttemptFailure> {
         // A failure here must not remove the entry: the earlier request may have returned it as held.
         self.done = true;
-        let steps = TxnBuilder::new().if_created(&self.key, self.created);
-        let touched = self
-            .frontend
-            .execute(steps.touch(&self.key), None, deadline)
-            .await?;
-        if !touched.held || touched.problem.is_some() {
-            return Err(AttemptFailure::Lost);
-        }
-        (self.modified, self.done) = (touched.revision.0, false);
+        let touch = self.if_exists().touch(&self.claim.key);
+        self.write(touch, deadline).await?;
+        self.done = false;
         Ok(())
     }
 
-    /// Waits until the attempt is a holder, renewing its lease meanwhile, and returns the store's revision. On success,
-    /// the lease was alive at or after the time that the attempt became a holder.
+    /// Replaces the entry's value.
+    pub async fn set_value(&mut self, put: Put, deadline: Instant) -> Result<(), AttemptFailure> {
+        let steps = self.if_exists().put_under_same_lease(&self.claim.key, put);
+        self.write(steps, deadline).await
+    }
+
+    fn if_exists(&self) -> TxnBuilder {
+        TxnBuilder::new().if_created(&self.claim.key, self.claim.created)
+    }
+
+    async fn write(&mut self, steps: TxnBuilder, deadline: Instant) -> Result<(), AttemptFailure> {
+        let written = self.frontend.execute(steps, None, deadline).await;
+        let written = written.map_err(after_write)?;
+        if !written.held || written.problem.is_some() {
+            return Err(self.lost().await);
+        }
+        self.claim.modified = written.revision.0;
+        Ok(())
+    }
+
+    fn holds_in(&self, seen: &QueueSnapshot) -> bool {
+        seen.whole && QueueOrder::of(self.claim.queue.share, &seen.items).holds(self.claim.created)
+    }
+
+    /// Waits until the attempt is a holder, renewing its lease meanwhile. On success, the entry belongs to the caller,
+    /// and the lease was alive at or after the time that the attempt became a holder.
     pub async fn wait(
-        &mut self,
-        queue: &WaitQueue,
+        mut self,
         seen: QueueSnapshot,
         until: Option<Instant>,
+    ) -> Result<HeldEntry, AttemptFailure> {
+        let revision = if self.holds_in(&seen) {
+            // The entry may come from an earlier request, and its lease may have ended since.
+            if self.named || self.claim.found {
+                self.alive().await?;
+            }
+            seen.revision
+        } else if until.is_some_and(|until| until <= Instant::now()) {
+            self.time_out(seen.whole.then_some(seen)).await?
+        } else {
+            self.wait_for_turn(seen.whole.then_some(seen), until)
+                .await?
+        };
+        self.done = true;
+        Ok(HeldEntry {
+            key: self.claim.key.clone(),
+            token: self.claim.created,
+            lease: self.lease,
+            revision,
+        })
+    }
+
+    async fn wait_for_turn(
+        &mut self,
+        seen: Option<QueueSnapshot>,
+        until: Option<Instant>,
     ) -> Result<Revision, AttemptFailure> {
-        let revision = seen.revision;
-        let seen = Some(seen).filter(|seen| seen.whole);
-        let ahead = seen.as_ref().map(|seen| ahead(&seen.items, self.created));
-        if let Some(seen) = &seen {
-            if QueueOrder::of(queue.share, &seen.items).holds(self.created) {
-                // The entry may come from an earlier request, and its lease may have ended since.
-                if self.named || self.found {
-                    self.alive().await?;
-                }
-                return Ok(revision);
-            }
-            if until.is_some_and(|until| until <= Instant::now()) {
-                return Err(self.late(queue, ahead).await);
-            }
-        }
-        let mut waiting = super::wait_in(&self.frontend, queue, self.created, seen);
+        let (queue, created) = (&self.claim.queue, self.claim.created);
+        let mut waiting = super::wait_in(&self.frontend, queue, created, seen);
         // The TTL is unknown until the first keepalive, so assume the shortest one.
         let mut due = Instant::now() + KEEP_ALIVE_MIN;
         let late = async {
@@ -232,118 +263,77 @@ impl QueueAttempt {
                         self.alive().await?;
                         Ok(self.frontend.highest())
                     }
-                    Some(QueueWaitResult::Gone) => {
-                        self.done = !self.own_lease;
-                        Err(AttemptFailure::Lost)
-                    }
-                    None => Err(self.late(queue, ahead).await),
+                    Some(QueueWaitResult::Gone) => Err(self.lost().await),
+                    None => self.time_out(None).await,
                 },
                 () = sleep_until(due) => {
                     due = Instant::now() + (self.alive().await? / 3).max(KEEP_ALIVE_MIN);
                 }
-                () = &mut late => return Err(self.late(queue, ahead).await),
+                () = &mut late => return self.time_out(None).await,
             }
         }
     }
 
-    /// Builds the timeout error. If the number of earlier attempts is unknown, reads the queue to count them.
-    async fn late(&self, queue: &WaitQueue, ahead: Option<usize>) -> AttemptFailure {
-        if let Some(ahead) = ahead {
-            return AttemptFailure::Late { ahead };
-        }
-        let deadline = Instant::now() + self.frontend.options().timeout;
-        match read(&self.frontend, queue, deadline).await {
-            Ok(seen) => AttemptFailure::Late {
-                ahead: self::ahead(&seen.items, self.created),
-            },
-            Err(error) => AttemptFailure::Store(error),
+    /// Ends the wait. An attempt that has become a holder succeeds, because other clients may have seen it as one.
+    async fn time_out(&mut self, seen: Option<QueueSnapshot>) -> Result<Revision, AttemptFailure> {
+        let withdrawal = self.claim.withdraw(seen, self.deadline()).await;
+        match withdrawal.map_err(after_write)? {
+            Withdrawal::Left { ahead } => {
+                self.done = true;
+                Err(AttemptFailure::Late { ahead })
+            }
+            Withdrawal::Holds(revision) => self.alive().await.map(|_| revision),
+            Withdrawal::Gone => Err(self.lost().await),
         }
     }
 
-    /// Transfers ownership of the entry to the caller, reporting it as held at `revision`.
-    pub fn keep(mut self, revision: Revision) -> HeldEntry {
-        self.done = true;
-        HeldEntry {
-            key: self.key.clone(),
-            token: self.created,
-            lease: self.lease,
-            revision,
+    /// Removes the entry, before the caller refuses the request for a reason of its own.
+    pub(crate) async fn abandon(mut self) -> Result<(), AttemptFailure> {
+        if !self.done {
+            let abandoned = self.claim.abandon(self.deadline()).await;
+            abandoned.map_err(after_write)?;
+            self.done = true;
         }
+        Ok(())
+    }
+
+    /// Removes what remains of an attempt whose key or lease has ended, and returns the failure to report.
+    async fn lost(&mut self) -> AttemptFailure {
+        let (claim, deadline) = (&self.claim, self.deadline());
+        let removal = async {
+            release_entry(
+                &claim.frontend,
+                &claim.key,
+                claim.created,
+                None,
+                None,
+                deadline,
+            )
+            .await?;
+            match claim.own_lease {
+                Some(lease) => claim.frontend.revoke_released(lease, deadline).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(error) = removal.await {
+            return after_write(error).into();
+        }
+        self.done = true;
+        AttemptFailure::Lost
     }
 
     /// Verifies and renews the attempt's lease, and returns its TTL.
     async fn alive(&mut self) -> Result<Duration, AttemptFailure> {
-        let deadline = Instant::now() + self.frontend.options().timeout;
-        match self.frontend.keep_alive(self.lease, deadline).await {
+        match self.frontend.keep_alive(self.lease, self.deadline()).await {
             Ok(ttl) => Ok(ttl),
-            Err(LeaseError::NotFound | LeaseError::Exists) => {
-                self.done = true;
-                Err(AttemptFailure::Lost)
-            }
-            Err(LeaseError::Store(error)) => Err(AttemptFailure::Store(error)),
+            Err(LeaseError::NotFound | LeaseError::Exists) => Err(self.lost().await),
+            Err(LeaseError::Store(error)) => Err(after_write(error).into()),
         }
     }
-}
 
-/// Releases a held entry or leaves the queue. Returns `None` if the entry does not exist. A lease that was granted with
-/// the entry is revoked, which deletes any other keys attached to it.
-pub(crate) async fn release_entry(
-    frontend: &Frontend,
-    key: &Bytes,
-    created: u64,
-    own_lease: Option<u64>,
-    name: Option<IdempotencyKey>,
-    deadline: Instant,
-) -> Result<Option<Revision>, caucus_router::Error> {
-    let mut steps = TxnBuilder::new().if_created(key, created).remove(key);
-    if let Some(lease) = own_lease {
-        steps = steps.drop(lease);
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.frontend.options().timeout
     }
-    let done = frontend.execute(steps, name, deadline).await?;
-    match done.problem {
-        None => Ok(done.held.then_some(done.store)),
-        // The lease has other keys, so it must be revoked separately.
-        Some(_) => {
-            let steps = TxnBuilder::new().if_created(key, created).remove(key);
-            leave(frontend, steps, own_lease, deadline).await
-        }
-    }
-}
-
-/// Removes an attempt with the given transaction, and revokes its own lease. Returns the store's revision, or `None` if
-/// the compares failed.
-async fn leave(
-    frontend: &Frontend,
-    steps: TxnBuilder,
-    own_lease: Option<u64>,
-    deadline: Instant,
-) -> Result<Option<Revision>, caucus_router::Error> {
-    let done = frontend.execute(steps, None, deadline).await?;
-    if let Some(lease) = own_lease.filter(|_| done.held) {
-        frontend.revoke_released(lease, deadline).await?;
-    }
-    Ok(done.held.then_some(done.store))
-}
-
-/// Reads the whole queue.
-async fn read(
-    frontend: &Frontend,
-    queue: &WaitQueue,
-    deadline: Instant,
-) -> Result<QueueSnapshot, caucus_router::Error> {
-    let all = RangeRead {
-        span: Some(below(&queue.prefix)),
-        uncounted: true,
-        ..RangeRead::default()
-    };
-    let mut done = frontend
-        .execute(TxnBuilder::new().range(all), None, deadline)
-        .await?;
-    Ok(QueueSnapshot {
-        revision: done.revision,
-        items: done.ranged(0).items,
-        whole: true,
-    })
 }
 
 fn no_lease(error: caucus_router::Error) -> AttemptFailure {
@@ -351,12 +341,4 @@ fn no_lease(error: caucus_router::Error) -> AttemptFailure {
         caucus_router::Reason::LeaseNotFound => AttemptFailure::LeaseNotFound,
         _ => AttemptFailure::Store(error),
     }
-}
-
-fn ahead(items: &[Item], created: u64) -> usize {
-    let created_before = |item: &&Item| {
-        let record = item.record.as_ref();
-        record.is_some_and(|record| record.create_revision < created)
-    };
-    items.iter().filter(created_before).count()
 }

@@ -16,6 +16,22 @@ pub(crate) struct QueueOrder {
     created: HashMap<Bytes, u64>,
 }
 
+/// The end of the queue at which a search starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SearchFrom {
+    Front,
+    Back,
+}
+
+impl SearchFrom {
+    pub(super) fn opposite(self) -> SearchFrom {
+        match self {
+            SearchFrom::Front => SearchFrom::Back,
+            SearchFrom::Back => SearchFrom::Front,
+        }
+    }
+}
+
 impl QueueOrder {
     /// Creates an empty queue.
     pub(crate) fn new(share: fn(&Record) -> HoldMode) -> QueueOrder {
@@ -86,6 +102,36 @@ impl QueueOrder {
         // Holders are in ascending order.
         holders.find(|holder| *holder >= created) == Some(created)
     }
+
+    /// Returns a few earlier entries that keep this entry from holding while they all exist. The result is empty if the
+    /// entry is a holder or is not in the queue.
+    pub(super) fn blockers(&self, created: u64, from: SearchFrom) -> Vec<u64> {
+        let Some(mine) = self.entries.get(&created) else {
+            return Vec::new();
+        };
+        let mut earlier = self.entries.range(..created);
+        let (mut permits, mut places) = (Vec::new(), u32::MAX);
+        loop {
+            let next = match from {
+                SearchFrom::Front => earlier.next(),
+                SearchFrom::Back => earlier.next_back(),
+            };
+            let Some((other, mode)) = next else {
+                return Vec::new();
+            };
+            match (mine, mode) {
+                (HoldMode::Shared, HoldMode::Shared) => {}
+                (HoldMode::Permit { of: own }, HoldMode::Permit { of }) => {
+                    places = places.min(*own).min(*of);
+                    permits.push(*other);
+                    if permits.len() >= places as usize {
+                        return permits;
+                    }
+                }
+                (_, _) => return vec![*other],
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -139,6 +185,25 @@ mod tests {
             assert_eq!(line.holders().count(), holders, "{text}");
             for at in 1..=text.len() as u64 {
                 assert_eq!(line.holds(at), at <= holders as u64, "{text} {at}");
+            }
+        }
+    }
+
+    /// Covers all queues of five entries.
+    #[test]
+    fn blockers_alone_keep_an_entry_from_holding() {
+        let letters = b"wr123";
+        for number in 0..5_usize.pow(5) {
+            let letter = |at| char::from(letters[number / 5_usize.pow(at) % 5]);
+            let text: String = (0..5).map(letter).collect();
+            for from in [SearchFrom::Front, SearchFrom::Back] {
+                let mut line = line(&text);
+                let blockers = line.blockers(5, from);
+                assert_eq!(blockers.is_empty(), line.holds(5), "{text} {from:?}");
+                for other in (1..5).filter(|other| !blockers.contains(other)) {
+                    line.set(&Bytes::from(format!("k{}", other - 1)), None);
+                }
+                assert_eq!(blockers.is_empty(), line.holds(5), "{text} {from:?}");
             }
         }
     }

@@ -14,6 +14,7 @@
 mod attempt;
 mod follow;
 mod line;
+mod withdraw;
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -24,10 +25,10 @@ use caucus_api::shard::{Item, Record};
 use caucus_ring::Revision;
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use self::attempt::release_entry;
 pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
 use self::follow::{Command, QueueFollower};
 pub(crate) use self::line::QueueOrder;
+pub(crate) use self::withdraw::{release_entry, remove_entry};
 use crate::State;
 
 /// The sharing mode of an entry.

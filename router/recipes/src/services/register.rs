@@ -5,11 +5,12 @@ use caucus_access::Frontend;
 use caucus_api::shard::{Put, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::Outcome;
+use caucus_router::LeaseError;
 use tokio::time::Instant;
 
 use super::check::index_key;
 use super::{Error, Health, Instance, Status, health_key, instance_key, why_key};
+use crate::after_write;
 
 /// The maximum number of attempts under concurrent updates of an instance.
 const ATTEMPTS_MAX: usize = 8;
@@ -127,18 +128,10 @@ pub async fn register(
             None => return Ok(done.store),
         };
         let indexed = frontend.as_system().execute(index, None, deadline).await;
-        indexed.map_err(done_before)?;
+        indexed.map_err(after_write)?;
         return Ok(done.store);
     }
     Err(Error::Contended)
-}
-
-/// Marks an error's outcome as unknown, because an earlier step was already applied.
-fn done_before(error: caucus_router::Error) -> caucus_router::Error {
-    caucus_router::Error {
-        outcome: Outcome::Unknown,
-        ..error
-    }
 }
 
 /// Records a heartbeat with the instance's health.
@@ -186,7 +179,11 @@ pub async fn heartbeat(
         let done = frontend.execute(steps, None, deadline).await?;
         if done.held && done.problem.is_none() {
             if health.status != Status::Critical {
-                frontend.keep_all_alive(found.leases(), deadline).await?;
+                let renewed = frontend.keep_all_alive(found.leases(), deadline).await;
+                renewed.map_err(|error| match error {
+                    LeaseError::Store(error) => LeaseError::Store(after_write(error)),
+                    LeaseError::NotFound | LeaseError::Exists => error,
+                })?;
             }
             return Ok(done.store);
         }
@@ -218,7 +215,7 @@ pub async fn deregister(
         let steps = TxnBuilder::new().if_created(&keys.instance, 0);
         let steps = steps.remove(&index_key(service, id));
         let removed = frontend.as_system().execute(steps, None, deadline).await;
-        removed.map_err(done_before)?;
+        removed.map_err(after_write)?;
     }
     match found.instance {
         Some(_) if done.held => Ok(done.store),

@@ -162,14 +162,15 @@ pub async fn fetch(
             if write(frontend, topic, name, &consumer, revision, deadline()).await? {
                 let limit = (taken.to - taken.from) as usize;
                 let from = StartOffset::Offset(taken.from);
-                let (messages, ..) = page(
+                let paged = page(
                     frontend,
                     topic,
                     from,
                     (limit, FETCHED_BYTES_MAX),
                     deadline(),
-                )
-                .await?;
+                );
+                // The messages stay assigned to the member until their visibility timeout.
+                let (messages, ..) = paged.await.map_err(Error::after_write)?;
                 return Ok(Fetched {
                     messages,
                     times: taken.times,

@@ -93,6 +93,16 @@ pub enum Error {
     Contended,
 }
 
+impl Error {
+    /// Marks a store error's outcome as unknown, because an earlier step of the request was applied.
+    fn after_write(self) -> Error {
+        match self {
+            Error::Store(error) => Error::Store(crate::after_write(error)),
+            refusal => refusal,
+        }
+    }
+}
+
 fn inside(topic: &str, what: &str) -> Bytes {
     let mut key = directory(KIND, topic).to_vec();
     key.extend_from_slice(what.as_bytes());

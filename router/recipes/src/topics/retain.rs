@@ -271,7 +271,8 @@ pub async fn set_policy(
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().put(&inside(topic, "p"), json(policy));
     let done = frontend.execute(steps, None, deadline).await?;
-    trim(frontend, topic, deadline).await?;
+    let trimmed = trim(frontend, topic, deadline).await;
+    trimmed.map_err(Error::after_write)?;
     Ok(done.revision)
 }
 
@@ -283,13 +284,26 @@ pub async fn remove(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let all: Bytes = directory(KIND, topic);
-    for has_messages in [true, false] {
-        let steps = TxnBuilder::new().remove_below(&all);
-        let done = frontend.execute(steps, None, deadline).await?;
-        if done.problem.is_none() {
-            return Ok(done.revision);
-        }
-        while has_messages && remove_oldest(frontend, topic, deadline).await? {}
+    let steps = TxnBuilder::new().remove_below(&all);
+    let done = frontend.execute(steps.clone(), None, deadline).await?;
+    if done.problem.is_none() {
+        return Ok(done.revision);
+    }
+    let removed = remove_large(frontend, topic, steps, deadline).await;
+    removed.map_err(Error::after_write)
+}
+
+/// Removes the messages of a topic in batches, and then the rest with `steps`.
+async fn remove_large(
+    frontend: &Frontend,
+    topic: &str,
+    steps: TxnBuilder,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    while remove_oldest(frontend, topic, deadline).await? {}
+    let done = frontend.execute(steps, None, deadline).await?;
+    if done.problem.is_none() {
+        return Ok(done.revision);
     }
     Err(caucus_router::Error {
         reason: Reason::Invalid(

@@ -1,0 +1,169 @@
+//! Removes the queue entry of a request that does not become a holder.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::shard::{Item, RangeRead};
+use caucus_api::txn::{TxnBuilder, below};
+use caucus_ring::Revision;
+use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
+use tokio::time::Instant;
+
+use super::line::SearchFrom;
+use super::{QueueOrder, QueueSnapshot, WaitQueue};
+
+/// A request's claim on a queue entry. Several requests can wait on one entry, because they share a lease or an
+/// idempotency key. Only the request that wrote the entry last may remove it.
+#[derive(Debug, Clone)]
+pub(super) struct EntryClaim {
+    /// A system handle, so that a limit or a revoked permission cannot block the removal.
+    pub(super) frontend: Frontend,
+    pub(super) queue: WaitQueue,
+    pub(super) key: Bytes,
+    pub(super) created: u64,
+    /// The entry's mod revision after this request's last write, or 0 if the request has not written it.
+    pub(super) modified: u64,
+    /// The lease that ends with the entry.
+    pub(super) own_lease: Option<u64>,
+    /// Whether another request created the entry, and may have reported it as held.
+    pub(super) found: bool,
+}
+
+/// The result of a withdrawal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Withdrawal {
+    /// The request has left the queue behind this number of entries.
+    Left { ahead: usize },
+    /// The entry is a holder at this revision, and stays.
+    Holds(Revision),
+    /// The entry no longer exists.
+    Gone,
+}
+
+impl EntryClaim {
+    /// Removes the entry unless it is a holder. The removal is conditional on entries that block this one, so a
+    /// withdrawn entry was never a holder at any revision. `seen` saves the first read.
+    pub(super) async fn withdraw(
+        &self,
+        mut seen: Option<QueueSnapshot>,
+        deadline: Instant,
+    ) -> Result<Withdrawal, Error> {
+        let mut from = SearchFrom::Front;
+        loop {
+            let QueueSnapshot {
+                revision, items, ..
+            } = match seen.take() {
+                Some(seen) => seen,
+                None => self.read_queue(deadline).await?,
+            };
+            let is_mine = |item: &&Item| item.key == self.key && created(item) == self.created;
+            let mine = items.iter().find(is_mine);
+            let Some(mine) = mine.and_then(|item| item.record.as_ref()) else {
+                return Ok(Withdrawal::Gone);
+            };
+            let blockers = QueueOrder::of(self.queue.share, &items).blockers(self.created, from);
+            let blockers: HashSet<u64> = blockers.into_iter().collect();
+            if blockers.is_empty() {
+                return Ok(Withdrawal::Holds(revision));
+            }
+            let ahead = items.iter().filter(|item| created(item) < self.created);
+            let ahead = ahead.count();
+            let mut guard = self.if_unchanged();
+            for item in items.iter().filter(|it| blockers.contains(&created(it))) {
+                guard = guard.if_created(&item.key, created(item));
+            }
+            if mine.mod_revision > self.modified || self.remove(guard, deadline).await? {
+                return Ok(Withdrawal::Left { ahead });
+            }
+            // Holders leave from the front of a busy queue, and waiters that time out leave from anywhere.
+            from = from.opposite();
+        }
+    }
+
+    /// Removes the entry of a request that no longer wants it, even if it is a holder. An entry that another request
+    /// may have reported as held stays.
+    pub(super) async fn abandon(&self, deadline: Instant) -> Result<(), Error> {
+        match self.found {
+            true => self.withdraw(None, deadline).await.map(drop),
+            false => self.remove(self.if_unchanged(), deadline).await.map(drop),
+        }
+    }
+
+    fn if_unchanged(&self) -> TxnBuilder {
+        TxnBuilder::new().if_changed(&self.key, self.modified)
+    }
+
+    async fn remove(&self, guard: TxnBuilder, deadline: Instant) -> Result<bool, Error> {
+        let entry = (&self.key, self.own_lease);
+        let removed = remove_entry(&self.frontend, guard, entry, None, deadline).await?;
+        Ok(removed.is_some())
+    }
+
+    async fn read_queue(&self, deadline: Instant) -> Result<QueueSnapshot, Error> {
+        let all = TxnBuilder::new().range(RangeRead {
+            span: Some(below(&self.queue.prefix)),
+            uncounted: true,
+            ..RangeRead::default()
+        });
+        let done = self.frontend.execute(all, None, deadline).await?;
+        let mut done = done.possible()?;
+        let entries = done.ranged(0);
+        if entries.more {
+            return Err(Error {
+                reason: Reason::Busy("the queue is too long to be read at once".to_owned()),
+                outcome: Outcome::Read,
+            });
+        }
+        Ok(QueueSnapshot {
+            revision: done.revision,
+            items: entries.items,
+            whole: true,
+        })
+    }
+}
+
+fn created(item: &Item) -> u64 {
+    let record = item.record.as_ref();
+    record.map_or(0, |record| record.create_revision)
+}
+
+/// Releases a held entry or leaves the queue. Returns `None` if the entry does not exist. A lease that was granted with
+/// the entry is revoked, which deletes any other keys attached to it.
+pub(crate) async fn release_entry(
+    frontend: &Frontend,
+    key: &Bytes,
+    created: u64,
+    own_lease: Option<u64>,
+    name: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<Option<Revision>, Error> {
+    let guard = TxnBuilder::new().if_created(key, created);
+    remove_entry(frontend, guard, (key, own_lease), name, deadline).await
+}
+
+/// Removes a key and its own lease if the compares of `guard` succeed. Returns the store's revision, or `None` if they
+/// fail.
+pub(crate) async fn remove_entry(
+    frontend: &Frontend,
+    guard: TxnBuilder,
+    (key, own_lease): (&Bytes, Option<u64>),
+    name: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<Option<Revision>, Error> {
+    let removal = guard.remove(key);
+    let steps = match own_lease {
+        Some(lease) => removal.clone().drop(lease),
+        None => removal.clone(),
+    };
+    let mut done = frontend.execute(steps, name, deadline).await?;
+    if done.problem.is_some() {
+        // The lease has other keys, so it must be revoked separately.
+        done = frontend.execute(removal, None, deadline).await?;
+        done = done.possible()?;
+        if let Some(lease) = own_lease.filter(|_| done.held) {
+            frontend.revoke_released(lease, deadline).await?;
+        }
+    }
+    Ok(done.held.then_some(done.store))
+}
