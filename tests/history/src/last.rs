@@ -96,10 +96,10 @@ fn registers(
             Some(_) => {}
         }
     }
-    let seen_gone: HashSet<&str> = order.gone.iter().map(|(key, _)| &key[..]).collect();
     for (key, (value, at)) in expected {
-        // A key that was later observed missing may already have been deleted at this revision.
-        if !order.may_be_gone.contains(key) && !seen_gone.contains(key) {
+        // A key that was observed missing after this write may already have been deleted at this revision.
+        let is_later = |(gone, seen_at): &(String, u64)| gone == key && *seen_at > at;
+        if !order.may_be_gone.contains(key) && !order.gone.iter().any(is_later) {
             violation(format!(
                 "{key} is lost: {value} was written at revision {at}"
             ));
@@ -267,6 +267,19 @@ mod tests {
         ] {
             assert_ne!(in_the_end(bad), 0, "{bad}");
         }
+    }
+
+    #[test]
+    fn an_earlier_deletion_does_not_excuse_a_lost_key() {
+        let end = |state: &str| {
+            let made = HistoryBuilder::new()
+                .then(ok(5, r#"[["w","a",1]]"#))
+                .then(unknown(r#"[["d","a"]]"#))
+                .then(ok(7, r#"[["r","a",null]]"#))
+                .then(ok(8, r#"[["w","a",2]]"#));
+            at_nine(made.record_event(Type::Ok, "harness", "final", state))
+        };
+        assert_eq!((end(r#"[["a",2,8]]"#), end("[]")), (0, 1));
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //!                                                   ├─▶ logs     revisions increase within each group's log
 //!                                                   ├─▶ once     a request is applied at most once
 //!                                                   ├─▶ locks    fencing tokens increase and are enforced
+//!                                                   ├─▶ refusals a refused attempt never holds, and leaves nothing
 //!                                                   ├─▶ leases   leases last for their TTL and never reappear
 //!                                                   ├─▶ lessees  attached keys do too, and vanish atomically
 //!                                                   ├─▶ bank     the total balance is constant
@@ -49,6 +50,7 @@ pub mod once;
 mod order;
 pub mod present;
 pub mod record;
+pub mod refusals;
 pub mod replay;
 pub mod sets;
 mod unseen;
@@ -111,6 +113,7 @@ pub fn check(history: &History) -> CheckReport {
     found.extend(leases::check(history));
     found.extend(lessees::check(history));
     found.extend(locks::check(history));
+    found.extend(refusals::check(history));
     found.extend(bank::check(history));
     found.extend(sets::check(history));
     found.extend(counters::check(history));

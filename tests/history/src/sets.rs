@@ -1,5 +1,5 @@
 //! The set checker, which ignores revisions. A listing must contain every key that was added before it started or that
-//! an earlier listing returned, and no key that was added later or never.
+//! an earlier listing returned, and no key that was added later or never. Its keys must ascend.
 //!
 //! A listing is a pair of `list` lines, from `invoke` to `ok`: `{"prefix": "/s/"}`. The `ok` line also has the `items`,
 //! as `[[key, value, revision], …]`, and their revision in `rev`. A listing marked `near` may be stale, because it does
@@ -27,7 +27,7 @@ impl RecordedListing<'_> {
         self.line.value["directory"] == true
     }
 
-    fn keys(&self) -> BTreeSet<&str> {
+    fn keys(&self) -> Vec<&str> {
         let items = self.line.value["items"].as_array().into_iter().flatten();
         items.filter_map(|item| item[0].as_str()).collect()
     }
@@ -74,6 +74,10 @@ pub fn check(history: &History) -> Vec<Violation> {
     for listing in &listings {
         let mut violation = |why: String| found.push(Violation::new(NAME, listing.line.index, why));
         let keys = listing.keys();
+        if let Some(pair) = keys.windows(2).find(|pair| pair[0] >= pair[1]) {
+            violation(format!("{} is listed after {}", pair[1], pair[0]));
+        }
+        let keys = BTreeSet::from_iter(keys);
         let under = added
             .range(listing.prefix.to_owned()..)
             .take_while(|(key, _)| key.starts_with(listing.prefix));
@@ -175,7 +179,7 @@ mod tests {
         let good = listed(begin(), "x", "a");
         let good = listed(listed(good, "x", "a u"), "y", "a u");
         assert_eq!(violations(good), 0);
-        for bad in ["", "u", "a f", "a n", "a x", "u f"] {
+        for bad in ["", "u", "a f", "a n", "a x", "f u", "u a", "a a"] {
             assert_ne!(violations(listed(begin(), "x", bad)), 0, "{bad}");
         }
     }

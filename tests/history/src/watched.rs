@@ -1,11 +1,12 @@
 //! The watch checker. A watch must deliver every change in its range exactly once and in order, with all events of a
-//! revision in one message. Its progress notifications must never skip an event.
+//! revision in one message. Its progress notifications must never skip an event, and never lie below an earlier event, an
+//! earlier notification, or the start revision minus one. All watches must see the events of a revision in one order.
 //!
 //! A `watch` line is one message: `{"watch": "w1", "prefix": "/a/", "from": 17, "events": [[rev, key, value], …],
 //! "through": 20}`. A resumed watch keeps its name, and must neither miss nor repeat events. `through` is the progress
 //! revision, which defaults to the last revision in the message.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
@@ -27,7 +28,7 @@ struct WatchLog {
 /// Checks the watches of a history.
 pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     let mut found = Vec::new();
-    let mut watches: HashMap<String, WatchLog> = HashMap::new();
+    let mut watches: BTreeMap<String, WatchLog> = BTreeMap::new();
     for line in history.of("watch") {
         let text = |name: &str| line.value[name].as_str().unwrap_or_default().to_owned();
         let from = line.value["from"].as_u64().unwrap_or(1);
@@ -43,7 +44,39 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     for watch_log in watches.values() {
         watch_log.compare(order, &mut found);
     }
+    check_event_order(history, &mut found);
     found
+}
+
+/// Checks that any two messages have their common keys of a revision in the same order.
+fn check_event_order(history: &History, found: &mut Vec<Violation>) {
+    // The distinct key sequences of each revision, each with the first line that has it.
+    let mut sequences: BTreeMap<u64, Vec<(u64, Vec<&str>)>> = BTreeMap::new();
+    for line in history.of("watch") {
+        let events = line.value["events"].as_array();
+        let events = events.map_or(&[][..], Vec::as_slice);
+        for together in events.chunk_by(|a, b| a[0] == b[0]) {
+            let Some(revision) = together[0][0].as_u64().filter(|_| together.len() > 1) else {
+                continue;
+            };
+            let keys: Vec<&str> = together.iter().filter_map(|it| it[1].as_str()).collect();
+            let known = sequences.entry(revision).or_default();
+            if known.iter().any(|(_, other)| *other == keys) {
+                continue;
+            }
+            let differs = |other: &[&str]| {
+                let here = keys.iter().filter(|key| other.contains(key));
+                !here.eq(other.iter().filter(|key| keys.contains(key)))
+            };
+            if let Some((index, other)) = known.iter().find(|(_, other)| differs(other)) {
+                let why = format!(
+                    "revision {revision} has its events in the order {keys:?}, but {other:?} in line {index}"
+                );
+                found.push(Violation::new(NAME, line.index, why));
+            }
+            known.push((line.index, keys));
+        }
+    }
 }
 
 impl WatchLog {
@@ -82,8 +115,13 @@ impl WatchLog {
                 violation(format!("duplicate event for {key} at revision {revision}"));
             }
         }
-        let through = line.value["through"].as_u64().unwrap_or(0);
-        // All events of a revision must arrive in one message.
+        // All events of a revision must arrive in one message, so an event counts as progress too.
+        let through = line.value["through"].as_u64().unwrap_or(highest);
+        if through < highest {
+            violation(format!(
+                "progress revision {through} is below revision {highest}, which the watch had reached"
+            ));
+        }
         self.through = highest.max(through);
     }
 
@@ -173,6 +211,50 @@ mod tests {
             &[r#""events":[[5,"/a/1",1],[6,"/a/1",2],[6,"/a/2",1],[8,"/a/1",null],[9,"/a/3",1]]"#],
         );
         assert_eq!(placed, Vec::<String>::new());
+    }
+
+    #[test]
+    fn progress_never_goes_backwards() {
+        let first = r#""events":[[5,"/a/1",1]]"#;
+        let second = r#""events":[[6,"/a/1",2],[6,"/a/2",1]]"#;
+        let progress = [3, 4, 5, 6, 7].map(|at| format!(r#""events":[],"through":{at}"#));
+        let [three, four, five, six, seven] = progress.each_ref().map(String::as_str);
+        let good = [four, four, first, five, second, six, seven, seven];
+        assert_eq!(violations_of(begin(), &good), Vec::<String>::new());
+        let with_events = format!(r#"{first},"through":4"#);
+        let bad: [(&[&str], u64, u64); 4] = [
+            (&[first, second, seven, six], 6, 7),
+            (&[first, second, five], 5, 6),
+            (&[&with_events], 4, 5),
+            // The watch starts at revision 5.
+            (&[three], 3, 4),
+        ];
+        for (messages, progress, reached) in bad {
+            let expected = format!(
+                "progress revision {progress} is below revision {reached}, which the watch had reached"
+            );
+            assert_eq!(violations_of(begin(), messages), [expected]);
+        }
+    }
+
+    #[test]
+    fn watches_agree_on_the_order_within_a_revision() {
+        let violations = |narrow: &str| {
+            let wide = r#"[6,"/a/2",1],[6,"/b/1",1],[6,"/a/1",2]"#;
+            let watches = [("/", wide), ("/a/", narrow)];
+            let made = watches.iter().fold(begin(), |made, (prefix, events)| {
+                let message = format!(
+                    r#"{{"watch":"{prefix}","prefix":"{prefix}","from":6,"events":[{events}]}}"#
+                );
+                made.record_event(Type::Ok, "watcher", "watch", &message)
+            });
+            let history = made.history();
+            check(&history, &replay::check(&history).order)
+        };
+        assert_eq!(violations(r#"[6,"/a/2",1],[6,"/a/1",2]"#), []);
+        let found = violations(r#"[6,"/a/1",2],[6,"/a/2",1]"#);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].why.contains("in the order"), "{found:?}");
     }
 
     #[test]

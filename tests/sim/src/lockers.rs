@@ -1,5 +1,5 @@
 //! The lock workload: each client acquires the lock, performs a write guarded by its fencing token, and releases the
-//! lock.
+//! lock. A client whose wait times out lists the queue instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use caucus_access::{AuthCache, Frontend};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::history::Type;
-use caucus_recipes::locks::{self, AcquireOptions, LockKind};
+use caucus_recipes::locks::{self, AcquireOptions, Error, LockKind};
 use caucus_router::Router;
 
 use serde_json::{Value, json};
@@ -46,11 +46,11 @@ async fn turn(
         kind: LockKind::Mutex,
         ttl_s: TTL,
         delay_s: 0,
-        wait: Duration::from_secs(2),
+        wait: Duration::from_millis([0, 20, 2000, 2000][random.usize(0..4)]),
         owner: by.clone(),
         lease: None,
     };
-    let Ok(held) = locks::acquire(frontend, LOCK, &options, None, deadline()).await else {
+    let Some(held) = attempt(scene, frontend, &options).await else {
         scene
             .recorder
             .record_event(Type::Info, &by, "lock", lock(&Value::Null));
@@ -75,5 +75,41 @@ async fn turn(
         .record_event(kind, &by, "guarded", lock(&token));
     // A failed release is harmless, because the lease expires.
     let released = locks::release(frontend, LOCK, &held.key, held.token, None, deadline());
-    drop(released.await);
+    if released.await.is_ok() {
+        let recorder = &scene.recorder;
+        recorder.record_event(Type::Ok, &by, "release", Value::Null);
+    }
+}
+
+/// Tries to acquire the lock, and records the attempt for the checker of refusals.
+async fn attempt(
+    scene: &Scene,
+    frontend: &Frontend,
+    options: &AcquireOptions,
+) -> Option<locks::HeldEntry> {
+    let record = |kind, f, value| scene.recorder.record_event(kind, &options.owner, f, value);
+    let queue = json!({"queue": LOCK, "permits": 1});
+    record(Type::Invoke, "attempt", queue.clone());
+    let acquired = locks::acquire(frontend, LOCK, options, None, deadline()).await;
+    let kind = match acquired {
+        Ok(_) => Type::Ok,
+        Err(Error::NotAcquired { .. }) => Type::Fail,
+        Err(_) => Type::Info,
+    };
+    record(kind, "attempt", queue);
+    if kind == Type::Fail {
+        record(Type::Invoke, "queue", json!({}));
+        match locks::show(frontend, LOCK, deadline()).await {
+            Ok((attempts, _)) => {
+                let names = |holds| {
+                    let these = attempts.iter().filter(|attempt| attempt.holds == holds);
+                    Vec::from_iter(these.map(|attempt| attempt.owner.clone()))
+                };
+                let listed = json!({"holders": names(true), "waiters": names(false)});
+                record(Type::Ok, "queue", listed);
+            }
+            Err(_) => record(Type::Info, "queue", json!({})),
+        }
+    }
+    acquired.ok()
 }

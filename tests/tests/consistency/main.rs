@@ -5,7 +5,8 @@
 //!  registers, compares, lists, multi-key transactions ─────┐
 //!  bank, sets, counters, causal pairs, leases ─────────────┤
 //!  ZooKeeper clients that resume their sessions ───────────┤
-//!  watchers that reconnect to another node ────────────────┼─▶ Recorder ─▶ all checkers
+//!  contenders: refusals and timeouts of recipes ───────────┤
+//!  HTTP and etcd watchers that reconnect to another node ──┼─▶ Recorder ─▶ all checkers
 //!  lockers: a fencing token and a write guarded by it ─────┤        ▲
 //!  nemesis: processes, network, disks, clocks ─────────────┘        │
 //!  final checks: healed, converged, nothing leaked ─────────────────┘
@@ -17,8 +18,10 @@ mod backups;
 mod bank;
 mod causal;
 mod client;
+mod contenders;
 mod counters;
 mod ending;
+mod etcd_watchers;
 mod faults;
 mod group_recovery;
 mod leases;
@@ -187,6 +190,9 @@ fn actors(scene: &Arc<RunContext>) -> Vec<JoinHandle<()>> {
         actors.push(spawn(scene, move |scene| leases::play(scene, n)));
         actors.push(spawn(scene, move |scene| nodes::play(scene, n)));
     }
+    for n in 0..contenders::CLIENTS {
+        actors.push(spawn(scene, move |scene| contenders::play(scene, n)));
+    }
     let pair = Arc::new(AtomicU64::new(0));
     let of_writer = Arc::clone(&pair);
     actors.push(spawn(scene, move |scene| causal::write(scene, &of_writer)));
@@ -202,7 +208,9 @@ fn watchers(scene: &Arc<RunContext>, until: &Arc<AtomicU64>) -> Vec<JoinHandle<(
             watchers::watch(scene, n, prefix, &until)
         })
     });
-    watchers.collect()
+    let until = Arc::clone(until);
+    let etcd = spawn(scene, move |scene| etcd_watchers::watch(scene, &until));
+    watchers.chain([etcd]).collect()
 }
 
 #[track_caller]

@@ -95,8 +95,12 @@ fn begin(recorder: &Recorder, steps: Vec<Value>) -> Line {
 
 /// Sends a request and returns the reply, or `None` if the outcome is unknown.
 async fn call(client: &mut Client, request: Request) -> Option<ZkReply> {
+    let seen = client.zxid();
     let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.call(request)).await;
-    answer.ok()?.ok()
+    let reply = answer.ok()?.ok()?;
+    // The Java client reconnects with the zxid of its last response, and not with the highest one.
+    assert!(reply.zxid >= seen, "{reply:?} follows zxid {seen}");
+    Some(reply)
 }
 
 /// Records the outcome of a write.
@@ -189,8 +193,9 @@ async fn read(recorder: &Recorder, client: &mut Client, node: u64, synced: bool)
             let value: u64 = String::from_utf8_lossy(data).parse().expect("a number");
             Some((Value::from(value), stat.mzxid.cast_unsigned()))
         }
+        Some(Ok(other)) => panic!("{}: unexpected response {other:?}", path(node)),
         Some(Err(Code::NoNode)) => Some((Value::Null, 0)),
-        _ => None,
+        Some(Err(_)) | None => None,
     };
     let zxid = reply.as_ref().map(|reply| reply.zxid.cast_unsigned());
     recorder.write(match known {

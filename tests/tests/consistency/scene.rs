@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_history::Recorder;
@@ -18,6 +19,8 @@ pub(super) struct RunContext {
     /// The current members.
     members: Mutex<RangeInclusive<u32>>,
     pub(super) seed: u64,
+    /// The number of attempts of the refusal workload.
+    attempts: AtomicU64,
 }
 
 impl RunContext {
@@ -31,7 +34,13 @@ impl RunContext {
             addresses,
             members: Mutex::new(members),
             seed,
+            attempts: AtomicU64::new(0),
         }
+    }
+
+    /// Numbers an attempt of the refusal workload.
+    pub(super) fn next_attempt(&self) -> u64 {
+        self.attempts.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Directs all further client requests to these members.

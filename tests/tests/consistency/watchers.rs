@@ -31,9 +31,11 @@ pub(super) fn watch(scene: &RunContext, number: usize, prefix: &str, until: &Ato
             let Ok(Some(message)) = watching.message() else {
                 break;
             };
-            let Some(revision) = message["revision"].as_u64() else {
+            if message["event"] == "end" {
+                assert_ne!(message["code"], "compacted", "{message}");
                 break;
-            };
+            }
+            let revision = message["revision"].as_u64().expect("a revision");
             let events: Vec<Value> = registers(&message);
             let received = json!({
                 "watch": name, "prefix": written(prefix), "from": 1, "events": events, "through": revision,
@@ -54,20 +56,22 @@ fn written(prefix: &str) -> &str {
     }
 }
 
-/// Returns the register events of a message. Lists are checked through their reads instead.
+/// Whether a key is a register of the history. Lists are checked through their reads instead.
+pub(super) fn is_register(key: &str) -> bool {
+    let is_list = key.rsplit('/').next().unwrap_or_default().starts_with('l');
+    key.starts_with(written("/")) && !is_list
+}
+
+/// Returns the register events of a message.
 fn registers(message: &Value) -> Vec<Value> {
     let changes = message["changes"].as_array().into_iter().flatten();
-    let changes = changes.filter(|change| {
-        let key = change["key"].as_str().unwrap_or_default();
-        let is_list = key.rsplit('/').next().unwrap_or_default().starts_with('l');
-        key.starts_with(written("/")) && !is_list
-    });
+    let changes = changes.filter(|change| is_register(change["key"].as_str().expect("a key")));
     let event = |change: &Value| {
         let value = match change["type"].as_str() {
             Some("delete") => Value::Null,
             _ => change["value"].clone(),
         };
-        json!([message["revision"], change["key"], value])
+        json!([change["revision"], change["key"], value])
     };
     changes.map(event).collect()
 }

@@ -63,7 +63,7 @@ impl RecordedWatch {
             (None, true) => return None,
             (None, false) => revision(message),
         };
-        self.last = self.last.max(through);
+        self.last = through;
         let received = json!({
             "watch": self.name, "prefix": self.prefix, "from": self.from,
             "events": events, "through": through,
