@@ -21,7 +21,7 @@ fn expect_changes(watching: &mut NdjsonMessages, expected: &[(&str, Value)]) -> 
     let message = watching.expect_next();
     assert_eq!(message["event"], "changes", "{message}");
     let changes = message["changes"].as_array().expect("changes");
-    let mut seen: Vec<(String, Value)> = changes
+    let seen: Vec<(String, Value)> = changes
         .iter()
         .map(|change| {
             assert_eq!(change["revision"], message["revision"], "{message}");
@@ -29,7 +29,6 @@ fn expect_changes(watching: &mut NdjsonMessages, expected: &[(&str, Value)]) -> 
             (key, change["value"].clone())
         })
         .collect();
-    seen.sort_by(|a, b| a.0.cmp(&b.0));
     let expected: Vec<_> = expected
         .iter()
         .map(|(key, value)| ((*key).to_owned(), value.clone()))
@@ -328,7 +327,7 @@ fn writer(
     (done, thread)
 }
 
-/// Returns the changes that a watch of the `wanted` keys must have received, by revision.
+/// Returns the changes that a watch of the `wanted` keys must have received, by revision and in key order.
 fn owed(
     client: &mut Client,
     wanted: impl Fn(&str) -> bool,
@@ -423,9 +422,6 @@ fn events_are_delivered_exactly_once_across_crashes() {
             .0;
         let mut owed = owed(&mut client, wanted, from);
         owed.retain(|revision, _| *revision <= last);
-        for changes in owed.values_mut() {
-            changes.sort();
-        }
         assert!(seen.len() > 30);
         let delivered = format_changes(&seen);
         for revision in owed.keys().chain(delivered.keys()) {
@@ -443,9 +439,7 @@ fn format_changes(seen: &BTreeMap<u64, Value>) -> BTreeMap<u64, Vec<String>> {
             let key = change["key"].as_str().expect("a key");
             format!("{key}={}", change["value"])
         });
-        let mut delivered: Vec<String> = delivered.collect();
-        delivered.sort();
-        (*revision, delivered)
+        (*revision, delivered.collect())
     });
     delivered.collect()
 }

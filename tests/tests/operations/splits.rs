@@ -126,16 +126,14 @@ fn ranges_survive_a_restart(fixture: &mut SplitFixture) {
     assert_eq!(fixture.directory(), before);
 }
 
-/// Returns the sorted keys of the next revision that a watch delivers. All of its changes must have the given type.
+/// Returns the keys of the next revision that a watch delivers. All of its changes must have the given type.
 fn next_changes(watch: &mut NdjsonMessages, kind: &str) -> Vec<String> {
     loop {
         let message = watch.expect_next();
         assert_ne!(message["event"], "end", "{message}");
         if let Some(changes) = message["changes"].as_array() {
             assert!(changes.iter().all(|one| one["type"] == kind), "{message}");
-            let mut keys: Vec<String> = pairs(changes).into_iter().map(|(key, _)| key).collect();
-            keys.sort_unstable();
-            return keys;
+            return pairs(changes).into_iter().map(|(key, _)| key).collect();
         }
     }
 }

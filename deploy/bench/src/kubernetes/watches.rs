@@ -76,8 +76,12 @@ impl KindWatch {
                 None => revision_of(response.header.as_ref()).ok(),
             };
             if let Some(revision) = revision {
-                self.reached
-                    .send_modify(|reached| *reached = revision.max(*reached));
+                let before = self.reached.send_replace(revision);
+                if revision < before {
+                    return RequestFailure::Refused(format!(
+                        "the watch went back from revision {before} to {revision}"
+                    ));
+                }
             }
         }
     }

@@ -5,8 +5,8 @@
 //! histories show what happened at each revision, and every response is checked against them:
 //!
 //! - A write appears at its revision and nowhere else.
-//! - A read returns the state at the revision in its header.
-//! - A compare is evaluated against the state just before its transaction.
+//! - A read returns the state at the revision in its header, in key order. That state survives a power loss.
+//! - A compare is evaluated against the state just before its transaction, which writes nothing if the compare fails.
 //! - No response has a lower revision than one that any client received before the request started.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -19,7 +19,9 @@ use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
+use caucus_power::Loss;
 use caucus_tests::http::Client;
+use caucus_tests::random::Random;
 use caucus_tests::{DevCluster, Options, kv};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -220,6 +222,9 @@ impl Actor {
 }
 
 fn found(answer: RangeResponse) -> BTreeMap<String, (u64, String)> {
+    let ascends = answer.kvs.is_sorted_by(|a, b| a.key < b.key);
+    assert!(ascends, "{answer:?}");
+    assert_eq!(answer.count, answer.kvs.len() as i64, "{answer:?}");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
     let pair = |kv: caucus_etcd::mvccpb::KeyValue| {
         (text(&kv.key), (kv.mod_revision as u64, text(&kv.value)))
@@ -294,9 +299,11 @@ impl KeyHistories {
                 });
                 let story = || keys.each_ref().map(|(key, _)| &self.0[key]);
                 assert_eq!(held, *succeeded, "{event:?}\n{:?}", story());
-                for (key, _) in keys.iter().filter(|_| *succeeded) {
-                    let changed = self.changed(key, at);
-                    assert_eq!(changed, Some(&Some(value.clone())), "{event:?}: {key}");
+                for (key, _) in keys {
+                    let mut changes = self.0[key].iter();
+                    let written = changes.find(|(_, written)| written.as_ref() == Some(value));
+                    let written = written.map(|(revision, _)| *revision);
+                    assert_eq!(written, succeeded.then_some(at), "{event:?}: {key}");
                 }
             }
         }
@@ -343,7 +350,7 @@ fn check_real_time(events: &[RecordedOperation]) {
 
 #[test]
 fn responses_are_strictly_serializable() {
-    let mut cluster = DevCluster::start(Options::nodes(3));
+    let mut cluster = DevCluster::start(Options::nodes(3).power());
     let moments = Arc::new(AtomicU64::new(0));
     // Use worker threads, because killing a node blocks this thread.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -382,6 +389,8 @@ fn responses_are_strictly_serializable() {
         answered * 2 > CLIENTS * OPERATIONS,
         "only {answered} responses"
     );
+    cluster.lose_power(Loss::All, &mut Random::new(1));
+    cluster.up();
     let truth = KeyHistories::read(&mut cluster.client(1));
     for event in &events {
         truth.check(event);

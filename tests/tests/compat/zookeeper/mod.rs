@@ -5,6 +5,7 @@ mod backup;
 mod bad_input;
 mod calls;
 mod clients;
+mod guarantees;
 mod idle;
 mod import;
 mod import_files;

@@ -17,8 +17,9 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::etcdserverpb::kv_client::KvClient;
+use crate::etcdserverpb::range_request::SortTarget;
 use crate::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest,
 };
 
 use normal::Revisions;
@@ -144,6 +145,7 @@ async fn exchange(
         ScriptStep::Range(request) => {
             let answer = client.range(request.clone()).await;
             let mut answer = answer.map(Response::into_inner)?;
+            let request = reveal_values(client, request, &mut answer).await?;
             normal::order(&request, &mut answer);
             Ok(revisions.answer(&answer))
         }
@@ -173,6 +175,29 @@ async fn exchange(
             Ok(revisions.answer(&answer))
         }
     }
+}
+
+/// Adds the values to a response that is sorted by value but omits them, so that its order can be compared. Returns the
+/// request that matches the response.
+async fn reveal_values(
+    client: &mut KvClient<Channel>,
+    mut request: RangeRequest,
+    answer: &mut RangeResponse,
+) -> Result<RangeRequest, Status> {
+    let omits = request.keys_only && answer.kvs.iter().all(|pair| pair.value.is_empty());
+    if omits && request.sort_target == SortTarget::Value as i32 {
+        request.keys_only = false;
+        let all = RangeRequest {
+            limit: 0,
+            ..request.clone()
+        };
+        let all = client.range(all).await?.into_inner().kvs;
+        for pair in &mut answer.kvs {
+            let full = all.iter().find(|full| full.key == pair.key);
+            pair.value = full.map(|full| full.value.clone()).unwrap_or_default();
+        }
+    }
+    Ok(request)
 }
 
 #[cfg(test)]

@@ -231,7 +231,7 @@ pub(super) fn order(request: &RangeRequest, answer: &mut RangeResponse) {
     if target == SortTarget::Key {
         return;
     }
-    // Omitted values cannot be compared, so treat them all as equal.
+    // The values that a range in a transaction omits cannot be read afterwards, so its ties are unknown.
     let hidden = request.keys_only && target == SortTarget::Value;
     let equal = |a: &KeyValue, b: &KeyValue| hidden || by(target, a, b) == Ordering::Equal;
     let mut ordered = Vec::with_capacity(answer.kvs.len());
