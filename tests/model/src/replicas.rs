@@ -5,6 +5,9 @@
 //! In a rebuild, C is quarantined and is removed before its successor joins, because both are on the same node. The model
 //! covers the removal; the successor then joins like D. A may lose its disk at any time.
 //!
+//! A leader may also undo the change, by returning from the joint membership to the old one. The leader of the first term
+//! has no predecessor, so the model omits the entry that it commits before any change.
+//!
 //! Safety does not depend on why the catalog requests the change, so any leader may start it at any time.
 
 use crate::case::Expected::*;
@@ -25,6 +28,10 @@ const LEN: usize = 3;
 const WRITE: u8 = 1;
 const JOINT: u8 = 2;
 const FINAL: u8 = 3;
+const UNDONE: u8 = 4;
+/// The kind of an entry is in its lower bits.
+const KIND_BITS: u8 = 3;
+const KIND_MASK: u8 = (1 << KIND_BITS) - 1;
 
 /// The protocol variants.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +47,10 @@ pub(crate) struct Replicas {
     new: u8,
     /// Whether C may be quarantined, and A may lose its disk.
     bad_disks: bool,
+    /// Whether a leader may undo the change.
+    undo: bool,
+    /// Whether a new leader commits an entry of its term before it changes the membership.
+    commits_first: bool,
 }
 
 const CORRECT: Replicas = Replicas {
@@ -49,6 +60,8 @@ const CORRECT: Replicas = Replicas {
     born_once: true,
     new: NEW,
     bad_disks: false,
+    undo: false,
+    commits_first: true,
 };
 
 const REBUILD: Replicas = Replicas {
@@ -104,7 +117,7 @@ fn starts_with(log: &ModelRaftLog, other: &ModelRaftLog) -> bool {
 
 /// Returns the kind of the latest membership entry in a log.
 fn members(log: &ModelRaftLog) -> u8 {
-    let mut kinds = log.iter().map(|entry| entry & 3);
+    let mut kinds = log.iter().map(|entry| entry & KIND_MASK);
     kinds.rfind(|kind| *kind >= JOINT).unwrap_or(WRITE)
 }
 
@@ -121,7 +134,8 @@ fn is_quorum(new: u8, log: &ModelRaftLog, some: u8) -> bool {
 /// Returns the key by which logs are compared: the term of the last entry, then the length.
 fn age(log: &ModelRaftLog) -> (u8, usize) {
     let count = len(log);
-    (log[..count].last().map_or(0, |entry| entry >> 2), count)
+    let term = log[..count].last().map_or(0, |entry| entry >> KIND_BITS);
+    (term, count)
 }
 
 impl Replicas {
@@ -163,18 +177,22 @@ impl Replicas {
     fn lead(&self, s: &State, leader: usize, out: &mut Vec<(Action, State)>) {
         let one = s.replicas[leader];
         let count = len(&one.log);
-        let has_settled = |kind: u8| s.committed.iter().any(|entry| entry & 3 == kind);
-        for kind in [WRITE, JOINT, FINAL] {
+        let has_settled = |kind: u8| s.committed.iter().any(|entry| entry & KIND_MASK == kind);
+        let is_own = |entry: &u8| entry >> KIND_BITS == one.term;
+        let may_change = !self.commits_first || one.term == 1 || s.committed.iter().any(is_own);
+        for kind in [WRITE, JOINT, FINAL, UNDONE] {
             let may = match (kind, members(&one.log)) {
                 (WRITE, _) => true,
+                _ if !may_change => false,
                 (JOINT, WRITE) => self.joint,
                 (FINAL, JOINT) => has_settled(JOINT),
+                (UNDONE, JOINT) => self.undo && has_settled(JOINT),
                 (FINAL, WRITE) => !self.joint,
                 _ => false,
             };
             if may && count < LEN {
                 let mut n = *s;
-                n.replicas[leader].log[count] = one.term << 2 | kind;
+                n.replicas[leader].log[count] = one.term << KIND_BITS | kind;
                 out.push((Action::Append { leader, kind }, n));
             }
         }
@@ -190,7 +208,7 @@ impl Replicas {
             }
         }
         // Committing an entry of the leader's own term also commits all earlier entries.
-        let own = (1..=count).filter(|entries| one.log[entries - 1] >> 2 == one.term);
+        let own = (1..=count).filter(|entries| is_own(&one.log[entries - 1]));
         for entries in own.filter(|entries| *entries > len(&s.committed)) {
             let mut log = ModelRaftLog::default();
             log[..entries].copy_from_slice(&one.log[..entries]);
@@ -308,6 +326,8 @@ pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
         "P correct: D replaces C": Holds, CORRECT;
         "P correct: C is wiped too early, but never restarts": Holds, CORRECT, wipes_confirmed = false, terms = 2;
+        "P correct: a new leader undoes the change": Holds, CORRECT, undo = true;
+        "P wrong: a new leader undoes the change before it commits an entry": Fails(lost), CORRECT, undo = true, commits_first = false;
         "P wrong: membership changes without joint consensus": Fails(lost), CORRECT, joint = false;
         "P wrong: C restarts with an empty state": Fails(lost), CORRECT, born_once = false;
         "P wrong: C restarts with an empty state while still a member": Fails(lost), CORRECT, born_once = false, wipes_confirmed = false;
