@@ -87,7 +87,7 @@ impl Grants {
             return false;
         }
         let ceiling = applied.ceiling.0.max(EMPTY);
-        debug_assert!(
+        assert!(
             planted::any() || previous.is_none_or(|previous| previous.last <= ceiling),
             "a term must start at or above all earlier grants (protocols.md §1)"
         );
@@ -110,7 +110,7 @@ impl Grants {
         }
         let first = memory.last + 1;
         memory.last += u64::from(count);
-        debug_assert!(
+        assert!(
             memory.last <= memory.limit,
             "grants must stay within the ceiling (protocols.md §1)"
         );

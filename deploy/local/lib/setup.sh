@@ -279,7 +279,7 @@ export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 # Cargo options for all binaries under test, including `caucus` and the simulator: they enable debug assertions in the crates
 # that contain one. A tidy test checks this list.
 caucus_assertions=()
-for caucus_crate in caucus-{etcd,placement,raft,router,shard,state}; do
+for caucus_crate in caucus-{etcd,placement,router,shard,state}; do
     caucus_assertions+=(--config "profile.release.package.$caucus_crate.debug-assertions=true")
 done
 

@@ -7,6 +7,7 @@
     reason = "the binary provides the real clock and spawns the real tasks"
 )]
 
+mod assertions;
 pub mod cert;
 mod config;
 pub mod dev;

@@ -198,6 +198,7 @@ fn serve(layers: Layers) -> Result<(), Fatal> {
     let (config, warnings) = layers.check_with_warnings()?;
     crate::keytab::select(&config)?;
     logging::start(&config.log, &warnings);
+    crate::assertions::exit_on_failure();
     crate::allow_huge_pages(config.node.huge_pages);
     raise_file_limit(config.http.connections_max);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -56,11 +56,11 @@ impl Catalog {
                 effects: Vec::new(),
             },
         };
-        debug_assert!(
+        assert!(
             self.ceiling >= ceiling_before,
             "the ceiling must never decrease (protocols.md §1)"
         );
-        debug_assert!(
+        assert!(
             self.epoch >= epoch_before,
             "the epoch of the cluster map must never decrease (protocols.md §4)"
         );

@@ -172,11 +172,11 @@ impl TxnCoordinator {
                 }
             }
         }
-        debug_assert!(
+        assert!(
             parts.len() == self.others_of(prepare).count(),
             "a decision requires a yes vote from every participant (protocols.md §6)"
         );
-        debug_assert!(
+        assert!(
             self.parts.replica.driven.has(prepare.attempt),
             "a driver must own its attempt until the decision (protocols.md §6)"
         );

@@ -169,7 +169,7 @@ impl Feed {
         if inner.lost.is_some() || after < inner.from {
             return Since::Older;
         }
-        debug_assert!(
+        assert!(
             inner
                 .ring
                 .back()

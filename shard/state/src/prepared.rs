@@ -128,7 +128,7 @@ impl TxnTable {
         set: ReadWriteSet,
         prepared: &PreparedTxns,
     ) {
-        debug_assert!(
+        assert!(
             !self.all.contains_key(&attempt.attempt),
             "a Prepare must not replace the record of an attempt (protocols.md §6)"
         );
@@ -158,7 +158,7 @@ impl TxnTable {
 
     /// Records a decision, even for an attempt that was not prepared here.
     pub(super) fn record(&mut self, txn: &mut Txn, decided: PreparedTxn) {
-        debug_assert!(
+        assert!(
             decided.revision > 0,
             "a decision must record its commit revision (protocols.md §6)"
         );
@@ -184,7 +184,7 @@ impl TxnTable {
     /// Unblocks readers once the changes are in the engine.
     pub(super) fn publish(&mut self, prepared: &PreparedTxns) {
         if !self.ended.is_empty() {
-            debug_assert!(
+            assert!(
                 !self.all.is_empty() || self.locks.is_empty(),
                 "locks must be released with their attempt (protocols.md §6)"
             );

@@ -44,7 +44,7 @@ impl Effects<'_> {
         revision: u64,
         lease_grant: u64,
     ) -> Result<Outcome, caucus_engine::Error> {
-        debug_assert!(
+        assert!(
             self.vnodes.owned().contains(vnode, &write.key),
             "a write must execute only in a vnode that the group serves (protocols.md §2)"
         );

@@ -280,8 +280,11 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
 }
 
 #[test]
-fn debug_assertions_are_enabled_in_every_crate_that_has_one() {
+fn debug_assertions_are_enabled_in_exactly_the_crates_that_have_one() {
     let options = setup(&Sandbox::new(), r#"echo "${caucus_quick[@]}""#).succeeds();
+    let words = options.output.split_whitespace();
+    let enabled = words.filter(|word| word.ends_with(".debug-assertions=true"));
+    let mut unneeded: Vec<String> = enabled.map(str::to_owned).collect();
     let mut disabled = Vec::new();
     for source in sources::rust() {
         let has_assertion = source.text.contains(concat!("debug_", "assert"));
@@ -292,6 +295,7 @@ fn debug_assertions_are_enabled_in_every_crate_that_has_one() {
         let manifest: toml::Table = manifest.expect("a crate").parse().expect("valid TOML");
         let name = manifest["package"]["name"].as_str().expect("a name");
         let option = format!(".{name}.debug-assertions=true");
+        unneeded.retain(|word| !word.ends_with(&option));
         if !options.output.contains(&option) {
             disabled.push(format!("{name}: {}", source.path));
         }
@@ -300,4 +304,5 @@ fn debug_assertions_are_enabled_in_every_crate_that_has_one() {
         "deploy/local/lib/setup.sh disables assertions in",
         &disabled,
     );
+    assert_none("deploy/local/lib/setup.sh needlessly sets", &unneeded);
 }

@@ -238,7 +238,7 @@ impl Sequencer {
         (first_revision, ticket): (u64, InFlightTicket),
         slot: Option<Slot>,
     ) {
-        debug_assert!(
+        assert!(
             caucus_planted::any()
                 || jobs
                     .iter()

@@ -47,7 +47,7 @@ pub(super) fn finish(
     let failure = match result {
         Ok(reply) => match reply.take::<AppliedBatch>() {
             Some(applied) => {
-                debug_assert!(
+                assert!(
                     applied.verdicts.len() == jobs.len(),
                     "each write of a batch must get exactly one verdict (protocols.md §2)"
                 );
