@@ -34,6 +34,13 @@ groups:
         annotations:
           summary: "The store of a node is corrupt"
           runbook_url: docs/operate/monitoring.md#caucusstorecorrupt
+      - alert: CaucusWritesLost
+        expr: max by (job) (caucus_cluster_problems{job="caucus",kind="writes_lost"}) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "A group has lost acknowledged writes"
+          runbook_url: docs/operate/monitoring.md#caucuswriteslost
       - alert: CaucusReplicasDiffer
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="replicas_differ"}) == 1
         for: 1m

@@ -496,6 +496,23 @@ tests:
               runbook_url: docs/operate/monitoring.md#caucusstorecorrupt
   - interval: 15s
     input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="writes_lost",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusWritesLost
+        exp_alerts: []
+      - eval_time: 16m
+        alertname: CaucusWritesLost
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "A group has lost acknowledged writes"
+              runbook_url: docs/operate/monitoring.md#caucuswriteslost
+  - interval: 15s
+    input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="replicas_differ",instance="a:1"}'
         values: "0x60 1x60"
     alert_rule_test:

@@ -228,7 +228,10 @@ pub(crate) fn decide(
         return Some(Command::StepRules(version, RulesStep::GiveUp));
     }
     if has_groups {
-        let adjusted = lost::adjust(catalog, takeover::adjust(catalog, health));
+        // Only an operator may replace a node that has the last copy of lost writes.
+        let mut spared = health.clone();
+        spared.dead = &health.dead - &health.contradicted;
+        let adjusted = lost::adjust(catalog, takeover::adjust(catalog, &spared));
         let live = adjusted.live();
         let Health { usable, dead, .. } = adjusted;
         let even = || limits.is_auto.then(|| planner::even(catalog, &live))?;
@@ -237,10 +240,15 @@ pub(crate) fn decide(
             .group_target
             .filter(|_| limits.is_auto && health.unready.is_empty());
         let split = health.split.clone().filter(|_| limits.is_auto);
-        return takeover::next(catalog, health)
+        let repair = takeover::next(catalog, health)
             .or_else(|| planner::repair(catalog, &usable, &dead, limits))
             .or_else(|| rebuild::next(catalog, health, limits))
-            .or_else(|| lost::next(catalog))
+            .or_else(|| lost::next(catalog));
+        if !health.contradicted.is_empty() {
+            // Balancing could move the contradicted replica, or the keys of its group.
+            return repair;
+        }
+        return repair
             .or_else(|| planner::scale_groups(catalog, &live, health.oracle, target?))
             .or_else(even)
             .or_else(|| planner::split_move(catalog, &health.unready, &health.move_bytes, limits))

@@ -56,6 +56,8 @@ pub(crate) struct Health {
     pub(crate) silent: BTreeSet<NodeId>,
     /// The corrupt replicas that can be rebuilt safely and automatically.
     pub(crate) to_rebuild: Vec<(GroupId, ReplicaId)>,
+    /// The nodes with committed writes that the other replicas have lost.
+    pub(crate) contradicted: BTreeSet<NodeId>,
     /// The highest format level of each node that has reported one to this leader.
     pub(crate) levels: BTreeMap<NodeId, u32>,
     /// The time for which this leader has been collecting reports.
@@ -268,6 +270,10 @@ impl Reports {
             }
             if liveness.silent_for(id, now) >= SILENT_AFTER {
                 health.silent.insert(id);
+            }
+            let about = known.get(&id);
+            if about.is_some_and(|about| !about.contradicted_groups.is_empty()) {
+                health.contradicted.insert(id);
             }
             // A level reported in an earlier term may come from a different release.
             if let Some(about) = known.get(&id).filter(|_| liveness.has_reported(id)) {

@@ -186,11 +186,14 @@ impl PlacementLifecycle {
                 end.cancel();
                 own.end().await;
             }
-            if let Err(error) = self.host.wipe(GROUP, replica).await {
-                tracing::error!(replica, %error, "failed to delete the data of a removed placement replica");
-                return false;
+            match self.host.wipe(GROUP, replica).await {
+                Ok(false) => {}
+                Ok(true) => tracing::info!(replica, "removed the local placement replica"),
+                Err(error) => {
+                    tracing::error!(replica, %error, "failed to delete the data of a removed placement replica");
+                    return false;
+                }
             }
-            tracing::info!(replica, "removed the local placement replica");
         }
         true
     }

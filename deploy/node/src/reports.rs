@@ -131,16 +131,23 @@ impl Reporter {
             mismatches: self.checker.mismatches(),
             catching_up: self.is_catching_up.load(Ordering::Relaxed),
             corrupt_replicas: Vec::new(),
+            contradicted_groups: Vec::new(),
             rejoin_obstacle: self.rejoin_obstacle(stats).unwrap_or_default(),
         };
         self.add_corrupt_replicas(&mut about);
         about
     }
 
-    /// Lists the corrupt replicas, including those that could not start.
+    /// Lists the corrupt replicas, including those that could not start. A contradicted replica is listed separately, so
+    /// that no release of the placement leader rebuilds it.
     fn add_corrupt_replicas(&self, about: &mut NodeStatus) {
-        for corrupt in self.host.corrupt_replicas() {
-            about.corrupt_replicas.push(corrupt.replica);
+        let stopped = self.host.corrupt_replicas();
+        let contradicted = self.host.contradicted_replicas();
+        about.contradicted_groups = contradicted.iter().map(|(group, _)| *group).collect();
+        for corrupt in stopped {
+            if !contradicted.contains(&(corrupt.group, corrupt.replica)) {
+                about.corrupt_replicas.push(corrupt.replica);
+            }
             if !about.replicas.iter().any(|r| r.replica == corrupt.replica) {
                 about.replicas.push(ReplicaReport {
                     group: corrupt.group,

@@ -429,3 +429,24 @@ fn balancing_skips_silent_nodes_and_possible_replacements() {
     // The change would block all balancing until the node is declared dead.
     assert!(!gets_a_replica(5, &[5]));
 }
+
+#[test]
+fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
+    let mut catalog = upgraded();
+    catalog.apply(Command::Pause(false)).answer.unwrap();
+    register_at(&mut catalog, 5, 5, Roles::ALL);
+    let limits = PlannerLimits {
+        is_auto: true,
+        ..PlannerLimits::default()
+    };
+    // A live node would lose replicas to balancing, and a dead one to the repair.
+    for dead in [&[][..], &[2]] {
+        let mut health = silent(&catalog, dead);
+        health.dead = health.silent.clone();
+        health.usable = health.live();
+        let next = |health: &Health| controller::decide(&catalog, health, &beginning(), limits);
+        assert!(matches!(next(&health), Some(Command::ChangeReplicas(_))));
+        health.contradicted.insert(NodeId(2));
+        assert_eq!(next(&health), None);
+    }
+}

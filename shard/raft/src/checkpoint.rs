@@ -34,9 +34,9 @@ impl Group {
         })
     }
 
-    /// Whether the replica has stopped because its state is corrupt. It must not serve reads either.
+    /// Whether the replica has stopped because its state is corrupt, or is not that of its group. It must not serve reads either.
     pub fn is_corrupt(&self) -> bool {
-        self.log.stop.is_corruption()
+        self.log.stop.is_corruption() || self.log.stop.is_contradicted()
     }
 
     /// Stops the replica because its state differs from that of a quorum.

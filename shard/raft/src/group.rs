@@ -251,7 +251,10 @@ impl Group {
     pub fn progress(&self) -> Progress {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let fatal = metrics.running_state.as_ref().err();
+        // A panic of openraft's core leaves its last metrics unchanged.
+        let panicked = Fatal::Panicked;
+        let unreported = self.log.stop.has_stopped().then_some(&panicked);
+        let fatal = metrics.running_state.as_ref().err().or(unreported);
         Progress {
             last: metrics.last_log_index.unwrap_or(0),
             committed: metrics.local_committed.map_or(0, |id| id.index),

@@ -97,8 +97,8 @@ impl Host {
             snapshot_rate: Arc::new(RateLimit::new(parts.options.snapshot_bytes_per_second)),
             options: parts.options,
             places,
+            quarantined: Arc::new(Quarantine::open(&marks)),
             marks: Arc::new(marks),
-            quarantined: Arc::default(),
             writer,
             groups: Mutex::new(BTreeMap::new()),
             recovery: Recovery::default(),
@@ -301,16 +301,22 @@ impl Host {
     }
 
     /// Stops a replica and permanently removes its data. The replica can never start on this node again.
-    pub async fn wipe(&self, group: u32, replica: u64) -> Result<(), HostError> {
+    ///
+    /// Returns `false` for one of [`Host::contradicted_replicas`], which keeps its data.
+    pub async fn wipe(&self, group: u32, replica: u64) -> Result<bool, HostError> {
         if let Some(ended) = self.end(group, replica).await {
             ended.log.give_up().await;
+        }
+        if self.contradicted_replicas().contains(&(group, replica)) {
+            return Ok(false);
         }
         // Remove the mark first, because a mark without its log would quarantine the replica.
         self.marks.forget(group, replica);
         self.quarantined.forget(group, replica);
         self.failed_starts.forget(group, replica);
         self.write_marks(Vec::new()).await;
-        Ok(self.places.wipe(group, replica)?)
+        self.places.wipe(group, replica)?;
+        Ok(true)
     }
 
     /// Transfers all leaderships to other nodes, the lowest group id last, and stops campaigning. Returns the number of

@@ -1,16 +1,20 @@
-//! Quarantine of replicas that have lost part of their log.
+//! Quarantine of replicas that must not take part in their group.
 //!
-//! The synced marks detect most losses when a replica starts (`log::mark`), but they lag by a second. A loss within
+//! The synced marks detect most lost log tails when a replica starts (`log::mark`), but they lag by a second. A loss within
 //! that second is detected on contact with the leader, because a heartbeat names the last entry that the replica
 //! acknowledged to that leader. A replica that lacks the entry stops. It is not backfilled: it may have forgotten
 //! promises, and a quorum that includes it could lack acknowledged writes. Its mark is raised to the missing entry, so
 //! that it stays stopped after a restart.
 //!
 //! A replica whose state differs from that of a quorum is quarantined in the same way, with the mark [`DIVERGED`].
+//!
+//! A replica whose committed log a leader contradicts (`log::committed`) gets the mark [`CONTRADICTED`]. Unlike the others,
+//! this replica is intact, and may hold the only copy of acknowledged writes. Its node never deletes it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
+use crate::log::Marks;
 use crate::wire::LogId;
 
 /// The mark of a replica with a diverged state. No log reaches it, so earlier releases do not start the replica either.
@@ -19,20 +23,41 @@ pub(crate) const DIVERGED: LogId = LogId {
     index: u64::MAX,
 };
 
+/// The mark of a replica with committed entries that its leader lacks. No log reaches this mark either.
+pub(crate) const CONTRADICTED: LogId = LogId {
+    term: u64::MAX,
+    index: u64::MAX - 1,
+};
+
 /// The quarantined replicas of a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Quarantine(Mutex<BTreeMap<(u32, u64), Option<LogId>>>);
 
 impl Quarantine {
+    /// Starts with the contradicted replicas, which need protection even if nothing tries to start them.
+    pub(crate) fn open(marks: &Marks) -> Quarantine {
+        let marks = marks.all().into_iter();
+        let kept = marks.filter(|mark| mark.last == Some(CONTRADICTED));
+        let kept = kept.map(|mark| ((mark.group, mark.replica), mark.last));
+        Quarantine(Mutex::new(kept.collect()))
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), Option<LogId>>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 
     /// Quarantines a replica. `missing` is the lost entry, if known. Returns false if the replica was already
-    /// quarantined.
+    /// quarantined. No later cause replaces a contradiction, because the replica would then be rebuilt.
     pub(crate) fn note(&self, group: u32, replica: u64, missing: Option<LogId>) -> bool {
-        let before = self.lock().insert((group, replica), missing);
-        before.is_none()
+        let (mut all, id) = (self.lock(), (group, replica));
+        all.get(&id) != Some(&Some(CONTRADICTED)) && all.insert(id, missing).is_none()
+    }
+
+    /// Returns the replicas with the mark [`CONTRADICTED`].
+    pub(crate) fn contradicted(&self) -> Vec<(u32, u64)> {
+        let all = self.lock();
+        let found = all.iter().filter(|(_, mark)| **mark == Some(CONTRADICTED));
+        found.map(|(id, _)| *id).collect()
     }
 
     /// Returns the lost entry for which a replica was quarantined, if any.

@@ -23,6 +23,8 @@ pub(crate) struct Stop {
 #[derive(Debug)]
 enum Cause {
     Storage(Error),
+    /// A leader contradicts the committed log.
+    Contradicted(String),
     Other(String),
 }
 
@@ -35,6 +37,16 @@ impl Stop {
     /// Like [`Stop::note`], for an engine error.
     pub(crate) fn note_storage(&self, error: &Error) {
         self.cause.get_or_init(|| Cause::Storage(error.clone()));
+    }
+
+    /// Marks a contradicted replica as stopped at once, so that it takes no message while openraft shuts down.
+    pub(crate) fn halt_contradicted(&self, cause: String) {
+        self.cause.get_or_init(|| Cause::Contradicted(cause));
+        self.has_stopped.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_contradicted(&self) -> bool {
+        matches!(self.cause.get(), Some(Cause::Contradicted(_)))
     }
 
     /// Records the error of a result that goes to openraft, which stops at any such error.
@@ -107,14 +119,14 @@ impl Stop {
                 format!("{error}; the replica restarts when disk space is freed")
             }
             Cause::Storage(error) => error.to_string(),
-            Cause::Other(cause) => cause.clone(),
+            Cause::Contradicted(cause) | Cause::Other(cause) => cause.clone(),
         })
     }
 
     fn storage(&self) -> Option<&Error> {
         match self.cause.get()? {
             Cause::Storage(error) => Some(error),
-            Cause::Other(_) => None,
+            Cause::Contradicted(_) | Cause::Other(_) => None,
         }
     }
 }

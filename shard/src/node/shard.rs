@@ -191,7 +191,8 @@ impl Shard {
             }
             self.remove(group, replica);
             match self.inner.parts.host.wipe(group, replica).await {
-                Ok(()) => {
+                Ok(false) => {}
+                Ok(true) => {
                     tracing::info!(group, replica, "deleted a replica that left its group");
                     self.restart_removed_replica(map, group, replica).await;
                 }

@@ -6,9 +6,14 @@ use crate::host::{ProcessHandles, SimDiskDamage};
 use crate::wire::address;
 use crate::world::SimWorld;
 
-/// Describes a repair that is possible and has not happened yet.
+/// Describes a repair that is possible and has not happened yet, or a replica that the cluster will never repair.
 pub(crate) fn missing(world: &SimWorld) -> Option<String> {
     world.nodes().find_map(|host| {
+        // No fault takes synced data from a quorum, so no leader may lack a committed entry.
+        let replicas = world.hosts[host].alive()?.replicas;
+        if let Some((group, _)) = replicas.contradicted_replicas().first() {
+            return Some(format!("host {host}: group {group} has lost writes"));
+        }
         let damage = world.hosts[host].damage()?;
         // A node that is refused, or cannot start, needs an operator.
         let alive = world.hosts[host].alive()?;

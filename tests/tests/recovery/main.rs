@@ -7,6 +7,7 @@ mod corruption;
 mod divergence;
 mod group;
 mod lost_disk;
+mod lost_writes;
 mod majority;
 mod survivor;
 mod total_loss;

@@ -9,6 +9,7 @@
 //! that a leadership transfer does not look like an outage.
 
 mod alarms;
+mod lost_writes;
 mod mismatch;
 mod problems;
 mod repair;
@@ -85,6 +86,8 @@ kinds! {
     DiskFull "disk_full",
     /// A node has found corrupt data in its store.
     Corruption "corruption",
+    /// A replica has committed writes that its leader lacks.
+    WritesLost "writes_lost",
     /// The replicas of a group store different data, and none was quarantined.
     ReplicasDiffer "replicas_differ",
     /// A node does not report.

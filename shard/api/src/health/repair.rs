@@ -62,6 +62,12 @@ impl<'a> View<'a> {
         Repair::Manual(reason.to_owned())
     }
 
+    /// The groups whose leader lacks writes that a node has committed. The last report of a silent node still counts.
+    pub(super) fn contradicted_groups(&self, node: NodeId) -> &'a [u32] {
+        let about = self.seen(node).and_then(|seen| seen.about.as_ref());
+        about.map_or(&[], |about| &about.contradicted_groups)
+    }
+
     fn rebuilds(&self, node: NodeId) -> Option<&'a Rebuilds> {
         self.seen(node)?.rebuilds.as_ref()
     }
@@ -83,6 +89,10 @@ impl<'a> View<'a> {
 
     /// The advice for a node's replicas of these groups, which have stopped for the same cause.
     pub(super) fn stopped_advice(&self, node: NodeId, groups: &[u32]) -> String {
+        let contradicted = self.contradicted_groups(node);
+        if groups.iter().any(|group| contradicted.contains(group)) {
+            return save_writes(node);
+        }
         let about = self.about(node);
         if about.is_some_and(|about| !about.corruption.is_empty()) {
             return self.store_advice(node);
@@ -142,6 +152,14 @@ impl<'a> View<'a> {
             ),
         }
     }
+}
+
+/// The advice for a node with writes that the other replicas have lost.
+pub(super) fn save_writes(node: NodeId) -> String {
+    format!(
+        "block the clients, keep the data directory of node {node}, and save its writes with `caucus recover`; the \
+         disaster recovery runbook \"Lost writes\" has the steps"
+    )
 }
 
 fn keep_data(node: NodeId, reason: &str) -> String {

@@ -30,13 +30,19 @@ impl<'a> View<'a> {
     }
 
     /// The reasons not to discard a node's replica of `group`, or all its replicas; none if the other voters form a
-    /// healthy quorum. Their nodes need not be ready, because a corrupt replica of another group prevents that.
+    /// healthy quorum and have all writes. Their nodes need not be ready, because a corrupt replica of another group
+    /// prevents that.
     pub fn reasons_not_to_rebuild(&self, node: NodeId, group: Option<GroupId>) -> Vec<String> {
         let criteria = NodeCriteria {
             age_ms_max: u64::MAX,
             must_be_ready: false,
         };
-        self.losses(node, group, criteria)
+        let mut reasons = self.losses(node, group, criteria);
+        let contradicted = self.contradicted_groups(node).iter();
+        let affected = contradicted.filter(|id| group.is_none_or(|only| only.0 == **id));
+        reasons
+            .extend(affected.map(|id| format!("group {id} would have no copy of its lost writes")));
+        reasons
     }
 
     fn losses(&self, node: NodeId, only: Option<GroupId>, criteria: NodeCriteria) -> Vec<String> {

@@ -50,6 +50,12 @@ impl FailedStarts {
 }
 
 impl Host {
+    /// Returns the replicas, by group and id, that have committed entries which their leader lacks. They may be among the
+    /// [`Host::corrupt_replicas`], but must not be rebuilt.
+    pub fn contradicted_replicas(&self) -> Vec<(u32, u64)> {
+        self.quarantined.contradicted()
+    }
+
     /// Returns the replicas that have stopped, or failed to start, because of their data.
     pub fn corrupt_replicas(&self) -> Vec<CorruptReplica> {
         let mut found = self.failed_starts.lock().clone();

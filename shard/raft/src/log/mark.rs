@@ -59,6 +59,9 @@ impl Mark {
         if marked == crate::quarantine::DIVERGED {
             return Some("its state differs from that of a quorum".to_owned());
         }
+        if marked == crate::quarantine::CONTRADICTED {
+            return Some("it has committed writes that the other replicas have lost".to_owned());
+        }
         match last {
             Some(last) if last.term > marked.term || last.index >= marked.index => None,
             Some(last) => Some(format!(
@@ -104,6 +107,12 @@ impl Marks {
     pub(crate) fn get(&self, group: u32, replica: u64) -> Option<Mark> {
         let state = self.state.lock().expect("the mutex is not poisoned");
         state.marks.get(&(group, replica)).copied()
+    }
+
+    /// Returns the marks of all replicas.
+    pub(crate) fn all(&self) -> Vec<Mark> {
+        let state = self.state.lock().expect("the mutex is not poisoned");
+        state.marks.values().copied().collect()
     }
 
     /// Records a replica's durable position. The next [`Marks::flush`] persists it.

@@ -9,6 +9,7 @@
 //! Invariants: readers get unwritten entries from the tail cache; votes and appends reach the engine in the order in
 //! which openraft issued them; and a callback runs only after a sync that began after its write.
 
+mod committed;
 mod mark;
 mod needed;
 mod read;
@@ -17,6 +18,7 @@ mod stored;
 mod tail;
 mod writer;
 
+pub(crate) use committed::{Contradiction, LeaderLog};
 pub(crate) use mark::{Mark, Marks};
 pub(crate) use needed::{Needed, Sending};
 pub(crate) use read::OpenError;

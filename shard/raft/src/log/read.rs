@@ -45,6 +45,7 @@ pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenE
         purged_chain: chain,
         last: purged.map(|purged| purged.log_id),
         last_chain: chain,
+        committed: None,
         tail: Tail::new(place.tail_bytes_max),
         durable: Durable::default(),
         truncations: 0,
@@ -165,7 +166,7 @@ impl Log {
     }
 
     /// Returns the entries of `start..end` in order, up to `bytes` in total but at least one.
-    fn read(&self, start: u64, end: u64, mut bytes: usize) -> io::Result<Vec<Entry>> {
+    pub(super) fn read(&self, start: u64, end: u64, mut bytes: usize) -> io::Result<Vec<Entry>> {
         let mut out: Vec<Entry> = Vec::new();
         // Purged entries are neither in the engine nor in the cache.
         let purged = self.lock().purged.map_or(0, |purged| purged.index + 1);

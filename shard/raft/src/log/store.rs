@@ -75,6 +75,8 @@ pub(super) struct Inner {
     pub(super) purged_chain: u64,
     pub(super) last: Option<wire::LogId>,
     pub(super) last_chain: u64,
+    /// The last entry that is known to be committed, apart from `purged`.
+    pub(super) committed: Option<wire::LogId>,
     pub(super) tail: Tail,
     pub(super) durable: Durable,
     /// The number of truncations since the log was opened.
@@ -301,7 +303,10 @@ impl Log {
 
     /// Wakes a state machine that waits for a write which has failed, so that it ends. The log must be broken.
     pub(crate) fn wake_waiters(&self) {
-        debug_assert!(self.broken().is_some());
+        assert!(
+            self.broken().is_some(),
+            "an entry must be written before it is applied (protocols.md §9)"
+        );
         self.written.send_replace(u64::MAX);
     }
 
@@ -494,7 +499,15 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        self.0.stop.observe(self.0.committed())
+        let committed = self.0.stop.observe(self.0.committed())?;
+        self.0.note_committed(committed.map(Into::into));
+        Ok(committed)
+    }
+
+    /// The synced mark persists the commit index later.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.0.note_committed(committed.map(Into::into));
+        Ok(())
     }
 
     async fn get_log_reader(&mut self) -> LogHandle {

@@ -3,7 +3,7 @@
 //! An acknowledged entry is durable on the follower and is never truncated under the same leader. A follower that later
 //! reports the entry as missing has lost the tail of its log. openraft would resend the same entries and be rejected in
 //! a tight loop for the rest of its term, so this response is hidden from it. The follower instead counts as
-//! unreachable, is retried periodically, and detects the loss itself (`crate::doubt`).
+//! unreachable, is retried periodically, and detects the loss itself (`crate::quarantine`).
 
 use std::collections::HashMap;
 use std::sync::Mutex;

@@ -1,6 +1,7 @@
 //! Raft messages over the links between nodes.
 
 mod acked;
+mod admission;
 mod ballot;
 mod blank;
 mod read_index;

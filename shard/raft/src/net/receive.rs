@@ -29,9 +29,9 @@ use crate::wire;
 /// The inbox's handle to a replica.
 pub(crate) struct ReplicaReceiver {
     pub(super) raft: Raft,
-    log: Arc<Log>,
+    pub(super) log: Arc<Log>,
     pub(super) last_contact: Arc<LeaderContact>,
-    quarantined: Arc<Quarantine>,
+    pub(super) quarantined: Arc<Quarantine>,
     /// The leader lease, described in [`crate::campaign`].
     pub(super) lease: Duration,
     appends: Mutex<HashMap<u64, AppendStream>>,
@@ -71,7 +71,7 @@ impl ReplicaReceiver {
     }
 
     /// Quarantines and stops the replica, which lacks an entry that it acknowledged to the leader. See
-    /// [`crate::doubt`].
+    /// [`crate::quarantine`].
     async fn has_lost(&self, missing: wire::LogId) {
         let (group, replica) = (self.log.place.group, self.log.place.replica);
         if !self.quarantined.note(group, replica, Some(missing)) {
@@ -87,6 +87,12 @@ impl ReplicaReceiver {
             index,
             "a replica is quarantined and stops: its log has lost an entry that it acknowledged to the leader"
         );
+        self.stop_and_mark(missing).await;
+    }
+
+    /// Stops a quarantined replica, and then persists its mark, which a running replica could lower again.
+    pub(super) async fn stop_and_mark(&self, missing: wire::LogId) {
+        let (group, replica) = (self.log.place.group, self.log.place.replica);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
         }
@@ -175,6 +181,9 @@ impl Inbox {
         let link = link.clone();
         tokio::spawn(async move {
             let rpc = append_request(request);
+            if !replica.admits_append(&rpc) {
+                return reply(&link, &frame, &wire::AppendResponse::default());
+            }
             let (prev, last) = (rpc.prev_log_id, rpc.prev_log_id);
             let response = match replica.raft.append_entries(rpc).await {
                 Ok(response) => match response.into_stream_result(prev, last) {
@@ -324,8 +333,16 @@ async fn serve_appends(
 ) {
     let frames: Arc<Mutex<VecDeque<Frame>>> = Arc::default();
     let shared_frames = frames.clone();
+    let (receiver, sender) = (replica.clone(), link.clone());
     let requests = futures::stream::unfold(queue, |mut queue| async move {
         Some((queue.recv().await?, queue))
+    })
+    .take_while(move |(frame, request)| {
+        let is_admitted = receiver.admits_append(request);
+        if !is_admitted {
+            reply(&sender, frame, &wire::AppendResponse::default());
+        }
+        std::future::ready(is_admitted)
     })
     .map(move |(frame, request)| {
         shared_frames
@@ -373,6 +390,10 @@ async fn serve_snapshot(
     let take = async {
         while let Some((frame, chunk)) = queue.recv().await {
             let mut response = wire::SnapshotResponse::default();
+            if !replica.admits_chunk(&chunk) {
+                response.reason = "the replica has stopped".to_owned();
+                return reply(&link, &frame, &response);
+            }
             match staging.take(&replica.raft, chunk).await {
                 Ok(taken) => (staging, response.vote) = taken,
                 Err(reason) => {

@@ -77,6 +77,7 @@ impl Adapter {
     ) -> Result<Adapter, caucus_engine::Error> {
         machine.open(&view)?;
         let applied = applied::read(view.engine().as_ref(), view.storage())?;
+        log.note_committed(applied.last);
         let mut adapter = Adapter {
             machine,
             view,
@@ -230,7 +231,7 @@ impl Adapter {
     fn apply_one(&mut self, entry: Entry, wanted: bool) -> io::Result<Reply> {
         let id = wire::LogId::from(entry.log_id);
         // The storage test suite of openraft applies entries with gaps.
-        debug_assert!(
+        assert!(
             cfg!(test)
                 || planted::any()
                 || self

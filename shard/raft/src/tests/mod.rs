@@ -6,6 +6,7 @@ mod checkpoints;
 mod cluster;
 mod cluster_faults;
 mod contract;
+mod contradiction;
 mod crash;
 mod damage;
 mod disk;

@@ -2,19 +2,22 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
-use caucus_peer::{Hello, Peers, PeersOptions, ServerOptions, TcpNet, serve};
+use caucus_peer::{
+    Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
+};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::support::{Tape, Taped, until, within};
-use crate::{Directory, Group, Host, HostError, HostParts, Options};
+use super::support::{TEST_TIMEOUT, Tape, Taped, until, within};
+use crate::{Directory, Group, Host, HostError, HostParts, Inbox, Options};
 
 pub(super) const GROUP: u32 = 1;
 const NAME: &str = "raft-tests";
@@ -29,6 +32,25 @@ impl Directory for Addrs {
     }
 }
 
+/// An inbox that can reject appends, while votes and heartbeats still arrive.
+struct LossyInbox {
+    inbox: Arc<Inbox>,
+    drops_appends: AtomicBool,
+}
+
+impl Handler for LossyInbox {
+    fn frame(&self, link: &Arc<Link>, frame: Frame) {
+        let is_append = matches!(
+            Service::from_number(frame.service),
+            Some(Service::RaftAppend)
+        );
+        match is_append && self.drops_appends.load(Ordering::Relaxed) {
+            true => _ = link.send_now(frame.reply(Bytes::new())),
+            false => self.inbox.frame(link, frame),
+        }
+    }
+}
+
 pub(super) struct RaftTestNode {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) host: Arc<Host>,
@@ -37,6 +59,13 @@ pub(super) struct RaftTestNode {
     peers: Arc<Peers>,
     shutdown: CancellationToken,
     serving: JoinHandle<()>,
+    inbox: Arc<LossyInbox>,
+}
+
+impl RaftTestNode {
+    pub(super) fn drop_appends(&self, drops: bool) {
+        self.inbox.drops_appends.store(drops, Ordering::Relaxed);
+    }
 }
 
 pub(super) struct RaftTestCluster {
@@ -96,6 +125,25 @@ impl RaftTestCluster {
         first.initialize(members).await.unwrap();
     }
 
+    /// Opens a host without starting its replica.
+    pub(super) fn open_host(
+        &self,
+        node: u32,
+        engine: Arc<dyn Engine>,
+    ) -> Result<(Arc<Host>, Arc<Peers>), HostError> {
+        let hello = Hello::new(NAME, node);
+        let net = Arc::new(TcpNet::default());
+        let peers = Peers::new(net, hello, PeersOptions::default());
+        let host = Host::open(HostParts {
+            engine,
+            peers: peers.clone(),
+            directory: self.addrs.clone(),
+            options: self.options.clone(),
+            marks: self.marks.clone(),
+        })?;
+        Ok((host, peers))
+    }
+
     pub(super) async fn start(
         &mut self,
         node: u32,
@@ -103,16 +151,7 @@ impl RaftTestCluster {
     ) -> Result<(), HostError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let hello = Hello::new(NAME, node);
-        let net = Arc::new(TcpNet::default());
-        let peers = Peers::new(net, hello, PeersOptions::default());
-        let host = Host::open(HostParts {
-            engine: engine.clone(),
-            peers: peers.clone(),
-            directory: self.addrs.clone(),
-            options: self.options.clone(),
-            marks: self.marks.clone(),
-        })?;
+        let (host, peers) = self.open_host(node, engine.clone())?;
         let (tape, taped) = Tape::new();
         let group = host.start(GROUP, replica(node), Box::new(tape)).await?;
         let shutdown = CancellationToken::new();
@@ -120,7 +159,11 @@ impl RaftTestCluster {
             cluster_name: NAME.to_owned(),
             links_max: 100,
         };
-        let serving = serve(listener, options, host.inbox(), shutdown.clone());
+        let inbox = Arc::new(LossyInbox {
+            inbox: host.inbox(),
+            drops_appends: AtomicBool::new(false),
+        });
+        let serving = serve(listener, options, inbox.clone(), shutdown.clone());
         self.addrs.0.lock().unwrap().insert(node, addr);
         let started = RaftTestNode {
             engine,
@@ -130,9 +173,23 @@ impl RaftTestCluster {
             peers,
             shutdown,
             serving: tokio::spawn(serving),
+            inbox,
         };
         self.nodes.insert(node, started);
         Ok(())
+    }
+
+    /// Sends a scripted message to a node, and returns the response.
+    pub(super) async fn call(
+        &self,
+        node: u32,
+        service: Service,
+        message: &impl prost::Message,
+    ) -> Bytes {
+        let addr = self.addrs.peer_addr(node).unwrap();
+        let peer = self.nodes[&node].peers.peer(&addr);
+        let body = Bytes::from(message.encode_to_vec());
+        peer.call(service, body, TEST_TIMEOUT).await.unwrap()
     }
 
     /// Starts a leadership transfer to another node.

@@ -94,3 +94,23 @@ fn the_cluster_is_degraded_during_a_rebuild() {
     };
     assert_eq!(problem.problem, "node 3 is rebuilding replicas (group 1)");
 }
+
+#[test]
+fn the_last_copy_of_lost_writes_is_reported_and_never_repaired() {
+    let (map, mut reports) = (upgraded(3), quarantined(3));
+    reports.about(3).contradicted_groups = vec![GROUP.0];
+    let view = View::new(&map, Some(&reports.0));
+    assert_eq!(view.replicas_to_rebuild(), []);
+    assert!(matches!(view.repair(NodeId(3), None), Repair::Unsafe(_)));
+    let other_group = view.repair(NodeId(3), Some(GroupId::PLACEMENT));
+    assert_eq!(other_group, Repair::Automatic);
+    for kind in [Kind::WritesLost, Kind::ReplicaStopped] {
+        assert!(advice(&view, kind).contains("keep the data directory of node 3"));
+    }
+    reports.node(3).silent_ms = 60_000;
+    assert!(
+        View::new(&map, Some(&reports.0))
+            .summary()
+            .has(Kind::WritesLost)
+    );
+}
