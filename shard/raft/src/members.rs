@@ -5,7 +5,8 @@
 //! ```
 //!
 //! If the leader fails partway, its successor can resume the change, because the next step follows from the current
-//! [`Members`].
+//! [`Members`]. The successor first commits an entry of its own term. Until then, a replica with an uncommitted membership
+//! of the former leader can still win an election, with a quorum that does not intersect the successor's new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,8 +18,8 @@ use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics};
 
 use crate::transfer::NEARLY_ENTRIES;
-use crate::types::{LogId, Member, TypeConfig};
-use crate::{Group, ProposeError};
+use crate::types::{LogId, Member, TypeConfig, committed};
+use crate::{ConfirmError, Group, ProposeError};
 
 /// The time without a response after which a replica may be down.
 const RESPONSIVE_WITHIN: Duration = Duration::from_secs(2);
@@ -135,8 +136,8 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Nothing is changed if the membership differs from `seen` or this replica is not the leader. After any other
-    /// error, the change may be partially done, and a retry completes it.
+    /// Nothing is changed if the membership differs from `seen` or this replica is not a leader that has committed an
+    /// entry of its term. After any other error, the change may be partially done, and a retry completes it.
     pub fn set_voters(
         &self,
         voters: BTreeSet<u64>,
@@ -154,7 +155,17 @@ impl Group {
             last_membership_log_id: seen.entry,
         };
         Box::pin(async move {
-            let changed = self.raft().change_membership_if(change, false, [unchanged]);
+            // openraft does not wait for an entry of the leader's term. A confirmation does.
+            let confirmed = self.confirm().await.map_err(|error| match error {
+                ConfirmError::NotLeader { leader } => ProposeError::NotLeader { leader },
+                ConfirmError::NoQuorum => ProposeError::NotLeader { leader: None },
+                ConfirmError::Stopped(reason) => ProposeError::Stopped(reason),
+            })?;
+            let same_term = Precondition::CommittedLeaderId {
+                committed_leader_id: committed(confirmed.term),
+            };
+            let conditions = [same_term, unchanged];
+            let changed = self.raft().change_membership_if(change, false, conditions);
             match changed.await {
                 Ok(_) => Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {

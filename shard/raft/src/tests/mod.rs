@@ -12,6 +12,7 @@ mod damage;
 mod disk;
 mod flushes;
 mod gather;
+mod members;
 mod places;
 mod read_index;
 mod reads;
