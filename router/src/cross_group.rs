@@ -52,7 +52,7 @@ fn failure(error: Error) -> Failure {
         // Internal requests are not subject to permissions or limits.
         Reason::Denied(denial) => Failure::Invalid(denial.to_string()),
         Reason::Limited(why) => Failure::Invalid(why),
-        reason @ Reason::Alarm(_) => Failure::Invalid(reason.to_string()),
+        reason @ (Reason::Alarm(_) | Reason::AuditFailing) => Failure::Invalid(reason.to_string()),
         Reason::NoSpace(nodes) => Failure::NoSpace(nodes),
         Reason::Expired => Failure::Expired,
         Reason::FutureRevision => Failure::FutureRevision,

@@ -96,6 +96,9 @@ pub enum Reason {
     /// An alarm rejects the write. As with [`Denial`], the frontend raises this error.
     #[error("the alarm {} is active: clear it with `etcdctl alarm disarm`", .0.name())]
     Alarm(caucus_api::health::AlarmKind),
+    /// The change cannot be recorded in the audit log. As with [`Denial`], the frontend raises this error.
+    #[error("this node cannot write its audit log, so it refuses changes: use another node")]
+    AuditFailing,
     /// The request id is older than the group's deduplication window.
     #[error("the request is older than the group's deduplication window")]
     Expired,

@@ -38,6 +38,8 @@ pub enum Readiness {
     CatchingUp,
     /// This node is shutting down, so clients should use other nodes.
     Leaving,
+    /// This node cannot write its audit log, so it refuses changes.
+    AuditFailing,
 }
 
 impl Readiness {
@@ -50,6 +52,7 @@ impl Readiness {
             Readiness::Silent(_) => Some("some groups are not responding"),
             Readiness::CatchingUp => Some("the replicas of this node have not caught up"),
             Readiness::Leaving => Some("the node is shutting down"),
+            Readiness::AuditFailing => Some("the audit log cannot be written"),
         }
     }
 }
@@ -71,6 +74,16 @@ impl Router {
         (self.shared.is_catching_up).store(is_catching_up, Ordering::Relaxed);
     }
 
+    /// Sets or clears the reason why the node cannot write its audit log. The router is not ready while one is set.
+    pub fn set_audit_failure(&self, cause: Option<String>) {
+        self.shared.audit_failure.store(cause.map(Arc::new));
+    }
+
+    /// The reason why the node cannot write its audit log, if any.
+    pub fn audit_failure(&self) -> Option<String> {
+        self.shared.audit_failure.load().as_deref().cloned()
+    }
+
     /// Whether the node has caught up and every data group responds.
     pub async fn readiness(&self, deadline: Instant) -> Readiness {
         self.check(Required::AllGroups, deadline).await
@@ -84,6 +97,9 @@ impl Router {
     async fn check(&self, required: Required, deadline: Instant) -> Readiness {
         if self.is_leaving() {
             return Readiness::Leaving;
+        }
+        if self.audit_failure().is_some() {
+            return Readiness::AuditFailing;
         }
         let Some(table) = self.table() else {
             return Readiness::NoMap;

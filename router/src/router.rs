@@ -93,6 +93,8 @@ pub(crate) struct RouterShared {
     pub(crate) is_leaving: AtomicBool,
     /// Set from the start of the node until its replicas have caught up.
     pub(crate) is_catching_up: AtomicBool,
+    /// The reason why the node cannot write its audit log.
+    pub(crate) audit_failure: ArcSwapOption<String>,
     created_at: Instant,
 }
 
@@ -179,6 +181,7 @@ impl Router {
                 metrics: RouterMetrics::new(),
                 is_leaving: AtomicBool::new(false),
                 is_catching_up: AtomicBool::new(false),
+                audit_failure: ArcSwapOption::empty(),
                 auto_compaction: Mutex::default(),
                 created_at: Instant::now(),
             }),

@@ -262,19 +262,20 @@ impl BackupWriter<'_> {
             revision: Some(manifest.revision),
             ..SourceRequest::default()
         };
-        match manifest.kind {
-            Kind::Full => {
-                let mut from = BASE64_STANDARD.decode(last).unwrap_or_default();
-                // Resume at the successor of the last key.
-                from.push(0);
-                request.from = from.into();
-            }
+        let position = match manifest.kind {
+            // Resume at the successor of the last key.
+            Kind::Full => BASE64_STANDARD
+                .decode(last)
+                .ok()
+                .map(|key| request.from = [&key[..], &[0]].concat().into()),
             // Some changes of the last revision may be missing.
-            Kind::Changes => {
-                request.after = last.parse().ok().map(|last: u64| last.saturating_sub(1))
-            }
-        }
-        if interrupted.has_same_key
+            Kind::Changes => last
+                .parse()
+                .ok()
+                .map(|last: u64| request.after = Some(last.saturating_sub(1))),
+        };
+        if position.is_some()
+            && interrupted.has_same_key
             && manifest.format <= FORMAT
             && manifest.cluster == self.cluster
             && manifest.is_of(self.generation)

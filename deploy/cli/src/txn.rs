@@ -76,8 +76,12 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
     let response = endpoints.send_for_text(&request.body(body)).await?;
     args.target.output.print(&response)?;
-    let done: Option<TxnVerdict> = serde_json::from_str(response.get()).ok();
-    match args.check && done.is_some_and(|done| !done.succeeded) {
+    let done: TxnVerdict = serde_json::from_str(response.get()).map_err(|error| {
+        Fatal::failed(format!(
+            "the response is not the result of a transaction: {error}"
+        ))
+    })?;
+    match args.check && !done.succeeded {
         true => Err(Fatal::failed("the transaction's conditions did not hold")),
         false => Ok(()),
     }

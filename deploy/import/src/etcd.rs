@@ -157,7 +157,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     sign_in(&args, &mut source).await?;
     let first = source.range(&count(&args.prefix, 0)).await;
     let first = first.map_err(|status| source.failure(&status))?;
-    let header = first.header.unwrap_or_default();
+    let header = first.header.ok_or_else(no_header)?;
     let new = State::new(header.cluster_id, args.prefix.as_bytes(), header.revision);
     let state = match &args.resume {
         Some(path) => State::resume(path, new)?,
@@ -369,7 +369,7 @@ impl EtcdImport<'_> {
         }
         let now = self.source.range(&count(&self.args.prefix, 0)).await;
         let now = now.map_err(|status| self.source.failure(&status))?;
-        self.state.revision = now.header.unwrap_or_default().revision;
+        self.state.revision = now.header.ok_or_else(no_header)?.revision;
         let newer = self.state.revision;
         self.progress.report_progress(&format!(
             "revision {gone} is compacted; continuing at {newer}"
@@ -494,4 +494,9 @@ impl ImportProgress {
     fn end(&self) {
         self.bar.finish_and_clear();
     }
+}
+
+/// Without the header's revision, each page would be read at a different one.
+fn no_header() -> Fatal {
+    Fatal::failed("the source has sent a response without a header")
 }

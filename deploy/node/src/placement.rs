@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use caucus_accounts::Accounts;
 use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::placement::{
@@ -12,12 +14,13 @@ use caucus_api::placement::{
 };
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{AuthCache, Leading, PlacementClient, PlacementError};
+use caucus_client::{AuthCache, Leading, Maps, PlacementClient, PlacementError};
 use caucus_placement::{Placement, PlacementParts};
 use caucus_raft::Host;
-use caucus_ring::{GroupId, NodeId};
+use caucus_ring::{FormatLevel, GroupId, NodeId};
 use caucus_shard::{PlacementReporter, RevisionSource};
 use futures::future::BoxFuture;
+use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -115,9 +118,11 @@ pub(crate) fn auth_cache(
     own: Arc<OwnPlacement>,
     client: PlacementClient,
     last_known: Arc<LastKnown>,
+    maps: Maps,
 ) -> AuthCache {
     AuthCache::new(Arc::new(move |version, wait| {
         let (own, client, last_known) = (own.clone(), client.clone(), last_known.clone());
+        let maps = maps.clone();
         Box::pin(async move {
             // The request acknowledges `version`.
             last_known.await_durable(version).await;
@@ -127,14 +132,32 @@ pub(crate) fn auth_cache(
                 wait_ms: wait.as_millis() as u32,
             });
             let limit = wait + ACCOUNTS_TIMEOUT;
-            match call_placement(&own, &client, question, limit).await? {
-                PlacementResponseBody::Accounts(delta) => Ok(delta),
-                _ => Err(PlacementError::Unavailable {
-                    last: "unexpected response type".to_owned(),
-                }),
-            }
+            let response = call_placement(&own, &client, question, limit).await;
+            let level = maps.current().map(|map| map.pending().level);
+            accounts_of(response, level, last_known.accounts_version())
         })
     }))
+}
+
+/// Returns the encoded accounts of a response. A leader of the first release rejects the request as invalid. That means
+/// "no users" only if the cluster's format level cannot store any, and this node has never stored any.
+fn accounts_of(
+    response: Result<PlacementResponseBody, PlacementError>,
+    level: Option<u32>,
+    stored_version: Option<u64>,
+) -> Result<Bytes, PlacementError> {
+    let predates_users = level.is_some_and(|level| level < FormatLevel::Accounts.number())
+        && stored_version.is_none_or(|version| version == 0);
+    match response {
+        Ok(PlacementResponseBody::Accounts(delta)) => Ok(delta),
+        Ok(_) => Err(PlacementError::Unavailable {
+            last: "unexpected response type".to_owned(),
+        }),
+        Err(PlacementError::Invalid(_)) if predates_users => {
+            Ok(Accounts::default().delta(0).encode_to_vec().into())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Sends a request to the local replica. Returns `None` if there is no replica or it cannot serve the request.
@@ -266,5 +289,25 @@ impl PlacementProxy {
     ) -> impl Future<Output = Result<PlacementResponseBody, PlacementError>> + Send + use<> {
         let (own, client) = (self.own.clone(), self.client.clone());
         async move { call_placement(&own, &client, question, limit).await }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_accounts::AccountsDelta;
+
+    use super::*;
+
+    #[test]
+    fn a_rejected_request_means_no_users_only_below_their_format_level() {
+        let rejected =
+            |level, stored| accounts_of(Err(PlacementError::Invalid(String::new())), level, stored);
+        for stored in [None, Some(0)] {
+            let delta = AccountsDelta::decode(rejected(Some(1), stored).unwrap()).unwrap();
+            assert!(delta.has_header() && delta.version() == 0);
+        }
+        for (level, stored) in [(None, None), (Some(3), None), (Some(1), Some(7))] {
+            assert!(rejected(level, stored).is_err(), "{level:?} {stored:?}");
+        }
     }
 }

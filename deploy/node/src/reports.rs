@@ -127,6 +127,7 @@ impl Reporter {
             level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
             corruption: stats.corruption.clone().unwrap_or_default(),
+            audit_failure: self.router.audit_failure().unwrap_or_default(),
             backup_failure: (self.hooks.backup_failure)().unwrap_or_default(),
             mismatches: self.checker.mismatches(),
             catching_up: self.is_catching_up.load(Ordering::Relaxed),

@@ -229,7 +229,8 @@ impl RunningNode {
     pub fn serve(&self, node: NodeId) -> Result<Serving, Error> {
         let maps = Maps::default();
         let (own, last_known) = (self.placement.clone(), self.last_known.clone());
-        let auth_cache = placement::auth_cache(node, own, self.client.clone(), last_known);
+        let auth_cache =
+            placement::auth_cache(node, own, self.client.clone(), last_known, maps.clone());
         self.connect_last_known(&maps, &auth_cache);
         let options = MapFollowerOptions::default();
         let follower = MapFollower::new(self.client.clone(), options, maps.clone());

@@ -218,6 +218,11 @@ pub struct AccountsDelta {
 }
 
 impl AccountsDelta {
+    /// Whether the message says if authentication is enabled. Every valid message does, but empty input decodes too.
+    pub fn has_header(&self) -> bool {
+        self.head.is_some()
+    }
+
     /// Returns the accounts version after these changes.
     pub fn version(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.version)

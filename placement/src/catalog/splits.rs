@@ -120,8 +120,8 @@ fn new_directory(cluster: &CatalogCluster, prefix: Vec<u8>) -> Result<SplitDirec
     let ring = Ring::shared(cluster.settings.vnodes)?;
     let vnode = ring.vnode(cluster.rules.routing_key(&prefix));
     let mut others = cluster.splits.in_vnode(vnode).iter().map(|one| &one.prefix);
-    if let Some(other) = others.find(|it| it.starts_with(&prefix) || prefix.starts_with(it)) {
-        return Err(SplitError::Overlaps(other.escape_ascii().to_string()).into());
+    if others.any(|it| it.starts_with(&prefix) || prefix.starts_with(it)) {
+        return Err(SplitError::Overlaps(vnode).into());
     }
     Ok(SplitDirectory {
         prefix,

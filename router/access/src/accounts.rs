@@ -13,6 +13,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::AuthAction;
+use super::audit::audited;
 use super::passwords::PASSWORD_BYTES_MAX;
 use crate::Frontend;
 
@@ -123,8 +124,9 @@ impl Frontend {
         .await?;
         let (did, target) = change.summary();
         let draft = self.draft(did, || target.into());
+        let line = self.admit_change(draft, deadline).await?;
         let work = self.change_allowed(change, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 
     async fn change_allowed(
@@ -202,7 +204,7 @@ impl Frontend {
         // An unknown name is not logged: it may be a password that was typed into the wrong field.
         self.log_denial(accounts.user(name).map(|_| name), &denial);
         let draft = self.draft("sign_in", || name.into());
-        self.note(draft, "denied").await;
+        self.record_denial(draft).await;
         Err(Error {
             reason: Reason::Denied(denial),
             outcome: Outcome::Read,

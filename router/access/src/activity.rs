@@ -51,7 +51,8 @@ impl Frontend {
             })
     }
 
-    /// Whether the principal has read permission on a key.
+    /// The only rule for names in reports and errors: the principal sees a key, a directory, a prefix or a split point if
+    /// it may read the key of that name. No cluster privilege replaces that permission.
     pub fn may_see_key(&self, key: &[u8]) -> bool {
         matches!(
             self.judge(&AuthAction::Key(Access::Read, key)),

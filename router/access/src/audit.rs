@@ -1,39 +1,74 @@
 //! The audit log: one JSON line for each write, operator action and permission denial. Lines contain keys, but never
 //! values, passwords or tokens.
+//!
+//! ```text
+//!  draft ─▶ admit_change: the log accepts lines ─▶ the change ─▶ audited: the line, with its result
+//! ```
+//!
+//! Only an admitted draft can record a change, so a change that cannot be audited is refused before it is applied.
+
+mod queue;
 
 use bytes::Bytes;
 use caucus_accounts::Access;
 use caucus_api::shard::{Span, Txn};
-use caucus_api::{TxnOp, ZnodeStepKind, znode};
-use caucus_router::{Error, LeaseError, Outcome};
+use caucus_api::{Failure, TxnOp, ZnodeStepKind, znode};
+use caucus_client::PlacementError;
+use caucus_router::{Error, LeaseError, Outcome, Reason};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::sync::mpsc;
+use tokio::time::Instant;
 
+pub use self::queue::Audit;
 use super::{AccountChangeError, AuthAction};
 use crate::Frontend;
 use crate::json::name;
 
-/// The maximum number of queued lines. When the queue is full, requests block, so no line is dropped.
-const WAITING_MAX: usize = 10_000;
 /// The maximum number of keys listed in one line.
 const KEYS_MAX: usize = 20;
 
-/// The sending side of the audit log.
-#[derive(Debug, Clone)]
-pub struct Audit(mpsc::Sender<String>);
+/// An audit line that lacks only its result.
+pub(super) struct AuditDraft(Value);
 
-impl Audit {
-    /// Creates the sender and the receiver. Lines have no trailing newline.
-    pub fn new() -> (Audit, mpsc::Receiver<String>) {
-        let (sender, lines) = mpsc::channel(WAITING_MAX);
-        (Audit(sender), lines)
+/// The audit line of an admitted change. It is queued on drop, so a change whose client disconnects is recorded too.
+pub(super) struct PendingAuditLine {
+    audit: Audit,
+    line: Value,
+    result: &'static str,
+}
+
+impl Drop for PendingAuditLine {
+    fn drop(&mut self) {
+        self.line["result"] = self.result.into();
+        self.audit.push_change(self.line.take());
     }
 }
 
-/// An audit line that lacks only its result.
-pub(super) struct AuditDraft(Value);
+/// The proof that the audit log accepts lines, or that the principal's changes are not audited.
+pub(super) struct AuditAdmission<'a>(Option<&'a Audit>);
+
+impl AuditAdmission<'_> {
+    /// Begins the line of a change that is about to be sent.
+    pub(super) fn begin(&self, draft: Option<AuditDraft>) -> Option<PendingAuditLine> {
+        Some(PendingAuditLine {
+            line: draft?.0,
+            audit: self.0?.clone(),
+            result: "unknown",
+        })
+    }
+}
+
+/// Records a result in the audit log and returns it. Takes the result rather than the future, which would be stored twice.
+pub(super) fn audited<T, E: AuditResult>(
+    line: Option<PendingAuditLine>,
+    done: Result<T, E>,
+) -> Result<T, E> {
+    if let Some(mut line) = line {
+        line.result = done.as_ref().map_or_else(E::audit_result, |_| "done");
+    }
+    done
+}
 
 /// Maps an error to the `result` field of an audit line.
 pub(super) trait AuditResult {
@@ -67,9 +102,20 @@ impl AuditResult for AccountChangeError {
     }
 }
 
-impl AuditResult for caucus_client::PlacementError {
+impl AuditResult for PlacementError {
     fn audit_result(&self) -> &'static str {
         "failed"
+    }
+}
+
+impl AuditResult for Failure {
+    fn audit_result(&self) -> &'static str {
+        match self {
+            Failure::Unavailable { unknown: true, .. } | Failure::Deadline { unknown: true } => {
+                "unknown"
+            }
+            _ => "failed",
+        }
     }
 }
 
@@ -101,29 +147,62 @@ impl Frontend {
         Some(AuditDraft(line))
     }
 
-    /// Completes an audit line and queues it.
-    pub(super) async fn note(&self, draft: Option<AuditDraft>, result: &str) {
-        if let Some(AuditDraft(mut line)) = draft
-            && let Some(Audit(lines)) = &self.shared.audit
-        {
-            line["result"] = result.into();
-            // The receiver is closed only when the node is shutting down.
-            _ = lines.send(line.to_string()).await;
+    /// Waits until the audit log has room for the principal's changes.
+    pub(super) async fn admit_changes(
+        &self,
+        deadline: Instant,
+    ) -> Result<AuditAdmission<'_>, Error> {
+        let audit = self.shared.audit.as_ref().filter(|_| !self.is_system());
+        if let Some(audit) = audit {
+            Box::pin(audit.confirm(deadline))
+                .await
+                .map_err(|()| Error {
+                    reason: Reason::AuditFailing,
+                    outcome: Outcome::NotApplied,
+                })?;
+        }
+        Ok(AuditAdmission(audit))
+    }
+
+    /// Admits one change, whose result the caller then passes to [`audited`]. A request without a draft needs no admission.
+    pub(super) async fn admit_change(
+        &self,
+        draft: Option<AuditDraft>,
+        deadline: Instant,
+    ) -> Result<Option<PendingAuditLine>, Error> {
+        match draft {
+            Some(_) => Ok(self.admit_changes(deadline).await?.begin(draft)),
+            None => Ok(None),
         }
     }
 
-    /// Records a result in the audit log and returns it. Takes the result rather than the future, which would be stored
-    /// twice.
-    pub(super) async fn audited<T, E: AuditResult>(
+    /// Like [`admit_change`](Self::admit_change), for a request to the placement group.
+    pub(super) async fn admit_placement_change(
         &self,
         draft: Option<AuditDraft>,
-        done: Result<T, E>,
-    ) -> Result<T, E> {
-        if draft.is_some() {
-            let result = done.as_ref().map_or_else(E::audit_result, |_| "done");
-            self.note(draft, result).await;
+        deadline: Instant,
+    ) -> Result<Option<PendingAuditLine>, PlacementError> {
+        let admitted = self.admit_change(draft, deadline).await;
+        admitted.map_err(|error| PlacementError::NotSent(error.to_string()))
+    }
+
+    /// Admits a request and records it as done, for a request whose line does not depend on its result.
+    pub(super) async fn record_admitted(
+        &self,
+        draft: Option<AuditDraft>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        audited(self.admit_change(draft, deadline).await?, Ok(()))
+    }
+
+    /// Records a denied request.
+    pub(super) async fn record_denial(&self, draft: Option<AuditDraft>) {
+        if let Some(AuditDraft(mut line)) = draft
+            && let Some(audit) = &self.shared.audit
+        {
+            line["result"] = "denied".into();
+            audit.push_denial(line).await;
         }
-        done
     }
 
     /// Records a permission denial.
@@ -148,7 +227,7 @@ impl Frontend {
             }
             AuthAction::Txn(txn) => self.draft("txn", || written(txn)),
         };
-        self.note(draft, "denied").await;
+        self.record_denial(draft).await;
     }
 }
 
@@ -209,5 +288,32 @@ fn span(span: &Span) -> Value {
     match span.range {
         true => range(&span.start, &span.end),
         false => key(&span.start),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_change_without_a_result_is_recorded_as_unknown() {
+        let (sender, appended) = mpsc::channel();
+        let append = move |text: &[u8]| sender.send(text.to_vec()).map_err(std::io::Error::other);
+        let (audit, writing) = Audit::new(append, drop);
+        let begin =
+            |did| AuditAdmission(Some(&audit)).begin(Some(AuditDraft(json!({ "did": did }))));
+        drop(begin("put"));
+        assert_eq!(audited::<_, Error>(begin("delete"), Ok(())), Ok(()));
+        drop(audit);
+        writing.await;
+        let text: Vec<u8> = appended.iter().flatten().collect();
+        let lines = serde_json::Deserializer::from_slice(&text).into_iter::<Value>();
+        let expected = [
+            json!({ "did": "put", "result": "unknown" }),
+            json!({ "did": "delete", "result": "done" }),
+        ];
+        assert_eq!(lines.map(Result::unwrap).collect::<Vec<_>>(), expected);
     }
 }

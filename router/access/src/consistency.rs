@@ -6,6 +6,7 @@ use caucus_client::PlacementError;
 use caucus_ring::GroupId;
 use tokio::time::Instant;
 
+use crate::audit::audited;
 use crate::{AuthAction, Frontend};
 
 impl Frontend {
@@ -27,7 +28,8 @@ impl Frontend {
         let allowed = self.allow(AuthAction::ClusterPrivilege(privilege), deadline);
         let allowed = allowed.await;
         allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
+        let line = self.admit_placement_change(draft, deadline).await?;
         let work = self.shared.router.consistency(group, start, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 }

@@ -203,7 +203,7 @@ impl Frontend {
         let metadata = ClusterMetadata::new(known.accounts(), map.rules()).with_splits(&map);
         if !metadata.users.is_empty() {
             let draft = self.draft("export_users", || metadata.users.len().into());
-            self.note(draft, "done").await;
+            self.record_admitted(draft, deadline).await?;
         }
         Ok(metadata)
     }

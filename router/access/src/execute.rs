@@ -1,6 +1,7 @@
 //! Executes transactions of a known structure and exposes each operation's result by index.
 
 use caucus_api::TxnOpAnswer;
+use caucus_api::shard::problem::Kind;
 use caucus_api::shard::{Answer, Changed, Problem, Ranged, Record, Sequenced};
 use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_ring::Revision;
@@ -10,7 +11,8 @@ use tokio::time::Instant;
 use crate::{AuthAction, Frontend};
 
 impl Frontend {
-    /// Executes a transaction of a known structure, at most once per idempotency key.
+    /// Executes a transaction of a known structure, at most once per idempotency key. A transaction that exceeds a limit
+    /// fails, so that its missing results cannot pass for absent keys.
     pub async fn execute(
         &self,
         txn: TxnBuilder,
@@ -18,7 +20,7 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<ExecutedTxn, Error> {
         let transacted = self.txn(txn.build(), name, deadline).await?;
-        ExecutedTxn::new(transacted, name.is_some())
+        ExecutedTxn::new(transacted, name.is_some())?.within_limits()
     }
 
     /// Like [`execute`](Self::execute), but appends the compares and reads of `system`, for which the principal needs no
@@ -34,7 +36,7 @@ impl Frontend {
         self.enter(AuthAction::Txn(&txn), deadline).await?;
         txn.compares.extend(system.compares);
         txn.then.extend(system.then);
-        ExecutedTxn::new(self.authorized_txn(txn, None, deadline).await?, false)
+        ExecutedTxn::new(self.authorized_txn(txn, None, deadline).await?, false)?.within_limits()
     }
 }
 
@@ -92,6 +94,33 @@ impl ExecutedTxn {
         }
     }
 
+    /// Keeps only the problems that describe a key or a lease, which the caller interprets.
+    fn within_limits(self) -> Result<ExecutedTxn, Error> {
+        // `kind` returns `None` for a problem of a later release.
+        match self.problem.as_ref().map(Problem::kind) {
+            Some(
+                Kind::None
+                | Kind::TooLarge
+                | Kind::TooManyKeys
+                | Kind::TooManyBytes
+                | Kind::Compacted
+                | Kind::FutureRevision
+                | Kind::DependsOnWay
+                | Kind::Znode,
+            ) => self.possible(),
+            Some(
+                Kind::KeyNotFound
+                | Kind::NotAnInteger
+                | Kind::Overflow
+                | Kind::LeaseNotFound
+                | Kind::LeaseNotOpen
+                | Kind::LeaseExists
+                | Kind::LeaseHasKeys,
+            )
+            | None => Ok(self),
+        }
+    }
+
     /// Whether a znode operation was rejected.
     pub fn has_refused(&self) -> bool {
         self.answers.iter().any(
@@ -131,5 +160,30 @@ impl ExecutedTxn {
 
     fn take(&mut self, at: usize) -> Option<TxnOpAnswer> {
         self.answers.get_mut(at)?.answer.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exceeded_limit_or_an_unknown_problem_is_not_an_empty_result() {
+        let with_problem = |kind| ExecutedTxn {
+            held: true,
+            revision: Revision(1),
+            store: Revision(1),
+            may_be_replayed: false,
+            problem: Some(Problem { operation: 0, kind }),
+            answers: Vec::new(),
+        };
+        for kind in [Kind::TooManyKeys.into(), Kind::TooManyBytes.into(), 99] {
+            assert!(with_problem(kind).within_limits().is_err(), "{kind}");
+        }
+        assert!(
+            with_problem(Kind::LeaseHasKeys.into())
+                .within_limits()
+                .is_ok()
+        );
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::AuthAction;
 use super::alarms::StoreEffect;
-use super::audit::{self, AuditDraft};
+use super::audit::{self, AuditDraft, audited};
 use crate::Frontend;
 
 /// Key operations, with the same semantics as the router's.
@@ -38,9 +38,11 @@ impl Frontend {
         self.check_alarms(|| StoreEffect::of_write(&write))?;
         self.allow_leases_of_write(&write, deadline).await?;
         self.check_quota(&write, deadline).await?;
-        let draft = self.draft_of_write(&write);
+        let line = self
+            .admit_change(self.draft_of_write(&write), deadline)
+            .await?;
         let work = self.shared.router.write(write, name, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 
     fn draft_of_write(&self, write: &Write) -> Option<audit::AuditDraft> {
@@ -61,8 +63,9 @@ impl Frontend {
             .await?;
         self.check_alarms(|| StoreEffect::Removes)?;
         let draft = self.draft("delete", || audit::keys([&key[..]].into_iter()));
+        let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.delete_if_there(key, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 
     /// Reads one key. The read requires read permission.
@@ -201,9 +204,9 @@ impl Frontend {
         self.check_alarms(|| StoreEffect::of_txn(&txn))?;
         self.allow_leases_of_txn(&mut txn, deadline).await?;
         self.check_quota_for_txn(&txn, deadline).await?;
-        let draft = self.draft_of(&txn);
+        let line = self.admit_change(self.draft_of(&txn), deadline).await?;
         let work = self.shared.router.txn(txn, name, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 
     /// Like [`txn`](Self::txn), but a transaction in one group that changes nothing consumes no revision.
@@ -217,9 +220,9 @@ impl Frontend {
         self.check_alarms(|| StoreEffect::of_txn(&txn))?;
         self.allow_leases_of_txn(&mut txn, next()).await?;
         self.check_quota_for_txn(&txn, next()).await?;
-        let draft = self.draft_of(&txn);
+        let line = self.admit_change(self.draft_of(&txn), next()).await?;
         let work = self.shared.router.txn_unless_no_op(txn, no_op_mode, next);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 
     /// Starts an audit line if the transaction may write.
@@ -238,7 +241,8 @@ impl Frontend {
             return self.shared.router.batch(ops, deadline).await;
         }
         let mut answers = Vec::with_capacity(ops.len());
-        let mut allowed = Vec::new();
+        let (mut allowed, mut lines) = (Vec::new(), Vec::new());
+        let mut admission = None;
         for op in ops {
             let auth_action = match &op {
                 Op::Write(write) => of_write(write),
@@ -254,22 +258,26 @@ impl Frontend {
             if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
                 verdict = self.check_quota(write, deadline).await;
             }
+            let mut line = None;
+            if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
+                let admitted = match &admission {
+                    Some(admitted) => admitted,
+                    None => admission.insert(self.admit_changes(deadline).await),
+                };
+                match admitted {
+                    Ok(admitted) => line = admitted.begin(self.draft_of_write(write)),
+                    Err(error) => verdict = Err(error.clone()),
+                }
+            }
             if verdict.is_ok() {
                 allowed.push(op);
+                lines.push(line);
             }
             answers.push(verdict.err());
         }
-        let drafts = allowed.iter().map(|op| match op {
-            Op::Write(write) => self.draft_of_write(write),
-            Op::Get { .. } => None,
-        });
-        let drafts: Vec<_> = drafts.collect();
         let results = self.shared.router.batch(allowed, deadline).await;
-        let mut done = Vec::with_capacity(results.len());
-        for (draft, result) in drafts.into_iter().zip(results) {
-            done.push(self.audited(draft, result).await);
-        }
-        let mut done = done.into_iter();
+        let done = lines.into_iter().zip(results);
+        let mut done = done.map(|(line, result)| audited(line, result));
         let answers = answers.into_iter();
         let answers = answers.map(|refused| match refused {
             Some(refused) => Some(Err(refused)),
@@ -286,8 +294,9 @@ impl Frontend {
         )
         .await?;
         let draft = self.draft("skip_revisions", || to.0.into());
+        let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.skip_to(to, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 
     /// The first step of a compaction by age, so it requires the same privilege.
@@ -305,8 +314,9 @@ impl Frontend {
         self.enter(AuthAction::Compact, deadline).await?;
         self.check_alarms(|| StoreEffect::Removes)?;
         let draft = self.draft("compact", || revision.0.into());
+        let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.compact(revision, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 }
 
@@ -346,25 +356,25 @@ impl Frontend {
             // Queries are not audited, and account changes have their own audit lines.
             ClusterPrivilege::None | ClusterPrivilege::Status | ClusterPrivilege::Admin => None,
         };
+        let line = self.admit_placement_change(draft, deadline).await?;
         let work = self.shared.router.operate(operation, deadline);
-        self.audited(draft, work.await).await
+        audited(line, work.await)
     }
 
-    /// Sends an operator request to a group, if the principal has the privilege for it.
+    /// Sends an operator request to a group, if the principal has the privilege for it. The outer error means that the
+    /// request was not sent, and the inner one comes from the group.
     pub async fn call_group(
         &self,
         group: u32,
         body: &RequestBody,
         deadline: Instant,
-    ) -> Result<Reply, Failure> {
-        let allowed = self
-            .allow(
-                AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance),
-                deadline,
-            )
-            .await;
-        allowed.map_err(|error| Failure::Invalid(error.to_string()))?;
-        self.shared.router.call_group(group, body, deadline).await
+    ) -> Result<Result<Reply, Failure>, Error> {
+        let privilege = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
+        self.allow(privilege, deadline).await?;
+        let draft = self.draft("operate", || format!("{body:?} in group {group}").into());
+        let line = self.admit_change(draft, deadline).await?;
+        let work = self.shared.router.call_group(group, body, deadline);
+        Ok(audited(line, work.await))
     }
 }
 
@@ -457,7 +467,7 @@ impl Frontend {
         self.shared.router.placement_report(deadline).await
     }
 
-    /// The result contains keys, so callers must check the `status` privilege.
+    /// The result contains key names, which the caller must filter with [`may_see_key`](Self::may_see_key).
     pub async fn load(&self, deadline: Instant) -> Option<Load> {
         self.shared.router.load(deadline).await
     }

@@ -273,8 +273,9 @@ impl Frontend {
 
     async fn revoke_allowed(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
         let draft = self.draft("revoke_lease", || id.to_string().into());
+        let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.revoke(id, deadline);
-        self.audited(draft, work.await).await
+        crate::audit::audited(line, work.await)
     }
 }
 

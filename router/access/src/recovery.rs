@@ -9,7 +9,7 @@ use caucus_router::{Error, RecoveryError, RecoveryReport};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::audit::AuditResult;
+use crate::audit::{AuditResult, audited};
 use crate::{AuthAction, Frontend};
 
 impl AuditResult for RecoveryError {
@@ -43,14 +43,16 @@ impl Frontend {
         let Some(lost_nodes) = lost_nodes else {
             return Ok(self.shared.router.plan_recovery(&groups).await);
         };
+        let about = || json!({ "groups": groups, "lost_nodes": lost_nodes });
+        let line = self
+            .admit_change(self.draft("recover_groups", about), deadline)
+            .await?;
         // A client that disconnects neither interrupts the recovery nor suppresses its audit line.
         let this = self.clone();
         let recovering = tokio::spawn(async move {
-            let about = || json!({ "groups": groups, "lost_nodes": lost_nodes });
-            let draft = this.draft("recover_groups", about);
             let done = this.shared.router.recover_groups(&groups, &lost_nodes);
             let done = done.await.inspect(|report| this.record_recovery(report));
-            this.audited(draft, done).await
+            audited(line, done)
         });
         let stopped = |_| {
             Err(RecoveryError::Interrupted(

@@ -194,7 +194,7 @@ impl Frontend {
     pub async fn for_full_restore(&self, deadline: Instant) -> Result<Frontend, Error> {
         self.allow_full_restore(deadline).await?;
         let draft = self.draft("restore", || serde_json::Value::Null);
-        self.note(draft, "done").await;
+        self.record_admitted(draft, deadline).await?;
         Ok(self.for_caller(Arc::new(CallerIdentity {
             principal: Principal::Restore,
             from: self.caller.from,

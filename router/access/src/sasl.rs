@@ -136,7 +136,7 @@ impl Frontend {
             reason,
         );
         let draft = client.draft("sign_in", || user.into());
-        client.note(draft, "denied").await;
+        client.record_denial(draft).await;
     }
 
     /// Rejects SASL credentials below format level 10. A placement leader of an older release would silently drop them.

@@ -191,7 +191,8 @@ answers! {
     role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse:
         |etcd, req, deadline| Box::pin(async move {
             let permission = req.perm.ok_or(Refusal::PermissionNotGiven)?;
-            let access = permission.perm_type();
+            let access = pb::permission::Type::try_from(permission.perm_type);
+            let access = access.map_err(|_| Status::invalid_argument("caucus: unknown permission type"))?;
             let permitted = Permission {
                 role: req.name,
                 key: permission.key,

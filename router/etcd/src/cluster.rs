@@ -190,6 +190,7 @@ impl EtcdServices {
         operated.map_err(|error| match error {
             // The placement leader runs an older release.
             PlacementError::Invalid(_) => Refusal::NotCapable.into(),
+            PlacementError::NotSent(why) => Status::unavailable(format!("caucus: {why}")),
             _ => Refusal::Timeout.into(),
         })
     }

@@ -33,6 +33,7 @@ pub(super) fn refused(error: Error) -> Status {
         Reason::Limited(why) => return Status::resource_exhausted(format!("caucus: {why}")),
         Reason::NoSpace(_) | Reason::Alarm(AlarmKind::NoSpace) => Refusal::NoSpace,
         Reason::Alarm(AlarmKind::Corrupt) => Refusal::Corrupt,
+        Reason::AuditFailing => return Status::unavailable(format!("caucus: {error}")),
         Reason::FutureRevision => Refusal::FutureRevision,
         Reason::Compacted { .. } => Refusal::Compacted,
         Reason::LeaseNotFound => Refusal::LeaseNotFound,

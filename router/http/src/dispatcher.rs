@@ -369,10 +369,12 @@ impl Dispatcher {
     async fn answer_cold(
         &self,
         context: HttpRequestContext<'_>,
-        parts: Parts,
+        mut parts: Parts,
         usable: bool,
     ) -> Response<Body> {
         let method = parts.method.clone();
+        let names = operator::KeyNames::of(self.frontend(context));
+        parts.extensions.insert(names);
         // These handlers read the cluster's state as the system principal, so check the privilege here.
         let answer = match self
             .allow(

@@ -396,7 +396,7 @@ impl From<Error> for Problem {
             Reason::NameTaken => Code::IdempotencyKeyReused,
             Reason::Invalid(_) => Code::InvalidRequest,
             Reason::Busy(_) => Code::Busy,
-            Reason::Unavailable(_) => Code::Unavailable,
+            Reason::Unavailable(_) | Reason::AuditFailing => Code::Unavailable,
             Reason::Deadline => Code::Deadline,
         };
         Problem {

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use caucus_access::json::name;
 use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::{Change, ClusterPrivilege, Quota};
 use caucus_client::AuthSnapshot;
@@ -19,7 +18,7 @@ use tokio::time::Instant;
 use super::accounts::refused;
 use super::body;
 use super::openapi::{self, Operation, fields};
-use super::operator::named;
+use super::operator::{KeyNames, named};
 use super::params::Params;
 use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
@@ -41,7 +40,7 @@ struct Wanted {
 
 pub(super) fn operations() -> Vec<Operation> {
     let used = fields().numbers("keys bytes").named("Used");
-    let quota = fields().texts("prefix? prefix64?").numbers("keys? bytes?");
+    let quota = fields().key_names("prefix").numbers("keys? bytes?");
     let quota = quota.has("used", used).named("Quota");
     let quotas = fields().list("quotas", quota).named("Quotas");
     let codes = &[
@@ -126,11 +125,12 @@ async fn shown(
     known: &Arc<AuthSnapshot>,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
+    let names = KeyNames::of(frontend);
     let mut quotas: Vec<Value> = Vec::new();
     for quota in known.accounts().quotas() {
         let (keys, bytes) = frontend.used_below(quota, deadline).await?;
         let mut one = json!({ "used": { "keys": keys, "bytes": bytes } });
-        name(&mut one, "prefix", &quota.prefix);
+        names.write(&mut one, "prefix", &quota.prefix);
         for (word, most) in [("keys", quota.keys), ("bytes", quota.bytes)] {
             if most > 0 {
                 one[word] = most.into();

@@ -21,6 +21,7 @@ mod place;
 pub mod queue;
 pub mod services;
 mod state;
+mod stored;
 pub mod topics;
 mod written;
 

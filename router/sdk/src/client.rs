@@ -69,7 +69,10 @@ impl Client {
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
         let request = Ask::new(Method::GET, path_of(key));
         match self.endpoints.send_for_json(&request).await {
-            Ok(record) => Ok(Some(record)),
+            Ok(record) => self
+                .endpoints
+                .field::<u64>(&record, "revision")
+                .map(|_| Some(record)),
             Err(error) if error.code() == Some("key_not_found") => Ok(None),
             Err(error) => Err(error),
         }
@@ -114,13 +117,13 @@ impl Client {
 
     async fn write(&self, put: Ask) -> Result<u64, Error> {
         let done = self.once(put).await?;
-        Ok(done["revision"].as_u64().unwrap_or(0))
+        self.endpoints.field(&done, "revision")
     }
 
     /// Deletes a key and returns whether it existed.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
         let done = self.once(Ask::new(Method::DELETE, path_of(key))).await?;
-        Ok(done["deleted"].as_bool().unwrap_or(true))
+        Ok(self.endpoints.field::<u64>(&done, "deleted")? > 0)
     }
 
     /// Executes a transaction in the format of `/v1/txn`.
@@ -203,4 +206,58 @@ fn unreachable_header() -> Ask {
 
 fn path_of(key: &str) -> String {
     format!("/v1/kv/{}", encoded(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Returns a client of a server that responds to every request with status 200 and this body.
+    async fn client_of(body: &'static str) -> Client {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((mut socket, _)) = listener.accept().await {
+                let mut request = [0; 4096];
+                assert!(socket.read(&mut request).await.unwrap() > 0);
+                let head = format!(
+                    "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+                    body.len()
+                );
+                socket.write_all((head + body).as_bytes()).await.unwrap();
+                _ = socket.read_to_end(&mut Vec::new()).await;
+            }
+        });
+        Client::new(&[endpoint]).unwrap()
+    }
+
+    #[tokio::test]
+    async fn delete_reports_an_absent_key() {
+        let client = client_of(r#"{"deleted": 0, "revision": 7}"#).await;
+        assert!(!client.delete("a").await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_response_without_its_fields_is_an_error() {
+        let (client, ttl) = (client_of("{}").await, Duration::from_secs(60));
+        let errors = [
+            client.get("a").await.err(),
+            client.put("a", &json!(1)).await.err(),
+            client.delete("a").await.err(),
+            client.lease(ttl).await.err(),
+            client.endpoints().keep_alive("1", ttl).await.err(),
+            client.lock("a").acquire().await.err(),
+            client.election("a").lead().await.err(),
+        ];
+        for (call, error) in errors.into_iter().enumerate() {
+            let text = error.map(|error| error.to_string());
+            assert!(
+                text.is_some_and(|text| text.contains("no valid field")),
+                "call {call}"
+            );
+        }
+    }
 }

@@ -88,12 +88,16 @@ impl Campaign {
         };
         let sent = Instant::now();
         let elected = self.client.turn(self.wait, make_request).await?;
+        let token = self.client.endpoints().field(&elected, "token")?;
+        let key = self.client.endpoints().field(&elected, "key")?;
         match Lease::begin(self.client.clone(), &elected, sent).await {
             Ok(lease) => Ok(Leadership {
                 lease,
                 client: self.client,
                 path: self.path,
                 elected,
+                token,
+                key,
             }),
             // Resign, or the election would have no active leader until the lease expires.
             Err(error) => {
@@ -121,18 +125,20 @@ pub struct Leadership {
     client: Client,
     path: String,
     elected: Value,
+    token: u64,
+    key: String,
     lease: Lease,
 }
 
 impl Leadership {
     /// Returns the fencing token, which increases with each new leader.
     pub fn token(&self) -> u64 {
-        self.elected["token"].as_u64().unwrap_or(0)
+        self.token
     }
 
     /// Returns the candidate's key.
     pub fn key(&self) -> &str {
-        self.elected["key"].as_str().unwrap_or_default()
+        &self.key
     }
 
     /// Returns the lease that backs the leadership.

@@ -427,6 +427,14 @@ impl Endpoints {
             self.no_answer(self.in_use(), reason, false)
         })
     }
+
+    /// Returns a field that a response must have. A response without it, such as that of another server, is an error.
+    pub fn field<T: DeserializeOwned>(&self, response: &Value, name: &str) -> Result<T, Error> {
+        T::deserialize(&response[name]).map_err(|_| {
+            let reason = format!("the response has no valid field `{name}`");
+            self.no_answer(self.in_use(), reason, false)
+        })
+    }
 }
 
 fn problem(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {

@@ -33,8 +33,8 @@ impl Lease {
         granted: &Value,
         mut sent: Instant,
     ) -> Result<Lease, Error> {
-        let id: Arc<str> = granted["lease"].as_str().unwrap_or_default().into();
-        let ttl = Duration::from_secs(granted["ttl"].as_u64().unwrap_or(1));
+        let id: Arc<str> = client.endpoints().field::<String>(granted, "lease")?.into();
+        let ttl = Duration::from_secs(client.endpoints().field(granted, "ttl")?);
         // After a wait or a failover little of the TTL is known to remain, so a keepalive comes first.
         if sent.elapsed() > ttl / 3 {
             sent = Instant::now();

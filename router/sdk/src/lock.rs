@@ -83,12 +83,16 @@ impl LockRequest {
             Ask::new(Method::POST, format!("{path}/acquire")).body(body.to_string())
         };
         let held = self.client.turn(self.wait, make_request).await?;
+        let token = self.client.endpoints().field(&held, "token")?;
+        let key = self.client.endpoints().field(&held, "key")?;
         match Lease::begin(self.client.clone(), &held, sent).await {
             Ok(lease) => Ok(Lock {
                 lease,
                 client: self.client,
                 path,
                 held,
+                token,
+                key,
             }),
             // Release the lock, or it would stay blocked until the lease expires.
             Err(error) => {
@@ -106,6 +110,8 @@ pub struct Lock {
     client: Client,
     path: String,
     held: Value,
+    token: u64,
+    key: String,
     lease: Lease,
 }
 
@@ -113,12 +119,12 @@ impl Lock {
     /// Returns the fencing token, which increases with each holder of the lock. The protected resource should reject a
     /// token lower than one that it has already seen.
     pub fn token(&self) -> u64 {
-        self.held["token"].as_u64().unwrap_or(0)
+        self.token
     }
 
     /// Returns the holder's key. The lock is held while this key exists with the token as its creation revision.
     pub fn key(&self) -> &str {
-        self.held["key"].as_str().unwrap_or_default()
+        &self.key
     }
 
     /// Returns the lease that backs the lock.

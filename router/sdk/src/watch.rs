@@ -113,7 +113,7 @@ impl Watch {
         let path = "/v1/kv?limit=1&keys_only=true&consistency=global".to_owned();
         let request = Ask::new(Method::GET, path);
         let listed = self.client.endpoints().send_for_json(&request).await?;
-        Ok(listed["revision"].as_u64().unwrap_or(0))
+        self.client.endpoints().field(&listed, "revision")
     }
 }
 

@@ -9,8 +9,10 @@ use caucus_ring::{GroupId, VnodeRanges};
 use super::RecoveryError;
 use super::survey::ClusterSurvey;
 
-fn unpacked(packed: &[u8]) -> VnodeRanges {
-    VnodeRanges::from_packed(packed).unwrap_or_default()
+fn unpacked(packed: &[u8]) -> Result<VnodeRanges, RecoveryError> {
+    let malformed =
+        |_| RecoveryError::Refused("a replica has sent a malformed list of its vnodes".to_owned());
+    VnodeRanges::from_packed(packed).map_err(malformed)
 }
 
 /// Returns the moves that the catalog must flip, or the first disagreement that the recovery of `recovered` would leave.
@@ -31,7 +33,7 @@ pub(super) fn check(
             continue;
         }
         let (is_frozen, is_taken) = (from.frozen.contains_key(number), to.taken >= *number);
-        let is_served = known.vnodes.is_subset(&unpacked(&from.owned));
+        let is_served = known.vnodes.is_subset(&unpacked(&from.owned)?);
         // The source may have learned of a flip that no map shows. A flip is safe while the source is frozen: it repeats
         // the copy if the target lacks a part.
         let flips = may_lag && !known.is_flipped && (is_frozen || is_taken);
@@ -39,7 +41,7 @@ pub(super) fn check(
         let agrees = match known.is_flipped || flips {
             true => !is_served && (is_frozen || is_taken),
             // Frozen keys may also belong to an earlier number of a restarted move.
-            false => !is_taken && known.vnodes.is_subset(&held(from)),
+            false => !is_taken && known.vnodes.is_subset(&held(from)?),
         };
         if !agrees {
             return Err(disagreement(known.from));
@@ -50,7 +52,7 @@ pub(super) fn check(
             continue;
         };
         let assigned = map.owned_by(group.id).difference(&moving);
-        let held = held(data).difference(&moving);
+        let held = held(data)?.difference(&moving);
         let has_later_rules = may_lag && data.rules_version > map.rules().version();
         if has_later_rules || !assigned.is_subset(&held) || !held.is_subset(&assigned) {
             return Err(disagreement(group.id));
@@ -59,12 +61,12 @@ pub(super) fn check(
     Ok(flipped)
 }
 
-fn held(data: &DataSurvey) -> VnodeRanges {
-    let mut held = unpacked(&data.owned);
+fn held(data: &DataSurvey) -> Result<VnodeRanges, RecoveryError> {
+    let mut held = unpacked(&data.owned)?;
     for frozen in data.frozen.values() {
-        held.union_with(&unpacked(frozen));
+        held.union_with(&unpacked(frozen)?);
     }
-    held
+    Ok(held)
 }
 
 fn disagreement(group: GroupId) -> RecoveryError {

@@ -246,6 +246,15 @@ fn transactions_that_a_survivor_lacks_are_reported() {
 }
 
 #[test]
+fn malformed_list_of_vnodes_is_refused() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    data_of(&mut survey, 1, 3)
+        .frozen
+        .insert(1, vec![0xff].into());
+    assert_refused(&survey, &[], "malformed list");
+}
+
+#[test]
 fn survivor_that_missed_a_move_is_refused() {
     let mut moved = content();
     moved.owners[0] = GroupId(3);

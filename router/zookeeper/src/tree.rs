@@ -136,7 +136,10 @@ pub(super) async fn write(
     let revisions = (0..).map(|offset| done.revision + u64::from(in_series) * offset);
     let answers = revisions.zip(done.answers);
     let answers = answers.map(|(revision, answer)| match answer.answer {
-        Some(TxnOpAnswer::Znodes(done)) => Some((revision, done)),
+        // A refusal of a later release would otherwise read as `None`, which is a success.
+        Some(TxnOpAnswer::Znodes(done)) if ZnodeRefusal::try_from(done.refusal).is_ok() => {
+            Some((revision, done))
+        }
         _ => None,
     });
     match answers.collect::<Option<Vec<_>>>() {

@@ -165,20 +165,19 @@ impl AuthCache {
         is_answered
     }
 
-    /// Fetches changes once. Returns `false` if the request failed.
+    /// Fetches changes once. Returns `false` if that failed, in which case the cached accounts stay in force.
     async fn fetch_changes(&self, source: &AccountsSource, wait: Duration) -> bool {
         let known = self.received();
         let version = known.map_or(0, |known| known.accounts.version());
-        match source(version, wait).await {
-            Ok(delta) => self.take(AccountsDelta::decode(delta).unwrap_or_default()),
-            // The leader runs a release without user support, so no users exist.
-            Err(PlacementError::Invalid(_)) if version == 0 => self.take(AccountsDelta::default()),
-            Err(error) => {
-                tracing::debug!(%error, "failed to fetch users and roles");
-                return false;
+        match source(version, wait).await.map(AccountsDelta::decode) {
+            Ok(Ok(delta)) if delta.has_header() => {
+                self.take(delta);
+                return true;
             }
+            Ok(Ok(_) | Err(_)) => tracing::warn!("failed to decode the users and roles; retrying"),
+            Err(error) => tracing::debug!(%error, "failed to fetch users and roles"),
         }
-        true
+        false
     }
 
     /// Installs an update if it is newer. An update contains at least all changes since a cached version.
@@ -279,6 +278,26 @@ mod tests {
         assert_eq!(users(), "c");
         auth_cache.restore(stored);
         assert_eq!(users(), "c");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bad_response_neither_replaces_nor_creates_accounts() {
+        let stored = Mutex::default();
+        add(&stored, "a");
+        for response in [
+            Ok(Bytes::from_static(b"\xff")),
+            Ok(Bytes::new()),
+            Err(PlacementError::Invalid("failed to decode".to_owned())),
+        ] {
+            let auth_cache = AuthCache::new(Arc::new(move |_, _| {
+                Box::pin(std::future::ready(response.clone()))
+            }));
+            assert!(!auth_cache.refresh(Instant::now() + WAIT).await);
+            assert!(auth_cache.now().is_none());
+            auth_cache.restore(stored.lock().unwrap().clone());
+            assert!(!auth_cache.refresh(Instant::now() + WAIT).await);
+            assert_eq!(auth_cache.now().as_ref().unwrap().accounts().users(), ["a"]);
+        }
     }
 
     #[tokio::test(start_paused = true)]

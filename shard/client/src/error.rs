@@ -49,6 +49,9 @@ pub enum PlacementError {
     /// The request was rejected and must not be retried.
     #[error("refused by the placement group: {0}")]
     Refused(String),
+    /// This node did not send the request, which another node may serve.
+    #[error("{0}")]
+    NotSent(String),
     /// The request is malformed or unknown to the placement group.
     #[error("invalid request to the placement group: {0}")]
     Invalid(String),

@@ -10,6 +10,7 @@ mod elections;
 mod idempotency;
 mod leases;
 mod locks;
+mod malformed_records;
 mod openapi;
 mod packages;
 mod refusals;

@@ -117,6 +117,13 @@ impl Remote {
         };
         let (head, body) = response.into_parts();
         let text = |name| text(&head.headers, name).unwrap_or_default();
+        let revision = text("caucus-revision")
+            .parse()
+            .map_err(|_| Error::NoAnswer {
+                endpoint: self.endpoints.base(self.endpoints.in_use()).to_owned(),
+                reason: "the response is not a backup: it has no revision".to_owned(),
+                unsent: false,
+            })?;
         let entries = futures::stream::unfold(BodyDataStream::new(body), |mut body| async {
             match timeout(IDLE_TIMEOUT, body.next()).await {
                 Ok(None) => None,
@@ -134,7 +141,7 @@ impl Remote {
         Ok(Contents {
             cluster: text("caucus-cluster").to_owned(),
             generation: text(GENERATION_HEADER).parse().ok(),
-            revision: text("caucus-revision").parse().unwrap_or(0),
+            revision,
             entries: Box::pin(entries),
         })
     }
@@ -181,10 +188,12 @@ impl Remote {
             }
             granted => granted?,
         };
-        let got = granted["lease"].as_str();
-        Ok(got
-            .and_then(|got| u64::from_str_radix(got, 16).ok())
-            .unwrap_or(id))
+        let got: String = self.endpoints.field(&granted, "lease")?;
+        u64::from_str_radix(&got, 16).map_err(|error| Error::NoAnswer {
+            endpoint: self.endpoints.base(self.endpoints.in_use()).to_owned(),
+            reason: format!("the response has no valid lease ID: {error}"),
+            unsent: false,
+        })
     }
 }
 

@@ -304,23 +304,24 @@ impl NodeChangeArgs {
     /// Waits until the node has no replicas or no longer exists.
     async fn emptied(&self) -> Result<(), Fatal> {
         let left = |nodes: &Value| {
-            let mut nodes = nodes.as_array().into_iter().flatten();
+            let mut nodes = nodes.as_array()?.iter();
             let found = nodes.find(|node| node["node"] == json!(self.node));
-            found.map_or(0, |node| {
+            found.map_or(Some(0), |node| {
                 let in_placement = node["in_placement"] == json!(true);
-                node["replicas"].as_u64().unwrap_or(0) + u64::from(in_placement)
+                Some(node["replicas"].as_u64()? + u64::from(in_placement))
             })
         };
         wait_for("replicas", &self.target, "/v1/nodes", left).await
     }
 }
 
-/// Polls `path` until `left` returns 0, and shows a progress bar labelled `what` on a terminal.
+/// Polls `path` until `left` returns 0, and shows a progress bar labelled `what` on a terminal. `left` returns `None` for a
+/// response that it does not understand, which must not count as a finished operation.
 async fn wait_for(
     what: &'static str,
     target: &ClientArgs,
     path: &str,
-    left: impl Fn(&Value) -> u64,
+    left: impl Fn(&Value) -> Option<u64>,
 ) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let mut progress = MoveProgressBar::of(what);
@@ -328,8 +329,13 @@ async fn wait_for(
     loop {
         match endpoints.send_for_json(&get(path.to_owned())).await {
             Ok(shown) => match left(&shown) {
-                0 => break,
-                left => progress.show(left),
+                Some(0) => break,
+                Some(left) => progress.show(left),
+                None => {
+                    return Err(Fatal::failed(format!(
+                        "unexpected response to `GET {path}`; the operation may still be running"
+                    )));
+                }
             },
             Err(error) if error.is_retryable() => {}
             Err(error) => return Err(error.into()),
@@ -418,14 +424,13 @@ async fn change_replicas(
     }
     // The responding node may not have learned of the change yet.
     let left = |group: &Value| {
-        let replicas = group["replicas"].as_array();
-        let is_on = |node: &Value| {
-            let mut replicas = replicas.into_iter().flatten();
-            replicas.any(|replica| replica["node"] == *node)
-        };
+        let replicas = group["replicas"].as_array()?;
+        let is_on = |node: &Value| replicas.iter().any(|replica| replica["node"] == *node);
         let has_come = wanted.get("to").is_none_or(is_on);
         let has_gone = wanted.get("from").is_none_or(|from| !is_on(from));
-        u64::from(!(group["change"].is_null() && has_come && has_gone))
+        Some(u64::from(
+            !(group["change"].is_null() && has_come && has_gone),
+        ))
     };
     wait_for("replicas", target, &format!("/v1/groups/{group}"), left).await
 }

@@ -98,9 +98,9 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     match args.wait {
         true => {
             // The responding node may not have learned of the plan yet.
-            let left = |shown: &Value| match shown["epoch"].as_u64() < epoch {
-                true => 1,
-                false => left(shown),
+            let left = |shown: &Value| match Some(shown["epoch"].as_u64()?) < epoch {
+                true => Some(1),
+                false => Some(left(shown)),
             };
             wait_for("vnodes", target, "/v1/rebalance", left).await
         }

@@ -44,6 +44,10 @@ pub(super) async fn run(args: RebuildArgs) -> Result<(), Fatal> {
     if !args.wait {
         return Ok(());
     }
-    let left = |group: &Value| u64::from(!group["change"].is_null() || replica_id(group) == old);
+    let left = |group: &Value| {
+        Some(u64::from(
+            !group.get("change")?.is_null() || replica_id(group) == old,
+        ))
+    };
     wait_for("replicas", &args.target, &path, left).await
 }

@@ -65,7 +65,9 @@ pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
     match args.wait {
         true => {
             wait_for("replicas", target, "/v1/cluster", |it| {
-                missing(it, &before, &report)
+                it["groups"]
+                    .is_array()
+                    .then(|| missing(it, &before, &report))
             })
             .await
         }

@@ -102,9 +102,9 @@ pub(crate) async fn ring(Ring::Show { key, target }: Ring) -> Result<(), Fatal> 
 /// Waits until a group is removed, which happens shortly after its last vnode has moved.
 pub(super) async fn emptied(target: &ClientArgs, group: u32) -> Result<(), Fatal> {
     let left = |groups: &Value| {
-        let mut groups = groups.as_array().into_iter().flatten();
+        let mut groups = groups.as_array()?.iter();
         let found = groups.find(|known| known["group"] == json!(group));
-        found.map_or(0, |known| known["vnodes"].as_u64().unwrap_or(0).max(1))
+        found.map_or(Some(0), |known| Some(known["vnodes"].as_u64()?.max(1)))
     };
     wait_for("vnodes", target, "/v1/groups", left).await
 }
@@ -112,12 +112,12 @@ pub(super) async fn emptied(target: &ClientArgs, group: u32) -> Result<(), Fatal
 /// Waits until the group `to` owns all of these vnodes.
 async fn moved(target: &ClientArgs, vnodes: &[u32], to: u32) -> Result<(), Fatal> {
     let left = |there: &Value| {
-        let there = there.as_array().into_iter().flatten();
+        let there = there.as_array()?.iter();
         let there: Vec<u64> = there.filter_map(|one| one["vnode"].as_u64()).collect();
         let missing = vnodes
             .iter()
             .filter(|vnode| !there.contains(&u64::from(**vnode)));
-        missing.count() as u64
+        Some(missing.count() as u64)
     };
     wait_for("vnodes", target, &format!("/v1/vnodes?group={to}"), left).await
 }

@@ -156,20 +156,26 @@ async fn send(target: &ClientArgs, request: &Ask, awaited: Option<&str>) -> Resu
 }
 
 /// Estimates the number of ranges that must still move. Returns 0 only if the change at `epoch` is complete.
-fn ranges_left(splits: &Value, prefix: &str, epoch: Option<u64>) -> u64 {
+fn ranges_left(splits: &Value, prefix: &str, epoch: Option<u64>) -> Option<u64> {
     // The responding node may not have learned of the change yet.
-    if splits["epoch"].as_u64() < epoch {
-        return 1;
+    if Some(splits["epoch"].as_u64()?) < epoch {
+        return Some(1);
     }
-    let mut directories = splits["directories"].as_array().into_iter().flatten();
-    let found = directories.find(|it| it["prefix"] == prefix && it["changing"] == true);
-    found.map_or(0, |directory| {
+    let directories = splits["directories"].as_array()?;
+    let is_named = directories.iter().any(|it| it["prefix"] == prefix);
+    // For a user without read permission on the directory, any hidden directory can be the awaited one.
+    let is_awaited =
+        |it: &Value| it["prefix"] == prefix || !is_named && it["prefix_hidden"] == true;
+    let found = directories
+        .iter()
+        .find(|it| is_awaited(it) && it["changing"] == true);
+    Some(found.map_or(0, |directory| {
         let ranges = |name: &str| directory[name].as_array().cloned().unwrap_or_default();
         let (current, target) = (ranges("ranges"), ranges("target"));
         let added = target.iter().filter(|range| !current.contains(range));
         let removed = current.iter().filter(|range| !target.contains(range));
         added.count().max(removed.count()).max(1) as u64
-    })
+    }))
 }
 
 #[cfg(test)]
@@ -193,7 +199,15 @@ mod tests {
             ("/c/", 9, 1),
             ("/merged/", 9, 0),
         ] {
-            assert_eq!(ranges_left(&splits, prefix, Some(epoch)), left, "{prefix}");
+            assert_eq!(
+                ranges_left(&splits, prefix, Some(epoch)),
+                Some(left),
+                "{prefix}"
+            );
         }
+        let hidden =
+            json!({"epoch": 1, "directories": [{"prefix_hidden": true, "changing": true}]});
+        assert_eq!(ranges_left(&hidden, "/a/", Some(1)), Some(1));
+        assert_eq!(ranges_left(&json!({}), "/a/", None), None);
     }
 }

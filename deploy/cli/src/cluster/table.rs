@@ -40,7 +40,7 @@ fn flatten_directories(response: &mut Value, name: &str) {
                 continue;
             };
             for mut range in ranges.into_iter().filter(Value::is_object) {
-                for prefix in ["prefix", "prefix64"] {
+                for prefix in ["prefix", "prefix64", "prefix_hidden"] {
                     if let Some(value) = directory.get(prefix) {
                         range[prefix] = value.clone();
                     }

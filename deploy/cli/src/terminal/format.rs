@@ -54,6 +54,9 @@ impl CellFormat {
     pub(crate) fn text(self, row: &Value, path: &str, now_ms: u64) -> String {
         let value = lookup(row, path);
         if value.is_null() {
+            if *lookup(row, &format!("{path}_hidden")) == true {
+                return "(hidden)".to_owned();
+            }
             let binary = lookup(row, &format!("{path}64")).as_str();
             return binary.map(|it| format!("base64:{it}")).unwrap_or_default();
         }

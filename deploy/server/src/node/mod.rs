@@ -28,7 +28,7 @@ use caucus_activity::Activity;
 use caucus_cli::clock::unix_ms;
 use caucus_engine::Engine;
 use caucus_frontend::Frontend;
-use caucus_frontend::access::{Audit, AuthCache};
+use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, MetricsText, ServingNode, serve};
 use caucus_frontend::recipes::services;
@@ -238,7 +238,7 @@ async fn back_up(
 
 /// Opens the acceptors for clients and for TLS peers, the audit log, the backup schedule and the ZooKeeper port.
 async fn open_acceptors(config: &ValidatedConfig) -> Result<NodeResources, NodeError> {
-    let audit = audit::AuditWriter::open(&config.audit.file).map_err(|error| NodeError::Audit {
+    let audit = audit::AuditFile::open(&config.audit.file).map_err(|error| NodeError::Audit {
         file: config.audit.file.clone(),
         error,
     })?;
@@ -253,14 +253,14 @@ async fn open_acceptors(config: &ValidatedConfig) -> Result<NodeResources, NodeE
 type Ports = (
     TcpListener,
     ClientAcceptor,
-    Option<(Audit, audit::AuditWriter)>,
+    Option<audit::AuditFile>,
     Option<zookeeper::Port>,
 );
 
 type NodeResources = (
     ClientAcceptor,
     Option<Arc<Acceptor>>,
-    Option<(Audit, audit::AuditWriter)>,
+    Option<audit::AuditFile>,
     Option<BackupSchedule>,
     Option<zookeeper::Port>,
 );
@@ -397,7 +397,7 @@ async fn serve_clients(
         porter.serve_until(client_port, shutdown.clone()).await;
         return;
     }
-    let (audit, log) = audit.unzip();
+    let (audit, log) = audit.map(|file| file.start(router.clone())).unzip();
     let sampler = tokio::spawn(router.clone().sample_revisions());
     let frontend = Frontend::new(router, roles.auth_cache.clone(), audit);
     frontend.set_activity(activity.clone());

@@ -94,8 +94,10 @@ pub enum SplitError {
     #[error("the split points must be distinct and in ascending order")]
     Unordered,
     /// Another recorded directory in the same vnode contains the prefix, or lies under it.
-    #[error("the directory overlaps {0:?} in the same vnode: merge that directory first")]
-    Overlaps(String),
+    #[error(
+        "the directory overlaps another split or pinned directory in vnode {0}: merge that directory first"
+    )]
+    Overlaps(Vnode),
 }
 
 /// Checks that a prefix is a directory that may be split at the given ranges.

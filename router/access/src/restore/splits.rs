@@ -120,7 +120,9 @@ impl Frontend {
                     Ok(operated) if operated.refusal.is_empty() => continue,
                     Ok(operated) => operated.detail,
                     Err(PlacementError::Refused(why) | PlacementError::Invalid(why)) => why,
-                    Err(error @ PlacementError::Unavailable { .. }) => {
+                    Err(
+                        error @ (PlacementError::Unavailable { .. } | PlacementError::NotSent(_)),
+                    ) => {
                         return Err(unavailable(format!("cannot restore {name}: {error}")));
                     }
                 };

@@ -161,6 +161,28 @@ impl ClusterEvent {
         event.subject(format!("{group}-{node}-{lost_nodes}"))
     }
 
+    /// For a split or a merge: the directory, escaped with `escape_ascii`. The message and the ID contain it too.
+    pub fn directory(&self) -> Option<&str> {
+        (self.category == ClusterEventKind::DirectorySplit.category()).then_some(&*self.subject)
+    }
+
+    /// Returns a split or a merge without the name of its directory. `substitute` takes the name's place in the ID.
+    #[must_use]
+    pub fn without_directory(&self, substitute: impl Display) -> ClusterEvent {
+        let change = match self.groups[..] {
+            [group] if self.kind == ClusterEventKind::DirectoryMerged.name() => {
+                format!("merged into group {group}")
+            }
+            _ => format!("split across {} groups", self.groups.len()),
+        };
+        ClusterEvent {
+            id: format!("{}:{substitute}:{}", self.kind, self.span_end),
+            message: format!("A directory was {change}"),
+            subject: String::new(),
+            ..self.clone()
+        }
+    }
+
     /// Adds an affected node.
     #[must_use]
     pub fn on_node(mut self, node: NodeId) -> ClusterEvent {

@@ -6,7 +6,7 @@ import { field, percent } from './bytes.js';
 import { swatch } from './cluster.js';
 import { directoryLink } from './links.js';
 import { every } from './page.js';
-import { getReport, missingNodes, nodeLink, reportedKey } from './reports.js';
+import { getReport, hiddenName, missingNodes, nodeLink, reportedKey } from './reports.js';
 import { cliHint, errorMessage, section, size, table } from './ui.js';
 import { rate } from './units.js';
 import { h, patch } from './view.js';
@@ -61,11 +61,15 @@ function directoryTable(directories) {
   return table(
     'Directories',
     [
-      { head: 'Directory', isWrapped: true, cell: (row) => directoryLink(field(row, 'directory')) },
+      {
+        head: 'Directory',
+        isWrapped: true,
+        cell: (row) => hiddenName(row, 'directory') ?? directoryLink(field(row, 'directory')),
+      },
       { head: 'Requests/s', isNumber: true, cell: (row) => rate(row.requests_per_s) },
     ],
     directories,
-    (row) => percent(field(row, 'directory')),
+    (row) => (row.directory_hidden ? directories.indexOf(row) : percent(field(row, 'directory'))),
     IDLE,
   );
 }

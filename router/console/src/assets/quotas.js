@@ -6,6 +6,7 @@ import { field, shown, toBase64, utf8 } from './bytes.js';
 import { formDialog, input, select } from './form.js';
 import { directoryLink } from './links.js';
 import { every } from './page.js';
+import { hiddenName } from './reports.js';
 import { permissions } from './session.js';
 import { act, badge, button, cliHint, count, labelled, rowActions, size, table } from './ui.js';
 import { h, patch } from './view.js';
@@ -30,6 +31,7 @@ export function show(page) {
   const draw = ({ quotas }) => {
     const create = () => edit(quotas, draw);
     const actions = (/** @type {any} */ quota) =>
+      !quota.prefix_hidden &&
       rowActions(
         nameOf(quota),
         () => edit(quotas, draw, quota),
@@ -42,13 +44,17 @@ export function show(page) {
       table(
         'Quotas',
         [
-          { head: 'Prefix', isWrapped: true, cell: (quota) => directoryLink(field(quota, 'prefix')) },
+          {
+            head: 'Prefix',
+            isWrapped: true,
+            cell: (quota) => hiddenName(quota, 'prefix') ?? directoryLink(field(quota, 'prefix')),
+          },
           { head: 'Keys', cell: (quota) => usage(quota.used.keys, quota.keys, count) },
           { head: 'Size', cell: (quota) => usage(quota.used.bytes, quota.bytes, size) },
           isAdmin && { head: 'Actions', cell: actions },
         ],
         quotas,
-        nameOf,
+        (quota) => (quota.prefix_hidden ? quotas.indexOf(quota) : nameOf(quota)),
         'No quotas.',
       ),
       cliHint('caucus quota list', curl('/v1/quotas')),

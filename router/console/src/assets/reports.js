@@ -64,11 +64,15 @@ export function missingNodes({ missing }) {
   return missing.length > 0 && h('p', { class: 'box warn' }, 'This data may be incomplete: ', causes, '.');
 }
 
+/** Renders a note in place of a field that the user may not see, or returns null. @param {any} row @param {string} name */
+export function hiddenName(row, name) {
+  return row[`${name}_hidden`] ? h('em', { class: 'quiet' }, 'hidden: no read permission') : null;
+}
+
 /** Renders the key of a report's row. @param {any} row */
 export function reportedKey(row) {
-  if (row.key_hidden) return h('em', { class: 'quiet' }, 'hidden: no read permission');
   const key = field(row, 'key');
-  return key.length > 0 ? keyLink(key) : null;
+  return key.length > 0 ? keyLink(key) : hiddenName(row, 'key');
 }
 
 /**

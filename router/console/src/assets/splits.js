@@ -4,6 +4,7 @@
 import { curl } from './api.js';
 import { field, shown } from './bytes.js';
 import { swatch } from './cluster.js';
+import { hiddenName } from './reports.js';
 import { cliHint, table } from './ui.js';
 import { h } from './view.js';
 
@@ -11,7 +12,7 @@ const MOVES_SHOWN = 50;
 
 /** Renders a field that holds a key. @param {any} object @param {string} name */
 export function keyOf(object, name) {
-  return h('code', null, shown(field(object, name)));
+  return hiddenName(object, name) ?? h('code', null, shown(field(object, name)));
 }
 
 /**
@@ -38,7 +39,7 @@ export function splitDirectories({ auto, directories }, pager) {
         { head: 'Mode', cell: (range) => (range.changing ? `${range.mode}, changing` : range.mode) },
       ],
       rows,
-      (range) => `${range.vnode}-${range.start ?? range.start64}`,
+      (range) => `${range.vnode}-${range.start ?? range.start64 ?? rows.indexOf(range)}`,
       'No directory is split or pinned.',
     ),
     controls,
@@ -58,6 +59,6 @@ export function rangeMoves(moves) {
       { head: 'End', cell: (move) => keyOf(move, 'end') },
     ],
     moves.slice(0, MOVES_SHOWN),
-    (move) => `${move.prefix ?? move.prefix64}-${move.start ?? move.start64}`,
+    (move) => `${move.prefix ?? move.prefix64}-${move.start ?? move.start64 ?? moves.indexOf(move)}`,
   );
 }

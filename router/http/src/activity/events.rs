@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::query::{ActivityQuery, IDS, response_schema};
 use crate::openapi::{self, Operation, fields, number, range, text, word};
+use crate::operator::{KeyNames, unescape};
 use crate::params::{Params, impossible};
 use crate::problem::Problem;
 
@@ -68,9 +69,17 @@ pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Pro
             && node.is_none_or(|node| event.nodes.contains(&node))
             && group.is_none_or(|group| event.groups.contains(&group))
     });
+    let names = KeyNames::of(frontend);
+    let visible = |event: &ClusterEvent| match event.directory().map(unescape) {
+        None => row(event),
+        Some(Some(directory)) if names.is_visible(&directory) => row(event),
+        Some(directory) => {
+            row(&event.without_directory(query.map.vnode(&directory.unwrap_or_default())))
+        }
+    };
     let mut response = query.response(&pulled.missing);
     response["more"] = (events.len() > limit).into();
-    response["events"] = events.iter().take(limit).map(row).collect();
+    response["events"] = events.iter().take(limit).map(visible).collect();
     Ok(response)
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::openapi::{ObjectSchema, fields, or_null, text, word};
-use crate::operator::no_map;
+use crate::operator::{KeyNames, no_map};
 use crate::params::Params;
 use crate::problem::{Code, Problem};
 
@@ -111,10 +111,9 @@ pub(super) fn response_schema() -> ObjectSchema {
 
 /// Adds a key to a row if the caller may read that key. An empty key means that the row has none.
 pub(super) fn add_key(frontend: &Frontend, row: &mut Value, key: &[u8]) {
-    let is_hidden = !key.is_empty() && !frontend.may_see_key(key);
-    row["key_hidden"] = is_hidden.into();
-    if !key.is_empty() && !is_hidden {
-        caucus_access::json::name(row, "key", key);
+    row["key_hidden"] = false.into();
+    if !key.is_empty() {
+        KeyNames::of(frontend).write(row, "key", key);
     }
 }
 

@@ -62,6 +62,14 @@ impl ObjectSchema {
         self.has(name, list(of))
     }
 
+    /// Adds the fields of key names that can be hidden from the caller.
+    pub(crate) fn key_names(self, names: &str) -> ObjectSchema {
+        names.split(' ').fold(self, |fields, name| {
+            let fields = fields.texts(&format!("{name}? {name}64?"));
+            fields.booleans(&format!("{name}_hidden?"))
+        })
+    }
+
     /// Adds the fields of a key, as text or in base64.
     pub(crate) fn key(self) -> ObjectSchema {
         self.texts("key? key64?")

@@ -178,7 +178,7 @@ fn home() -> Value {
         .texts("position routing_key? routing_key64?")
         .numbers("vnode group epoch")
         .has("split_mode?", word(splits::MODES))
-        .texts("range_start? range_start64? range_end? range_end64?")
+        .key_names("range_start range_end")
         .has("leader", or_null(leader.named("LeadingNode")))
         .has("replicas", or_null(list(replica())))
         .named("Home")
@@ -187,8 +187,7 @@ fn home() -> Value {
 /// Returns the schema of a `/v1/top` row, whose fields depend on `by`.
 fn row() -> Value {
     fields()
-        .key()
-        .texts("directory? directory64?")
+        .key_names("key directory")
         .has("vnode? group? bytes?", or_null(number()))
         .has("arc_share? requests_per_s?", decimal())
         .has("reads_per_s? writes_per_s?", or_null(decimal()))
@@ -199,7 +198,7 @@ fn of_rebalancing() -> Vec<Operation> {
     let (plan, explain) = ("/v1/rebalance/plan", "/v1/rebalance/explain");
     let moved = fields().numbers("change from to vnodes");
     let moved = moved.has("state", word("copying cleaning"));
-    let moved = moved.texts("prefix? prefix64?");
+    let moved = moved.key_names("prefix");
     let rebalance = fields()
         .numbers("epoch")
         .booleans("paused")

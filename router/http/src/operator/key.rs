@@ -7,7 +7,7 @@ use caucus_ring::{NodeId, hash};
 use serde_json::{Value, json};
 
 use super::seen::{no_map, replicas};
-use super::splits;
+use super::{KeyNames, splits};
 use crate::key;
 use crate::params::Params;
 use crate::problem::{Code, Problem};
@@ -25,7 +25,11 @@ pub(crate) fn named(params: &Params<'_>, text: &str, base64: &str) -> Result<Byt
 }
 
 /// Describes the vnode, range, group and replicas of the key in the parameters.
-pub(super) fn describe(frontend: &Frontend, params: &Params<'_>) -> Result<Value, Problem> {
+pub(super) fn describe(
+    frontend: &Frontend,
+    params: &Params<'_>,
+    names: &KeyNames,
+) -> Result<Value, Problem> {
     let key = named(params, "key", "key64")?;
     let map = frontend.map().ok_or_else(no_map)?;
     let routing_key = map.routing_key(&key);
@@ -42,6 +46,6 @@ pub(super) fn describe(frontend: &Frontend, params: &Params<'_>) -> Result<Value
     });
     name(&mut described, "key", &key);
     name(&mut described, "routing_key", routing_key.as_bytes());
-    splits::add_range(&mut described, &map, vnode, &key);
+    splits::add_range(&mut described, &map, vnode, &key, names);
     Ok(described)
 }

@@ -46,7 +46,7 @@ pub(super) async fn transfer(
         return Ok(leads(group, operated.leader));
     }
     let request = RequestBody::TransferLead(TransferLead { to });
-    let answered = frontend.call_group(group, &request, deadline).await;
+    let answered = frontend.call_group(group, &request, deadline).await?;
     match answered.map(|reply| reply.body) {
         Ok(Some(ReplyBody::LeadTransfer(reported))) => described(group, to, reported),
         // The leader does not recognize the request type.
@@ -66,7 +66,11 @@ fn leads(group: u32, leader: u32) -> Answer {
 }
 
 fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Answer, Problem> {
-    let (code, detail) = match reported.refusal() {
+    let refusal = Refusal::try_from(reported.refusal).map_err(|_| {
+        let why = format!("the leader of group {group} refused the transfer for a reason that this release does not know");
+        Problem::new(Code::Unavailable, why)
+    })?;
+    let (code, detail) = match refusal {
         Refusal::None => {
             return Ok(leads(group, reported.leader));
         }
@@ -92,4 +96,21 @@ fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Answer, Prob
         ),
     };
     Err(Problem::new(code, detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_refusal_is_not_a_success() {
+        let reported = LeadTransfer {
+            refusal: 99,
+            leader: 1,
+        };
+        assert_eq!(
+            described(1, 2, reported).err().map(|problem| problem.code),
+            Some(Code::Unavailable)
+        );
+    }
 }

@@ -21,6 +21,7 @@ pub(super) mod change;
 mod described;
 mod health;
 mod key;
+mod key_names;
 mod lead;
 mod rebuild;
 mod recover;
@@ -34,9 +35,10 @@ mod verify;
 
 pub(super) use self::described::operations;
 pub(super) use self::key::named;
+pub(super) use self::key_names::{KeyNames, unescape};
 pub(super) use self::seen::no_map;
 
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Explain, Forecast};
 use caucus_ring::ClusterMap;
@@ -168,32 +170,44 @@ pub(super) async fn vnode(
 }
 
 /// Handles `GET /v1/ring?key=`.
-pub(super) async fn ring(State(cold): State<ColdState>, uri: Uri) -> Answer {
+pub(super) async fn ring(
+    State(cold): State<ColdState>,
+    Extension(names): Extension<KeyNames>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), RING_PARAMS)?;
         match (params.get("key"), params.get("key64")) {
             (None, None) => {
                 let map = cold.frontend.map().ok_or_else(seen::no_map)?;
-                Ok(ring::ring(&map))
+                Ok(ring::ring(&map, &names))
             }
-            _ => key::describe(&cold.frontend, &params),
+            _ => key::describe(&cold.frontend, &params, &names),
         }
     })
     .await
 }
 
 /// Handles `GET /v1/rebalance`.
-pub(super) async fn rebalance(State(cold): State<ColdState>, uri: Uri) -> Answer {
+pub(super) async fn rebalance(
+    State(cold): State<ColdState>,
+    Extension(names): Extension<KeyNames>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let map = cold.frontend.map().ok_or_else(seen::no_map)?;
-        Ok(ring::rebalance(&map))
+        Ok(ring::rebalance(&map, &names))
     })
     .await
 }
 
 /// Handles `GET /v1/rebalance/plan`.
-pub(super) async fn plan(State(cold): State<ColdState>, uri: Uri) -> Answer {
+pub(super) async fn plan(
+    State(cold): State<ColdState>,
+    Extension(names): Extension<KeyNames>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let frontend = &cold.frontend;
@@ -201,20 +215,24 @@ pub(super) async fn plan(State(cold): State<ColdState>, uri: Uri) -> Answer {
         let requested = Operation::Forecast(Forecast {});
         let forecast = change::done(frontend.operate(requested, deadline).await)?;
         let map = frontend.map().ok_or_else(seen::no_map)?;
-        Ok(ring::plan(&map, &forecast))
+        Ok(ring::plan(&map, &forecast, &names))
     })
     .await
 }
 
 /// Handles `GET /v1/rebalance/explain`.
-pub(super) async fn explain(State(cold): State<ColdState>, uri: Uri) -> Answer {
+pub(super) async fn explain(
+    State(cold): State<ColdState>,
+    Extension(names): Extension<KeyNames>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let frontend = &cold.frontend;
         let deadline = Instant::now() + frontend.options().timeout;
         let requested = Operation::Explain(Explain {});
         let reported = change::done(frontend.operate(requested, deadline).await)?;
-        Ok(ring::explain(&reported))
+        Ok(ring::explain(&reported, &names))
     })
     .await
 }

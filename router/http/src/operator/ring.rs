@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use caucus_access::json::name;
 use caucus_api::placement::{Load, OperationResult, PlannedMove, VnodeLoad};
 use caucus_ring::{ClusterMap, GroupId, Vnode, VnodeMove};
 use serde_json::{Value, json};
 
-use super::splits;
 use super::top::rounded;
+use super::{KeyNames, splits};
 
 /// Each group's number of vnodes and share of the ring.
 pub(super) type Shares = HashMap<GroupId, (u32, f64)>;
@@ -117,17 +116,17 @@ fn group_shares(map: &ClusterMap) -> Vec<Value> {
 }
 
 /// Describes each group's share of the ring, and the split directories.
-pub(super) fn ring(map: &ClusterMap) -> Value {
+pub(super) fn ring(map: &ClusterMap, names: &KeyNames) -> Value {
     let described = json!({
         "epoch": map.epoch().0,
         "vnodes": map.ring().vnodes(),
         "groups": group_shares(map),
     });
-    with_list(described, "splits", splits::directories(map))
+    with_list(described, "splits", splits::directories(map, names))
 }
 
 /// Describes a move in progress. A move of key ranges has 0 vnodes, and names its directory.
-fn running_move(map: &ClusterMap, number: u64, known: &VnodeMove) -> Value {
+fn running_move(map: &ClusterMap, number: u64, known: &VnodeMove, names: &KeyNames) -> Value {
     let homes = known.vnodes.homes();
     let mut described = json!({
         "change": number,
@@ -139,16 +138,16 @@ fn running_move(map: &ClusterMap, number: u64, known: &VnodeMove) -> Value {
     let first = known.vnodes.iter().next().filter(|_| homes.is_empty());
     let directory = first.and_then(|(vnode, start, _)| splits::directory_of(map, vnode, start));
     if let Some(directory) = directory {
-        name(&mut described, "prefix", &directory.prefix);
+        names.write(&mut described, "prefix", &directory.prefix);
     }
     described
 }
 
 /// Describes current and planned moves, and each group's share.
-pub(super) fn rebalance(map: &ClusterMap) -> Value {
+pub(super) fn rebalance(map: &ClusterMap, names: &KeyNames) -> Value {
     let pending = map.pending();
     let moves = pending.moves.iter();
-    let moves = moves.map(|(number, known)| running_move(map, *number, known));
+    let moves = moves.map(|(number, known)| running_move(map, *number, known, names));
     let planned = pending.planned.iter().map(|planned| {
         json!({
             "from": planned.from.0,
@@ -164,7 +163,7 @@ pub(super) fn rebalance(map: &ClusterMap) -> Value {
         "emptying": pending.emptying,
         "groups": group_shares(map),
     });
-    with_list(described, "range_moves", splits::range_moves(map))
+    with_list(described, "range_moves", splits::range_moves(map, names))
 }
 
 /// Describes the steps of a plan, in the format that `POST /v1/rebalance/apply` accepts.
@@ -188,7 +187,7 @@ fn known(map: &ClusterMap, planned: &PlannedMove) -> impl Iterator<Item = Vnode>
 }
 
 /// Describes the planned moves, and each group's share after they complete.
-pub(super) fn plan(map: &ClusterMap, forecast: &OperationResult) -> Value {
+pub(super) fn plan(map: &ClusterMap, forecast: &OperationResult, names: &KeyNames) -> Value {
     let now = shares(map);
     let mut planned: BTreeMap<GroupId, f64> = BTreeMap::new();
     let mut carry = |vnode: Vnode, to: GroupId| {
@@ -223,14 +222,15 @@ pub(super) fn plan(map: &ClusterMap, forecast: &OperationResult) -> Value {
         "steps": steps(map, &forecast.planned),
         "groups": groups.collect::<Vec<_>>(),
     });
-    with_list(described, "range_moves", splits::range_moves(map))
+    with_list(described, "range_moves", splits::range_moves(map, names))
 }
 
 /// Describes deviations from the desired placement, with their causes and remedies.
-pub(super) fn explain(reported: &OperationResult) -> Value {
+pub(super) fn explain(reported: &OperationResult, names: &KeyNames) -> Value {
     let held = reported.held.iter().map(|held| {
         let remedy = Some(&held.remedy).filter(|remedy| !remedy.is_empty());
-        let mut described = json!({ "what": held.what, "why": held.why, "remedy": remedy });
+        let [what, why] = [&held.what, &held.why].map(|phrase| names.filter_phrase(phrase));
+        let mut described = json!({ "what": what, "why": why, "remedy": remedy });
         if held.is_skew {
             described["skew"] = true.into();
         }

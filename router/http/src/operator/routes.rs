@@ -8,9 +8,8 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use caucus_access::Frontend;
-use caucus_access::json::name;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_ring::{ClusterMap, Rule, RuleEntry, Rules, wire};
@@ -20,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::change::done;
-use super::{answer, key, seen};
+use super::{KeyNames, answer, key, seen};
 use crate::body;
 use crate::dispatcher::ColdState;
 use crate::openapi::{self, fields, number, word};
@@ -34,9 +33,7 @@ const PARAMS: &[&str] = &["prefix", "prefix64", "if_version", "timeout"];
 
 pub(super) fn operations() -> [openapi::Operation; 3] {
     const ROUTES: &str = "/v1/routes";
-    let route = fields()
-        .texts("prefix? prefix64?")
-        .has("segments?", number());
+    let route = fields().key_names("prefix").has("segments?", number());
     let route = route.has("rule", word("segments directory key tag"));
     let rules = fields()
         .numbers("version")
@@ -110,11 +107,15 @@ impl Wanted {
 }
 
 /// Handles `GET /v1/routes`.
-pub(crate) async fn routes(State(cold): State<ColdState>, uri: Uri) -> Answer {
+pub(crate) async fn routes(
+    State(cold): State<ColdState>,
+    Extension(names): Extension<KeyNames>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let map = cold.frontend.map().ok_or_else(seen::no_map)?;
-        Ok(described(map.rules()))
+        Ok(described(map.rules(), &names))
     })
     .await
 }
@@ -149,13 +150,14 @@ pub(super) async fn change(
     });
     let operated = done(frontend.operate(requested, deadline).await)?;
     let map = in_force(frontend, operated.change, deadline).await?;
+    let names = KeyNames::of(frontend);
     let mut rules = map.rules().entries().iter();
     let now = rules.find(|entry| entry.prefix == *prefix);
     if now == wanted.as_ref() || map.rules().version() > operated.change {
-        let body = described(map.rules()).to_string();
+        let body = described(map.rules(), &names).to_string();
         return Ok(reply::json(StatusCode::OK, body.into_bytes()));
     }
-    Err(refused(&map))
+    Err(refused(&map, &names))
 }
 
 /// Waits for a cluster map whose rules are at `version` or later.
@@ -180,12 +182,12 @@ async fn in_force(
 }
 
 /// Returns the reason that the rules were not changed.
-fn refused(map: &ClusterMap) -> Problem {
+fn refused(map: &ClusterMap, names: &KeyNames) -> Problem {
     match map.pending().rules.refused.as_deref() {
         Some(key) if !key.is_empty() => {
-            let key = String::from_utf8_lossy(key);
+            let key = names.quote(key);
             let why = format!(
-                "the rule would move `{key}`; delete the affected keys and discard their history \
+                "the rule would move the key {key}; delete the affected keys and discard their history \
                  (`caucus compact`) first"
             );
             Problem::new(Code::PrefixNotEmpty, why)
@@ -198,7 +200,7 @@ fn refused(map: &ClusterMap) -> Problem {
     }
 }
 
-fn described(rules: &Rules) -> Value {
+fn described(rules: &Rules, names: &KeyNames) -> Value {
     let routes = rules.entries().iter().map(|entry| {
         let (word, segments) = match entry.rule {
             Rule::Segments(segments) => ("segments", Some(segments)),
@@ -207,7 +209,7 @@ fn described(rules: &Rules) -> Value {
             Rule::Tag => ("tag", None),
         };
         let mut route = json!({});
-        name(&mut route, "prefix", &entry.prefix);
+        names.write(&mut route, "prefix", &entry.prefix);
         route["rule"] = word.into();
         if let Some(segments) = segments {
             route["segments"] = segments.into();

@@ -4,15 +4,12 @@
 //! |---|---|
 //! | `GET /v1/splits` | lists the directories with their ranges |
 //! | `POST /v1/splits` | splits, merges or pins a directory; enables or disables automatic splits |
-//!
-//! Split points are parts of keys. Like the hot keys of `/v1/top`, they are visible with the `status` privilege.
 
 use std::collections::BTreeSet;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use bytes::Bytes;
 use caucus_access::Frontend;
-use caucus_access::json::name;
 use caucus_api::placement::SetSplit;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::set_split::Action;
@@ -22,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::change::{REFUSALS, done};
-use super::{answer, seen, split_points};
+use super::{KeyNames, answer, seen, split_points};
 use crate::call::TIMEOUT;
 use crate::dispatcher::ColdState;
 use crate::openapi::{self, fields, word};
@@ -127,9 +124,9 @@ pub(super) fn operations() -> [openapi::Operation; 2] {
 
 /// Returns the schema of an item of [`directories`].
 pub(super) fn directory_schema() -> Value {
-    let range = fields().texts("start? start64?").numbers("group");
+    let range = fields().key_names("start").numbers("group");
     fields()
-        .texts("prefix? prefix64?")
+        .key_names("prefix")
         .numbers("vnode")
         .has("mode", word(MODES))
         .booleans("changing")
@@ -139,19 +136,23 @@ pub(super) fn directory_schema() -> Value {
 
 /// Returns the schema of an item of [`range_moves`].
 pub(super) fn range_move_schema() -> Value {
-    let keys = fields().texts("prefix? prefix64? start? start64? end? end64?");
+    let keys = fields().key_names("prefix start end");
     keys.numbers("from to").named("RangeMove")
 }
 
 /// Handles `GET /v1/splits`.
-async fn splits(State(cold): State<ColdState>, uri: Uri) -> Answer {
+async fn splits(
+    State(cold): State<ColdState>,
+    Extension(names): Extension<KeyNames>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let map = cold.frontend.map().ok_or_else(seen::no_map)?;
         Ok(json!({
             "auto": map.splits().is_auto,
             "epoch": map.epoch().0,
-            "directories": directories(&map),
+            "directories": directories(&map, &names),
         }))
     })
     .await
@@ -200,50 +201,51 @@ fn mode_name(mode: SplitMode) -> &'static str {
 }
 
 /// Describes the split and pinned directories, ordered by prefix.
-pub(super) fn directories(map: &ClusterMap) -> Vec<Value> {
+pub(super) fn directories(map: &ClusterMap, names: &KeyNames) -> Vec<Value> {
     let mut all: Vec<&SplitDirectory> = map.splits().directories.iter().collect();
     all.sort_by_key(|directory| &directory.prefix);
-    let describe = |known: &SplitDirectory| describe_directory(known, map.owner(known.vnode));
+    let describe =
+        |known: &SplitDirectory| describe_directory(known, map.owner(known.vnode), names);
     all.into_iter().map(describe).collect()
 }
 
-fn describe_directory(directory: &SplitDirectory, owner: GroupId) -> Value {
+fn describe_directory(directory: &SplitDirectory, owner: GroupId, names: &KeyNames) -> Value {
     let mut described = json!({
         "vnode": directory.vnode.0,
         "mode": mode_name(directory.mode),
         "changing": directory.target.is_some(),
-        "ranges": describe_ranges(&directory.layout(owner)),
+        "ranges": describe_ranges(&directory.layout(owner), names),
     });
-    name(&mut described, "prefix", &directory.prefix);
+    names.write(&mut described, "prefix", &directory.prefix);
     if let Some(target) = &directory.target {
         let planned = SplitDirectory {
             ranges: target.clone(),
             ..directory.clone()
         };
-        described["target"] = describe_ranges(&planned.layout(owner));
+        described["target"] = describe_ranges(&planned.layout(owner), names);
     }
     described
 }
 
-fn describe_ranges(ranges: &[SplitRange]) -> Value {
+fn describe_ranges(ranges: &[SplitRange], names: &KeyNames) -> Value {
     let described = ranges.iter().map(|range| {
         let mut described = json!({ "group": range.group.0 });
-        name(&mut described, "start", &range.start);
+        names.write(&mut described, "start", &range.start);
         described
     });
     described.collect()
 }
 
 /// Describes the key ranges that have not reached their target group, including those that are being copied.
-pub(super) fn range_moves(map: &ClusterMap) -> Vec<Value> {
+pub(super) fn range_moves(map: &ClusterMap, names: &KeyNames) -> Vec<Value> {
     let mut moves = Vec::new();
     for directory in &map.splits().directories {
         for ((from, to), keys) in directory.remaining_moves(map.owner(directory.vnode)) {
             for (start, end) in keys.ranges(directory.vnode) {
                 let mut described = json!({ "from": from.0, "to": to.0 });
-                name(&mut described, "prefix", &directory.prefix);
-                name(&mut described, "start", start);
-                name(&mut described, "end", end);
+                names.write(&mut described, "prefix", &directory.prefix);
+                names.write(&mut described, "start", start);
+                write_end(&mut described, "end", end, directory, names);
                 moves.push(described);
             }
         }
@@ -262,7 +264,13 @@ pub(super) fn directory_of<'a>(
 }
 
 /// Adds a key's range to the description of its location, if its directory is split or pinned.
-pub(super) fn add_range(described: &mut Value, map: &ClusterMap, vnode: Vnode, key: &[u8]) {
+pub(super) fn add_range(
+    described: &mut Value,
+    map: &ClusterMap,
+    vnode: Vnode,
+    key: &[u8],
+    names: &KeyNames,
+) {
     let Some(directory) = directory_of(map, vnode, key) else {
         return;
     };
@@ -272,8 +280,22 @@ pub(super) fn add_range(described: &mut Value, map: &ClusterMap, vnode: Vnode, k
     let end = ranges.get(next).map(|range| range.start.clone());
     let end = end.unwrap_or_else(|| directory.end());
     described["split_mode"] = mode_name(directory.mode).into();
-    name(described, "range_start", &ranges[next - 1].start);
-    name(described, "range_end", &end);
+    names.write(described, "range_start", &ranges[next - 1].start);
+    write_end(described, "range_end", &end, directory, names);
+}
+
+/// Writes the end of a range. The end of the last range lies outside the directory, and follows from its prefix.
+fn write_end(
+    row: &mut Value,
+    field: &str,
+    end: &[u8],
+    directory: &SplitDirectory,
+    names: &KeyNames,
+) {
+    match end == directory.end() {
+        true => names.write_derived(row, field, end, &directory.prefix),
+        false => names.write(row, field, end),
+    }
 }
 
 /// Returns the groups that own keys of a vnode.
@@ -337,6 +359,14 @@ mod tests {
             "ranges": [{"start": "/a/", "group": 1}, {"start64": "L2Ev/w==", "group": 2}],
             "target": [{"start": "/a/", "group": 1}],
         });
-        assert_eq!(describe_directory(&merging, GroupId(1)), expected);
+        let describe =
+            |readable| describe_directory(&merging, GroupId(1), &KeyNames::under(readable));
+        assert_eq!(describe("/a/"), expected);
+        let hidden = json!({
+            "prefix_hidden": true, "vnode": 7, "mode": "auto", "changing": true,
+            "ranges": [{"start_hidden": true, "group": 1}, {"start_hidden": true, "group": 2}],
+            "target": [{"start_hidden": true, "group": 1}],
+        });
+        assert_eq!(describe("/b/"), hidden);
     }
 }

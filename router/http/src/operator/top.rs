@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::State;
-use caucus_access::json::name;
+use axum::extract::{Extension, State};
 use caucus_api::placement::{Load, VnodeLoad};
 use caucus_ring::ClusterMap;
 use http::Uri;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{answer, ring, seen};
+use super::{KeyNames, answer, ring, seen};
 use crate::dispatcher::ColdState;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
@@ -24,13 +23,17 @@ pub(super) const PARAMS: &[&str] = &["by", "limit"];
 const WRITE_COST: f32 = 4.0;
 
 /// Handles `GET /v1/top?by=&limit=`.
-pub(crate) async fn top(State(cold): State<ColdState>, uri: Uri) -> Answer {
+pub(crate) async fn top(
+    State(cold): State<ColdState>,
+    Extension(names): Extension<KeyNames>,
+    uri: Uri,
+) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), PARAMS)?;
         let rows = params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
-        let by: fn(&ClusterMap, &Load, usize) -> Vec<Value> = match params.text("by")? {
-            None | Some("group") => groups,
-            Some("vnode") => vnodes,
+        let by: fn(&ClusterMap, &Load, usize, &KeyNames) -> Vec<Value> = match params.text("by")? {
+            None | Some("group") => |map, load, rows, _| groups(map, load, rows),
+            Some("vnode") => |map, load, rows, _| vnodes(map, load, rows),
             Some("directory") => directories,
             Some("key") => keys,
             Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
@@ -46,7 +49,7 @@ pub(crate) async fn top(State(cold): State<ColdState>, uri: Uri) -> Answer {
                 "the placement leader is not responding or runs an older release",
             )
         })?;
-        Ok(by(&map, &load, rows).into())
+        Ok(by(&map, &load, rows, &names).into())
     })
     .await
 }
@@ -85,7 +88,7 @@ fn vnodes(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
 }
 
 /// Ranks directories, counting only the busiest keys.
-fn directories(_map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+fn directories(_map: &ClusterMap, load: &Load, rows: usize, names: &KeyNames) -> Vec<Value> {
     let mut directories = BTreeMap::<&[u8], f32>::new();
     for reported in &load.keys {
         let end = reported.key.iter().rposition(|byte| *byte == b'/');
@@ -99,13 +102,13 @@ fn directories(_map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
         .take(rows)
         .map(|(directory, requests)| {
             let mut row = json!({ "requests_per_s": rounded(requests) });
-            name(&mut row, "directory", directory);
+            names.write(&mut row, "directory", directory);
             row
         });
     rows.collect()
 }
 
-fn keys(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+fn keys(map: &ClusterMap, load: &Load, rows: usize, names: &KeyNames) -> Vec<Value> {
     let mut keys: Vec<_> = load.keys.iter().collect();
     keys.sort_by(|one, other| other.requests.total_cmp(&one.requests));
     let rows = keys.into_iter().take(rows).map(|reported| {
@@ -115,7 +118,7 @@ fn keys(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
             "group": group.0,
             "requests_per_s": rounded(reported.requests),
         });
-        name(&mut row, "key", &reported.key);
+        names.write(&mut row, "key", &reported.key);
         row
     });
     rows.collect()

@@ -70,7 +70,9 @@ async fn describe(
 ) -> Result<Value, Problem> {
     let state = frontend.consistency(GroupId(group), start, deadline).await;
     let state = state.map_err(|error| match error {
-        PlacementError::Unavailable { last } => Problem::new(Code::Unavailable, last),
+        PlacementError::Unavailable { last } | PlacementError::NotSent(last) => {
+            Problem::new(Code::Unavailable, last)
+        }
         error => Problem::new(Code::Unavailable, error.to_string()),
     })?;
     let last = |check: ConsistencyCheck| {

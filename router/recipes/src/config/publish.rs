@@ -147,10 +147,10 @@ fn published_before(
     let Some(name) = name else { return Ok(None) };
     let mut published = None;
     for space in known.spaces.values() {
-        let Some(record) = &space.requested else {
+        let record = space.requested.as_ref();
+        let Some((record, request)) = record.zip(Request::read(record)?) else {
             continue;
         };
-        let request = Request::read(record).unwrap_or_default();
         if request.fingerprint != name.fingerprint() {
             return Err(Error::Store(caucus_router::Error {
                 reason: caucus_router::Reason::NameTaken,
@@ -282,50 +282,53 @@ async fn read_state(
     let first_schema = count * READS_OF_PATH + spaces.len() * READS_OF_SPACE;
     Ok(PublishSnapshot {
         schemas: schemas.with_results(&mut done, first_schema),
-        paths: (0..count).map(|at| path_before(&mut done, at)).collect(),
+        paths: (0..count)
+            .map(|at| path_before(&mut done, at))
+            .collect::<Result<_, _>>()?,
         spaces: spaces
             .iter()
             .enumerate()
             .map(|(at, namespace)| {
                 let at = count * READS_OF_PATH + at * READS_OF_SPACE;
-                (
-                    (*namespace).to_owned(),
-                    space_before(&mut done, namespace, at),
-                )
+                space_before(&mut done, namespace, at).map(|space| ((*namespace).to_owned(), space))
             })
-            .collect(),
+            .collect::<Result<_, _>>()?,
     })
 }
 
-fn path_before(done: &mut ExecutedTxn, at: usize) -> PathState {
+fn path_before(done: &mut ExecutedTxn, at: usize) -> Result<PathState, Error> {
     let at = at * READS_OF_PATH;
     let newest = done.record(at);
     let back = done.record(at + 2);
-    let back_meta = done.record(at + 3).as_ref().and_then(Meta::read);
+    let back_meta = Meta::read(done.record(at + 3).as_ref())?;
     let oldest = done.ranged(at + 4).items.into_iter();
-    PathState {
+    Ok(PathState {
         revision: newest.as_ref().map_or(0, |record| record.mod_revision),
-        newest: newest.as_ref().and_then(Meta::read),
+        newest: Meta::read(newest.as_ref())?,
         has_value: done.ranged(at + 1).count > 0,
         back: back_meta.map(|meta| (meta, back)),
         oldest: oldest
-            .filter_map(|item| Meta::read(item.record.as_ref()?))
-            .collect(),
-    }
+            .filter_map(|item| Meta::read(item.record.as_ref()).transpose())
+            .collect::<Result<_, _>>()?,
+    })
 }
 
-fn space_before(done: &mut ExecutedTxn, namespace: &str, at: usize) -> NamespaceState {
+fn space_before(
+    done: &mut ExecutedTxn,
+    namespace: &str,
+    at: usize,
+) -> Result<NamespaceState, Error> {
     let policy = done.record(at);
     let requested = done.record(at + 1);
     let requests = done.ranged(at + 2).items;
-    NamespaceState {
-        policy: VersionPolicy::read(policy.as_ref()),
+    Ok(NamespaceState {
+        policy: VersionPolicy::read(policy.as_ref())?,
         requested,
         requests: requests
             .iter()
             .filter_map(|item| path::read_request_at(namespace, &item.key))
             .collect(),
-    }
+    })
 }
 
 fn check(

@@ -87,7 +87,7 @@ pub async fn get(
     let entry = ConfigEntry {
         path: path.clone(),
         record: record.ok_or_else(|| Error::NotFound(path.to_string()))?,
-        meta: done.record(1).as_ref().and_then(Meta::read),
+        meta: Meta::of_value(done.record(1).as_ref()),
     };
     Ok((entry, done.store))
 }
@@ -104,8 +104,8 @@ pub async fn version(
         .read(&path.version("m/", version))
         .read(&path.newest());
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let meta = done.record(1).as_ref().and_then(Meta::read);
-    let newest = done.record(2).as_ref().and_then(Meta::read);
+    let meta = Meta::read(done.record(1).as_ref())?;
+    let newest = Meta::read(done.record(2).as_ref())?;
     let found = ConfigVersion {
         meta: meta.ok_or_else(|| missing(path, version, newest.as_ref()))?,
         record: done.record(0),
@@ -123,7 +123,7 @@ pub async fn history(
 ) -> Result<(Vec<Meta>, bool, Revision), Error> {
     let steps = TxnBuilder::new().read(&path.newest());
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let newest = done.record(0).as_ref().and_then(Meta::read);
+    let newest = Meta::read(done.record(0).as_ref())?;
     let newest = newest.ok_or_else(|| Error::NotFound(path.to_string()))?;
     // Retained versions are contiguous, so the start of the page can be computed.
     let end = match before {
@@ -140,9 +140,9 @@ pub async fn history(
     });
     let mut done = frontend.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items.into_iter().rev();
-    let versions = items.filter_map(|item| Meta::read(item.record.as_ref()?));
+    let versions = items.filter_map(|item| Meta::read(item.record.as_ref()).transpose());
     let more = start > newest.oldest;
-    Ok((versions.collect(), more, done.store))
+    Ok((versions.collect::<Result<_, _>>()?, more, done.store))
 }
 
 /// Returns the retention policy of a namespace.
@@ -153,7 +153,7 @@ pub async fn policy(
 ) -> Result<VersionPolicy, Error> {
     let key = policy_key(namespace);
     let found = frontend.get(key, false, Revision(0), deadline).await?;
-    Ok(VersionPolicy::read(found.record.as_ref()))
+    Ok(VersionPolicy::read(found.record.as_ref())?)
 }
 
 /// Lists the values under a prefix in ascending order, starting after `after`, or the single value of a path. A page
@@ -219,7 +219,7 @@ fn push_record(entries: &mut Vec<ConfigEntry>, namespace: &str, key: &[u8], reco
         }),
         Some((path, true)) => {
             if let Some(last) = entries.last_mut().filter(|last| last.path == path) {
-                last.meta = Meta::read(&record);
+                last.meta = Meta::of_value(Some(&record));
             }
         }
         None => {}

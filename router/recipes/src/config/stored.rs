@@ -1,7 +1,10 @@
 //! The stored records of versions and policies.
 
 use caucus_api::shard::{Put, Record};
+use caucus_router::Error;
 use serde::{Deserialize, Serialize};
+
+use crate::stored::decode;
 
 /// The default number of retained versions.
 const VERSIONS_DEFAULT: u64 = 100;
@@ -27,7 +30,7 @@ pub struct Meta {
 }
 
 /// The idempotency record of a publication.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) fingerprint: u64,
     /// The version of each path, in request order.
@@ -35,8 +38,8 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn read(record: &Record) -> Option<Request> {
-        serde_json::from_slice(&record.value).ok()
+    pub(super) fn read(record: Option<&Record>) -> Result<Option<Request>, Error> {
+        decode(record, "the record of the idempotency key")
     }
 
     pub(super) fn put(&self) -> Put {
@@ -70,8 +73,13 @@ impl Default for VersionPolicy {
 }
 
 impl Meta {
-    pub(super) fn read(record: &Record) -> Option<Meta> {
-        serde_json::from_slice(&record.value).ok()
+    pub(super) fn read(record: Option<&Record>) -> Result<Option<Meta>, Error> {
+        decode(record, "the metadata of a version")
+    }
+
+    /// Decodes the metadata that accompanies a value. The value is correct without it, and is then served without a version.
+    pub(super) fn of_value(record: Option<&Record>) -> Option<Meta> {
+        Meta::read(record).ok().flatten()
     }
 
     pub(super) fn put(&self) -> Put {
@@ -80,9 +88,8 @@ impl Meta {
 }
 
 impl VersionPolicy {
-    pub(super) fn read(record: Option<&Record>) -> VersionPolicy {
-        let read = record.and_then(|record| serde_json::from_slice(&record.value).ok());
-        read.unwrap_or_default()
+    pub(super) fn read(record: Option<&Record>) -> Result<VersionPolicy, Error> {
+        Ok(decode(record, "the retention policy of the namespace")?.unwrap_or_default())
     }
 
     pub(super) fn put(&self) -> Put {

@@ -53,7 +53,7 @@ impl ConfigWatch {
             };
             let change = changes.entry(path).or_default();
             match is_newest {
-                true => change.meta = event.record.as_ref().and_then(Meta::read),
+                true => change.meta = Meta::of_value(event.record.as_ref()),
                 false => change.record = event.record.clone(),
             }
         }

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::stored::malformed;
+
 /// The maximum number of messages per publication.
 pub const MESSAGES_MAX: usize = 1000;
 /// The media type of a stored batch.
@@ -44,9 +46,11 @@ pub struct StoredMessage {
 }
 
 impl Batch {
-    /// Decodes a batch. An undecodable value is an empty batch.
-    pub(super) fn read(stored: &Bytes) -> Batch {
-        Batch::decode(stored.clone()).unwrap_or_default()
+    /// Decodes the batch that starts at offset `first`. A publication is never empty.
+    pub(super) fn read(stored: &Bytes, first: u64) -> Result<Batch, caucus_router::Error> {
+        let batch = Batch::decode(stored.clone()).ok();
+        let batch = batch.filter(|batch| !batch.messages.is_empty());
+        batch.ok_or_else(|| malformed(&format!("the publication at offset {first}")))
     }
 
     /// Returns the messages at or after `offset`, in a batch that starts at `first`.
@@ -79,7 +83,7 @@ mod tests {
         };
         let bytes = b"\x0a\x0a\x0a\x01k\x12\x02vv\x1a\x01t\x10\xac\x02";
         assert_eq!(batch.encode_to_vec(), bytes);
-        assert_eq!(Batch::read(&Bytes::from_static(bytes)), batch);
+        assert_eq!(Batch::read(&Bytes::from_static(bytes), 7).unwrap(), batch);
         let offsets: Vec<u64> = batch.from(7, 0).map(|stored| stored.offset).collect();
         assert_eq!(offsets, [7]);
     }

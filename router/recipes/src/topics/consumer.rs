@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::retain::{self, RetentionState, json};
 use super::subscribe::begin;
 use super::{Error, StartOffset, inside};
+use crate::stored::decode;
 
 /// The maximum number of attempts under concurrent updates of a consumer.
 pub(super) const ATTEMPTS_MAX: usize = 64;
@@ -44,8 +45,8 @@ pub(super) struct FetchedRange {
 }
 
 impl Consumer {
-    fn read(record: &Record) -> Option<Consumer> {
-        serde_json::from_slice(&record.value).ok()
+    fn read(record: Option<&Record>) -> Result<Consumer, Error> {
+        decode(record, "the record of a consumer")?.ok_or(Error::NoConsumer)
     }
 
     /// Returns the number of messages from the first unacknowledged offset to the end of the topic.
@@ -77,12 +78,12 @@ pub(super) async fn read_state(
         .read(&inside(topic, "r"));
     let mut done = frontend.execute(steps, None, deadline).await?;
     let record = done.record(0).ok_or(Error::NoConsumer)?;
-    let next = done.record(1).as_ref().and_then(retain::number);
-    let removed = RetentionState::read(done.record(2).as_ref());
-    let mut consumer = Consumer::read(&record).ok_or(Error::NoConsumer)?;
+    let next = retain::number(done.record(1).as_ref())?;
+    let removed = RetentionState::read(done.record(2).as_ref())?;
+    let mut consumer = Consumer::read(Some(&record))?;
     // Skip the messages that retention has removed.
     consumer.skip_to(removed.first);
-    let ends = (removed.first, next.unwrap_or(0));
+    let ends = (removed.first, next);
     Ok((consumer, record.mod_revision, ends))
 }
 
@@ -162,14 +163,14 @@ pub async fn consumers(
             ..RangeRead::default()
         });
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let next = done.record(0).as_ref().and_then(retain::number);
+    let next = retain::number(done.record(0).as_ref())?;
     let items = done.ranged(1).items.into_iter();
     let consumers = items.filter_map(|item| {
         let name = item.key.strip_prefix(&prefix[..])?;
         let name = String::from_utf8(name.to_vec()).ok()?;
-        Some((name, Consumer::read(item.record.as_ref()?)?))
+        Some(Consumer::read(item.record.as_ref()).map(|consumer| (name, consumer)))
     });
-    Ok((consumers.collect(), next.unwrap_or(0)))
+    Ok((consumers.collect::<Result<_, _>>()?, next))
 }
 
 /// Removes a consumer.

@@ -56,27 +56,25 @@ pub async fn publish(
         last: sequenced.first + count - 1,
         revision: done.revision,
     };
-    let total = done.changed(1).record;
-    let total = total.and_then(|record| retain::number(&record));
-    if let Some(policy) = done.record(2).as_ref().and_then(Policy::read) {
-        let removed = RetentionState::read(done.record(3).as_ref());
-        let (next, bytes) = (published.last + 1, total.unwrap_or(0));
-        if policy.is_exceeded(next, bytes, time_ms, &removed)
-            && let Some(turn) = retain::TrimGuard::take(frontend, topic)
-        {
-            // Retention runs as the system principal, regardless of the publisher's permissions.
-            let (frontend, topic) = (frontend.as_system(), topic.to_owned());
-            tokio::spawn(async move {
-                let mut reserved = Some(turn);
-                while let Some(turn) = reserved {
-                    let deadline = Instant::now() + frontend.options().timeout;
-                    if let Err(error) = retain::trim(&frontend, &topic, deadline).await {
-                        tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
-                    }
-                    reserved = turn.finish();
+    // The publication has committed, so a malformed record only suspends the retention. Reads of the topic report it.
+    if let Ok(Some(policy)) = Policy::read(done.record(2).as_ref())
+        && let Ok(removed) = RetentionState::read(done.record(3).as_ref())
+        && let Ok(bytes) = retain::number(done.changed(1).record.as_ref())
+        && policy.is_exceeded(published.last + 1, bytes, time_ms, &removed)
+        && let Some(turn) = retain::TrimGuard::take(frontend, topic)
+    {
+        // Retention runs as the system principal, regardless of the publisher's permissions.
+        let (frontend, topic) = (frontend.as_system(), topic.to_owned());
+        tokio::spawn(async move {
+            let mut reserved = Some(turn);
+            while let Some(turn) = reserved {
+                let deadline = Instant::now() + frontend.options().timeout;
+                if let Err(error) = retain::trim(&frontend, &topic, deadline).await {
+                    tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
                 }
-            });
-        }
+                reserved = turn.finish();
+            }
+        });
     }
     Ok(published)
 }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::{Error, KIND, inside, offset_of};
+use crate::stored::{decode, malformed};
 use crate::{State, directory};
 
 /// The maximum number of batches removed per transaction.
@@ -67,8 +68,8 @@ pub struct TopicStatus {
 }
 
 impl Policy {
-    pub(super) fn read(record: &Record) -> Option<Policy> {
-        serde_json::from_slice(&record.value).ok()
+    pub(super) fn read(record: Option<&Record>) -> Result<Option<Policy>, Error> {
+        Ok(decode(record, "the retention policy of the topic")?)
     }
 
     /// Whether the topic exceeds any limit.
@@ -93,9 +94,8 @@ impl Policy {
 }
 
 impl RetentionState {
-    pub(super) fn read(record: Option<&Record>) -> RetentionState {
-        let read = record.and_then(|record| serde_json::from_slice(&record.value).ok());
-        read.unwrap_or_default()
+    pub(super) fn read(record: Option<&Record>) -> Result<RetentionState, Error> {
+        Ok(decode(record, "the retention state of the topic")?.unwrap_or_default())
     }
 }
 
@@ -108,8 +108,9 @@ pub(super) fn json(stored: &impl Serialize) -> Put {
     }
 }
 
-pub(super) fn number(record: &Record) -> Option<u64> {
-    std::str::from_utf8(&record.value).ok()?.parse().ok()
+/// Decodes a counter, which is 0 until the first publication.
+pub(super) fn number(record: Option<&Record>) -> Result<u64, Error> {
+    Ok(decode(record, "a counter of the topic")?.unwrap_or(0))
 }
 
 /// The topics that this router is currently trimming, each with whether a later publication needs another run.
@@ -177,7 +178,7 @@ pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) ->
     let mut steps = TxnBuilder::new().if_changed(&inside(topic, "r"), revision);
     for pair in page.items.windows(2) {
         let (item, next) = (&pair[0], &pair[1]);
-        let time_ms = batch(item).time_ms;
+        let time_ms = published_ms(topic, item)?;
         after.first_time_ms = time_ms;
         let total = status.bytes + removed.bytes;
         let policy = &status.policy;
@@ -188,7 +189,7 @@ pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) ->
         steps = steps.remove(&item.key);
         after.bytes += size(item);
         after.first = offset_of(topic, &next.key).unwrap_or(after.first);
-        after.first_time_ms = batch(next).time_ms;
+        after.first_time_ms = published_ms(topic, next)?;
     }
     if after != removed {
         let steps = steps.put(&inside(topic, "r"), json(&after));
@@ -218,9 +219,11 @@ fn size(item: &Item) -> u64 {
     item.record.as_ref().map_or(0, |record| record.value.len()) as u64
 }
 
-fn batch(item: &Item) -> Batch {
-    let value = item.record.as_ref().map(|record| &record.value);
-    value.map_or_else(Batch::default, Batch::read)
+fn published_ms(topic: &str, item: &Item) -> Result<u64, Error> {
+    let (first, record) = offset_of(topic, &item.key)
+        .zip(item.record.as_ref())
+        .ok_or_else(|| malformed("a publication"))?;
+    Ok(Batch::read(&record.value, first)?.time_ms)
 }
 
 /// Returns the topic's status, its retention state and that record's revision.
@@ -235,11 +238,11 @@ pub(super) async fn read_state(
         .read(&inside(topic, "p"))
         .read(&inside(topic, "r"));
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let next = done.record(0).as_ref().and_then(number).unwrap_or(0);
-    let bytes = done.record(1).as_ref().and_then(number).unwrap_or(0);
-    let policy = done.record(2).as_ref().and_then(Policy::read);
+    let next = number(done.record(0).as_ref())?;
+    let bytes = number(done.record(1).as_ref())?;
+    let policy = Policy::read(done.record(2).as_ref())?;
     let record = done.record(3);
-    let removed = RetentionState::read(record.as_ref());
+    let removed = RetentionState::read(record.as_ref())?;
     let status = TopicStatus {
         first: removed.first,
         next,
@@ -284,10 +287,10 @@ pub async fn remove(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let all: Bytes = directory(KIND, topic);
-    let steps = TxnBuilder::new().remove_below(&all);
-    let done = frontend.execute(steps.clone(), None, deadline).await?;
+    let steps = TxnBuilder::new().remove_below(&all).build();
+    let done = frontend.txn(steps.clone(), None, deadline).await?.done;
     if done.problem.is_none() {
-        return Ok(done.revision);
+        return Ok(Revision(done.revision));
     }
     let removed = remove_large(frontend, topic, steps, deadline).await;
     removed.map_err(Error::after_write)
@@ -297,13 +300,13 @@ pub async fn remove(
 async fn remove_large(
     frontend: &Frontend,
     topic: &str,
-    steps: TxnBuilder,
+    steps: caucus_api::shard::Txn,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     while remove_oldest(frontend, topic, deadline).await? {}
-    let done = frontend.execute(steps, None, deadline).await?;
+    let done = frontend.txn(steps, None, deadline).await?.done;
     if done.problem.is_none() {
-        return Ok(done.revision);
+        return Ok(Revision(done.revision));
     }
     Err(caucus_router::Error {
         reason: Reason::Invalid(

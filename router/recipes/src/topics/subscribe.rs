@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use caucus_access::{Frontend, Watches};
 use caucus_api::range::prefix_end;
+use caucus_api::shard::Item;
 use caucus_ring::Revision;
 use caucus_router::Listing;
 use caucus_router::watch::{End, WatchSpec, WatchUpdate};
@@ -84,11 +85,20 @@ async fn read(
     loop {
         let page = frontend.list(&listing, Revision(0), deadline).await?;
         let mut messages = Vec::new();
-        for item in &page.items {
+        // Earlier publications are not decoded, so a reader can start after a malformed one.
+        let begins_by_offset =
+            |item: &Item| offset_of(topic, &item.key).is_some_and(|first| first <= offset);
+        let start = page.items.iter().rposition(begins_by_offset).unwrap_or(0);
+        for item in &page.items[start..] {
             let first = offset_of(topic, &item.key);
             let record = item.record.as_ref();
             if let (Some(first), Some(record)) = (first, record) {
-                messages.extend(Batch::read(&record.value).from(first, offset));
+                match Batch::read(&record.value, first) {
+                    Ok(batch) => messages.extend(batch.from(first, offset)),
+                    // The messages before it are delivered first.
+                    Err(_) if !messages.is_empty() => return Ok((messages, true, page.revision)),
+                    Err(error) => return Err(error.into()),
+                }
             }
         }
         match page.next {
@@ -168,7 +178,7 @@ impl Subscription {
                                 self.stage = Stage::CatchUp(Revision(event.revision));
                                 return Err(Error::Gone { offset, first });
                             }
-                            let batch = Batch::read(&record.value);
+                            let batch = Batch::read(&record.value, first)?;
                             self.ahead.extend(batch.from(first, self.offset));
                         }
                     }

@@ -86,7 +86,13 @@ impl Endpoints {
     pub async fn keep_alive(&self, lease: &str, ttl: Duration) -> Result<Bytes, Error> {
         let path = format!("/v1/leases/{}/keepalive", crate::encoded(lease));
         let request = &Ask::new(Method::POST, path);
-        let attempt = |index| async move { (index, self.attempt(index, request).await) };
+        let attempt = |index| async move {
+            let renewed = self.attempt(index, request).await.and_then(|body| {
+                self.field::<u64>(&self.read(&body)?, "ttl")?;
+                Ok(body)
+            });
+            (index, renewed)
+        };
         let (first, count) = (self.in_use(), self.bases.len());
         let mut untried = (1..count).map(|offset| (first + offset) % count);
         let mut failed = VecDeque::new();

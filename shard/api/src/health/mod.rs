@@ -102,6 +102,8 @@ kinds! {
     ReplicaStopped "replica_stopped",
     /// A replica lags far behind its leader, or is being rebuilt.
     ReplicaBehind "replica_behind",
+    /// A node cannot write its audit log, so it refuses changes.
+    AuditFailing "audit_failing",
     /// The last scheduled backup failed.
     BackupFailing "backup_failing",
     /// A restore or an import is running, or was interrupted.

@@ -210,6 +210,14 @@ fn of_report(node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
         let advice = "wait until it is ready before you stop another node".to_owned();
         found.push(degraded(Kind::NodeCatchingUp, problem, advice));
     }
+    if !about.audit_failure.is_empty() {
+        let cause = &about.audit_failure;
+        let problem =
+            format!("node {number} cannot write its audit log and refuses changes: {cause}");
+        let advice =
+            "make `audit.file` writable, or free space on its disk; the node recovers by itself";
+        found.push(degraded(Kind::AuditFailing, problem, advice.to_owned()));
+    }
     if !about.backup_failure.is_empty() {
         let problem = format!("backups fail on node {number}: {}", about.backup_failure);
         let advice = "check the destination `backup.to`, its credentials and `backup.key_file`";

@@ -3,6 +3,7 @@
 
 mod etcdctl;
 mod isolation;
+mod key_names;
 mod limits;
 mod secrets;
 mod table;

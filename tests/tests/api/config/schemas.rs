@@ -159,6 +159,11 @@ fn content_types(client: &mut Client) {
             "{content_type}"
         );
     }
+    let repeated = br#"{"required": ["size"], "required": []}"#;
+    let response = client.request("PUT", "/v1/config/app/c?schema&force", &[], repeated);
+    response
+        .expect("the node responds")
+        .assert_problem(400, "invalid_schema");
 }
 
 /// The reads and comparisons of schemas fit into a transaction with the most paths and namespaces.

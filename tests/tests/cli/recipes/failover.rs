@@ -131,7 +131,7 @@ impl Mock {
             self.is_frozen.store(self.freezes, Ordering::SeqCst);
         }
         if !self.is_frozen.load(Ordering::SeqCst) {
-            let body = r#"{"lease":"1","ttl":600}"#;
+            let body = r#"{"lease":"1","ttl":600,"token":1,"key":"k","revision":1}"#;
             let length = body.len();
             let response = format!(
                 "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"

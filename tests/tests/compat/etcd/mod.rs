@@ -1,6 +1,7 @@
 //! etcd's v3 API, compared with a real etcd if one is installed.
 
 mod alarms;
+mod audit;
 mod bench;
 mod coordination;
 mod errors;
@@ -19,6 +20,7 @@ mod serializable;
 mod terms;
 mod tool;
 mod unchanged;
+mod unknown_numbers;
 mod watch;
 
 use caucus_etcd::real::Etcd;

@@ -83,6 +83,14 @@ fn four_letter_commands_report_true_values() {
                 format!("(queued=0,recved=5,sent=5,sid={session},lop=EXIS,"),
             ),
             ("stat", "(queued=0,recved=5,sent=5)\n".to_owned()),
+            (
+                "srvr",
+                "-caucus, built on 01/01/1970 00:00 UTC\nLatency ".to_owned(),
+            ),
+            (
+                "stat",
+                "-caucus, built on 01/01/1970 00:00 UTC\nClients:\n".to_owned(),
+            ),
             ("srvr", "Node count: 7\n".to_owned()),
             ("conf", "serverId=1\n".to_owned()),
             ("dump", format!("Ephemerals (1):\n{session}:\n\t/a/b/e\n")),

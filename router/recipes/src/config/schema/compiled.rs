@@ -1,15 +1,17 @@
 //! Compiles a schema and validates values against it. This code blocks, and needs the worker's stack size.
 
+use std::fmt::Display;
+
 use caucus_api::shard::Record;
 use jsonschema::Validator;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::metaschema;
 use super::metered::{Budget, Exceeded, Metered, memory_bytes};
 use super::patterns::{self, LengthLimits};
 use super::structure::{self, DEPTH_MAX};
 use super::violation::Violations;
+use super::{ambiguity, metaschema, text};
 use crate::config::Path;
 
 const SCHEMA_BYTES_MAX: usize = 128 << 10;
@@ -17,6 +19,8 @@ const SCHEMA_BYTES_MAX: usize = 128 << 10;
 const ERRORS_BYTES_MAX: usize = 64 << 20;
 /// The size of an error without its locations and operands.
 const ERROR_BYTES: usize = 2 << 10;
+/// The remedy for JSON that was sent as text.
+const TYPE_HINT: &str = "for JSON, set the content type (`--content-type application/json`)";
 
 /// A schema that is ready to validate values.
 pub(super) struct CompiledSchema {
@@ -26,6 +30,8 @@ pub(super) struct CompiledSchema {
     pointer_bytes: usize,
     /// The size of the largest operand that the validator copies into an error.
     operand_bytes: usize,
+    /// The type that the schema describes, if text does not match it.
+    other_type: Option<&'static str>,
 }
 
 impl CompiledSchema {
@@ -50,6 +56,7 @@ impl CompiledSchema {
         Ok(CompiledSchema {
             validator,
             lengths,
+            other_type: text::other_type(&all),
             pointer_bytes: all.iter().map(|one| one.pointer.len()).max().unwrap_or(0),
             operand_bytes: operands.map(memory_bytes).max().unwrap_or(0),
         })
@@ -63,13 +70,18 @@ impl CompiledSchema {
         deadline: Instant,
         violations: &mut Violations,
     ) -> Result<(), Exceeded> {
-        let value = match parse_value(record) {
-            Ok(value) => value,
-            Err(why) => {
-                violations.push(path, "", "", &why);
+        let (value, is_text) = match parse_value(record) {
+            Ok(parsed) => parsed,
+            Err((field, why)) => {
+                violations.push(path, &field, "", &why);
                 return Ok(());
             }
         };
+        if let Some(other) = self.other_type.filter(|_| is_text) {
+            let why = format!("the value is text, but the schema describes {other}; {TYPE_HINT}");
+            violations.push(path, "", "type", &why);
+            return Ok(());
+        }
         let budget = Budget {
             deadline,
             lengths: self.lengths,
@@ -92,13 +104,14 @@ impl CompiledSchema {
                 "the value is invalid, and the search for the field exceeded a limit",
             );
         }
-        if value
-            .as_str()
-            .is_some_and(|text| text.starts_with(['{', '[']))
+        if is_text
+            && record
+                .value
+                .trim_ascii_start()
+                .first()
+                .is_some_and(|byte| b"{[".contains(byte))
         {
-            let hint =
-                "the value is text; a JSON document needs the content type `application/json`";
-            violations.push(path, "", "", hint);
+            violations.push(path, "", "", &format!("the value is text; {TYPE_HINT}"));
         }
         Ok(())
     }
@@ -135,17 +148,34 @@ fn parse_schema(json: &[u8]) -> Result<Value, String> {
     Ok(schema)
 }
 
-/// Returns a value as JSON responses represent it.
-fn parse_value(record: &Record) -> Result<Value, String> {
+/// Returns a value as JSON responses represent it, and whether it is text. An error has the field and the reason.
+fn parse_value(record: &Record) -> Result<(Value, bool), (String, String)> {
     let essence = record.content_type.split(';').next().unwrap_or_default();
+    let malformed = |error: &dyn Display| {
+        (
+            String::new(),
+            format!("the value cannot be parsed: {error}"),
+        )
+    };
     match essence.trim().to_ascii_lowercase().as_str() {
         "application/json" | "application/vnd.caucus.integer" => {
-            serde_json::from_slice(&record.value)
-                .map_err(|error| format!("the value cannot be parsed: {error}"))
+            if let Some(field) =
+                ambiguity::find(&record.value).map_err(|error| malformed(&error))?
+            {
+                return Err((field.pointer, field.why.to_owned()));
+            }
+            let value = serde_json::from_slice(&record.value).map_err(|error| malformed(&error))?;
+            Ok((value, false))
         }
-        "text/plain" => Ok(String::from_utf8_lossy(&record.value).into()),
-        other => Err(format!(
-            "a schema requires the content type `application/json` or `text/plain`, not `{other}`"
+        "text/plain" => {
+            let text = std::str::from_utf8(&record.value).map_err(|error| malformed(&error))?;
+            Ok((text.into(), true))
+        }
+        other => Err((
+            String::new(),
+            format!(
+                "a schema requires the content type `application/json` or `text/plain`, not `{other}`"
+            ),
         )),
     }
 }

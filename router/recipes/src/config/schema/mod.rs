@@ -13,6 +13,7 @@
 //!  worker     runs one validation at a time, off the async runtime
 //! ```
 
+mod ambiguity;
 mod compiled;
 mod metaschema;
 mod metered;
@@ -21,6 +22,7 @@ mod store;
 mod structure;
 #[cfg(test)]
 mod tests;
+mod text;
 mod violation;
 mod worker;
 

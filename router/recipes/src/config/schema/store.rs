@@ -10,6 +10,8 @@ use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
+use super::ambiguity;
+use super::violation::printable;
 use super::worker::{self, Job};
 use crate::config::backoff::Backoff;
 use crate::config::{Error, Expect, Path, read};
@@ -177,6 +179,14 @@ pub async fn set(
         // The read comes first, so that a user without permission cannot occupy the validator.
         let old = expected_revision(frontend, &key, expect, deadline).await?;
         worker::validate(vec![job(path, &schema, &[])], deadline).await?;
+        // Only a new schema is checked, so that a stored one keeps working.
+        if let Ok(Some(field)) = ambiguity::find(&schema) {
+            let why = printable(&format!("`#{}`: {}", field.pointer, field.why));
+            return Err(Error::InvalidSchema {
+                path: path.to_string(),
+                why,
+            });
+        }
         let mut txn = TxnBuilder::new()
             .if_changed(&key, old)
             .put(&key, put.clone())

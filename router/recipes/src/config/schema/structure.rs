@@ -26,7 +26,7 @@ pub(super) struct Subschema<'a> {
     pub(super) pointer: String,
     pub(super) value: &'a Value,
     /// The indexes of the subschemas that apply to the same field as this one.
-    in_place: Vec<usize>,
+    pub(super) in_place: Vec<usize>,
 }
 
 /// Returns all subschemas, or the reason why the schema is not supported.

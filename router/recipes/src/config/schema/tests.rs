@@ -11,10 +11,22 @@ use crate::config::{Error, Path};
 const AMPLE: Duration = Duration::from_secs(30);
 
 fn check_bytes(schema: Vec<u8>, value: &Value, limit: Duration) -> Result<(), Error> {
+    check_typed(
+        schema,
+        ("application/json", value.to_string().into()),
+        limit,
+    )
+}
+
+fn check_typed(
+    schema: Vec<u8>,
+    (content_type, value): (&str, Vec<u8>),
+    limit: Duration,
+) -> Result<(), Error> {
     let path = Path::parse("app/a").expect("a path");
     let record = Record {
-        value: value.to_string().into(),
-        content_type: "application/json".to_owned(),
+        value: value.into(),
+        content_type: content_type.to_owned(),
         ..Record::default()
     };
     let job = Job {
@@ -319,4 +331,91 @@ fn fuzzed_schemas_are_rejected_or_agree_with_the_plain_validator() {
         "{rejected} {valid} {invalid}"
     );
     assert!(start.elapsed() < 2 * AMPLE, "{:?}", start.elapsed());
+}
+
+#[test]
+fn text_is_refused_where_the_schema_describes_another_type() {
+    let check_text = |schema: &Value, text: &[u8]| {
+        check_typed(
+            schema.to_string().into(),
+            ("text/plain", text.to_vec()),
+            AMPLE,
+        )
+    };
+    let object = json!({"required": ["size"], "properties": {"size": {"maximum": 100}}});
+    for (schema, described) in [
+        (object.clone(), "an object"),
+        (
+            json!({"$ref": "#/$defs/a", "$defs": {"a": object, "b": {"type": "string"}}}),
+            "an object",
+        ),
+        (
+            json!({"anyOf": [object, {"type": "null"}], "not": {"const": ""}}),
+            "an object",
+        ),
+        (json!({"items": {"type": "string"}}), "an array"),
+        (json!({"maximum": 100, "format": "int32"}), "a number"),
+    ] {
+        let error = check_text(&schema, b"500")
+            .expect_err("a violation")
+            .to_string();
+        let expected = format!(
+            "describes {described}; for JSON, set the content type (`--content-type application/json`)"
+        );
+        assert!(error.ends_with(&expected), "{schema}: {error}");
+        assert!(
+            check(&schema, &json!("500")).is_ok(),
+            "a JSON string follows the standard"
+        );
+    }
+    for schema in [
+        json!(true),
+        json!({"format": "ipv4"}),
+        json!({"type": ["object", "string"], "required": ["size"]}),
+        json!({"anyOf": [{"type": "object", "required": ["size"]}, {"enum": ["10.0.0.1"]}]}),
+    ] {
+        assert!(check_text(&schema, b"10.0.0.1").is_ok(), "{schema}");
+        assert!(check_text(&schema, b"\xff").is_err(), "{schema}");
+    }
+}
+
+#[test]
+fn json_that_parsers_read_differently_is_refused() {
+    let schema =
+        json!({"properties": {"size": {"maximum": 100}, "a": true}, "additionalProperties": false});
+    let check_json = |json: &str| {
+        check_typed(
+            schema.to_string().into(),
+            ("application/json", json.into()),
+            AMPLE,
+        )
+    };
+    for (json, field) in [
+        (
+            r#"{"$serde_json::private::RawValue": "{}"}"#,
+            "/$serde_json::private::RawValue",
+        ),
+        (r#"{"size": 500, "s\u0069ze": 1}"#, "/size"),
+        (r#"{"a": [null, {"b/c": 1, "b/c": 1}]}"#, "/a/1/b~1c"),
+    ] {
+        let Err(Error::SchemaViolation(found)) = check_json(json) else {
+            panic!("{json} is accepted");
+        };
+        assert_eq!(found.0[0].field, field);
+    }
+    assert!(check_json(r#"{"size": 1.5, "a": [{"size": -1}, {"size": "x"}, true]}"#).is_ok());
+}
+
+#[test]
+fn word_boundaries_and_formats_have_their_documented_limits() {
+    assert_eq!(
+        fields(&json!({"pattern": "\\bfoo\\b"}), &json!("éfoo")),
+        [""]
+    );
+    for format in ["uuid", "duration"] {
+        let draft7 =
+            json!({"$schema": "http://json-schema.org/draft-07/schema#", "format": format});
+        assert!(fields(&draft7, &json!("x")).is_empty());
+        assert_eq!(fields(&json!({"format": format}), &json!("x")), [""]);
+    }
 }
