@@ -120,17 +120,7 @@ impl QueueAttempt {
         };
         let QueueEntry { key, put, grant_s } = entry;
         let lease = put.lease;
-        let mut steps = TxnBuilder::new().if_created(&key, 0);
-        if let Some(ttl_s) = grant_s {
-            steps = steps.grant(lease, ttl_s);
-        }
-        let steps = steps.put(&key, put).read(&key).range(some.clone());
-        // A waiter claims an existing entry with a touch. A request that does not wait leaves it to its waiters.
-        let steps = match at_once {
-            false => steps.otherwise().touch(&key),
-            true => steps.otherwise().read(&key),
-        };
-        let steps = steps.read(&key).range(some);
+        let steps = enter_steps(&key, put, grant_s, some, at_once);
         let done = frontend.execute(steps, name, deadline);
         let mut done = done.await.map_err(no_lease)?;
         match done.problem.map(|problem| problem.kind()) {
@@ -334,6 +324,27 @@ impl QueueAttempt {
     fn deadline(&self) -> Instant {
         Instant::now() + self.frontend.options().timeout
     }
+}
+
+/// Builds the transaction that adds an entry unless it exists. Both branches end by reading the entry and `queue`.
+fn enter_steps(
+    key: &Bytes,
+    put: Put,
+    grant_s: Option<u64>,
+    queue: RangeRead,
+    at_once: bool,
+) -> TxnBuilder {
+    let mut steps = TxnBuilder::new().if_created(key, 0);
+    if let Some(ttl_s) = grant_s {
+        steps = steps.grant(put.lease, ttl_s);
+    }
+    let steps = steps.put(key, put).read(key).range(queue.clone());
+    // A waiter claims an existing entry with a touch. A request that does not wait leaves it to its waiters.
+    let steps = match at_once {
+        false => steps.otherwise().touch(key),
+        true => steps.otherwise().read(key),
+    };
+    steps.read(key).range(queue)
 }
 
 fn no_lease(error: caucus_router::Error) -> AttemptFailure {
