@@ -26,7 +26,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// The number of times that the server may run before the client closes its side, which cancels the request.
 const TURNS: usize = 12;
 
-/// The panics that occurred outside test code.
+/// The panics of the server and of its data groups.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Installs a hook that records panics. A panicking task only drops its connection and would otherwise go unnoticed.
@@ -36,7 +36,9 @@ fn note_panics() {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info: &PanicHookInfo<'_>| {
             let place = info.location().map(ToString::to_string);
-            if let Some(place) = place.filter(|place| !place.contains("tests/")) {
+            // After a panic, the poisoned groups would fail every later case before it reaches much code.
+            let counts = |place: &String| !place.contains("tests/") || place.contains("groups.rs");
+            if let Some(place) = place.filter(counts) {
                 PANICS
                     .lock()
                     .expect("a list")

@@ -80,6 +80,9 @@ impl MemoryGroups {
                         None => not_here(),
                     };
                 }
+                if let Some(WriteAction::Own(_) | WriteAction::Prepare(_)) = &write.action {
+                    return not_here();
+                }
                 assert_eq!(
                     owner.0, request.group,
                     "the request must go to the key's owner"
