@@ -95,7 +95,10 @@ impl Payload {
         }
         if let Some(charge) = &self.charge {
             // The buffer is allocated for the declared length.
-            charge.buffer(self.taken + self.body.size_hint().lower() as usize)?;
+            let buffered = charge.buffer(self.taken + self.body.size_hint().lower() as usize);
+            // Draining the rest would delay the refusal, and keep the request's share of the budget meanwhile.
+            self.broken |= buffered.is_err();
+            buffered?;
         }
         Ok(data)
     }
