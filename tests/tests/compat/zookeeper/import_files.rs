@@ -266,6 +266,10 @@ fn serve_below_level_10(listener: &TcpListener, code: &str, count: usize) -> Vec
         let target = head.first().and_then(|line| line.strip_prefix("POST "));
         let (status, body) = match target {
             Some(target) if target.contains("zxids_up_to") => (400, json!({ "code": code })),
+            Some(target) if target.starts_with("/v1/restore/state") => match code {
+                "mixed_versions" => (400, json!({ "code": code })),
+                _ => (404, json!({ "code": "not_found" })),
+            },
             _ => (200, json!({ "revision": 1 })),
         };
         targets.extend(target.map(|target| target.replace(" HTTP/1.1", "")));
@@ -282,9 +286,9 @@ fn warns_below_level_10(dir: &TempDir) {
     for code in ["unknown_query_parameter", "mixed_versions"] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
-        let node = std::thread::spawn(move || serve_below_level_10(&listener, code, 3));
+        let node = std::thread::spawn(move || serve_below_level_10(&listener, code, 4));
         let imported = run_at(&url, &format!("import zookeeper {}", data_dir(dir))[..]);
-        imported.assert_stderr(0, &["the order of their zxids is lost"]);
-        assert_eq!(node.join().expect("the node failed")[2], "/v1/restore");
+        imported.assert_stderr(0, &["the order of their zxids is lost", "format level 12"]);
+        assert_eq!(node.join().expect("the node failed")[3], "/v1/restore");
     }
 }
