@@ -248,9 +248,7 @@ fn transactions_that_a_survivor_lacks_are_reported() {
 #[test]
 fn malformed_list_of_vnodes_is_refused() {
     let mut survey = survey_of(content(), &[3, 4, 5]);
-    data_of(&mut survey, 1, 3)
-        .frozen
-        .insert(1, vec![0xff].into());
+    data_of(&mut survey, 1, 3).frozen.insert(1, vec![0xff]);
     assert_refused(&survey, &[], "malformed list");
 }
 
