@@ -1,6 +1,5 @@
 """Describes the machine and measures the resource usage of processes."""
 
-import argparse
 import contextlib
 import ctypes
 import datetime
@@ -11,13 +10,18 @@ import sys
 import time
 from typing import Any
 
-from systems import NODES, Failed, System
+from harness.system import NODES, Failed, System
 
 # A system is idle when it has used less CPU than this in each sample of a period.
 IDLE_CORES = 0.15
 IDLE_SAMPLE_S = 0.5
 IDLE_PERIOD_S = 2
 LIBC = ctypes.CDLL(None)
+MEBIBYTE = 1 << 20
+MEMORY_BYTES = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+
+# Figures by name, such as the JSON report of `caucus bench`.
+Measurement = dict[str, Any]
 
 
 def note(text: str) -> None:
@@ -30,15 +34,6 @@ def cores() -> int:
     return len(os.sched_getaffinity(0))
 
 
-def describe(options: argparse.Namespace, directory: pathlib.Path, versions: dict[str, str]) -> dict[str, Any]:
-    """Returns the parameters and the environment of the run."""
-    return {
-        **hardware(directory, versions),
-        "clients": options.clients, "keys": options.keys, "value_bytes": options.value_size,
-        "duration_s": options.duration, "warmup_s": options.warmup, "rounds": options.rounds,
-        "grpc_connections": options.grpc_connections, "list_clients": options.list_clients}
-
-
 def hardware(directory: pathlib.Path, versions: dict[str, str]) -> dict[str, Any]:
     """The date, the versions, the machine, and the disk of `directory`."""
     query = ["stat", "-f", "-c", "%T", str(directory)]
@@ -46,10 +41,9 @@ def hardware(directory: pathlib.Path, versions: dict[str, str]) -> dict[str, Any
     if kind in ("tmpfs", "ramfs"):
         raise Failed(f"{directory} is in memory: choose a disk with --data-dir")
     syncs = sync_times_ms(directory / "sync")
-    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return {
         "date": datetime.date.today().isoformat(), "versions": versions,
-        "cores": cores(), "memory_gib": round(memory / (1 << 30)),
+        "cores": cores(), "memory_gib": round(MEMORY_BYTES / (1 << 30)),
         "sync_ms_p50": syncs[len(syncs) // 2], "sync_ms_p99": syncs[len(syncs) * 99 // 100]}
 
 
@@ -67,10 +61,9 @@ def sync_times_ms(path: pathlib.Path, count: int = 200) -> list[float]:
 
 def idle(system: System, seconds: float) -> dict[str, Any]:
     """Measures the CPU usage of all processes over a period, and the memory per node."""
-    pids = system.pids()
-    before, start = sum(map(cpu_seconds, pids)), time.monotonic()
+    before, start = total_cpu_seconds(system), time.monotonic()
     time.sleep(seconds)
-    used, elapsed = sum(map(cpu_seconds, pids)) - before, time.monotonic() - start
+    used, elapsed = total_cpu_seconds(system) - before, time.monotonic() - start
     memory = resident(system)
     note(f"{system.name}/idle: {100 * used / elapsed:.1f} % of a core, {memory >> 20} MiB per node")
     return {"cpu_percent": 100 * used / elapsed, "rss_bytes_a_node": memory, "seconds": seconds}
@@ -122,11 +115,6 @@ def disk_bytes(system: System) -> int:
 
 
 def cpu_seconds(pid: int) -> float:
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def precise_cpu_seconds(pid: int) -> float:
     """Reads the CPU clock of a process, which has nanosecond resolution and includes threads that have exited."""
     clock = ctypes.c_int()
     if LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
@@ -135,9 +123,8 @@ def precise_cpu_seconds(pid: int) -> float:
 
 
 def resident(system: System) -> int:
-    """Returns the average RSS per node. The launcher process is the smallest, and is excluded."""
-    sizes = sorted(map(rss_bytes, system.pids()), reverse=True)
-    return sum(sizes[:NODES]) // NODES
+    """Returns the average RSS per node."""
+    return sum(map(rss_bytes, system.pids())) // NODES
 
 
 def rss_bytes(pid: int) -> int:

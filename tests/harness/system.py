@@ -1,21 +1,20 @@
-"""The systems under test. Each starts on loopback, with three nodes by default, and stopping it ends all its processes.
+"""Server processes on loopback.
 
-Every node writes to the same disk with its default durability: all three systems sync the log before they respond. Invariant: a
-process that was started here has exited when `stop` returns.
+Invariant: a process that a system has started has exited when `stop` returns.
 """
 
 import contextlib
 import ctypes
+import http.client
 import os
 import pathlib
 import random
-import re
 import signal
 import socket
 import subprocess
 import time
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Self
 
 NODES = 3
@@ -27,58 +26,36 @@ PORTS = range(10_000, 32_000)
 PR_SET_PDEATHSIG = 1
 # Loaded before any fork: a child of a process with threads must not take the loader's lock.
 PRCTL = ctypes.CDLL(None).prctl
+REQUEST_ERRORS = (OSError, http.client.HTTPException)
+# The other variables that start with `CAUCUS_` could override a node's configuration, so no server inherits them.
+FAULT_VARIABLES = ("CAUCUS_PLANTED", "CAUCUS_FAIL_POINTS")
 
 
 class Failed(Exception):
-    """The comparison cannot continue."""
+    """The run cannot continue."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that are not in use."""
-    first = free_port_row(count)
-    return list(range(first, first + count))
-
-
-def free_port_row(width: int) -> int:
-    """Returns the first of `width` consecutive free ports, as `caucus dev` requires."""
+    """Returns ports that are not in use."""
     for _ in range(200):
         first = random.choice(PORTS)
-        try:
-            with contextlib.ExitStack() as stack:
-                for port in range(first, first + width):
-                    stack.enter_context(socket.socket()).bind((HOST, port))
-            return first
-        except OSError:
-            continue
-    raise Failed(f"no {width} consecutive free ports")
+        ports = list(range(first, first + count))
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for port in ports:
+                stack.enter_context(socket.socket()).bind((HOST, port))
+            return ports
+    raise Failed(f"no {count} consecutive free ports")
 
 
 def die_with_parent() -> None:
-    """Runs in the child before exec, so that no server outlives a killed comparison."""
+    """Runs in the child before exec, so that no server outlives a killed run."""
     PRCTL(PR_SET_PDEATHSIG, signal.SIGKILL)
-
-
-def parents() -> dict[int, int]:
-    """Maps the ID of every process to that of its parent."""
-    found = {}
-    for entry in pathlib.Path("/proc").iterdir():
-        if entry.name.isdigit():
-            with contextlib.suppress(OSError, IndexError, ValueError):
-                fields = (entry / "stat").read_text().rsplit(") ", 1)[1].split()
-                found[int(entry.name)] = int(fields[1])
-    return found
-
-
-def tree(roots: Iterable[int]) -> list[int]:
-    """The processes and all their descendants."""
-    members, table = list(roots), parents()
-    for pid in members:
-        members += [child for child, parent in table.items() if parent == pid and child not in members]
-    return members
 
 
 class System:
     """A set of server processes and their client endpoints."""
+
+    STOP_SIGNAL = signal.SIGTERM
 
     def __init__(self, name: str, directory: pathlib.Path) -> None:
         self.name = name
@@ -93,13 +70,15 @@ class System:
         raise NotImplementedError
 
     def spawn(self, node: str, command: list[str], environment: dict[str, str] | None = None) -> pathlib.Path:
-        """Starts a process in its own process group, with its output in a file. `environment` extends the current one."""
+        """Starts a process in its own process group, and appends its output to a log. `environment` adds variables."""
         self.directory.mkdir(parents=True, exist_ok=True)
         log = self.directory / f"{node}.log"
-        with open(log, "wb") as output:
+        inherited = {name: text for name, text in os.environ.items()
+                     if name in FAULT_VARIABLES or not name.startswith("CAUCUS_")}
+        with open(log, "ab") as output:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT,
-                cwd=self.directory, env={**os.environ, **(environment or {})}, start_new_session=True,
+                cwd=self.directory, env=inherited | (environment or {}), start_new_session=True,
                 preexec_fn=die_with_parent)  # noqa: PLW1509 - the function takes no lock
         self.processes.append(process)
         return log
@@ -114,22 +93,17 @@ class System:
             time.sleep(0.1)
 
     def pids(self) -> list[int]:
-        """All processes of the system."""
-        return tree(process.pid for process in self.processes)
+        return [process.pid for process in self.processes]
 
     def stop(self) -> None:
-        """Stops the process groups and any descendants that left them: first gracefully, then with SIGKILL."""
-        members = self.pids()
-        for sign in (signal.SIGTERM, signal.SIGKILL):
+        """Stops the process groups: first gracefully, then with SIGKILL."""
+        for sign in (self.STOP_SIGNAL, signal.SIGKILL):
             for process in self.processes:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, sign)
             for process in self.processes:
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(STOP_TIMEOUT_S)
-        for pid in set(members) & set(parents()):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
         self.processes = []
 
     def __enter__(self) -> Self:
@@ -144,126 +118,12 @@ class System:
         self.stop()
 
 
-class Etcd(System):
-    """etcd with default settings, or tuned as its documentation recommends. gRPC and the JSON gateway share a port."""
-
-    # Trades memory for fewer snapshots and fewer garbage collections.
-    TUNING = ("--snapshot-count", "100000")
-    COLLECT_PERCENT = "400"
-    # Large values exceed the default quota of 2 GiB. The comparison is of speed, so the quota must not end a run.
-    LARGE_QUOTA_BYTES = 64 << 30
-
-    def __init__(self, name: str, directory: pathlib.Path, program: pathlib.Path, tuned: bool = False,
-                 quota_bytes: int | None = None, members: int = NODES, threads: int = 0) -> None:
-        super().__init__(name, directory)
-        self.quota = ["--quota-backend-bytes", str(quota_bytes)] if quota_bytes else []
-        self.program = program
-        self.tuned = tuned
-        self.members = members
-        self.threads = threads
-
-    def start(self) -> None:
-        ports = free_ports(2 * self.members)
-        clients, peers = ports[:self.members], ports[self.members:]
-        advertised = [f"http://{self.advertise(f'{HOST}:{peer}')}" for peer in peers]
-        cluster = ",".join(f"n{i}={url}" for i, url in enumerate(advertised))
-        environment = {"GOGC": self.COLLECT_PERCENT} if self.tuned else {}
-        environment |= {"GOMAXPROCS": str(self.threads)} if self.threads else {}
-        for i in range(self.members):
-            client, peer = f"http://{HOST}:{clients[i]}", f"http://{HOST}:{peers[i]}"
-            log = self.spawn(f"n{i}", [
-                str(self.program), "--name", f"n{i}", "--data-dir", str(self.directory / f"n{i}"),
-                "--listen-client-urls", client, "--advertise-client-urls", client,
-                "--listen-peer-urls", peer, "--initial-advertise-peer-urls", advertised[i],
-                "--initial-cluster", cluster, "--initial-cluster-state", "new", *self.quota,
-                *(self.TUNING if self.tuned else ())], environment)
-        self.endpoints = [f"{HOST}:{port}" for port in clients]
-        for endpoint in self.endpoints:
-            self.wait_until(lambda: '"true"' in fetch(f"http://{endpoint}/health"), log)  # noqa: B023 - called immediately
-
-
-class Zookeeper(System):
-    """ZooKeeper with default settings, or tuned as its guide recommends. The per-host connection limit is disabled."""
-
-    # Fewer snapshots, larger log files, and a fixed heap size.
-    TUNING = ("-Xms1g", "-Xmx1g", "-Dzookeeper.snapCount=1000000", "-Dzookeeper.preAllocSize=131072")
-
-    def __init__(self, name: str, directory: pathlib.Path, program: pathlib.Path, tuned: bool = False) -> None:
-        super().__init__(name, directory)
-        self.program = program
-        self.tuned = tuned
-
-    def start(self) -> None:
-        ports = free_ports(3 * NODES)
-        clients, peers, elections = ports[:NODES], ports[NODES:2 * NODES], ports[2 * NODES:]
-        servers = [f"server.{i + 1}={HOST}:{peers[i]}:{elections[i]}" for i in range(NODES)]
-        for i in range(NODES):
-            data = self.directory / f"n{i}"
-            data.mkdir(parents=True)
-            (data / "myid").write_text(f"{i + 1}\n")
-            configuration = self.directory / f"n{i}.cfg"
-            configuration.write_text("\n".join([
-                "tickTime=2000", "initLimit=10", "syncLimit=5", "maxClientCnxns=0",
-                "admin.enableServer=false", "4lw.commands.whitelist=srvr",
-                f"dataDir={data}", f"clientPort={clients[i]}", *servers]) + "\n")
-            log = self.spawn(f"n{i}", [
-                "java", *(self.TUNING if self.tuned else ()), "-cp", f"{self.program}/*",
-                "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(configuration)])
-        self.endpoints = [f"{HOST}:{port}" for port in clients]
-        for port in clients:
-            self.wait_until(lambda: "Mode: " in four_letters(port, b"srvr"), log)  # noqa: B023 - called immediately
-
-
-class Caucus(System):
-    """`caucus dev`, optionally with a given number of data groups and threads per node. Tuning enables huge pages."""
-
-    PORT_STEP = 10
-
-    def __init__(self, binary: pathlib.Path, groups: int | None, directory: pathlib.Path, threads: int = 0,
-                 tuned: bool = False, sequential_reads: bool = False) -> None:
-        name = (f"caucus-{groups}" if groups else "caucus") + ("-sequential" if sequential_reads else "")
-        super().__init__(f"{name}-threads-{threads}" if threads else name, directory)
-        self.threads = threads
-        self.tuned = tuned
-        self.sequential_reads = sequential_reads
-        self.binary = binary
-        self.groups = groups
-
-    def start(self) -> None:
-        first = free_port_row(self.PORT_STEP * (NODES + 1))
-        groups = ["--groups", str(self.groups)] if self.groups else []
-        threads = ["--set", f"node.threads={self.threads}"] if self.threads else []
-        tuning = ["--set", "node.huge_pages=true"] if self.tuned else []
-        tuning += ["--set", "zookeeper.reads=sequential"] if self.sequential_reads else []
-        log = self.spawn("dev", [
-            str(self.binary), "dev", "--nodes", str(NODES), *groups, *threads, *tuning,
-            "--port", str(first), "--data-dir", str(self.directory / "nodes")])
-        ports = [first + self.PORT_STEP * i for i in range(NODES)]
-        self.endpoints = [f"{HOST}:{port}" for port in ports]
-        self.wait_until(lambda: re.search(r"^ready ", log.read_text("utf-8", "replace"), re.MULTILINE), log)
-
-    def zookeeper(self) -> list[str]:
-        """Returns the nodes' ZooKeeper endpoints."""
-        ports = [int(endpoint.rsplit(":", 1)[1]) + 2 for endpoint in self.endpoints]
-        return [f"{HOST}:{port}" for port in ports]
-
-
 def fetch(url: str) -> str:
     """Returns the response body, or an empty string on failure."""
     try:
         with urllib.request.urlopen(url, timeout=2) as answer:
             body: bytes = answer.read()
             return body.decode()
-    except OSError:
-        return ""
-
-
-def four_letters(port: int, word: bytes) -> str:
-    """Returns the response to a ZooKeeper four-letter command, or an empty string on failure."""
-    try:
-        with socket.create_connection((HOST, port), 2) as connection:
-            connection.sendall(word)
-            return b"".join(iter(lambda: connection.recv(4096), b"")).decode()
     except OSError:
         return ""
 

@@ -1,0 +1,9 @@
+"""The code that the benchmarks and the Helm, upgrade and application tests share.
+
+cli       options, subcommands and exit codes
+cluster   the one way to start Caucus
+machine   the hardware, and the resource usage of processes
+programs  external programs and their cache
+report    tables for the terminal and the documentation
+system    server processes on loopback
+"""
