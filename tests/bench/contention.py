@@ -1,46 +1,34 @@
-#!/usr/bin/env python3
-"""Measures transactions on two of eight keys, each in its own directory, on etcd and on Caucus with and without colocation.
+"""Measures transactions on eight hot keys, on etcd and on Caucus with and without colocation.
 
+Each transaction writes two of the keys, and each key has its own directory.
 Each number of clients gets new clusters, which receive the load in turns. The first turn is reported separately, because it
 precedes the colocation. The other figures are medians of the later turns.
 """
 
 import argparse
 import contextlib
-import json
 import pathlib
-import signal
 import statistics
-import subprocess
-import sys
-import tempfile
-from typing import Any
 
-sys.dont_write_bytecode = True
-
-import machine  # noqa: E402 - dont_write_bytecode must be set first
-import programs  # noqa: E402 - dont_write_bytecode must be set first
-import report  # noqa: E402 - dont_write_bytecode must be set first
-from cluster import Cluster  # noqa: E402 - dont_write_bytecode must be set first
-from systems import Etcd, Failed, System  # noqa: E402 - dont_write_bytecode must be set first
+from bench import binaries, load
+from bench.competitors import Etcd
+from harness import cli, machine, report
+from harness.cluster import Cluster
+from harness.machine import Measurement
+from harness.system import System
 
 KEYS = 8
-COMMAND_TIMEOUT_S = 120
+MARGIN_S = 120
 
 
-def turn(options: argparse.Namespace, system: System, clients: int) -> Any:
-    command = [options.caucus, "bench", "txn2", "--target", "etcd-grpc", "--endpoints", ",".join(system.endpoints),
-               "-o", "json", "--keys", KEYS, "--clients", clients, "--duration", f"{options.seconds}s", "--warmup", "0s"]
-    done = subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                          timeout=COMMAND_TIMEOUT_S + options.seconds, check=False)
-    if not done.stdout:
-        raise Failed(f"the load on {system.name} failed: {done.stderr.strip()[-500:]}")
-    return json.loads(done.stdout)
+def turn(options: argparse.Namespace, system: System, clients: int) -> Measurement:
+    return load.run(options.caucus, system.endpoints, "txn2", "--target", "etcd-grpc", "--keys", KEYS, "--clients", clients,
+                    "--duration", f"{options.seconds}s", "--warmup", "0s", timeout_s=MARGIN_S + options.seconds, check=False)
 
 
 def measure(options: argparse.Namespace, folder: pathlib.Path, clients: int) -> list[list[str]]:
     """Returns one row per system."""
-    systems = [Etcd("etcd", folder, programs.etcd()), Cluster("caucus", folder, options.caucus, ["balance.auto=true"]),
+    systems = [Etcd("etcd", folder, binaries.etcd()), Cluster("caucus", folder, options.caucus, ["balance.auto=true"]),
                Cluster("caucus-without-colocation", folder, options.caucus)]
     with contextlib.ExitStack() as stack:
         for system in systems:
@@ -58,30 +46,16 @@ def measure(options: argparse.Namespace, folder: pathlib.Path, clients: int) -> 
     return rows
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("caucus", type=pathlib.Path, help="the binary")
-    parser.add_argument("--clients", type=int, nargs="+", default=[16, 256, 1024], help="[16 256 1024]")
-    parser.add_argument("--seconds", type=int, default=6, help="the duration of a turn [6]")
-    parser.add_argument("--rounds", type=int, default=3, help="the number of turns after the first [3]")
-    parser.add_argument("--data-dir", type=pathlib.Path, default=programs.ROOT / "target/bench", help="a directory on a disk")
-    options = parser.parse_args()
-    if min(options.seconds, options.rounds, *options.clients) < 1:
-        parser.error("--clients, --seconds and --rounds must be at least 1")
-    options.caucus = options.caucus.resolve()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--clients", type=cli.positive, nargs="+", default=[16, 256, 1024], help="[16 256 1024]")
+    parser.add_argument("--seconds", type=cli.positive, default=6, help="the duration of a turn [6]")
+    parser.add_argument("--rounds", type=cli.positive, default=3, help="the number of turns after the first [3]")
+
+
+def run(options: argparse.Namespace) -> int:
     rows = [["clients", "system", "first turn, txn/s", "txn/s", "ratio", "p99, ms", "errors"]]
-    try:
-        options.data_dir.mkdir(parents=True, exist_ok=True)
-        for clients in options.clients:
-            with tempfile.TemporaryDirectory(prefix="contention-", dir=options.data_dir.resolve()) as folder:
-                rows += measure(options, pathlib.Path(folder), clients)
-    except (Failed, programs.Missing, subprocess.SubprocessError, OSError) as error:
-        print(f"contention: {error}", file=sys.stderr)
-        return 1
+    for clients in options.clients:
+        with cli.scratch(options) as folder:
+            rows += measure(options, folder, clients)
     print(report.plain(rows))
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -5,7 +5,7 @@ import contextlib
 import threading
 from typing import Self
 
-from systems import HOST
+from harness.system import HOST
 
 
 class DelayedLinks:

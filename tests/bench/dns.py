@@ -1,14 +1,11 @@
-#!/usr/bin/env python3
 """Compares DNS throughput with CoreDNS and its etcd plugin, and measures how soon DNS shows a change of health.
 
-    tests/bench/dns CAUCUS
+Three Caucus nodes and three etcd members hold the same services. dnsperf sends A and SRV queries over UDP to one Caucus node,
+to CoreDNS, and to CoreDNS with its cache plugin, in alternating turns. A change of health is timed from the start of a
+heartbeat request on one node to the first changed answer of another node.
 
-CAUCUS is the binary. Three Caucus nodes and three etcd members hold the same services. dnsperf sends A and SRV queries over UDP
-to one Caucus node, to CoreDNS, and to CoreDNS with its cache plugin, in alternating turns. A change of health is timed from the
-start of a heartbeat request on one node to the first changed answer of another node.
-
-The script exits with 1 if Caucus is slower than CoreDNS without a cache, or if a change takes more than a second. It requires
-dnsperf, and Go for the first build of CoreDNS and etcd.
+The exit code is 1 if Caucus is slower than CoreDNS without a cache, or if a change takes more than a second. The benchmark
+requires dnsperf, and Go for the first build of CoreDNS and etcd.
 """
 
 import argparse
@@ -23,14 +20,14 @@ import statistics
 import struct
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.request
 
-sys.dont_write_bytecode = True
-
-import programs  # noqa: E402 - dont_write_bytecode must be set first
-from systems import HOST, Caucus, Etcd, Failed, System, free_ports  # noqa: E402
+from bench import binaries
+from bench.competitors import Etcd
+from harness import cli, programs
+from harness.cluster import Cluster, dev_settings
+from harness.system import HOST, Failed, System, free_ports
 
 SERVICES = [f"s{number}" for number in range(100)]
 INSTANCES = 3
@@ -67,7 +64,7 @@ def send(method: str, endpoint: str, path: str, body: object) -> None:
     urllib.request.urlopen(request, timeout=TIMEOUT_S).close()
 
 
-def register(caucus: Caucus, etcd: Etcd, service: str) -> None:
+def register(caucus: Cluster, etcd: Etcd, service: str) -> None:
     for instance in range(INSTANCES):
         address = f"192.0.2.{instance + 1}"
         send("PUT", caucus.endpoints[0], f"/v1/services/{service}/i{instance}", {"address": address, "port": 80, "ttl": 3600})
@@ -129,15 +126,15 @@ def health_changes_ms(endpoint: str, port: int) -> list[float]:
 
 def measure(binary: pathlib.Path, etcd_program: pathlib.Path, directory: pathlib.Path) -> bool:
     """Returns whether both targets are met."""
-    coredns_program = programs.coredns()
+    coredns_program = binaries.coredns()
     etcd_version = programs.asked([str(etcd_program), "--version"]).split()[2]
-    print(f"CoreDNS {programs.version('coredns')}, etcd {etcd_version}; {len(SERVICES)} services of {INSTANCES} instances; "
+    print(f"CoreDNS {binaries.version('coredns')}, etcd {etcd_version}; {len(SERVICES)} services of {INSTANCES} instances; "
           f"{OUTSTANDING} outstanding queries; median of {ROUNDS} turns of {TURN_S} s", flush=True)
-    with (Caucus(binary, None, directory) as caucus, Etcd("etcd", directory, etcd_program) as etcd,
-          CoreDns(directory, coredns_program, etcd) as coredns):
+    with (Cluster("caucus", directory, binary, dev_settings(), protocols=["dns"]) as caucus,
+          Etcd("etcd", directory, etcd_program) as etcd, CoreDns(directory, coredns_program, etcd) as coredns):
         with concurrent.futures.ThreadPoolExecutor(8) as pool:
             list(pool.map(functools.partial(register, caucus, etcd), SERVICES))
-        port = int(caucus.endpoints[-1].rsplit(":", 1)[1]) + 3
+        port = int(caucus.listeners["dns"][-1].rsplit(":", 1)[1])
         ports = {"Caucus": port, "CoreDNS": coredns.ports[0], "CoreDNS with cache": coredns.ports[1]}
         rates = throughput(ports, directory / "queries")
         delays = health_changes_ms(caucus.endpoints[0], port)
@@ -146,18 +143,14 @@ def measure(binary: pathlib.Path, etcd_program: pathlib.Path, directory: pathlib
     return rates["Caucus"] >= rates["CoreDNS"] and max(delays) <= CHANGE_MS_MAX
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("caucus", type=pathlib.Path, metavar="CAUCUS")
-    binary = parser.parse_args().caucus.resolve()
-    try:
-        programs.need("dnsperf", "install the package dnsperf")
-        with tempfile.TemporaryDirectory(prefix="caucus-dns-") as directory:
-            is_met = measure(binary, programs.etcd(), pathlib.Path(directory))
-    except (Failed, OSError, subprocess.TimeoutExpired) as error:
-        sys.exit(f"error: {error}")
-    sys.exit(0 if is_met else "a target was missed")
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """The benchmark has only the common options."""
 
 
-if __name__ == "__main__":
-    main()
+def run(options: argparse.Namespace) -> int:
+    programs.need("dnsperf", "install the package dnsperf")
+    with cli.scratch(options) as directory:
+        if measure(options.caucus, binaries.etcd(), directory):
+            return 0
+    print("a target was missed", file=sys.stderr)
+    return 1

@@ -1,45 +1,53 @@
-#!/usr/bin/env python3
 """Measures the latency of a single client on Caucus and etcd, with a delay between their three nodes.
 
 The client uses etcd's gRPC API through each node in turn. A figure is the mean over the three nodes.
 Caucus runs twice: with its leaders spread over the nodes, and with a preferred zone of one node.
-The exit code is 1 if a request fails.
+A failed request is an error.
 """
 
 import argparse
 import contextlib
-import json
 import pathlib
-import signal
 import statistics
-import subprocess
-import sys
-import tempfile
-from typing import Any
 
-sys.dont_write_bytecode = True
-
-import machine  # noqa: E402 - dont_write_bytecode must be set first
-import programs  # noqa: E402 - dont_write_bytecode must be set first
-import report  # noqa: E402 - dont_write_bytecode must be set first
-from cluster import Cluster, ZonedCluster  # noqa: E402 - dont_write_bytecode must be set first
-from delay import DelayedLinks  # noqa: E402 - dont_write_bytecode must be set first
-from systems import Etcd, Failed, System  # noqa: E402 - dont_write_bytecode must be set first
+from bench import binaries, load
+from bench.competitors import Etcd
+from bench.delay import DelayedLinks
+from harness import cli, machine, report
+from harness.cluster import Cluster
+from harness.machine import Measurement
+from harness.system import Failed, System
 
 WORKLOADS = ("get", "put", "lock", "txn2")
 # Each key has its own directory, so the keys are spread over all groups.
 KEYS = 300
-COMMAND_TIMEOUT_S = 120
+MARGIN_S = 120
 
 
-def bench(options: argparse.Namespace, endpoint: str, workload: str, *arguments: object) -> Any:
-    command = [options.caucus, "bench", workload, "--target", "etcd-grpc", "--endpoints", endpoint, "-o", "json",
-               "--keys", KEYS, "--directories", KEYS, *arguments]
-    done = subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                          timeout=COMMAND_TIMEOUT_S + options.seconds, check=False)
-    if done.returncode or json.loads(done.stdout)["errors"]:
-        raise Failed(f"{workload} failed on {endpoint}: {(done.stderr or done.stdout).strip()[-500:]}")
-    return json.loads(done.stdout)
+class ZonedCluster(Cluster):
+    """Each node has its own zone, and the oracle and all leaders are in the first one."""
+
+    def __init__(self, name: str, directory: pathlib.Path, binary: pathlib.Path) -> None:
+        super().__init__(name, directory, binary, ["balance.auto=true", "balance.leader_zone=zone-1"])
+
+    def settings_of(self, node: int) -> list[str]:
+        return [*self.settings, "--set", f"node.zone=zone-{node}"]
+
+    def start(self) -> None:
+        super().start()
+        self.wait_until(lambda: self.leaders() == {1}, self.directory / "n1.log")
+
+    def leaders(self) -> set[int | None]:
+        oracle = int(self.request("/v3/maintenance/status", {}).get("leader", 0))
+        return {oracle, *(group["leader"] for group in self.request("/v1/cluster")["groups"])}
+
+
+def bench(options: argparse.Namespace, endpoint: str, workload: str, *arguments: object) -> Measurement:
+    measured = load.run(options.caucus, [endpoint], workload, "--target", "etcd-grpc", "--keys", KEYS, "--directories", KEYS,
+                        *arguments, timeout_s=MARGIN_S + options.seconds)
+    if measured["errors"]:
+        raise Failed(f"{workload} failed on {endpoint}: {measured['first_error']}")
+    return measured
 
 
 def mean_ms(options: argparse.Namespace, system: System, workload: str) -> float:
@@ -51,7 +59,7 @@ def mean_ms(options: argparse.Namespace, system: System, workload: str) -> float
 def measure(options: argparse.Namespace, folder: pathlib.Path, round_trip_ms: float) -> list[list[str]]:
     """Returns one row per workload. All systems run at once, and receive the load in turns."""
     zoned = ZonedCluster("caucus-zoned", folder, options.caucus)
-    systems = [Etcd("etcd", folder, programs.etcd()), Cluster("caucus", folder, options.caucus), zoned]
+    systems = [Etcd("etcd", folder, binaries.etcd()), Cluster("caucus", folder, options.caucus), zoned]
     with contextlib.ExitStack() as stack:
         links = stack.enter_context(DelayedLinks(round_trip_ms))
         for system in systems:
@@ -67,33 +75,21 @@ def measure(options: argparse.Namespace, folder: pathlib.Path, round_trip_ms: fl
         return rows
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("caucus", type=pathlib.Path, help="the binary")
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--delays", type=float, nargs="+", default=[2, 10], metavar="MS",
                         help="the round-trip times between nodes [2 10]")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=WORKLOADS, help="[all]")
-    parser.add_argument("--seconds", type=int, default=2, help="the duration for each node and workload [2]")
-    parser.add_argument("--data-dir", type=pathlib.Path, default=programs.ROOT / "target/bench", help="a directory on a disk")
-    options = parser.parse_args()
-    if options.seconds < 1 or not all(0 <= delay <= 100 for delay in options.delays):
-        parser.error("--seconds must be at least 1, and --delays from 0 to 100")
-    options.caucus = options.caucus.resolve()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    parser.add_argument("--seconds", type=cli.positive, default=2, help="the duration for each node and workload [2]")
+
+
+def run(options: argparse.Namespace) -> int:
+    if not all(0 <= delay <= 100 for delay in options.delays):
+        raise cli.UsageError("--delays must be from 0 to 100")
     rows = [["round trip, ms", "workload", "etcd, ms", "Caucus, ms", "ratio", "with a preferred zone, ms", "ratio"]]
-    try:
-        options.data_dir.mkdir(parents=True, exist_ok=True)
-        for delay in options.delays:
-            with tempfile.TemporaryDirectory(prefix="latency-", dir=options.data_dir.resolve()) as folder:
-                hardware = machine.hardware(pathlib.Path(folder), {name: programs.version(name) for name in ("caucus", "etcd")})
-                machine.note(report.conditions(hardware))
-                rows += measure(options, pathlib.Path(folder), delay)
-    except (Failed, subprocess.SubprocessError, OSError) as error:
-        print(f"latency: {error}", file=sys.stderr)
-        return 1
+    for delay in options.delays:
+        with cli.scratch(options) as folder:
+            hardware = machine.hardware(folder, {name: binaries.version(name) for name in ("caucus", "etcd")})
+            machine.note(report.conditions(hardware))
+            rows += measure(options, folder, delay)
     print(report.plain(rows))
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -2,7 +2,6 @@
 
 import contextlib
 import dataclasses
-import json
 import pathlib
 import shutil
 import signal
@@ -10,10 +9,10 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 
-from cluster import COMMAND_TIMEOUT_S, Cluster
-from machine import note
-from systems import Failed, System, die_with_parent
-from targets import Measurement
+from bench import load
+from harness.cluster import COMMAND_TIMEOUT_S, Cluster
+from harness.machine import Measurement, note
+from harness.system import Failed, System
 
 PREFIX = "/registry"
 POD_BYTES = 10_000
@@ -39,41 +38,30 @@ class Store:
         """The size of the current values, uncompressed and without replication."""
         return self.count * self.value_bytes / 1e6
 
-    def arguments(self, operation: str, options: dict[str, object]) -> list[str]:
+    def arguments(self, operation: str, options: dict[str, object]) -> list[object]:
         options = {"keys": self.count, "key_prefix": self.prefix, "value_size": self.value_bytes, "page_size": PAGE_KEYS,
-                   "clients": 1, "warmup": 0, "duration": 0, "endpoints": ",".join(self.system.endpoints), **options}
-        words = [word for name, value in options.items() for word in (f"--{name.replace('_', '-')}", str(value))]
-        return [str(self.binary), "bench", "pods", "--operation", operation, "--output", "json", *words]
+                   "clients": 1, "warmup": 0, "duration": 0, **options}
+        words = [word for name, value in options.items() for word in (f"--{name.replace('_', '-')}", value)]
+        return ["pods", "--operation", operation, *words]
 
-    def run(self, operation: str, **options: object) -> Measurement:
-        """Runs `caucus bench pods`. Any failed request fails the measurement."""
-        done = subprocess.run(self.arguments(operation, options), capture_output=True, text=True,
-                              timeout=COMMAND_TIMEOUT_S, check=False)
-        if done.returncode:
-            raise Failed(f"{self.system.name}, {operation}: {done.stderr.strip()}")
-        measured: Measurement = json.loads(done.stdout)
-        return measured
+    def run(self, operation: str, endpoint: str = "", /, **options: object) -> Measurement:
+        """Runs `caucus bench pods` against one endpoint or all. Any failed request fails the measurement."""
+        endpoints = [endpoint] if endpoint else self.system.endpoints
+        return load.run(self.binary, endpoints, *self.arguments(operation, options), timeout_s=COMMAND_TIMEOUT_S)
 
     @contextlib.contextmanager
     def background(self, operation: str, **options: object) -> Iterator[Measurement]:
         """Runs a load during a block. The yielded report is filled in when the block ends; failures are part of it."""
         measured: Measurement = {}
         arguments = self.arguments(operation, {"duration": 2 * COMMAND_TIMEOUT_S, **options})
-        with subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-                              preexec_fn=die_with_parent) as load:  # noqa: PLW1509 - no threads run
-            try:
-                time.sleep(MARGIN_S)
-                yield measured
-                time.sleep(MARGIN_S)
-                load.send_signal(signal.SIGINT)
-                output, errors = load.communicate(timeout=COMMAND_TIMEOUT_S)
-            finally:
-                load.kill()
-        if not output:
-            raise Failed(f"{self.system.name}, {operation} in the background: {errors.strip()}")
-        measured |= json.loads(output)
+        with load.started(self.binary, self.system.endpoints, *arguments) as process:
+            time.sleep(MARGIN_S)
+            yield measured
+            time.sleep(MARGIN_S)
+            process.send_signal(signal.SIGINT)
+            measured |= load.result(process, COMMAND_TIMEOUT_S, check=False)
         if measured["errors"]:
-            note(f"  {operation} in the background: {errors.strip()}")
+            note(f"  {operation} in the background: {measured['errors']} errors, the first: {measured['first_error']}")
 
     def fill(self, first_key: int = 0) -> Measurement:
         """Writes the keys from `first_key` on, as fast as possible."""

@@ -1,7 +1,7 @@
-#!/usr/bin/env python3
 """Measures `caucus recover`: fills three nodes, kills them, recovers from one, restores the backup and compares all values.
 
-The exit code is 0 if the restored cluster has every value and the recovery stayed within its memory bound, and 1 otherwise.
+The data directory needs free space for six copies of the values. The exit code is 1 if the recovery exceeds its memory bound.
+A missing or wrong value is an error.
 """
 
 import argparse
@@ -11,19 +11,14 @@ import os
 import pathlib
 import random
 import shutil
-import signal
 import subprocess
-import sys
-import tempfile
 import time
 from typing import Any
 
-sys.dont_write_bytecode = True
-
-import programs  # noqa: E402 - dont_write_bytecode must be set first
-from cluster import Cluster  # noqa: E402 - dont_write_bytecode must be set first
-from systems import Failed  # noqa: E402 - dont_write_bytecode must be set first
-from targets import MEBIBYTE  # noqa: E402 - dont_write_bytecode must be set first
+from harness import cli
+from harness.cluster import Cluster
+from harness.machine import MEBIBYTE
+from harness.system import Failed
 
 PREFIX = "/recover/"
 DIRECTORIES = 100
@@ -36,13 +31,8 @@ def value(number: int, size: int) -> str:
     return base64.b64encode(random.Random(number).randbytes(size)).decode()[:size]
 
 
-def client(cluster: Cluster, *arguments: str) -> list[str]:
-    endpoints = ",".join(f"http://{endpoint}" for endpoint in cluster.endpoints)
-    return [str(cluster.binary), *arguments, "--timeout", "60", "--endpoints", endpoints]
-
-
 def fill(cluster: Cluster, count: int, size: int) -> None:
-    with subprocess.Popen(client(cluster, "kv", "import", "-"), stdin=subprocess.PIPE, stdout=subprocess.DEVNULL,
+    with subprocess.Popen(cluster.command_line("kv", "import", "-"), stdin=subprocess.PIPE, stdout=subprocess.DEVNULL,
                           text=True) as importer:
         assert importer.stdin
         for number in range(count):
@@ -77,7 +67,7 @@ def recover(binary: pathlib.Path, data: pathlib.Path, backup: pathlib.Path) -> t
 
 def verify(cluster: Cluster, count: int, size: int) -> None:
     missing = set(range(count))
-    with subprocess.Popen(client(cluster, "kv", "export", "--prefix", PREFIX), stdout=subprocess.PIPE) as exporter:
+    with subprocess.Popen(cluster.command_line("kv", "export", "--prefix", PREFIX), stdout=subprocess.PIPE) as exporter:
         assert exporter.stdout
         for line in exporter.stdout:
             item = json.loads(line)
@@ -114,24 +104,11 @@ def measure(options: argparse.Namespace, directory: pathlib.Path) -> int:
     return rss_bytes
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("caucus", type=pathlib.Path, help="the binary")
-    parser.add_argument("--values", type=int, default=150_000, help="the number of values")
-    parser.add_argument("--value-bytes", type=int, default=10_000, help="the size of a value")
-    parser.add_argument("--data-dir", type=pathlib.Path, default=programs.ROOT / "target/bench",
-                        help="a directory on a disk with free space for six copies of the values")
-    options = parser.parse_args()
-    options.caucus = options.caucus.resolve()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    try:
-        options.data_dir.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix="recover-", dir=options.data_dir.resolve()) as directory:
-            return int(measure(options, pathlib.Path(directory)) > RSS_MIB_MAX * MEBIBYTE)
-    except (Failed, OSError) as error:
-        print(f"recover: {error}", file=sys.stderr)
-        return 1
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--values", type=cli.positive, default=150_000, help="the number of values [150000]")
+    parser.add_argument("--value-bytes", type=cli.positive, default=10_000, help="the size of a value [10000]")
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def run(options: argparse.Namespace) -> int:
+    with cli.scratch(options) as directory:
+        return int(measure(options, directory) > RSS_MIB_MAX * MEBIBYTE)

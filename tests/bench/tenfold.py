@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Measures Caucus with the pods of Kubernetes' largest cluster, then with ten times as many.
 
-Each node has 2 GiB of memory. The exit code is 0 if all bounds hold, 1 if one is missed or a phase failed, and 2 if the
-run could not start.
+Each node has 2 GiB of memory. The results are also saved as tenfold.json in the data directory. The exit code is 1 if a bound
+is missed or a phase fails.
 """
 
 import argparse
@@ -11,20 +10,12 @@ import functools
 import json
 import pathlib
 import shutil
-import signal
-import sys
-import tempfile
 
-sys.dont_write_bytecode = True
-
-import machine  # noqa: E402 - dont_write_bytecode must be set first
-import pods  # noqa: E402 - dont_write_bytecode must be set first
-import programs  # noqa: E402 - dont_write_bytecode must be set first
-import report  # noqa: E402 - dont_write_bytecode must be set first
-from cluster import Cluster, setting  # noqa: E402 - dont_write_bytecode must be set first
-from report import Figure  # noqa: E402 - dont_write_bytecode must be set first
-from systems import Failed  # noqa: E402 - dont_write_bytecode must be set first
-from targets import MEBIBYTE, Measurement, Results  # noqa: E402 - dont_write_bytecode must be set first
+from bench import pods
+from bench.figures import Figure, Results, figure_table
+from harness import cli, machine, programs, report
+from harness.cluster import Cluster
+from harness.machine import MEBIBYTE, Measurement
 
 PHASES = ["points", "list", "compaction", "backup", "restart", "move"]
 GROWTH = 10
@@ -115,45 +106,24 @@ def figures(results: Results, phases: list[str]) -> list[Figure]:
             for what, phase, name, unit, bound, is_ratio in rows if phase in [*phases, "fill", "memory"]]
 
 
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
-    parser.add_argument("caucus", type=pathlib.Path, help="the binary")
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--pods", type=int, default=150_000, help="the smaller size [150000]")
-    parser.add_argument("--phases", default=",".join(PHASES), help="comma-separated phases [%(default)s]")
-    parser.add_argument("--set", action="append", default=[], type=setting, metavar="KEY=VALUE",
-                        help="a setting of the nodes (may be repeated)")
-    parser.add_argument("--data-dir", type=pathlib.Path, default=programs.ROOT / "target/bench",
-                        help="a directory on a disk, for the nodes and for tenfold.json")
+    cli.add_selection(parser, "--phases", PHASES)
+    cli.add_settings(parser, "the nodes")
     parser.add_argument("--write", action="store_true", help="update docs/operate/sizing.md")
-    options = parser.parse_args()
-    options.caucus, options.phases = options.caucus.resolve(), options.phases.split(",")
-    if unknown := set(options.phases) - set(PHASES):
-        parser.error(f"unknown phases: {', '.join(sorted(unknown))}")
+
+
+def run(options: argparse.Namespace) -> int:
     if options.pods < 10:
-        parser.error("--pods must be at least 10")
-    return options
-
-
-def main() -> int:
-    options = parse()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
-    try:
-        options.data_dir.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix="tenfold-", dir=options.data_dir.resolve()) as directory:
-            run = machine.hardware(pathlib.Path(directory), {"caucus": programs.version("caucus")})
-            results = measure(options, pathlib.Path(directory))
-    except (Failed, OSError) as error:
-        print(f"tenfold: {error}", file=sys.stderr)
-        return 2
+        raise cli.UsageError("--pods must be at least 10")
+    with cli.scratch(options) as directory:
+        hardware = machine.hardware(directory, {"caucus": programs.commit()})
+        results = measure(options, directory)
     rows = figures(results, options.phases)
-    table = report.figure_table(rows, f"{GROWTH * options.pods:,} pods", f"{options.pods:,} pods")
+    table = figure_table(rows, f"{GROWTH * options.pods:,} pods", f"{options.pods:,} pods")
     print(report.plain(table))
     if options.write:
         figures_only = [row[:4] for row in table]
         page = programs.ROOT / "docs/operate/sizing.md"
-        report.write_table(page, "tenfold", report.conditions(run, options.set), figures_only)
+        report.write_section(page, "tenfold", report.conditions(hardware, options.set), report.markdown(figures_only))
     return int(any(row.is_unmet() for row in rows))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,67 +1,38 @@
-#!/usr/bin/env python3
 """Shows whether the memory of a node grows with its request count when its metrics are never scraped.
 
-    tests/bench/unscraped CAUCUS [SECONDS]
-
-CAUCUS is the binary. One node serves reads for SECONDS, in several intervals, and its RSS is printed after each. `/metrics` is
-scraped once, at the very end. The first interval warms the caches and can be ignored.
+One node serves reads in several intervals, and its RSS is printed after each. `/metrics` is scraped once, at the very end.
+The first interval warms the caches and can be ignored.
 """
 
 import argparse
-import json
-import pathlib
-import re
-import subprocess
-import sys
-import tempfile
 
-sys.dont_write_bytecode = True
+from bench import load
+from harness import cli, machine
+from harness.cluster import ALL_ROLES, Cluster, dev_settings
+from harness.machine import MEBIBYTE
 
-import systems  # noqa: E402 - dont_write_bytecode must be set first
-
-PARTS = 6
+INTERVALS = 6
+MARGIN_S = 120
 
 
-def resident_mib(pid: int) -> float:
-    """Returns the RSS of a process."""
-    status = pathlib.Path(f"/proc/{pid}/status").read_text()
-    return int(re.findall(r"^VmRSS:\s+(\d+) kB", status, re.MULTILINE)[0]) / 1024
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("seconds", type=cli.positive, nargs="?", default=300, metavar="SECONDS", help="the duration [300]")
 
 
-def load(binary: pathlib.Path, endpoint: str, seconds: int, preload: bool) -> int:
-    """Runs a read load, and returns the number of completed requests."""
-    command = [str(binary), "bench", "get", "--endpoints", endpoint, "--clients", "64", "--keys", "100",
-               "--warmup", "0s", "--duration", f"{seconds}s", "-o", "json"]
-    report = subprocess.run(command + ([] if preload else ["--skip-preload"]), check=True, stdout=subprocess.PIPE)
-    rate: float = json.loads(report.stdout)["operations_per_s"]
-    return round(rate * seconds)
+def run(options: argparse.Namespace) -> int:
+    seconds, total = max(options.seconds // INTERVALS, 1), 0
+    reads = ["get", "--clients", 64, "--keys", 100, "--warmup", "0s", "--duration", f"{seconds}s"]
+    with (cli.scratch(options) as directory,
+          Cluster("caucus", directory, options.caucus, dev_settings(1), [ALL_ROLES]) as cluster):
+        def show(label: str) -> None:
+            print(f"{label:21}  {machine.rss_bytes(cluster.nodes[1].pid) / MEBIBYTE:7.1f} MiB", flush=True)
 
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("caucus", type=pathlib.Path)
-    parser.add_argument("seconds", type=int, nargs="?", default=300)
-    args = parser.parse_args()
-    binary = args.caucus.resolve()
-    with tempfile.TemporaryDirectory() as directory:
-        system = systems.System("unscraped", pathlib.Path(directory))
-        port = systems.free_port_row(2)
-        system.endpoints = [f"{systems.HOST}:{port}"]
-        try:
-            log = system.spawn("dev", [str(binary), "dev", "--nodes", "1", "--port", str(port), "--data-dir",
-                                       str(system.directory / "nodes")])
-            system.wait_until(lambda: re.search(r"^ready ", log.read_text("utf-8", "replace"), re.MULTILINE), log)
-            pid = int(re.findall(r"^node 1 pid (\d+) ", log.read_text(), re.MULTILINE)[0])
-            print(f"{0:>12,} requests  {resident_mib(pid):7.1f} MiB", flush=True)
-            total = 0
-            for part in range(PARTS):
-                total += load(binary, f"http://{system.endpoints[0]}", max(args.seconds // PARTS, 1), part == 0)
-                print(f"{total:>12,} requests  {resident_mib(pid):7.1f} MiB", flush=True)
-            systems.fetch(f"http://{system.endpoints[0]}/metrics")
-            print(f"after a scrape         {resident_mib(pid):7.1f} MiB")
-        finally:
-            system.stop()
-
-
-if __name__ == "__main__":
-    main()
+        show(f"{total:>12,} requests")
+        for interval in range(INTERVALS):
+            more = ["--skip-preload"] if interval else []
+            measured = load.run(options.caucus, cluster.endpoints, *reads, *more, timeout_s=seconds + MARGIN_S)
+            total += round(measured["operations_per_s"] * seconds)
+            show(f"{total:>12,} requests")
+        cluster.scrape()
+        show("after a scrape")
+    return 0

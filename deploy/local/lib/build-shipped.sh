@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # build-shipped.sh [--quick]: builds the release binary and prints its path.
 #
-# The build uses profile-guided optimization (PGO): it runs the workload of `tests/bench/compare` on an instrumented binary,
+# The build uses profile-guided optimization (PGO): it runs the workload of `tests/bench/run compare` on an instrumented binary,
 # then rebuilds with the recorded profile. `--quick` builds once, without PGO.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/setup.sh"
@@ -49,8 +49,8 @@ if [ ! -e "$profile" ]; then
     rm -rf "$counts" "$counting"/*.profdata
     load=0
     # The results of an instrumented binary are meaningless, so they are discarded.
-    tests/bench/compare --only caucus --parts protocols,scenarios --untuned --rounds 1 --duration 3 --warmup 0 \
-        --data-dir "$counting/data" --caucus "$program" >/dev/null || load=$?
+    tests/bench/run compare "$program" --only caucus --parts protocols,scenarios --untuned --rounds 1 --duration 3 --warmup 0 \
+        --data-dir "$counting/data" >/dev/null || load=$?
     # Exit code 1 only means that a performance target was missed.
     [ "$load" -le 1 ] || exit "$load"
     "$merge" merge --output "$profile.part" "$counts"

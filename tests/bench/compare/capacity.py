@@ -1,15 +1,15 @@
 """Searches for the largest Kubernetes cluster whose load a system sustains within all objectives."""
 
 import dataclasses
-import json
 import math
 import pathlib
 import subprocess
 from collections.abc import Sequence
 
-from report import Figure
-from systems import System
-from targets import Measurement, Results
+from bench import load
+from bench.figures import Figure, Results
+from harness.machine import Measurement
+from harness.system import Failed, System
 
 # The limit of `caucus bench kubernetes --nodes`.
 NODES_MAX = 200_000
@@ -58,19 +58,15 @@ class Search:
 def trial(binary: pathlib.Path, system: System, nodes: int, duration_s: float, warmup_s: float,
           more: Sequence[str] = ()) -> Measurement:
     """Runs the workload once. A run without a report, such as one whose preload fails, is a failed trial."""
-    command = [
-        str(binary), "bench", "kubernetes", "--nodes", str(nodes), "--output", "json",
-        "--endpoints", ",".join(system.endpoints), "--pids", ",".join(map(str, system.pids())),
-        "--duration", f"{duration_s * 1000:.0f}ms", "--warmup", f"{warmup_s * 1000:.0f}ms", *more]
+    arguments = ["kubernetes", "--nodes", nodes, "--pids", ",".join(map(str, system.pids())),
+                 "--duration", f"{duration_s * 1000:.0f}ms", "--warmup", f"{warmup_s * 1000:.0f}ms", *more]
     limit_s = duration_s + warmup_s + MARGIN_S + nodes * PRELOAD_S_PER_NODE
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=limit_s, check=False)
+        return load.run(binary, system.endpoints, *arguments, timeout_s=limit_s, check=False)
     except subprocess.TimeoutExpired:
         return {"nodes": nodes, "passed": False, "objectives": [], "error": f"no report after {limit_s:.0f} s"}
-    if not done.stdout:
-        return {"nodes": nodes, "passed": False, "objectives": [], "error": done.stderr.strip()}
-    measured: Measurement = json.loads(done.stdout)
-    return measured
+    except Failed as error:
+        return {"nodes": nodes, "passed": False, "objectives": [], "error": str(error)}
 
 
 def outcome(measured: Measurement) -> str:
@@ -91,9 +87,9 @@ def details(measured: Measurement) -> str:
     if "error" in measured:
         return ""
     latencies = [f"{one['name']} {one['latency_us']['p99'] / 1000:,.0f}" for one in measured["objectives"] if one["latency_us"]]
-    load, servers = (measured[name] / measured["duration_s"] for name in ("load_cpu_s", "server_cpu_s"))
+    generator, servers = (measured[name] / measured["duration_s"] for name in ("load_cpu_s", "server_cpu_s"))
     return (f"\n  p99 in ms: {', '.join(latencies)}, send delay {measured['send_delay_us']['p99'] / 1000:,.0f}; "
-            f"cores: servers {servers:.2f}, load generator {load:.2f}")
+            f"cores: servers {servers:.2f}, load generator {generator:.2f}")
 
 
 def figures(results: Results) -> list[Figure]:

@@ -4,21 +4,19 @@ import argparse
 import contextlib
 import dataclasses
 import functools
-import json
 import pathlib
 import shutil
 import statistics
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 
-import machine
-import pods
-from cluster import Cluster
-from pods import Store, latency_ms
-from report import Figure
-from systems import NODES, Etcd, Failed
-from targets import MEBIBYTE, Measurement, Results
+from bench import load, pods
+from bench.competitors import Etcd
+from bench.pods import Store, latency_ms
+from harness import machine
+from harness.cluster import Cluster
+from harness.machine import MEBIBYTE, Measurement
+from harness.system import NODES
 
 PODS = 150_000
 # Both systems run these phases, in turns. The fill always runs.
@@ -99,7 +97,7 @@ class Large:
             samples = []
             for endpoint in 3 * store.system.endpoints:
                 store.run("update")
-                samples.append(latency_ms(store.run(operation, page_size=page_keys, endpoints=endpoint), "max"))
+                samples.append(latency_ms(store.run(operation, endpoint, page_size=page_keys), "max"))
             return statistics.median(samples)
 
         return {"first_key_ms": median_ms("first-page", 1), "first_page_ms": median_ms("first-page", pods.PAGE_KEYS),
@@ -182,7 +180,8 @@ class Large:
     def measure_rebuild(self) -> Measurement:
         """A follower's replica of the pods' group is rebuilt on a new node."""
         self.discard_history()
-        node, home = self.cluster.join(), pods.home(self.cluster)
+        node, _ = self.cluster.join(*self.cluster.settings)
+        home = pods.home(self.cluster)
         arguments = ("group", "move-replica", home["group"], "--from", home["leader"] % NODES + 1, "--to", node, "--wait")
         return self.store.beside_writes(lambda: self.cluster.command(*arguments))
 
@@ -222,56 +221,7 @@ class Large:
 
     def overwrite(self, cluster: Cluster) -> int:
         """Overwrites keys for a second, and returns the number of bytes written."""
-        command = [str(self.binary), "bench", "put", "--target", "etcd-grpc", "--endpoints", ",".join(cluster.endpoints),
-                   "--keys", "100", "--directories", "1", "--value-size", str(pods.POD_BYTES), "--clients", "32",
-                   "--skip-preload", "--warmup", "0", "--duration", "1", "--output", "json"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
-        if done.returncode:
-            raise Failed(f"overwrites: {done.stderr.strip()}")
-        return int(json.loads(done.stdout)["operations"]) * pods.POD_BYTES
-
-
-def figures(results: Results) -> list[Figure]:
-    """The rows of the phases that have run."""
-    table = []
-
-    def value(phase: str, name: str, system: str = "caucus") -> float | None:
-        return results.get(f"large/{system}/{phase}", {}).get(name)
-
-    def add(phase: str, figure: Figure) -> None:
-        if any(f"large/{system}/{phase}" in results for system in ("caucus", "etcd")):
-            table.append(figure)
-
-    def to_etcd(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
-        add(phase, Figure(f"{what}, relative to etcd", unit, value(phase, name), bound, True, value(phase, name, "etcd")))
-
-    def alone(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
-        add(phase, Figure(what, unit, value(phase, name), bound))
-
-    def to_own(what: str, phase: str, name: str, baseline: str, unit: str, bound: str) -> None:
-        add(phase, Figure(what, unit, value(phase, name), bound, True, value(phase, baseline)))
-
-    to_etcd("first page of one pod", "page", "first_key_ms", "ms", "≤ 2")
-    to_etcd(f"first page of {pods.PAGE_KEYS} pods", "page", "first_page_ms", "ms", "≤ 2")
-    to_etcd("`count_only`", "page", "count_ms", "ms", "≤ 2")
-    to_etcd(f"all pods in pages of {pods.PAGE_KEYS}", "list", "seconds", "s", "≤ 0.7")
-    to_own(f"p99 of writes while {LISTERS} clients list, relative to none", "overload", "p99_ms", "p99_ms_alone", "ms", "≤ 3")
-    alone("failed writes during those lists", "overload", "failed_writes", "", "≤ 0")
-    alone("failed lists", "overload", "failed_lists", "", "≤ 0")
-    alone("pods listed by those clients", "overload", "listed_keys_per_s", "/s")
-    for state in ("uncompacted", "uncompacted_busy", "compacted", "compacted_busy"):
-        words = state.replace("_busy", ", during writes")
-        to_own(f"aged directory, relative to a new one, {words}", "age", f"{state}_ms", f"{state}_ms_new", "ms", "≤ 2")
-    to_etcd("creates", "fill", "creates_per_s", "/s")
-    to_etcd("disk writes per create and node", "fill", "kib_per_create", "KiB", "≤ 1")
-    to_etcd("disk space of a node after the fill", "fill", "disk_mib", "MiB")
-    to_etcd("pod updates with three watches", "update", "updates_per_s", "/s", "≥ 1.5")
-    to_etcd("peak RSS of a node after the updates", "update", "rss_mib_max", "MiB")
-    for what, phase in (("vnode move", "move"), ("replica rebuild", "rebuild"), ("restore", "restore")):
-        alone(what, phase, "mb_per_s", "MB/s", "≥ 40")
-    alone("backup", "backup", "mb_per_s", "MB/s")
-    to_own("disk space freed by compaction, relative to growth", "reclaim", "returned_mib", "grown_mib", "MiB", "≥ 0.75")
-    for what, phase in (("move", "move"), ("backup", "backup"), ("rebuild", "rebuild"), ("compaction", "reclaim")):
-        alone(f"slowest write during the {what}", phase, "slowest_write_ms", "ms", "≤ 500")
-        alone(f"failed writes during the {what}", phase, "failed_writes", "", "≤ 0")
-    return table
+        measured = load.run(self.binary, cluster.endpoints, "put", "--target", "etcd-grpc", "--keys", 100, "--directories", 1,
+                            "--value-size", pods.POD_BYTES, "--clients", 32, "--skip-preload", "--warmup", 0, "--duration", 1,
+                            timeout_s=300)
+        return int(measured["operations"]) * pods.POD_BYTES

@@ -5,14 +5,15 @@
 missed.
 """
 
-import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-Measurement = dict[str, Any]
-Results = dict[str, Measurement]
+from bench.figures import Results, Row, ratio
+from harness.machine import MEBIBYTE
+from harness.system import NODES
+
 # Looks up one figure by the name of its measurement. Returns None if it is missing.
-Figure = Callable[[str], float | None]
+Lookup = Callable[[str], float | None]
 
 FEW_GROUPS = 4
 MANY_GROUPS = 64
@@ -21,8 +22,6 @@ MEMORY_GROUPS = 6
 GRPC_WORKLOADS = ["put", "get", "txn", "txn2", "list", "lock"]
 LARGE_WORKLOADS = ["put", "get", "txn"]
 LARGE_VALUE_BYTES = 10_000
-MEBIBYTE = 1 << 20
-NODES = 3
 
 # The gRPC scenarios that go beyond single requests. Each name maps to the workload, the client count and the options.
 SCENARIOS: dict[str, tuple[str, int, list[str]]] = {
@@ -31,32 +30,6 @@ SCENARIOS: dict[str, tuple[str, int, list[str]]] = {
     "waiters": ("waiters", 1_000, []),
     "leases": ("leases", 100_000, []),
 }
-
-
-@dataclasses.dataclass
-class Row:
-    """One target."""
-
-    what: str
-    value: float | None
-    bound: float
-    at_least: bool
-    form: str
-
-    def reached(self) -> bool | None:
-        """Whether the target was reached, or None if it was not measured."""
-        if self.value is None:
-            return None
-        return self.value >= self.bound if self.at_least else self.value <= self.bound
-
-    def value_text(self) -> str:
-        return "-" if self.value is None else self.form.format(self.value)
-
-    def bound_text(self) -> str:
-        return ("≥ " if self.at_least else "≤ ") + self.form.format(self.bound)
-
-    def verdict(self) -> str:
-        return {None: "not measured", True: "reached", False: "NOT REACHED"}[self.reached()]
 
 
 # The workload, the minimum throughput ratio, and the display name.
@@ -69,7 +42,7 @@ RATES = [
     ("lock", 3, "lock and unlock")]
 
 
-def protocol_rows(rate: Figure, p99: Figure) -> list[Row]:
+def protocol_rows(rate: Lookup, p99: Lookup) -> list[Row]:
     """Compares both systems over gRPC with the same client and messages, and adds the Caucus HTTP API."""
     table = []
     for ours, words, workloads in (("caucus-grpc", "gRPC", ("put", "get", "txn", "txn2", "list", "lock")),
@@ -84,7 +57,7 @@ def protocol_rows(rate: Figure, p99: Figure) -> list[Row]:
     return table
 
 
-def large_rows(rate: Figure, p99: Figure) -> list[Row]:
+def large_rows(rate: Lookup, p99: Lookup) -> list[Row]:
     """Values of 10 KB over gRPC: Caucus must not be slower than etcd."""
     table = []
     for workload, _, what in RATES:
@@ -120,11 +93,6 @@ def scenario_rows(field: Callable[..., float | None]) -> list[Row]:
     slower = ratio(leases("write_p99_us_while_ending"), leases("write_p99_us_before"))
     table.append(Row("p99 of writes during that expiry, relative to before", slower, 2, False, "{:.2f} ×"))
     return table
-
-
-def ratio(numerator: float | None, denominator: float | None) -> float | None:
-    """Returns the ratio, or None if either value is missing."""
-    return numerator / denominator if numerator is not None and denominator else None
 
 
 def rows(results: Results) -> list[Row]:

@@ -1,4 +1,4 @@
-// CoreDNS with only the plugins that tests/bench/dns configures, which shortens the build.
+// CoreDNS with only the plugins that tests/bench/dns.py configures, which shortens the build.
 package main
 
 import (

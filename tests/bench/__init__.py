@@ -1,0 +1,10 @@
+"""The benchmarks. `run` lists the modules that are its subcommands, and these modules support them:
+
+binaries     downloads and builds the servers
+competitors  starts etcd and ZooKeeper
+delay        delays the links between nodes
+figures      measured values and their bounds
+load         runs the load generator
+pods         operations on a large store of pods
+profiles     CPU profiles
+"""

@@ -1,0 +1,1 @@
+"""The benchmark `compare`. `command` is its entry point."""

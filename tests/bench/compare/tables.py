@@ -1,0 +1,119 @@
+"""The tables of the comparison, for the terminal and the documentation."""
+
+from typing import Any
+
+from bench import pods
+from bench.compare import large
+from bench.figures import Figure, Results, Row
+from harness.machine import Measurement
+from harness.report import markdown
+
+DISTURBED_CORES = 0.2
+
+
+def disturbance(measured: Measurement) -> float:
+    """Cores that neither the servers nor the load generator used."""
+    cores: float = (measured.get("servers") or {}).get("others_cpu_s", 0) / measured["duration_s"]
+    return cores
+
+
+def measured_table(results: Results) -> list[list[str]]:
+    """Returns a table with one row per measurement."""
+    lines = [["system / workload", "clients", "ops/s", "p50 ms", "p99 ms", "errors",
+              "server CPU µs/op", "peak RSS MiB", "other CPU"]]
+    for name, measured in results.items():
+        if "latency_us" not in measured:
+            continue
+        latency, servers = measured["latency_us"], measured.get("servers") or {}
+        lines.append([
+            name, str(measured["clients"]), f"{measured['operations_per_s']:,.0f}",
+            f"{latency['p50'] / 1000:.1f}", f"{latency['p99'] / 1000:.1f}", str(measured["errors"]),
+            f"{servers.get('cpu_us_per_operation', 0):.0f}",
+            f"{servers.get('rss_bytes_max', 0) / (1 << 20):.0f}",
+            f"{disturbance(measured):.2f}"])
+    return lines
+
+
+def target_table(rows: list[Row]) -> list[list[str]]:
+    """Returns a table with one row per target."""
+    lines = [["target", "measured", "bound", ""]]
+    return lines + [[row.what, row.value_text(), row.bound_text(), row.verdict()] for row in rows]
+
+
+def summary_table(rows: list[Row]) -> list[list[str]]:
+    """The measured figures, without the project's targets."""
+    return [["figure", "measured"], *([row.what, row.value_text()] for row in rows)]
+
+
+def profile_table(results: Results) -> list[list[str]]:
+    """Returns a table with one row per component and one column per workload, or an empty one without profiles."""
+    columns = {name: result["shares"] for name, result in results.items() if "shares" in result}
+    parts = dict.fromkeys(part for shares in columns.values() for part in shares)
+    lines = [[part, *(f"{100 * shares[part]:.0f}" for shares in columns.values())] for part in parts]
+    return [["% of all cores", *columns], *lines] if lines else []
+
+
+def results_section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
+    """The generated part of docs/reference/benchmarks.md."""
+    versions = ", ".join(f"{name} {version}" for name, version in run["versions"].items())
+    how = f"""\
+| | |
+| --- | --- |
+| versions | {versions}, on {run["date"]} |
+| machine | {run["cores"]} cores and {run["memory_gib"]} GiB of memory for the servers and the load generator together |
+| disk | a synced 4 KiB write takes {run["sync_ms_p50"]:.2f} ms at the median, {run["sync_ms_p99"]:.2f} ms at p99 |
+| servers | three nodes on loopback, all systems running and loaded in turns, each with its default durability |
+| clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes by default |
+| connections | one per client for HTTP and ZooKeeper; {run["grpc_connections"]} shared by all clients for gRPC |
+| time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
+| measured only once | leases, memory, groups and profiles |
+| reads | linearizable in etcd and Caucus; served from the connected server's local state in ZooKeeper |"""
+    summary, measurements = markdown(summary_table(rows)), markdown(measured_table(results))
+    return f"{how}\n\n### Summary\n\n{summary}\n\n### Measurements\n\n{measurements}"
+
+
+def large_figures(results: Results) -> list[Figure]:
+    """The rows of the part `large`, for the phases that have run."""
+    table = []
+
+    def value(phase: str, name: str, system: str = "caucus") -> float | None:
+        return results.get(f"large/{system}/{phase}", {}).get(name)
+
+    def add(phase: str, figure: Figure) -> None:
+        if any(f"large/{system}/{phase}" in results for system in ("caucus", "etcd")):
+            table.append(figure)
+
+    def to_etcd(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
+        add(phase, Figure(f"{what}, relative to etcd", unit, value(phase, name), bound, True, value(phase, name, "etcd")))
+
+    def alone(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
+        add(phase, Figure(what, unit, value(phase, name), bound))
+
+    def to_own(what: str, phase: str, name: str, baseline: str, unit: str, bound: str) -> None:
+        add(phase, Figure(what, unit, value(phase, name), bound, True, value(phase, baseline)))
+
+    to_etcd("first page of one pod", "page", "first_key_ms", "ms", "≤ 2")
+    to_etcd(f"first page of {pods.PAGE_KEYS} pods", "page", "first_page_ms", "ms", "≤ 2")
+    to_etcd("`count_only`", "page", "count_ms", "ms", "≤ 2")
+    to_etcd(f"all pods in pages of {pods.PAGE_KEYS}", "list", "seconds", "s", "≤ 0.7")
+    to_own(f"p99 of writes while {large.LISTERS} clients list, relative to none",
+           "overload", "p99_ms", "p99_ms_alone", "ms", "≤ 3")
+    alone("failed writes during those lists", "overload", "failed_writes", "", "≤ 0")
+    alone("failed lists", "overload", "failed_lists", "", "≤ 0")
+    alone("pods listed by those clients", "overload", "listed_keys_per_s", "/s")
+    for state in ("uncompacted", "uncompacted_busy", "compacted", "compacted_busy"):
+        words = state.replace("_busy", ", during writes")
+        to_own(f"aged directory, relative to a new one, {words}", "age", f"{state}_ms", f"{state}_ms_new", "ms", "≤ 2")
+    to_etcd("creates", "fill", "creates_per_s", "/s")
+    to_etcd("disk writes per create and node", "fill", "kib_per_create", "KiB", "≤ 1")
+    to_etcd("disk space of a node after the fill", "fill", "disk_mib", "MiB")
+    to_etcd("pod updates with three watches", "update", "updates_per_s", "/s", "≥ 1.5")
+    to_etcd("peak RSS of a node after the updates", "update", "rss_mib_max", "MiB")
+    for what, phase in (("vnode move", "move"), ("replica rebuild", "rebuild"), ("restore", "restore")):
+        alone(what, phase, "mb_per_s", "MB/s", "≥ 40")
+    alone("backup", "backup", "mb_per_s", "MB/s")
+    to_own("disk space freed by compaction, relative to growth", "reclaim", "returned_mib", "grown_mib", "MiB", "≥ 0.75")
+    for what, phase in (("move", "move"), ("backup", "backup"), ("rebuild", "rebuild"), ("compaction", "reclaim")):
+        alone(f"slowest write during the {what}", phase, "slowest_write_ms", "ms", "≤ 500")
+        alone(f"failed writes during the {what}", phase, "failed_writes", "", "≤ 0")
+    return table

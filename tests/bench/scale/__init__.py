@@ -1,0 +1,1 @@
+"""The benchmark `scale`. `command` is its entry point."""

@@ -1,0 +1,1 @@
+"""The benchmark `split`. `command` is its entry point."""
