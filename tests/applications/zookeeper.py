@@ -1,12 +1,8 @@
-#!/usr/bin/env python3
-"""Runs Flink, SolrCloud and Kafka with SASL on the ZooKeeper port of three Caucus nodes, through an idle minute and node kills.
+"""Runs Flink, SolrCloud and Kafka with SASL on the ZooKeeper port, through an idle minute and node kills.
 
-    tests/bench/zookeeper-programs CAUCUS [--programs flink,solr,kafka]
-
-CAUCUS is the binary. The programs share one cluster on loopback. Each must keep its connections while it is idle, and must keep
-its sessions and complete work while each node is killed in turn. Two nodes are then killed at once, and the programs must work
-again after the quorum returns; Flink must then recover its job in new processes. The script requires a JDK and Maven, and exits
-with 1 if a check fails. A failed run keeps its logs.
+The programs share three nodes. Each must keep its connections while it is idle, and must keep its sessions and complete work
+while each node is killed in turn. Two nodes are then killed at once, and the programs must work again after the quorum returns;
+Flink must then recover its job in new processes. The test requires a JDK and Maven. A failed run keeps its logs.
 """
 
 import argparse
@@ -14,17 +10,14 @@ import contextlib
 import functools
 import pathlib
 import shutil
-import sys
 import tempfile
 import time
 from collections.abc import Callable
 
-sys.dont_write_bytecode = True
-
-import programs  # noqa: E402 - dont_write_bytecode must be set first
-from applications import SASL_PASSWORD, SASL_USER, Application, Flink, Kafka, Solr  # noqa: E402
-from cluster import Cluster  # noqa: E402
-from systems import HOST, NODES, Failed, free_ports  # noqa: E402
+from applications.zookeeper_clients import SASL_PASSWORD, SASL_USER, Application, Flink, Kafka, Solr
+from harness import cli, programs
+from harness.cluster import Cluster
+from harness.system import NODES, Failed
 
 APPLICATIONS: dict[str, type[Application]] = {"flink": Flink, "solr": Solr, "kafka": Kafka}
 IDLE_S = 60
@@ -32,31 +25,16 @@ IDLE_S = 60
 OUTAGE_S = 20
 
 
-class Ensemble(Cluster):
-    """A cluster whose nodes serve the ZooKeeper protocol."""
-
-    def __init__(self, directory: pathlib.Path, binary: pathlib.Path) -> None:
-        super().__init__("caucus", directory, binary, ["balance.auto=true", f"node.memory_bytes={1 << 30}"])
-        self.zookeeper = [f"{HOST}:{port}" for port in free_ports(NODES)]
-
-    def launch(self, node: int) -> None:
-        log = self.directory / f"n{node}.log"
-        if log.exists():
-            log.rename(log.with_stem(f"n{node}-until-{time.strftime('%H%M%S')}"))
-        self.spawn(f"n{node}", [str(self.binary), "server", "--config", f"n{node}.toml", *self.settings,
-                                "--set", f"listen.zookeeper={self.zookeeper[node - 1]}"])
-        self.nodes[node] = self.processes[-1]
-
-    def add_sasl_user(self) -> None:
-        password = self.directory / "password"
-        password.write_text(SASL_PASSWORD)
-        self.command("user", "set", SASL_USER, "--sasl", "--new-password-from", password)
+def add_sasl_user(cluster: Cluster) -> None:
+    password = cluster.directory / "password"
+    password.write_text(SASL_PASSWORD)
+    cluster.command("user", "set", SASL_USER, "--sasl", "--new-password-from", password)
 
 
 class Scenario:
     """The phases of a run. A failed check is counted, and the run continues."""
 
-    def __init__(self, cluster: Ensemble, applications: list[Application]) -> None:
+    def __init__(self, cluster: Cluster, applications: list[Application]) -> None:
         self.cluster = cluster
         self.applications = applications
         self.failures = 0
@@ -135,46 +113,38 @@ def kept_sessions(application: Application, before: list[str]) -> str:
     return f"no new session; reconnections: {len(after) - len(before)}"
 
 
-def run(binary: pathlib.Path, names: list[str], directory: pathlib.Path) -> int:
-    """Returns the number of failed checks."""
+def count_failures(binary: pathlib.Path, names: list[str], directory: pathlib.Path) -> int:
     programs.need("javac", "a JDK is required to run the programs")
     with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(Ensemble(directory, binary))
+        settings = ["balance.auto=true", f"node.memory_bytes={1 << 30}"]
+        cluster = stack.enter_context(Cluster("caucus", directory, binary, settings, protocols=["zookeeper"]))
         if "kafka" in names:
-            cluster.add_sasl_user()
+            add_sasl_user(cluster)
         applications = []
         for name in names:
-            applications.append(stack.enter_context(APPLICATIONS[name](directory, cluster.zookeeper)))
+            applications.append(stack.enter_context(APPLICATIONS[name](directory, cluster.listeners["zookeeper"])))
             print(f"started {name} {applications[-1].version}", flush=True)
         scenario = Scenario(cluster, applications)
         scenario.run()
         return scenario.failures
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("caucus", type=pathlib.Path)
-    parser.add_argument("--programs", default=",".join(APPLICATIONS), help="comma-separated; the default is %(default)s")
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    cli.add_selection(parser, "--programs", APPLICATIONS)
     parser.add_argument("--keep", action="store_true", help="keep the logs and data of a successful run too")
-    args = parser.parse_args()
-    names = list(dict.fromkeys(args.programs.split(",")))
-    if unknown := [name for name in names if name not in APPLICATIONS]:
-        parser.error(f"unknown program {unknown[0]!r}; the programs are {', '.join(APPLICATIONS)}")
-    if not args.caucus.is_file():
-        parser.error(f"{args.caucus} is not a file")
-    directory = pathlib.Path(tempfile.mkdtemp(prefix="caucus-zookeeper-programs-"))
+
+
+def run(options: argparse.Namespace) -> int:
+    options.data_dir.mkdir(parents=True, exist_ok=True)
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="zookeeper-", dir=options.data_dir.resolve()))
     try:
-        failures = run(args.caucus.resolve(), names, directory)
+        if failures := count_failures(options.caucus, options.programs, directory):
+            raise Failed(f"failed checks: {failures}")
     except Failed as failure:
-        sys.exit(f"error: {failure}\nlogs: {directory}")
-    if failures:
-        sys.exit(f"failed checks: {failures}\nlogs: {directory}")
+        raise Failed(f"{failure}\nlogs: {directory}") from failure
     print("all checks passed")
-    if args.keep:
+    if options.keep:
         print(f"logs: {directory}")
     else:
         shutil.rmtree(directory)
-
-
-if __name__ == "__main__":
-    main()
+    return 0

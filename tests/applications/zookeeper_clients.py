@@ -14,8 +14,8 @@ import zipfile
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
-import programs
-from systems import HOST, Failed, System, fetch, free_ports
+from harness import programs
+from harness.system import HOST, Failed, System, fetch, free_ports
 
 SOURCES = programs.ROOT / "tests/clients/java"
 JAVA = ("nice", "-n", "5", "java", "-Xmx384m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData",

@@ -1,7 +1,6 @@
 """A background load of cross-group transfers that checks atomicity and durability while nodes restart."""
 
 import base64
-import http.client
 import json
 import random
 import threading
@@ -10,7 +9,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Self
 
-import systems
+from harness.system import REQUEST_ERRORS, Failed
 
 ACCOUNTS = 16
 BALANCE = 100
@@ -67,12 +66,12 @@ class Transfers:
             pair = response["response_range"]["kvs"][0]
             balance, changes = map(int, base64.b64decode(pair["value"]).split())
             if int(pair["version"]) != changes + 1:
-                raise systems.Failed(f"an account has version {pair['version']} after {changes} transfers")
+                raise Failed(f"an account has version {pair['version']} after {changes} transfers")
             accounts.append((balance, changes, pair["mod_revision"]))
         if sum(balance for balance, _, _ in accounts) != ACCOUNTS * BALANCE:
-            raise systems.Failed(f"a snapshot contains half of a transfer: {accounts}")
+            raise Failed(f"a snapshot contains half of a transfer: {accounts}")
         if sum(changes for _, changes, _ in accounts) < 2 * acknowledged:
-            raise systems.Failed(f"a snapshot lacks some of the {acknowledged} acknowledged transfers")
+            raise Failed(f"a snapshot lacks some of the {acknowledged} acknowledged transfers")
         return accounts
 
     def run(self, client: int) -> None:
@@ -81,7 +80,7 @@ class Transfers:
             endpoint = choices.choice(self.endpoints)
             try:
                 accounts = self.audit(endpoint)
-            except (OSError, http.client.HTTPException):
+            except REQUEST_ERRORS:
                 continue
             request: dict[str, list[object]] = {"compare": [], "success": []}
             for number, amount in zip(choices.sample(range(ACCOUNTS), 2), (-1, 1), strict=True):
@@ -90,7 +89,7 @@ class Transfers:
                 request["success"].append(put(account(number), balance + amount, changes + 1))
             try:
                 self.acknowledged[client] += bool(self.txn(request, endpoint).get("succeeded"))
-            except (OSError, http.client.HTTPException):
+            except REQUEST_ERRORS:
                 self.unknown[client] += 1
 
     def await_progress(self) -> None:
@@ -101,7 +100,7 @@ class Transfers:
                 if client.done():
                     client.result()
             if time.monotonic() > deadline:
-                raise systems.Failed(f"a client has not committed a transfer for {PROGRESS_WITHIN_S} s")
+                raise Failed(f"a client has not committed a transfer for {PROGRESS_WITHIN_S} s")
             time.sleep(PAUSE_S)
 
     def finish(self) -> str:
@@ -112,5 +111,5 @@ class Transfers:
         acknowledged, unknown = sum(self.acknowledged), sum(self.unknown)
         for endpoint in self.endpoints:
             if sum(changes for _, changes, _ in self.audit(endpoint)) > 2 * (acknowledged + unknown):
-                raise systems.Failed("more transfers were applied than were acknowledged or interrupted")
+                raise Failed("more transfers were applied than were acknowledged or interrupted")
         return f"all {acknowledged} acknowledged transfers are intact; {unknown} more got an error or no response"

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- This POM builds nothing. It pins the Solr version for tests/bench/zookeeper-programs, and the Jetty that Solr ships. -->
+<!-- This POM builds nothing. It pins the Solr version for tests/applications/run zookeeper, and the Jetty that Solr ships. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>caucus</groupId>

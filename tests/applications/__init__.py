@@ -1,0 +1,1 @@
+"""Tests that run real applications on Caucus. Each is a subcommand of `run`."""

@@ -1,0 +1,1 @@
+"""The test of a rolling upgrade between two binaries."""

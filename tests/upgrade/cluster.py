@@ -1,0 +1,98 @@
+"""A cluster of two releases, with the keys and the pods that must survive the upgrade."""
+
+import base64
+import hashlib
+import json
+import subprocess
+import urllib.error
+import urllib.request
+from typing import Any
+
+from harness.cluster import Cluster, dev_settings
+from harness.system import NODES, Failed
+
+GROUPS = 4
+KEYS = 50
+PODS_PER_TXN = 50
+
+
+class MixedCluster(Cluster):
+    """A cluster whose nodes run either of two releases. A node restarts with the current `binary`."""
+
+    keys = 0
+    pods = 0
+    first_pods_revision = 0
+
+    def configure(self, node: int) -> None:
+        """The old release writes all of its fields into the file, so the new release must accept each of them."""
+        super().configure(node)
+        settings = [word for setting in (*dev_settings(), f"cluster.groups={GROUPS}") for word in ("--set", setting)]
+        command = [str(self.binary), "config", "check", "--config", str(self.config_file(node)), *settings]
+        self.config_file(node).write_bytes(subprocess.check_output(command, cwd=self.directory))
+
+    def settings_of(self, node: int) -> list[str]:
+        """The file is complete, and an old release may not know the harness's default settings."""
+        return []
+
+    def ask(self, node: int, method: str, path: str, body: str | None = None) -> tuple[int, str]:
+        data = None if body is None else body.encode()
+        request = urllib.request.Request(
+            f"http://{self.endpoints[node - 1]}{path}", data, {"content-type": "application/json"}, method=method)
+        try:
+            with urllib.request.urlopen(request, timeout=10) as answer:
+                return answer.status, answer.read().decode()
+        except urllib.error.HTTPError as error:
+            return error.code, error.read().decode()
+
+    def write(self) -> None:
+        for number in range(self.keys, self.keys + KEYS):
+            status, text = self.ask(1 + number % NODES, "PUT", key(number), str(number))
+            if status not in {200, 201}:
+                raise Failed(f"a write was rejected: {text}")
+        self.keys += KEYS
+
+    def read(self) -> None:
+        for node in range(1, NODES + 1):
+            for number in range(self.keys):
+                status, text = self.ask(node, "GET", key(number))
+                if status != 200 or json.loads(text)["value"] != number:
+                    raise Failed(f"node {node} answers {status} {text}, not {number}")
+
+    def etcd(self, node: int, call: str, request: object) -> dict[str, Any]:
+        status, text = self.ask(node, "POST", f"/v3/kv/{call}", json.dumps(request))
+        if status != 200:
+            raise Failed(f"node {node} refuses {call}: {text}")
+        response: dict[str, Any] = json.loads(text)
+        return response
+
+    def write_pods(self, pods: int, version: int) -> int:
+        """Writes a version of all pods; returns the last revision."""
+        self.pods, revision = pods, 0
+        for first in range(0, pods, PODS_PER_TXN):
+            numbers = range(first, min(pods, first + PODS_PER_TXN))
+            puts = [{"requestPut": {"key": pod_key(number), "value": pod(number, version)}} for number in numbers]
+            revision = int(self.etcd(1, "txn", {"success": puts})["header"]["revision"])
+        return revision
+
+    def read_pods(self, node: int) -> None:
+        """Checks the current and the previous version of all pods."""
+        for version, revision in ((2, 0), (1, self.first_pods_revision)):
+            for first in range(0, self.pods, 500):
+                numbers = range(first, min(self.pods, first + 500))
+                request = {"key": pod_key(first), "range_end": pod_key(numbers.stop), "revision": revision}
+                values = [pair["value"] for pair in self.etcd(node, "range", request).get("kvs", [])]
+                if values != [pod(number, version) for number in numbers]:
+                    raise Failed(f"node {node} has lost version {version} of a pod in the page starting at {first}")
+
+
+def key(number: int) -> str:
+    return f"/v1/kv/%2Fd{number % 7}%2Fk{number}"
+
+
+def pod_key(number: int) -> str:
+    return base64.b64encode(f"/registry/pods/{number:08}".encode()).decode()
+
+
+def pod(number: int, version: int) -> str:
+    """10 KB that compress 4:1."""
+    return base64.b64encode(hashlib.shake_128(f"{number} {version}".encode()).digest(2500) * 4).decode()

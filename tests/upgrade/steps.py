@@ -1,0 +1,78 @@
+"""The steps of the upgrade, and the checks after each."""
+
+import json
+import pathlib
+import signal
+import subprocess
+import time
+
+from harness.system import Failed
+from upgrade.cluster import MixedCluster
+from upgrade.transfers import Transfers
+
+REFUSED_WITHIN_S = 30
+SETUP = 2
+KILLS = 2
+SEPARATE_VALUES_LEVEL = 7
+CONVERTED_WITHIN_S = 600
+
+
+def convert(cluster: MixedCluster) -> None:
+    """Kills all nodes during the conversion, then writes until it is complete."""
+    deadline = time.monotonic() + CONVERTED_WITHIN_S
+    for _ in range(KILLS):
+        while cluster.metric("caucus_shard_conversion_steps_total") < 20 and time.monotonic() < deadline:
+            cluster.write()
+        remaining = cluster.metric("caucus_shard_unconverted_bytes")
+        if not remaining:
+            raise Failed("no conversion is running; use more pods")
+        nodes = list(cluster.nodes)
+        for node in nodes:
+            cluster.kill(node)
+        print(f"killed all nodes with about {remaining / 1e6:.0f} MB left to convert", flush=True)
+        cluster.restart(*nodes)
+    while cluster.metric("caucus_shard_unconverted_bytes") or not cluster.metric("caucus_shard_conversion_steps_total"):
+        if time.monotonic() > deadline:
+            raise Failed("the conversion did not finish in time")
+        cluster.write()
+    print("the conversion is complete", flush=True)
+
+
+def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: pathlib.Path, pods: int) -> None:
+    old_level = json.loads(cluster.ask(1, "GET", "/v1/cluster")[1]).get("level", 1)
+    cluster.write()
+    cluster.first_pods_revision = cluster.write_pods(pods, 1)
+    cluster.write_pods(pods, 2)
+    for node in sorted(cluster.nodes):
+        # Upgrade, roll back, and upgrade again.
+        for binary in (new, old, new):
+            cluster.kill(node, signal.SIGTERM)
+            cluster.binary = binary
+            cluster.restart(node)
+            cluster.write()
+            cluster.read()
+            load.await_progress()
+        print(f"node {node} runs the new release; rollback verified", flush=True)
+    status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
+    if status != 200:
+        raise Failed(f"the upgrade did not finish: {text}")
+    print(f"the cluster is at level {json.loads(text)['level']}", flush=True)
+    if old_level < SEPARATE_VALUES_LEVEL:
+        convert(cluster)
+    cluster.write()
+    status, text = cluster.ask(3, "GET", "/v1/times")
+    if status != 200 or not json.loads(text)["marks"]:
+        raise Failed(f"the revisions have no times: {text}")
+    cluster.kill(3, signal.SIGTERM)
+    command = [str(old), "server", "--config", str(cluster.config_file(3))]
+    refused = subprocess.run(command, cwd=cluster.directory, capture_output=True, text=True, timeout=REFUSED_WITHIN_S,
+                             check=False)
+    if refused.returncode != SETUP:
+        raise Failed(f"the old release did not reject the new release's data: {refused.stderr}")
+    print(refused.stderr.splitlines()[-1])
+    cluster.restart(3)
+    cluster.read()
+    cluster.read_pods(3)
+    load.await_progress()
+    print(load.finish())
+    print(f"all {cluster.keys} keys and both versions of {pods} pods are intact")
