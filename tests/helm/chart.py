@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks the Helm chart without a cluster: `helm lint`, the rendered manifests, invalid values and the plain manifests."""
 
 import argparse
@@ -12,7 +11,7 @@ from collections.abc import Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/caucus"
-VALUES = sorted((ROOT / "tests/bench/helm-values").glob("*.yaml"))
+VALUES = sorted((ROOT / "tests/helm/values").glob("*.yaml"))
 OPTIONS = ("--kube-version", "1.31.0")
 
 # Each invalid setting, and a part of its error.
@@ -111,7 +110,7 @@ def main() -> int:
         errors = [*check_plain_manifests(), *check_valid(helm, options.validator, pathlib.Path(directory))]
     errors += check_invalid(helm)
     for error in errors:
-        print(f"helm-lint: {error}", file=sys.stderr)
+        print(f"chart: {error}", file=sys.stderr)
     return 1 if errors else 0
 
 

@@ -1,6 +1,5 @@
 """A Kubernetes control plane on loopback: a real API server, stored in Caucus, and the real workload controllers."""
 
-import http.client
 import json
 import pathlib
 import secrets
@@ -10,9 +9,9 @@ import urllib.error
 import urllib.request
 from typing import Any
 
-from systems import HOST, System, free_port_row, free_ports
+from harness.cluster import Cluster
+from harness.system import HOST, REQUEST_ERRORS, System, free_ports
 
-REQUEST_ERRORS = (OSError, http.client.HTTPException)
 CONTROLLERS = "statefulset,job,garbagecollector,disruption,pvc-protection"
 CUSTOM_RESOURCES = (("cert-manager.io", "Certificate"), ("monitoring.coreos.com", "ServiceMonitor"),
                     ("monitoring.coreos.com", "PrometheusRule"))
@@ -21,19 +20,19 @@ CUSTOM_RESOURCES = (("cert-manager.io", "Certificate"), ("monitoring.coreos.com"
 class ControlPlane(System):
     """`definitions` are the files of real CustomResourceDefinitions. Without them, custom resources have no schema."""
 
-    def __init__(self, directory: pathlib.Path, caucus: pathlib.Path, binaries: pathlib.Path,
+    def __init__(self, directory: pathlib.Path, store: Cluster, binaries: pathlib.Path,
                  definitions: list[pathlib.Path]) -> None:
         super().__init__("control-plane", directory)
-        self.caucus, self.binaries, self.definitions = caucus, binaries, definitions
+        self.store, self.binaries, self.definitions = store, binaries, definitions
         self.token = secrets.token_hex()
         self.kubeconfig = self.directory / "kubeconfig"
         self.url = f"https://{HOST}:{free_ports(1)[0]}"
         self.context: ssl.SSLContext | None = None
 
     def start(self) -> None:
-        store = free_port_row(3)
-        self.spawn("store", [str(self.caucus), "dev", "--nodes", "1", "--port", str(store), "--data-dir", "store"])
-        for command in ([str(self.caucus), "cert", "--dir", "certs"], ["openssl", "genrsa", "-out", "accounts.key", "2048"]):
+        self.directory.mkdir(parents=True, exist_ok=True)
+        for command in ([str(self.store.binary), "cert", "--dir", "certs"],
+                        ["openssl", "genrsa", "-out", "accounts.key", "2048"]):
             subprocess.run(command, cwd=self.directory, capture_output=True, check=True)
         self.context = ssl.create_default_context(cafile=self.directory / "certs/ca.crt")
         (self.directory / "tokens.csv").write_text(f"{self.token},test,test,system:masters\n")
@@ -45,7 +44,7 @@ class ControlPlane(System):
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}]}))
         log = self.spawn("kube-apiserver", [
             str(self.binaries / "kube-apiserver"), f"--bind-address={HOST}", f"--advertise-address={HOST}",
-            f"--secure-port={self.url.rsplit(':', 1)[1]}", f"--etcd-servers=http://{HOST}:{store}",
+            f"--secure-port={self.url.rsplit(':', 1)[1]}", f"--etcd-servers=http://{self.store.endpoints[0]}",
             "--tls-cert-file=certs/node.crt", "--tls-private-key-file=certs/node.key", "--token-auth-file=tokens.csv",
             "--authorization-mode=RBAC", "--service-account-key-file=accounts.key",
             "--service-account-signing-key-file=accounts.key", f"--service-account-issuer=https://{HOST}",

@@ -19,8 +19,8 @@ import time
 import traceback
 from typing import Any, Self
 
-from control_plane import REQUEST_ERRORS, ControlPlane
-from systems import Failed, fetch
+from harness.system import REQUEST_ERRORS, Failed, fetch
+from helm.control_plane import ControlPlane
 
 # The programs of the image that the chart's scripts may use.
 IMAGE_PROGRAMS = ("bash", "getent", "mv", "rm", "sed", "sleep")

@@ -1,31 +1,20 @@
-#!/usr/bin/env python3
-"""Installs, scales and upgrades the Helm chart on a real API server, with real nodes under a write load.
-
-The real StatefulSet, Job and disruption controllers manage the pods, and `kubelet.py` runs them as processes on loopback.
-The exit code is 0 if every step behaves as documented and no write fails or is lost, and 1 otherwise.
-"""
+"""The parts of the test. Each has its own namespace and release."""
 
 import argparse
 import json
 import pathlib
-import signal
-import subprocess
-import sys
-import tempfile
 import time
 import tomllib
 import urllib.error
 
-sys.dont_write_bytecode = True
+from harness import programs
+from harness.machine import note
+from harness.system import Failed
+from helm.control_plane import ControlPlane
+from helm.kubelet import Kubelet
+from helm.release import CHART, Release, require
 
-import programs  # noqa: E402 - dont_write_bytecode must be set first
-from control_plane import REQUEST_ERRORS, ControlPlane  # noqa: E402 - dont_write_bytecode must be set first
-from kubelet import Kubelet  # noqa: E402 - dont_write_bytecode must be set first
-from machine import note  # noqa: E402 - dont_write_bytecode must be set first
-from release import CHART, Release, require  # noqa: E402 - dont_write_bytecode must be set first
-from systems import Failed  # noqa: E402 - dont_write_bytecode must be set first
-
-VALUES = programs.HERE / "helm-values"
+VALUES = programs.ROOT / "tests/helm/values"
 # The syntax of TOML, YAML, the shell, Kubernetes and Helm.
 AWKWARD_TEXT = "\"a' $(POD_NAME) $$ `b` \\n: #{{ c }} é"
 OUTAGE_S = 20
@@ -174,39 +163,3 @@ def run_part(name: str, api: ControlPlane, options: argparse.Namespace, director
         if release.writer.is_alive():
             release.verify()
             release.uninstall()
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
-    parser.add_argument("caucus", type=pathlib.Path, help="the binary")
-    parser.add_argument("--kubernetes", type=pathlib.Path, required=True, metavar="DIR",
-                        help="the directory with kube-apiserver and kube-controller-manager")
-    parser.add_argument("--kubectl", default="kubectl", help="its binary [kubectl]; deploy/helm/find-helm selects helm")
-    parser.add_argument("--parts", default=",".join(PARTS), help=f"[{','.join(PARTS)}]")
-    parser.add_argument("--previous-manifests", type=pathlib.Path, default=programs.ROOT / "deploy/kubernetes", metavar="DIR",
-                        help="deploy/kubernetes of an earlier release, from which `adoption` starts")
-    parser.add_argument("--crd", type=pathlib.Path, action="append", default=[], metavar="FILE",
-                        help="a real CustomResourceDefinition of cert-manager or the Prometheus Operator; can be repeated")
-    parser.add_argument("--keep", type=pathlib.Path, metavar="DIR", help="keep the logs and the data in this new directory")
-    options = parser.parse_args()
-    if unknown := set(options.parts.split(",")) - set(PARTS):
-        parser.error(f"unknown parts: {', '.join(sorted(unknown))}")
-    options.caucus = options.caucus.resolve()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    try:
-        options.helm = subprocess.check_output([CHART.parent / "find-helm"], text=True).strip()
-        programs.need(options.kubectl, "pass --kubectl")
-        subprocess.run(["unshare", "--map-root-user", "--mount", "true"], check=True)
-        with tempfile.TemporaryDirectory(prefix="caucus-helm-") as temporary:
-            directory = (options.keep or pathlib.Path(temporary)).resolve()
-            with ControlPlane(directory, options.caucus, options.kubernetes.resolve(), options.crd) as api:
-                for name in options.parts.split(","):
-                    run_part(name, api, options, directory)
-    except (Failed, subprocess.SubprocessError, *REQUEST_ERRORS) as error:
-        print(f"helm: {error}", file=sys.stderr)
-        return 1
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

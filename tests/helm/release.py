@@ -12,11 +12,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import programs
-from control_plane import REQUEST_ERRORS
-from kubelet import Kubelet, Pod
-from machine import note
-from systems import Failed
+from harness import programs
+from harness.machine import note
+from harness.system import REQUEST_ERRORS, Failed
+from helm.kubelet import Kubelet, Pod
 
 CHART = programs.ROOT / "deploy/helm/caucus"
 TIMEOUT_S = 240

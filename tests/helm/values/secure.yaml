@@ -1,4 +1,4 @@
-# The release that tests/bench/helm installs.
+# The release that tests/helm/run installs.
 tls:
   client: {enabled: true, requireCertificate: true, issuerRef: {name: clients, kind: ClusterIssuer}, extraDnsNames: [caucus.example]}
   peer: {mode: only, issuerRef: {name: peers}}
