@@ -272,6 +272,7 @@ impl DevCluster {
         ];
         let before = self.disks.as_ref().map(Disks::enter).unwrap_or_default();
         let mut command = command(self.options.armed.as_deref(), &before, &args);
+        command.args(["--set", "log.filter=info,openraft=error"]);
         if !self.options.has_dns {
             command.args(["--set", "listen.dns="]);
         }

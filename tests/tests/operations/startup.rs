@@ -366,6 +366,25 @@ fn dev_prints_ready_once_and_stops_its_nodes_on_exit() {
 }
 
 #[test]
+fn dev_starts_quietly_and_its_hints_work() {
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    for (name, options) in [("plain", &[][..]), ("it's TLS", &["--tls"])] {
+        let mut dev = command(&format!("dev --nodes 1 --port {}", ports::free_base(1)));
+        dev.arg("--data-dir").arg(dir.path().join(name));
+        dev.args(options);
+        let dev = ChildProcess::start_nodes(dev, dir.path(), "dev");
+        wait_until("the hints", STOP_LIMIT, || dev.stderr().contains("Ctrl-C"));
+        let output = dev.stderr();
+        assert!(!output.contains("INFO"), "{output}");
+        let hints = output.lines().filter(|line| line.starts_with("  curl"));
+        let run_hint = |hint| finish(Command::new("sh").args(["-c", hint])).succeeds();
+        let responses: Vec<String> = hints.map(run_hint).collect();
+        assert_eq!(responses.len(), 2, "{output}");
+        assert!(responses[1].contains("hello"), "{responses:?}");
+    }
+}
+
+#[test]
 fn dev_does_not_restart_a_dead_node() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let pid = cluster.pid(2);

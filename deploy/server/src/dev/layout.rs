@@ -11,6 +11,8 @@ use crate::cert;
 use crate::config::{Config, Layers, NodeRole, PlacementMember, memory_share};
 
 const PORTS_BETWEEN_NODES: u16 = 10;
+/// The nodes share one terminal, so they log only warnings and errors.
+const LOG_FILTER: &str = "warn,openraft=error";
 /// The maximum number of nodes on one machine.
 pub(super) const NODES_MAX: u32 = 100;
 
@@ -119,6 +121,7 @@ fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<DevNode, Fatal
     config.cluster.replication = nodes.min(3);
     config.cluster.groups = args.groups.unwrap_or(0);
     config.storage.engine = args.engine;
+    config.log.filter = LOG_FILTER.to_owned();
     if args.tls {
         config.tls = cert::of_nodes(root);
     }

@@ -11,6 +11,7 @@
 //! A child that dies is deliberately not restarted, so that a user can kill a node and observe the failover.
 
 mod child;
+mod hints;
 mod layout;
 
 use std::path::PathBuf;
@@ -40,7 +41,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 #[command(after_help = "\
 Examples:
   caucus dev
-  caucus dev --nodes 5 --port 8400 --data-dir five")]
+  caucus dev --nodes 5 --port 8400 --data-dir five
+  caucus dev --set log.filter=info,openraft=error    also print informational log lines")]
 pub struct Args {
     /// The number of nodes [default: the number in the data directory, or 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(layout::NODES_MAX)))]
@@ -128,6 +130,7 @@ async fn supervise(
         tokio::select! {
             () = all_ready(&endpoints), if !ready => {
                 println!("ready {}", places[0].url());
+                eprint!("{}", hints::next_steps(args, &places[0].url()));
                 ready = true;
             }
             Some(end) = ends.recv() => {
