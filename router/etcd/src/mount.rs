@@ -1,5 +1,6 @@
 //! Recognizes etcd requests and dispatches them to the services.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,21 +52,17 @@ const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// All etcd services, ready to serve requests.
 pub struct Mount {
     etcd: Arc<EtcdServices>,
-    kv: KvServer<EtcdServices>,
-    cluster: ClusterServer<EtcdServices>,
-    maintenance: MaintenanceServer<EtcdServices>,
-    watch: WatchServer<EtcdServices>,
-    lease: LeaseServer<EtcdServices>,
-    lock: LockServer<EtcdServices>,
-    election: ElectionServer<EtcdServices>,
-    auth: AuthServer<EtcdServices>,
-    health: HealthServer<Serving>,
+    /// Serves the services that few requests use.
+    call_cold: fn(Arc<EtcdServices>, Request<SizeLimit<Incoming>>) -> unary::Called,
     gateway: TowerToHyperService<axum::Router>,
     leader: LeaderMonitor,
 }
 
 impl Mount {
     /// Builds the services. `router` is the node's anonymous handle, and `shutdown` ends open streams.
+    ///
+    /// The function is inline, so that the gateway and the cold services are compiled in the caller's unoptimized crate.
+    #[inline]
     pub fn new(
         frontend: Frontend,
         node: Arc<dyn NodeFacts>,
@@ -74,7 +71,6 @@ impl Mount {
     ) -> Mount {
         let listeners = Listeners::new(frontend.clone());
         let leader = LeaderMonitor(listeners.oracle_gone());
-        let health = HealthServer::new(Serving(shutdown.clone()));
         let etcd = Arc::new(EtcdServices {
             frontend,
             node,
@@ -84,25 +80,10 @@ impl Mount {
             listeners,
             shutdown,
         });
-        let own = || etcd.clone();
-        let (kv, watch, lease) = (kv(own()), watch(own()), lease(own()));
-        let cluster = ClusterServer::from_arc(own());
-        let maintenance = MaintenanceServer::from_arc(own());
-        let lock = LockServer::from_arc(own());
-        let election = ElectionServer::from_arc(own());
-        let auth = AuthServer::from_arc(own());
         let gateway = gateway::router(etcd.clone()).merge(probes::router(etcd.clone()));
         Mount {
             etcd,
-            kv,
-            cluster,
-            maintenance,
-            watch,
-            lease,
-            lock,
-            election,
-            auth,
-            health,
+            call_cold,
             gateway: TowerToHyperService::new(gateway),
             leader,
         }
@@ -138,10 +119,11 @@ impl Mount {
 
     fn call(&self, request: Request<Incoming>, caller: Option<Arc<EtcdServices>>) -> unary::Called {
         let path = request.uri().path();
+        let etcd = caller.unwrap_or_else(|| self.etcd.clone());
         if !unary::is_compressed(request.headers())
             && let Some(call) = fast_path(path)
         {
-            return call(caller.unwrap_or_else(|| self.etcd.clone()), request);
+            return call(etcd, request);
         }
         let bytes_max = match path.starts_with("/etcdserverpb.KV/") {
             true => gateway::MAX_MESSAGE_BYTES,
@@ -149,30 +131,12 @@ impl Mount {
         };
         let charge = request.extensions().get().cloned();
         let request = request.map(|body| SizeLimit::new(body, bytes_max, charge));
-        let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-        let called = match service {
-            "etcdserverpb.KV" => of(&self.kv, caller, kv).call(request),
-            "etcdserverpb.Watch" => of(&self.watch, caller, watch).call(request),
-            "etcdserverpb.Lease" => of(&self.lease, caller, lease).call(request),
-            "v3lockpb.Lock" => of(&self.lock, caller, LockServer::from_arc).call(request),
-            "v3electionpb.Election" => {
-                of(&self.election, caller, ElectionServer::from_arc).call(request)
-            }
-            "etcdserverpb.Cluster" => {
-                of(&self.cluster, caller, ClusterServer::from_arc).call(request)
-            }
-            "etcdserverpb.Maintenance" => {
-                of(&self.maintenance, caller, MaintenanceServer::from_arc).call(request)
-            }
-            "etcdserverpb.Auth" => of(&self.auth, caller, AuthServer::from_arc).call(request),
-            "grpc.health.v1.Health" => self.health.clone().call(request),
-            unknown => {
-                let unknown: String = unknown.chars().take(64).collect();
-                let status = Status::unimplemented(format!("unknown service {unknown}"));
-                return Box::pin(ready(status.into_http()));
-            }
-        };
-        Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
+        boxed(match service(&request) {
+            "etcdserverpb.KV" => kv(etcd).call(request),
+            "etcdserverpb.Watch" => watch(etcd).call(request),
+            "etcdserverpb.Lease" => lease(etcd).call(request),
+            _ => return (self.call_cold)(etcd, request),
+        })
     }
 
     /// Returns the response to a gRPC call or a gateway request that was not admitted.
@@ -272,9 +236,32 @@ fn fast_path(path: &str) -> Option<FastPath> {
     })
 }
 
-/// Returns a service bound to the caller's principal, or else the shared one.
-fn of<S: Clone>(own: &S, caller: Option<Arc<EtcdServices>>, make: fn(Arc<EtcdServices>) -> S) -> S {
-    caller.map_or_else(|| own.clone(), make)
+#[inline]
+fn call_cold(etcd: Arc<EtcdServices>, request: Request<SizeLimit<Incoming>>) -> unary::Called {
+    boxed(match service(&request) {
+        "v3lockpb.Lock" => LockServer::from_arc(etcd).call(request),
+        "v3electionpb.Election" => ElectionServer::from_arc(etcd).call(request),
+        "etcdserverpb.Cluster" => ClusterServer::from_arc(etcd).call(request),
+        "etcdserverpb.Maintenance" => MaintenanceServer::from_arc(etcd).call(request),
+        "etcdserverpb.Auth" => AuthServer::from_arc(etcd).call(request),
+        "grpc.health.v1.Health" => HealthServer::new(Serving(etcd.shutdown.clone())).call(request),
+        unknown => {
+            let unknown: String = unknown.chars().take(64).collect();
+            let status = Status::unimplemented(format!("unknown service {unknown}"));
+            return Box::pin(ready(status.into_http()));
+        }
+    })
+}
+
+/// Returns the name of the service that a request is for.
+fn service(request: &Request<SizeLimit<Incoming>>) -> &str {
+    request.uri().path().split('/').nth(1).unwrap_or_default()
+}
+
+fn boxed(
+    called: tonic::codegen::BoxFuture<Response<tonic::body::Body>, Infallible>,
+) -> unary::Called {
+    Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
 }
 
 fn kv(etcd: Arc<EtcdServices>) -> KvServer<EtcdServices> {

@@ -60,6 +60,7 @@ pub(super) fn is_one(uri: &Uri) -> bool {
     }
 }
 
+#[inline]
 pub(super) fn router(etcd: Arc<EtcdServices>) -> Router {
     Router::new()
         .route("/version", get(version))

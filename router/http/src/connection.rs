@@ -50,6 +50,9 @@ pub struct Server {
 
 impl Server {
     /// Creates a server. `router` is the node's anonymous handle, and `shutdown` ends open streams.
+    ///
+    /// The function is inline, so that the administrative handlers are compiled in the caller's unoptimized crate.
+    #[inline]
     pub fn new(
         frontend: Frontend,
         hooks: Hooks,

@@ -18,7 +18,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::accounts::{self, Encrypted};
+use super::accounts::Encrypted;
 use super::call::RecipeCall;
 use super::cors::AllowedOrigins;
 use super::payload::Payload;
@@ -26,8 +26,8 @@ use super::problem::{Code, Problem};
 use super::reply::{Answer, Body, streamed, whole};
 use super::traces::RequestTracer;
 use super::{
-    Backups, Hooks, MetricsText, Mounts, ServerOptions, backup, batch, compact, kv, listing,
-    openapi, operator, quotas, stream, txn, watch,
+    Backups, Hooks, MetricsText, Mounts, ServerOptions, administration, backup, batch, kv, listing,
+    openapi, operator, stream, txn, watch,
 };
 use crate::metrics::HttpMetrics;
 use crate::recipes::Recipe;
@@ -42,6 +42,7 @@ pub(super) struct Dispatcher {
     frontend: Frontend,
     mounts: Box<dyn Mounts>,
     cold: TowerToHyperService<axum::Router>,
+    administer: administration::Handler,
     metrics: HttpMetrics,
     tracer: RequestTracer,
     sites: AllowedOrigins,
@@ -58,6 +59,7 @@ pub(super) struct ColdState {
 }
 
 impl Dispatcher {
+    #[inline]
     pub(super) fn new(
         frontend: Frontend,
         here: Hooks,
@@ -73,6 +75,7 @@ impl Dispatcher {
             mounts: here.mounts,
             frontend,
             cold: TowerToHyperService::new(cold_routes(cold)),
+            administer: administration::handle,
             metrics: HttpMetrics::default(),
             tracer: RequestTracer::new(here.traces),
             sites: AllowedOrigins::new(options.origins.clone()),
@@ -276,46 +279,10 @@ impl Dispatcher {
             Route::Key => kv::handle(frontend, parts, path_key, payload).await,
             Route::Listing => listing::handle(frontend, parts).await,
             Route::Batch => batch::handle(frontend, parts, payload).await,
-            Route::Compact => compact::handle(frontend, parts, payload).await,
-            Route::Discovery => Box::pin(crate::discovery::handle(frontend, parts)).await,
             Route::Txn => txn::handle(frontend, parts, payload).await,
-            Route::Undo => Box::pin(crate::undo::handle(frontend, parts, payload)).await,
-            Route::Times => Box::pin(crate::times::handle(frontend, parts)).await,
-            Route::Traffic
-            | Route::HotKeys
-            | Route::SlowRequests
-            | Route::Events
-            | Route::NodeNames => Box::pin(crate::activity::handle(frontend, parts)).await,
+            Route::Discovery => Box::pin(crate::discovery::handle(frontend, parts)).await,
             Route::Console => self.mounts.console(parts),
-            Route::Auth | Route::Users | Route::Roles => {
-                accounts::handle(frontend, parts, payload).await
-            }
-            Route::Quotas => quotas::handle(frontend, parts, payload).await,
-            // This future is by far the largest. Boxing it keeps the common one small.
-            Route::Restore => Box::pin(backup::restore(frontend, parts, payload)).await,
-            _ if context.route.is_operated() && operator::change::is_requested(parts) => {
-                operator::change::handle(frontend, parts, payload).await
-            }
-            Route::Watch
-            | Route::Backup
-            | Route::Backups
-            | Route::Recipe(_)
-            | Route::Cluster
-            | Route::Ring
-            | Route::Top
-            | Route::Rebalance
-            | Route::Nodes
-            | Route::Groups
-            | Route::Vnodes
-            | Route::Routes
-            | Route::Splits
-            | Route::Healthz
-            | Route::Readyz
-            | Route::Metrics
-            | Route::Openapi
-            | Route::Grpc
-            | Route::Gateway
-            | Route::Other => return None,
+            route => return (self.administer)(route, frontend, parts, payload).await,
         })
     }
 

@@ -12,6 +12,7 @@
 
 mod accounts;
 mod activity;
+mod administration;
 mod backup;
 mod batch;
 mod body;

@@ -122,6 +122,8 @@ impl RunningNode {
     /// Runs a task until shutdown.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let shutdown = self.shutdown.clone();
+        // With one type for all tasks, the runtime's code is instantiated once.
+        let task: futures::future::BoxFuture<'static, ()> = Box::pin(task);
         self.tasks.spawn(shutdown.run_until_cancelled_owned(task));
     }
 }
