@@ -4,6 +4,7 @@
 # The build uses profile-guided optimization (PGO): it runs the workload of `tests/bench/run compare` on an instrumented binary,
 # then rebuilds with the recorded profile. `--quick` builds once, without PGO.
 set -euo pipefail
+caucus_profile=shipped
 . "$(dirname "${BASH_SOURCE[0]}")/setup.sh"
 
 say() { echo "shipped: $*" >&2; }

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Compiles the RocksDB library once per machine, and prints its directory.
+# rocksdb.sh [shipped]: compiles the RocksDB library once per machine, and prints its directory. `shipped` selects the fully
+# optimized library of release artifacts.
 #
 # librocksdb-sys compiles 343 C++ files separately, and spends most of an hour parsing the same headers. This unity build
-# compiles 25 files at a time and takes minutes. It uses the sources and flags of the crate's `build.rs`, except as
+# compiles 45 files at a time and takes minutes. It uses the sources and flags of the crate's `build.rs`, except as
 # noted below. The crate finds the result through ROCKSDB_LIB_DIR.
 #
 # The library is cached outside the checkout, in a directory named after its inputs. The directory appears atomically, and
@@ -11,7 +12,7 @@ set -euo pipefail
 
 # The crate version from which the flags were taken.
 known=0.19.0+11.8.1
-files_a_part=25
+files_a_part=45
 # The files of features that Caucus does not use, or uses only while it opens a database. They are compiled without
 # optimization, in a third of the time.
 cold_files=(
@@ -28,6 +29,28 @@ cold_files=(
     'table/(adaptive/|cuckoo/|plain/|external_table|sst_file_|block_based/multi_scan)'
     'util/(auto_tune_compressor|io_dispatcher|simple_mixed_compressor)'
 )
+# -O2 matches RocksDB's makefile; the crate's -O3 takes a sixth longer to compile.
+level=-O2
+unused_files=(util/build_version.cc)
+if [ "${1:-}" != shipped ]; then
+    level=-O1
+    # These files run once per file, flush or compaction rather than once per key, or only forward calls.
+    cold_files+=(
+        'db/(c\\.cc|convenience|db_filesnapshot|error_handler|event_helpers|internal_stats|log_reader|wal_|wide/)'
+        'db/(version_(builder|edit|util)|db_impl/db_impl_(compaction_flush|files|open|readonly))'
+        'db/compaction/(compaction\\.cc|compaction_picker|sst_partitioner)'
+        'env/(env\\.cc|unique_id)' 'file/(delete_scheduler|file_util|filename|sst_file_manager)' logging/ options/
+        'monitoring/(histogram|in_memory|statistics)' trace_replay/
+        'table/(meta_blocks|table_properties|block_based/(block_based_table_factory|hash_index|partitioned))'
+    )
+    # Only unused functions of the C API refer to these files, and the linker discards those functions.
+    unused_files+=(
+        tools/ test_util/transaction_
+        'utilities/(agg_merge|backup|blob_db|cache_dump|checkpoint|copy_engine|debug|env_mirror|option_change)'
+        'utilities/(fault_injection_(env|secondary)|persistent_cache|secondary_index|simulator_cache|sorted_run)'
+        'utilities/transactions/(lock/|optimistic|pessimistic|transaction_|write_)'
+    )
+fi
 
 say() { echo "RocksDB: $*" >&2; }
 
@@ -64,17 +87,16 @@ if [[ ${RUSTFLAGS:-} =~ target-cpu=([^ ]+) ]]; then
     *) flags+=("-mcpu=${BASH_REMATCH[1]}") ;;
     esac
 fi
-# -O2 matches RocksDB's makefile; the crate's -O3 takes a sixth longer to compile.
 # -fPIE replaces the crate's -fPIC, which allows symbol interposition, so that GCC inlines only functions declared inline.
 # -DNPERF_CONTEXT removes counters that Caucus does not read and that every key comparison would update.
 flags+=(
-    -O2 -fPIE -ffunction-sections -fdata-sections -std=c++20 -w -include cstdint
+    "$level" -fPIE -ffunction-sections -fdata-sections -std=c++20 -w -include cstdint
     -DNDEBUG=1 -DNPERF_CONTEXT -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
     -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
 )
 built_by=$("${compiler[@]}" -dumpfullversion)
-name=rocksdb-$version-$target-$(printf '%s\n' "$built_by" "${flags[@]}" "${cold_files[@]}" | sha256sum | cut -c1-12)
+name=rocksdb-$version-$target-$(printf '%s\n' "$built_by" "${flags[@]}" "${cold_files[@]}" "${unused_files[@]}" | sha256sum | cut -c1-12)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/caucus
 if [ -e "$cache/$name/librocksdb.a" ]; then
     echo "$cache/$name"
@@ -91,9 +113,10 @@ if [ -e "$cache/$name/librocksdb.a" ]; then
     exit
 fi
 
-awk -v n=$files_a_part -v dir="$parts" -v cold="^($(IFS='|' && echo "${cold_files[*]}"))" '
+any_of() { (IFS='|' && echo "^($*)"); }
+awk -v n=$files_a_part -v dir="$parts" -v cold="$(any_of "${cold_files[@]}")" -v unused="$(any_of "${unused_files[@]}")" '
     { sub(/[ \t\r]+$/, "") }
-    $0 == "" || $0 == "util/build_version.cc" { next }
+    $0 == "" || $0 ~ unused { next }
     { kind = ($0 ~ cold) ? "unoptimized" : "optimized"; part = int(count[kind] / n); count[kind]++ }
     { printf "#include \"%s\"\n", $0 > sprintf("%s/%s-%02d.cc", dir, kind, part) }
 ' "$crate/rocksdb_lib_sources.txt"
@@ -101,13 +124,13 @@ printf '#include "%s"\n' "$crate/build_version.cc" >"$parts/version.cc"
 
 # Limit the jobs to the available memory.
 jobs=$(nproc)
-fit=$(awk '/^MemAvailable/ { print int($2 / 1500000) }' /proc/meminfo)
+fit=$(awk '/^MemAvailable/ { print int($2 / 2500000) }' /proc/meminfo)
 [ "$fit" -ge "$jobs" ] || jobs=$((fit > 1 ? fit : 1))
 
 compile() {
-    local level=()
-    [[ $1 != */unoptimized-* ]] || level=(-O0)
-    "${compiler[@]}" "${flags[@]}" "${level[@]}" -I"$crate/rocksdb/include" -I"$crate/rocksdb" \
+    local override=()
+    [[ $1 != */unoptimized-* ]] || override=(-O0)
+    "${compiler[@]}" "${flags[@]}" "${override[@]}" -I"$crate/rocksdb/include" -I"$crate/rocksdb" \
         -I"$crate/rocksdb/third-party/gtest-1.8.1/fused-src" -I"$lz4/liblz4/lib" -I"$crate" \
         -c "$1" -o "$2.part" && mv "$2.part" "$2.o"
 }
@@ -125,7 +148,7 @@ progress() {
     say "$finished of $total parts compiled$left"
 }
 
-say "compiling once for this machine, $jobs parts at a time"
+say "compiling once for this machine: $total parts, $jobs at a time"
 running=0
 for part in "$parts"/*.cc; do
     [ ! -e "${part%.cc}.o" ] || continue
@@ -147,7 +170,12 @@ whole=$parts/whole
 rm -rf "$whole"
 mkdir "$whole"
 # The linker keeps the first copy of each inline function. One object fixes that order, and the optimized parts sort first.
-"${compiler[@]}" -r -nostdlib "$parts"/*.o -o "$whole/rocksdb.o"
+# GNU ld takes 45 s for this step, and Rust's linker takes one.
+linker=("${compiler[@]}" -r -nostdlib)
+for lld in "$(rustc --print sysroot)"/lib/rustlib/*/bin/rust-lld; do
+    [ ! -x "$lld" ] || linker=("$lld" -flavor gnu -r)
+done
+"${linker[@]}" "$parts"/*.o -o "$whole/rocksdb.o"
 ar crs "$whole/librocksdb.a" "$whole/rocksdb.o"
 rm "$whole/rocksdb.o"
 mv -T "$whole" "$cache/$name"

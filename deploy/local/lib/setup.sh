@@ -248,7 +248,7 @@ caucus_mark='# Written by deploy/local/lib/setup.sh, so that cargo by itself tak
 # Existing checkouts have a marker with this script's former path.
 caucus_old_mark=${caucus_mark/lib\/setup.sh/.setup}
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    if caucus_rocksdb=$(deploy/local/lib/rocksdb.sh); then
+    if caucus_rocksdb=$(deploy/local/lib/rocksdb.sh "${caucus_profile:-}"); then
         export ROCKSDB_LIB_DIR=$caucus_rocksdb ROCKSDB_STATIC=1
         if [ ! -e $caucus_config ] || grep -qxF -e "$caucus_mark" -e "$caucus_old_mark" $caucus_config; then
             mkdir -p .cargo
