@@ -3,13 +3,17 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
@@ -30,4 +34,7 @@ jobs:
             target
           key: gate-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'deploy/local/lib/*') }}
           restore-keys: gate-
-      - run: .ci/run
+      # The checkout belongs to another user, so Git would hide the commit that the seeds are derived from.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The daily run, a manual run and a release tag add the slow suites.
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag') && '--full' || '' }}

@@ -3,6 +3,8 @@
 FROM rust:1.95.0-bookworm AS build
 # `--build-arg options=--quick` halves the build time and produces a slower binary.
 ARG options=
+# `--build-arg SOURCE_COMMIT=$(git rev-parse HEAD)` records the commit, because the build context has no Git directory.
+ARG SOURCE_COMMIT=
 COPY . /src
 # The RocksDB library and cargo's artifacts are cached for the next build.
 RUN --mount=type=cache,target=/cache --mount=type=cache,target=/usr/local/cargo/registry \

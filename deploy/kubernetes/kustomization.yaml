@@ -11,4 +11,4 @@ resources:
   - statefulset.yaml
 images:
   - name: caucus
-    newTag: 0.1.0
+    newTag: 0.4.0

@@ -55,7 +55,7 @@ spec:
               app.kubernetes.io/name: "caucus"
       initContainers:
         - name: prepare-volume
-          image: "caucus:0.1.0"
+          image: "caucus:0.4.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -90,7 +90,7 @@ spec:
               mountPath: /run/caucus/scripts
       containers:
         - name: caucus
-          image: "caucus:0.1.0"
+          image: "caucus:0.4.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

@@ -112,6 +112,8 @@ pub(crate) enum Command {
     Cert(cert::Args),
     /// Benchmark a cluster and report throughput and latency.
     Bench(Box<caucus_bench::Args>),
+    /// Print the release, the commit and the format level of this binary.
+    Version,
     /// Print a completion script.
     #[command(after_help = "Example:\n  source <(caucus completions bash)")]
     Completions {

@@ -29,6 +29,8 @@ pub struct Options {
     /// The timeout after which an oracle request is abandoned; see `Sequencer`. A group with a slower oracle extends
     /// it; see `AdaptiveTimeout`.
     pub oracle_timeout: Duration,
+    /// The latency from which a grant counts as slow. Early grants start after a series of slow grants.
+    pub slow_grant: Duration,
     /// The time for which the waiters of one lock holder may reserve their keys (protocols.md §6).
     pub reservation_timeout: Duration,
     /// The minimum retention of idempotency keys (`Idempotency-Key`).
@@ -54,6 +56,7 @@ impl Default for Options {
             pipelined_writes_min: 64,
             pipelined_bytes_min: 64 << 10,
             oracle_timeout: Duration::from_millis(50),
+            slow_grant: Duration::from_micros(1500),
             reservation_timeout: Duration::from_secs(1),
             idempotency_window: Duration::from_secs(3600),
             idempotency_keys_max: 100_000,

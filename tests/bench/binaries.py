@@ -40,11 +40,11 @@ def go_program(name: str, package: str) -> pathlib.Path:
 
 def debian_etcd() -> pathlib.Path:
     """The distribution's etcd, installed in the same way as for the tests."""
-    run(["bash", "-c", ". deploy/local/lib/setup.sh && caucus_install_etcd"], ROOT, dict(os.environ))
-    found = shutil.which("etcd")
-    if not found:
+    script = ". deploy/local/lib/setup.sh && . deploy/local/lib/test-tools.sh && caucus_unpack etcd etcd-server && command -v etcd"
+    found = subprocess.run(["bash", "-c", script], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    if found.returncode:
         raise Missing("no etcd package is available")
-    return pathlib.Path(found)
+    return pathlib.Path(found.stdout.strip())
 
 
 def zookeeper() -> pathlib.Path:

@@ -22,27 +22,16 @@ pub fn caucus() -> PathBuf {
 
 /// Returns the binary with planted bugs and fail points.
 pub fn planted() -> PathBuf {
-    built("caucus-planted", "run deploy/local/planted")
+    program("caucus-planted")
 }
 
-/// Returns the release binary.
+/// Returns the binary that cannot select a bug or a fail point.
 pub fn shipped() -> PathBuf {
-    built(
-        "caucus",
-        "run deploy/local/test, or cargo build --release first",
-    )
-}
-
-/// Returns another binary of this workspace.
-pub fn program(name: &str) -> PathBuf {
-    built(
-        name,
-        "run deploy/local/test first, or cargo build --release --workspace --bins",
-    )
+    program("caucus")
 }
 
 /// Returns the path of a binary in the profile directory from which this test runs.
-fn built(name: &str, remedy: &str) -> PathBuf {
+pub fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("failed to locate the test executable");
     let profile = test
         .parent()
@@ -51,7 +40,7 @@ fn built(name: &str, remedy: &str) -> PathBuf {
     let binary = profile.join(name);
     assert!(
         binary.exists(),
-        "{} has not been built: {remedy}",
+        "{} has not been built: run the test with deploy/local/test",
         binary.display()
     );
     binary

@@ -92,9 +92,11 @@ pub trait AutoRejoin: Send + Sync {
     fn begin(&self, seeds: &[String]);
 }
 
-/// The callbacks that the hosting process provides.
+/// The facts and callbacks that the hosting process provides.
 #[derive(Clone)]
 pub struct NodeHooks {
+    /// The commit that the process was built from.
+    pub commit: &'static str,
     /// Fills a slice with random bytes.
     pub random: RandomSource,
     /// Receives the engine's statistics about once a second.

@@ -120,6 +120,7 @@ impl Reporter {
         };
         let mut about = NodeStatus {
             release: RELEASE.to_owned(),
+            commit: self.hooks.commit.to_owned(),
             disk_bytes: stats.disk_bytes + stats.wal_bytes,
             free_bytes: stats.free_bytes,
             leaving: self.leaving.is_cancelled(),

@@ -24,6 +24,9 @@ pub mod server;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::run::block_on_main_thread;
 
+/// The highest format level that a node supports.
+pub const FORMAT_LEVEL: u32 = caucus_ring::FormatLevel::LATEST.number();
+
 /// Runs `caucus dev`.
 pub fn run_dev(args: dev::Args) -> Result<(), Fatal> {
     block_on_main_thread(dev::run(args))

@@ -107,15 +107,15 @@ pub enum ConfigCommand {
 }
 
 /// Runs a node until it receives a stop signal.
-pub fn run(args: Args) -> Result<(), Fatal> {
+pub fn run(args: Args, commit: &'static str) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         exit_with_parent(parent)?;
     }
-    serve(layers(args.config)?)
+    serve(layers(args.config)?, commit)
 }
 
 /// Runs a node that discovers the cluster through seed nodes and has its ID assigned.
-pub fn join(args: JoinArgs) -> Result<(), Fatal> {
+pub fn join(args: JoinArgs, commit: &'static str) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         exit_with_parent(parent)?;
     }
@@ -124,7 +124,7 @@ pub fn join(args: JoinArgs) -> Result<(), Fatal> {
         .force("node.id", "0", "caucus join")?
         .force("node.roles", "router,shard,placement", "caucus join")?
         .set("cluster.seeds", &seeds, "--seed")?;
-    serve(layers)
+    serve(layers, commit)
 }
 
 /// Runs `caucus config reference` or `caucus config check`.
@@ -194,7 +194,7 @@ fn raise_file_limit(connections_max: usize) {
     }
 }
 
-fn serve(layers: Layers) -> Result<(), Fatal> {
+fn serve(layers: Layers, commit: &'static str) -> Result<(), Fatal> {
     let (config, warnings) = layers.check_with_warnings()?;
     crate::keytab::select(&config)?;
     logging::start(&config.log, &warnings);
@@ -212,7 +212,7 @@ fn serve(layers: Layers) -> Result<(), Fatal> {
     let ended = runtime.block_on(Box::pin(async {
         stop_on_signal(stop.clone(), rejoiner.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::run_watchdog());
-        rejoiner.observe_end(node::run(config, stop, rejoiner.clone()).await)
+        rejoiner.observe_end(node::run(config, stop, rejoiner.clone(), commit).await)
     }) as BoxFuture<'_, Result<(), Fatal>>);
     // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
     runtime.shutdown_timeout(std::time::Duration::from_secs(10));

@@ -64,10 +64,10 @@ impl Catalog {
             self.epoch >= epoch_before,
             "the epoch of the cluster map must never decrease (protocols.md §4)"
         );
-        debug_assert_eq!(
-            self.check(),
-            Ok(()),
-            "the catalog must stay consistent (protocols.md §10, §11)"
+        caucus_planted::check_invariant!(
+            self.check().is_ok(),
+            "the catalog must stay consistent (protocols.md §10, §11): {:?}",
+            self.check()
         );
         outcome
     }

@@ -24,7 +24,8 @@
 //! This crate contains the listeners, the TLS handshakes and the dispatch by protocol. The protocols are in
 //! `caucus-http`, `caucus-etcd-server` and `caucus-zookeeper-server`, which do not depend on each other.
 //!
-//! This crate deliberately holds no durable state.
+//! This crate deliberately holds no durable state. It does little for each request, so only release artifacts optimize it,
+//! and the protocols' rarely used handlers are instantiated here.
 
 mod dispatch;
 pub mod metrics;

@@ -318,7 +318,7 @@ impl Problem {
         }
         if !self.violations.is_empty() {
             object.objects("violations", &self.violations, |object, violation| {
-                object.text("path", &violation.path.to_string());
+                object.text("path", &violation.path);
                 object.text("field", &violation.field);
                 object.text("keyword", &violation.keyword);
                 object.text("message", &violation.message);

@@ -357,7 +357,7 @@ impl GroupWatches {
                 continue;
             };
             let events = std::mem::take(&mut group_watch.ready);
-            debug_assert!(
+            caucus_planted::check_invariant!(
                 events
                     .iter()
                     .all(|event| event.revision > group_watch.spec.after),

@@ -163,11 +163,11 @@ impl Merger {
         };
         let through = through.map_or(0, |(position, _)| *position);
         let events = self.pending.up_to(through);
-        debug_assert!(
+        planted::check_invariant!(
             events.is_sorted_by_key(|event| event.revision),
             "a watch must deliver events in revision order (protocols.md §7)"
         );
-        debug_assert!(
+        planted::check_invariant!(
             planted::any()
                 || events.last().is_none_or(|last| self
                     .parts

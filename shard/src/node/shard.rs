@@ -12,6 +12,7 @@ use caucus_planted as planted;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
 use caucus_state::{GroupState, NodeReadCache, ReplicaView};
+use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -88,7 +89,11 @@ impl Shard {
     pub fn start(parts: ShardParts) -> Shard {
         let meters = Arc::new(Meters::new());
         let inner = Arc::new(Inner {
-            revisions: Revisions::start(parts.revisions.clone(), parts.shutdown.clone()),
+            revisions: Revisions::start(
+                parts.revisions.clone(),
+                parts.options.slow_grant,
+                parts.shutdown.clone(),
+            ),
             sessions: Arc::new(Sessions::default()),
             scans: Arc::new(Scans::new(&parts.options, &meters)),
             read_cache: NodeReadCache::new(parts.options.read_cache_bytes),
@@ -420,10 +425,11 @@ impl Shard {
         end: &CancellationToken,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let end = end.clone();
-        self.inner.tasks.spawn(async move {
-            end.run_until_cancelled(task).await;
-        });
+        // With one type for all tasks, the runtime's code is instantiated once.
+        let task: BoxFuture<'static, ()> = Box::pin(task);
+        self.inner
+            .tasks
+            .spawn(end.clone().run_until_cancelled_owned(task));
     }
 
     fn dispatch(&self, request: Request, caller: Caller) {

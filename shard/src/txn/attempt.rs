@@ -114,7 +114,7 @@ impl TxnCoordinator {
         planted::at(planted::TXN_DECIDED);
         let (revision, path) = (decided.revision, decided.path.clone());
         // Unit tests use an oracle that can grant stale revisions.
-        debug_assert!(
+        planted::check_invariant!(
             cfg!(test) || planted::any() || revision > attempt,
             "a commit revision must be granted after the attempt id (protocols.md §6)"
         );

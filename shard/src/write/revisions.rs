@@ -19,8 +19,7 @@ use crate::metrics;
 
 /// The capacity of a node's request queue: one request per group, plus some abandoned ones.
 const QUEUED_REQUESTS_MAX: usize = 4096;
-/// The oracle counts as distant if each of the last [`DISTANT_AFTER`] grants took at least this long.
-const DISTANT_FROM: Duration = Duration::from_micros(1500);
+/// The oracle counts as distant after this many consecutive slow grants.
 const DISTANT_AFTER: u64 = 16;
 
 /// The source of revisions.
@@ -51,16 +50,25 @@ struct BlockRequest {
 pub(crate) struct Revisions {
     queue: mpsc::Sender<BlockRequest>,
     pub(crate) source: Arc<dyn RevisionSource>,
-    /// The number of consecutive grants that took at least [`DISTANT_FROM`].
+    /// The number of consecutive grants that were slow.
     slow_grants: Arc<AtomicU64>,
 }
 
 impl Revisions {
-    /// Starts the request task, which runs until `shutdown`.
-    pub(crate) fn start(source: Arc<dyn RevisionSource>, shutdown: CancellationToken) -> Revisions {
+    /// Starts the request task, which runs until `shutdown`. A grant is slow if it takes at least `slow_from`.
+    pub(crate) fn start(
+        source: Arc<dyn RevisionSource>,
+        slow_from: Duration,
+        shutdown: CancellationToken,
+    ) -> Revisions {
         let (queue, block_requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
         let slow_grants = Arc::new(AtomicU64::new(0));
-        let requesting = run(source.clone(), block_requests, slow_grants.clone());
+        let requesting = run(
+            source.clone(),
+            block_requests,
+            slow_from,
+            slow_grants.clone(),
+        );
         tokio::spawn(async move { shutdown.run_until_cancelled(requesting).await });
         Revisions {
             queue,
@@ -90,6 +98,7 @@ impl Revisions {
 async fn run(
     source: Arc<dyn RevisionSource>,
     mut queue: mpsc::Receiver<BlockRequest>,
+    slow_from: Duration,
     slow_grants: Arc<AtomicU64>,
 ) {
     let mut block_requests = Vec::new();
@@ -110,7 +119,7 @@ async fn run(
             block_requests.clear();
             continue;
         };
-        match started.elapsed() >= DISTANT_FROM {
+        match started.elapsed() >= slow_from {
             true => _ = slow_grants.fetch_add(1, Ordering::Relaxed),
             false => slow_grants.store(0, Ordering::Relaxed),
         }
@@ -157,7 +166,7 @@ mod tests {
             next: Mutex::new(1),
             sender,
         });
-        let revisions = Revisions::start(Arc::new(source), CancellationToken::new());
+        let revisions = Revisions::start(Arc::new(source), Duration::MAX, CancellationToken::new());
         let first = tokio::spawn({
             let revisions = revisions.clone();
             async move { revisions.request_revisions(2).await }
@@ -191,7 +200,7 @@ mod tests {
             next: Mutex::new(1),
             sender,
         });
-        let revisions = Revisions::start(Arc::new(source), CancellationToken::new());
+        let revisions = Revisions::start(Arc::new(source), Duration::MAX, CancellationToken::new());
         let waiting = tokio::spawn(async move { revisions.request_revisions(1).await });
         let (_, go) = block_requests.recv().await.unwrap();
         drop(go);

@@ -125,7 +125,7 @@ impl Feed {
         let mut inner = self.lock();
         for change in changes {
             // Unit tests apply logs that no leader would produce.
-            debug_assert!(
+            planted::check_invariant!(
                 cfg!(test) || planted::any() || change.revision > inner.position,
                 "no change may arrive at or below the resolved revision (protocols.md §7)"
             );

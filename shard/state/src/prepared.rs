@@ -188,7 +188,7 @@ impl TxnTable {
                 !self.all.is_empty() || self.locks.is_empty(),
                 "locks must be released with their attempt (protocols.md §6)"
             );
-            debug_assert!(
+            planted::check_invariant!(
                 planted::any() || self.undecided().all(|one| self.locks.holds(one.attempt)),
                 "an undecided attempt must hold its locks (protocols.md §6)"
             );

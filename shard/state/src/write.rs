@@ -165,11 +165,11 @@ impl Effects<'_> {
         self.published.load().wrote(vnode, key);
         let old_head = old.as_ref().map(|old| old.head);
         // Unit tests apply corrupt records, and logs that no leader would produce.
-        debug_assert!(
+        planted::check_invariant!(
             cfg!(test) || planted::any() || self.vnodes.is_here(vnode, key),
             "a key must change only in the group that holds its vnode (protocols.md §11)"
         );
-        debug_assert!(
+        planted::check_invariant!(
             cfg!(test) || planted::any() || old_head.is_none_or(|old| old.mod_revision < revision),
             "the revisions of a key must increase (protocols.md §2)"
         );

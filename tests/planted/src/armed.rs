@@ -1,24 +1,61 @@
-//! Arms and triggers fail points, using the `fail` crate.
+//! Arms and triggers fail points.
 
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use super::{POINTS, POINTS_VARIABLE, Point};
+use crate::{COMPILED_IN, POINTS, POINTS_VARIABLE, Point};
 
 /// The duration of a stall.
 const STALL: Duration = Duration::from_secs(1);
 
+/// The implementation of fail points. A program that never calls [`enable`] does not link it.
+struct Hooks {
+    arm: fn(u32) -> Result<(), String>,
+    trigger: fn(Point) -> bool,
+}
+
+/// A fail point that has not triggered yet.
+struct ArmedPoint {
+    point: Point,
+    action: String,
+    /// The number of hits that are still skipped.
+    passes: u32,
+}
+
+static HOOKS: OnceLock<Hooks> = OnceLock::new();
+static ARMED: Mutex<Vec<ArmedPoint>> = Mutex::new(Vec::new());
+
+pub(crate) fn enable() {
+    HOOKS.get_or_init(|| Hooks { arm, trigger });
+}
+
 /// Marks a fail point at which a test can crash or stall the process.
+#[inline(always)]
 pub fn at(point: Point) {
     fails(point);
 }
 
 /// Marks a fail point that can also inject an error. Returns whether the caller should fail.
+#[inline(always)]
 pub fn fails(point: Point) -> bool {
-    let Some(action) = armed(point) else {
+    COMPILED_IN && HOOKS.get().is_some_and(|hooks| (hooks.trigger)(point))
+}
+
+/// Arms the fail points that the environment lists for a node, if the program has enabled fail points.
+///
+/// # Errors
+///
+/// Fails if an entry is malformed or names an unknown fail point.
+pub fn node_started(node: u32) -> Result<(), String> {
+    HOOKS.get().map_or(Ok(()), |hooks| (hooks.arm)(node))
+}
+
+fn trigger(point: Point) -> bool {
+    let Some(action) = take_due(point) else {
         return false;
     };
     // Tests match this line, because a fail point that was never reached has tested nothing.
-    eprintln!("fail point: {}={action}", point.name);
+    eprintln!("fail point: {}={action}", point.name());
     match &action[..] {
         "die" => std::process::abort(),
         "fail" => true,
@@ -33,17 +70,18 @@ pub fn fails(point: Point) -> bool {
     }
 }
 
-fn armed(point: Point) -> Option<String> {
-    fail::fail_point!(point.name, |action: Option<String>| action);
+/// Counts a hit. Returns the action if the fail point is due, and disarms it.
+fn take_due(point: Point) -> Option<String> {
+    let mut armed = ARMED.lock().unwrap_or_else(PoisonError::into_inner);
+    let at = armed.iter().position(|armed| armed.point == point)?;
+    match armed[at].passes.checked_sub(1) {
+        Some(passes) => armed[at].passes = passes,
+        None => return Some(armed.remove(at).action),
+    }
     None
 }
 
-/// Arms the fail points that the environment lists for a node.
-///
-/// # Errors
-///
-/// Fails if an entry is malformed or names an unknown fail point.
-pub fn arm_from_environment(node: u32) -> Result<(), String> {
+fn arm(node: u32) -> Result<(), String> {
     let places = std::env::var(POINTS_VARIABLE).unwrap_or_default();
     for place in places.split(',').filter(|place| !place.is_empty()) {
         arm_one(node, place).map_err(|why| format!("{POINTS_VARIABLE}: `{place}`: {why}"))?;
@@ -63,22 +101,23 @@ fn arm_one(node: u32, place: &str) -> Result<(), String> {
         None => (place, 0),
     };
     let (name, action) = place.split_once('=').unwrap_or((place, "die"));
-    let point = POINTS.iter().find(|point| point.name == name);
-    let point = point.ok_or_else(|| format!("there is no fail point `{name}`"))?;
+    let point = POINTS.iter().find(|point| point.name() == name);
+    let point = *point.ok_or_else(|| format!("there is no fail point `{name}`"))?;
     match action {
         "die" | "stall" => {}
-        "fail" if point.can_fail => {}
+        "fail" if point.can_fail() => {}
         _ => return Err(format!("this fail point can't {action}")),
     }
-    if number(whose)? != node {
-        return Ok(());
+    if number(whose)? == node {
+        let mut armed = ARMED.lock().unwrap_or_else(PoisonError::into_inner);
+        armed.retain(|armed| armed.point != point);
+        armed.push(ArmedPoint {
+            point,
+            action: action.to_owned(),
+            passes,
+        });
     }
-    // The fail point triggers once and is then disabled.
-    let once = format!("1*return({action})->off");
-    match passes {
-        0 => fail::cfg(name, &once),
-        passes => fail::cfg(name, &format!("{passes}*off->{once}")),
-    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -89,11 +128,11 @@ mod tests {
     #[test]
     fn fail_point_triggers_once_after_its_skipped_hits() {
         arm_one(2, "2/router-answered=fail@2").unwrap();
-        let fired: Vec<bool> = (0..5).map(|_| fails(ROUTER_ANSWERED)).collect();
+        let fired: Vec<bool> = (0..5).map(|_| trigger(ROUTER_ANSWERED)).collect();
         assert_eq!(fired, [false, false, true, false, false]);
         arm_one(2, "3/log-writing=fail").unwrap();
         assert!(
-            !fails(LOG_WRITING),
+            !trigger(LOG_WRITING),
             "the fail point is armed for another node"
         );
     }

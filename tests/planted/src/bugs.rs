@@ -11,13 +11,11 @@ macro_rules! bugs {
 
         $(
             $(#[$doc])*
-            pub const $constant: Bug = Bug {
-                number: Number::$constant as u8,
-                name: $name,
-                breaks: &$breaks,
-                seen_by: &$seen,
-            };
+            pub const $constant: Bug = Bug(Number::$constant as u8);
         )*
+
+        /// The name, the broken invariants and the checkers of each bug.
+        pub(crate) static DESCRIPTIONS: [(&str, &[u8], &[&str]); ALL.len()] = [$(($name, &$breaks, &$seen)),*];
 
         /// All bugs that can be planted.
         pub const ALL: [Bug; [$(Number::$constant as u8),*].len()] = [$($constant),*];

@@ -1,18 +1,35 @@
 //! The fail points at which a test can make a node crash, stall for a second or return an error. They are listed in the
 //! order of the write path. Each name describes the step that is about to happen or has just happened.
 
-use crate::Point;
+/// A location in the code where a test can inject a fault. It is only a number, like a [`Bug`](crate::Bug).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Point(u8);
+
+impl Point {
+    /// Returns the name of the fail point.
+    pub fn name(self) -> &'static str {
+        DESCRIPTIONS[usize::from(self.0)].0
+    }
+
+    /// Whether the fail point can return an error, in addition to crashing and stalling.
+    pub fn can_fail(self) -> bool {
+        DESCRIPTIONS[usize::from(self.0)].1
+    }
+}
 
 /// Defines a constant for each fail point, and the list [`POINTS`]. `or fails` marks a step that can return an error.
 macro_rules! points {
     ($($(#[$doc:meta])* $constant:ident = $name:literal $(or $fails:ident)?;)*) => {
+        #[expect(non_camel_case_types, reason = "the variants are named after the constants")]
+        enum Number { $($constant),* }
+
         $(
             $(#[$doc])*
-            pub const $constant: Point = Point {
-                name: $name,
-                can_fail: points!(@ $($fails)?),
-            };
+            pub const $constant: Point = Point(Number::$constant as u8);
         )*
+
+        /// The name of each fail point, and whether it can return an error.
+        static DESCRIPTIONS: [(&str, bool); POINTS.len()] = [$(($name, points!(@ $($fails)?))),*];
 
         /// All fail points.
         pub const POINTS: &[Point] = &[$($constant),*];

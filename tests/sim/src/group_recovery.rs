@@ -16,10 +16,10 @@ use caucus_ring::{ClusterMap, GroupId, NodeId};
 use caucus_router::{RecoveryError, RecoveryReport, Router};
 use serde_json::json;
 
+use crate::faults::SimFaultKind;
 use crate::host::SimDiskDamage;
 use crate::ledger;
 use crate::nemesis::Cut;
-use crate::plan::SimFaultKind;
 use crate::wire::{HostId, address};
 use crate::world::SimWorld;
 

@@ -375,6 +375,7 @@ async fn live(
 
 fn hooks() -> NodeHooks {
     NodeHooks {
+        commit: "",
         random: Arc::new(|bytes| {
             entropy::fill(bytes);
             Ok(())

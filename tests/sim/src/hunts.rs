@@ -2,7 +2,7 @@
 
 use caucus_planted::{self as planted, Bug};
 
-use crate::plan::SimFaultKind;
+use crate::faults::SimFaultKind;
 
 /// The bugs that require a fault that not every run has.
 const NEEDS: &[(Bug, SimFaultKind)] = &[
@@ -59,12 +59,12 @@ const ELSEWHERE: &[(Bug, &str)] = &[
 
 /// Returns the faults to include in every run that searches for this bug.
 pub(crate) fn faults_for(name: &str) -> impl Iterator<Item = SimFaultKind> {
-    let own = NEEDS.iter().filter(move |(bug, _)| bug.name == name);
+    let own = NEEDS.iter().filter(move |(bug, _)| bug.name() == name);
     own.map(|(_, kind)| *kind)
 }
 
 /// Returns the test that covers this bug, if the simulator does not.
 pub(crate) fn covered_by(name: &str) -> Option<&'static str> {
-    let own = ELSEWHERE.iter().find(|(bug, _)| bug.name == name);
+    let own = ELSEWHERE.iter().find(|(bug, _)| bug.name() == name);
     own.map(|(_, guard)| *guard)
 }

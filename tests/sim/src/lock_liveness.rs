@@ -32,6 +32,8 @@ pub(crate) fn check(world: &mut SimWorld, router: Router) {
     let result = outcome.clone();
     // One round of replication lasts about two of these intervals.
     let interval = Duration::from_millis(2 * world.plan.step + world.plan.sync_max / 4);
+    // The readers must not exceed the capacity of the groups, or the write would wait for the sequencer instead of a lock.
+    let interval = interval * world.plan.tuning.slowdown();
     world.hosts[world.fronts().start].spawn(async move {
         let mut last = Ok(());
         for _ in 0..ROUNDS_MAX {

@@ -16,6 +16,7 @@ mod clients;
 mod contention;
 mod duplicates;
 mod entropy;
+mod faults;
 mod group_recovery;
 mod host;
 mod hunts;
@@ -41,6 +42,7 @@ mod stale_oracle;
 mod takers;
 mod targeted;
 mod trace;
+mod tuning;
 mod voters;
 mod watchers;
 mod wire;
@@ -89,14 +91,17 @@ struct Args {
     #[arg(long, value_name = "NAME")]
     planted: Option<String>,
     /// Fault kinds to include in every run, in addition to those that the seed selects; useful for rare faults
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = plan::SimFaultKind::named)]
-    with: Vec<plan::SimFaultKind>,
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = faults::SimFaultKind::named)]
+    with: Vec<faults::SimFaultKind>,
+    /// Draw only the basic faults, and keep the default thresholds; the regression seeds need these plans
+    #[arg(long)]
+    basic: bool,
     /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
     /// Count the peer traffic of a fault-free cluster with this many nodes, and print it as JSON
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u32).range(3..=NODES_MAX as i64))]
-    #[arg(conflicts_with_all = ["seeds", "trace", "length", "report", "planted", "with"])]
+    #[arg(conflicts_with_all = ["seeds", "trace", "length", "report", "planted", "with", "basic"])]
     census: Option<u32>,
     /// Number of data groups in the census; defaults to one per node
     #[arg(long, value_name = "COUNT", requires = "census")]
@@ -123,14 +128,13 @@ const LOG: &str = "CAUCUS_SIM_LOG";
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    let planted = args.planted.as_deref().and_then(caucus_planted::Bug::named);
+    let is_known =
+        planted.is_some() || (args.planted.as_deref() == Some("all") && args.seed.is_none());
+    if args.planted.is_some() && !(caucus_planted::COMPILED_IN && is_known) {
+        return unknown_bug();
+    }
     let Some(seed) = args.seed.or(args.census.and(Some(CENSUS_SEED))) else {
-        let is_known = |name| name == "all" || caucus_planted::ALL.iter().any(|b| b.name == name);
-        // Otherwise the first run would reject the name, and that failure would look like a found bug.
-        if let Some(name) = args.planted.as_deref()
-            && !(caucus_planted::COMPILED_IN && is_known(name))
-        {
-            return unknown_bug();
-        }
         return many::run(&args);
     };
     if std::env::var_os(LOG).is_some() {
@@ -149,21 +153,12 @@ fn main() -> ExitCode {
             round_trips: args.round_trips,
         });
     }
-    #[cfg(feature = "planted")]
-    let planted = match args.planted.as_deref().map(caucus_planted::Bug::named) {
-        Some(None) => return unknown_bug(),
-        planted => planted.flatten(),
-    };
-    #[cfg(not(feature = "planted"))]
-    if args.planted.is_some() {
-        return unknown_bug();
-    }
     let report = run::run(run::RunOptions {
         seed,
-        #[cfg(feature = "planted")]
         planted,
         length: args.length * 1000,
         with: args.with,
+        is_basic: args.basic,
         traces: args.trace,
         keep: args.keep,
     });
@@ -173,12 +168,10 @@ fn main() -> ExitCode {
 
 fn unknown_bug() -> ExitCode {
     if caucus_planted::COMPILED_IN {
-        let names = caucus_planted::ALL.map(|bug| bug.name);
+        let names = caucus_planted::ALL.map(|bug| bug.name());
         eprintln!("unknown bug; expected one of: {}", names.join(", "));
     } else {
-        eprintln!(
-            "this binary was built without planted bugs; use tests/sim/planted to build one with them"
-        );
+        eprintln!("this binary was built without planted bugs; build it with deploy/local/build");
     }
     ExitCode::from(2)
 }

@@ -22,6 +22,19 @@ const LIMIT: Duration = Duration::from_secs(300);
 const TICK: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The rare paths that a long run must reach, by their names in the summary.
+const RARE_PATHS: [&str; 7] = [
+    "early-grant",
+    "reservation",
+    "completed-colocation",
+    "completed-split",
+    "completed-merge",
+    "recover-group",
+    "recovered",
+];
+/// The number of seeds from which a run is long.
+const LONG_RUN_SEEDS: u64 = 200;
+
 #[derive(Default)]
 struct SeedSummary {
     seeds: u64,
@@ -39,7 +52,7 @@ pub(crate) fn run(args: &Args) -> ExitCode {
     match args.planted.as_deref() {
         None => plain(args, first),
         Some("all") => {
-            let names = caucus_planted::ALL.map(|bug| bug.name);
+            let names = caucus_planted::ALL.map(|bug| bug.name());
             let found = names.map(|name| match hunts::covered_by(name) {
                 Some(guard) => {
                     println!("| {name} | not searched | {guard} |");
@@ -57,6 +70,20 @@ fn plain(args: &Args, first: u64) -> ExitCode {
     let sum = all(args, None, first);
     for (seed, wrong) in &sum.failed {
         println!("seed {seed} failed: {wrong}");
+        let program = std::env::args().next().unwrap_or_default();
+        println!(
+            "  repeat it with: {program} {}",
+            arguments(args, None, *seed).join(" ")
+        );
+    }
+    let is_unrestricted = args.with.is_empty() && !args.basic;
+    let unreached = if is_unrestricted {
+        sum.unreached()
+    } else {
+        Vec::new()
+    };
+    for path in &unreached {
+        println!("no seed reached the rare path `{path}`");
     }
     let hours = Duration::from_millis(sum.simulated_ms).as_secs_f64() / 3600.0;
     if let Some(file) = &args.report {
@@ -80,7 +107,7 @@ fn plain(args: &Args, first: u64) -> ExitCode {
         sum.failed.len(),
         sum.faults
     );
-    ExitCode::from(u8::from(!sum.failed.is_empty()))
+    ExitCode::from(u8::from(!sum.failed.is_empty() || !unreached.is_empty()))
 }
 
 /// Searches for a planted bug, and returns whether it was found. A seed that also fails without the bug does not count.
@@ -146,19 +173,28 @@ fn fresh() -> u64 {
     since.map_or(1, |since| since.as_millis() as u64)
 }
 
+/// Returns the arguments that determine the plan of a seed. The search for a bug uses basic plans with the faults that the
+/// bug requires, because other faults would replace the workloads and checkers that expose it.
+fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
+    let mut words = format!("--seed {seed} --length {}", args.length);
+    if args.basic || bug.is_some() {
+        words.push_str(" --basic");
+    }
+    let aimed = bug.into_iter().flat_map(hunts::faults_for);
+    for kind in args.with.iter().copied().chain(aimed) {
+        words = format!("{words} --with {}", kind.name());
+    }
+    words.split(' ').map(str::to_owned).collect()
+}
+
 /// Runs one seed with the faults that `bug` requires. The bug itself is planted only if `plants` is set.
 fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
-    command.args(["--seed", &seed.to_string()]);
-    command.args(["--length", &args.length.to_string()]);
+    command.args(arguments(args, bug, seed));
     command.arg("--keep").arg(&args.keep);
     if let Some(name) = bug.filter(|_| plants) {
         command.args(["--planted", name]);
-    }
-    let aimed = bug.into_iter().flat_map(hunts::faults_for);
-    for kind in args.with.iter().copied().chain(aimed) {
-        command.args(["--with", kind.name()]);
     }
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|error| error.to_string())?;
@@ -201,6 +237,13 @@ fn cpu_time(process: u32) -> Option<Duration> {
 }
 
 impl SeedSummary {
+    /// Returns the rare paths that a long run has missed.
+    fn unreached(&self) -> Vec<&'static str> {
+        let is_missed =
+            |path: &&str| self.seeds >= LONG_RUN_SEEDS && !self.faults.contains_key(*path);
+        RARE_PATHS.into_iter().filter(is_missed).collect()
+    }
+
     fn add(&mut self, seed: u64, report: &Result<Value, String>) {
         self.seeds += 1;
         self.last = self.last.max(seed);
@@ -219,5 +262,31 @@ impl SeedSummary {
         if let Some(wrong) = wrong {
             self.failed.insert(seed, wrong);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn only_a_long_run_must_reach_every_rare_path() {
+        let mut sum = SeedSummary::default();
+        let reached: BTreeMap<&str, u64> = RARE_PATHS[1..].iter().map(|path| (*path, 1)).collect();
+        for seed in 0..LONG_RUN_SEEDS {
+            assert!(sum.unreached().is_empty());
+            sum.add(seed, &Ok(json!({ "faults": reached })));
+        }
+        assert_eq!(sum.unreached(), ["early-grant"]);
+    }
+
+    #[test]
+    fn the_printed_command_has_every_option_of_the_plan() {
+        let args =
+            Args::parse_from("sim --seeds 9 --length 60 --basic --with rot,split".split(' '));
+        let expected = "--seed 7 --length 60 --basic --with rot --with split";
+        assert_eq!(arguments(&args, None, 7).join(" "), expected);
     }
 }

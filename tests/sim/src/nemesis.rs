@@ -12,8 +12,8 @@ use serde_json::json;
 
 use crate::backups;
 use crate::contention::contend;
+use crate::faults::SimFaultKind;
 use crate::moves::{move_replica, move_vnodes};
-use crate::plan::SimFaultKind;
 use crate::rules::set_rule;
 use crate::scene::deadline;
 use crate::splits::split;

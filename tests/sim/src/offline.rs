@@ -12,7 +12,7 @@ use caucus_engine::{Direction, Engine, Reader as _, Space, WriteBatch};
 use caucus_history::history::{HistoryStep, Operation, Outcome};
 use caucus_recover::{OfflineRecovery, RecoverError, RecoveryOptions, RecoveryReport, Survivor};
 
-use crate::plan::SimFaultKind;
+use crate::faults::SimFaultKind;
 use crate::wire::HostId;
 use crate::world::SimWorld;
 

@@ -1,219 +1,15 @@
-//! The plan that a seed determines: the cluster's size, its timing and its faults.
+//! The plan that a seed determines: the cluster's size, its timing, its thresholds and its faults.
 
+use crate::faults::SimFaultKind;
+use crate::tuning::Tuning;
 use crate::wire::LinkConditions;
 
 /// The salt of the separate random stream for [`SimPlan::with_more`].
 const MORE: u64 = 3_122_047;
 /// The salt for [`SimPlan::with_moves`].
 const MOVES: u64 = 7_340_033;
-/// The salt for [`SimFaultKind::SetRule`], which only seeds from `RULES_FROM` onward can draw.
-const RULES: u64 = 10_485_767;
-const RULES_FROM: u64 = 1_797_811_200_000;
-/// The salt for [`SimFaultKind::BackUp`].
-const SAVES: u64 = 13_631_477;
-const SAVES_FROM: u64 = 1_797_984_000_000;
-/// The salt for [`SimFaultKind::OracleMinority`].
-const MINORITIES: u64 = 16_777_259;
-const MINORITIES_FROM: u64 = 1_798_200_000_000;
-/// The salt for [`SimFaultKind::Split`].
-const SPLITS: u64 = 19_922_947;
-const SPLITS_FROM: u64 = 1_798_300_000_000;
-/// The earlier seeds that can also draw [`SimFaultKind::Split`]. They include the gate's seeds, but neither a
-/// regression seed nor those that search for planted bugs.
-const SPLIT_SEEDS: std::ops::Range<u64> = 1000..1_000_000;
-
-/// The kinds of faults. Each run uses a subset.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SimFaultKind {
-    /// A process is killed, and its written data survives.
-    Kill,
-    /// A machine loses power, and a suffix of its unsynced batches is lost.
-    PowerLoss,
-    /// All nodes lose power at once.
-    Blackout,
-    /// A process is paused, and its clock jumps when it resumes.
-    Pause,
-    /// A one-way partition separates two hosts.
-    CutOneWay,
-    /// A two-way partition separates two hosts.
-    CutPair,
-    /// A node is isolated.
-    Isolate,
-    /// The network is slow and loses packets.
-    Storm,
-    /// The connections between two hosts are reset.
-    Reset,
-    /// A disk is slow.
-    SlowDisk,
-    /// A disk is full.
-    FullDisk,
-    /// A sync fails, and the node must be restarted.
-    FailedSync,
-    /// A wall clock jumps.
-    WallJump,
-    /// Groups transfer their leadership.
-    TransferLeadership,
-    /// A router is killed together with its clients.
-    RouterKill,
-    /// History is compacted.
-    Compact,
-    /// A machine's disk is replaced with an empty one.
-    Wipe,
-    /// Data on a disk is corrupted.
-    Rot,
-    /// All voters restart, two are partitioned from each other, and the one from which both request a vote loses power.
-    LostVotes,
-    /// Disks are slow and a leader is killed. Its successor loses power just after its election.
-    YoungLeader,
-    /// A leader is paused or partitioned from the other nodes until it has a successor. Clients stay connected to it.
-    Deposed,
-    /// Disks are slow, and then two nodes are isolated for a long time.
-    NoMajority,
-    /// Messages to a leader are delayed while it transfers its leadership, so it learns late that it is deposed.
-    DelayedStepDown,
-    /// The oracle and one other node are partitioned from the majority, but stay connected to each other and to the
-    /// clients.
-    OracleMinority,
-    /// A replica moves to another node, or a node drain is started or cancelled.
-    MoveReplica,
-    /// Vnodes move to another group, or groups are added or emptied.
-    MoveVnodes,
-    /// A directory is split, merged or pinned while clients use it.
-    Split,
-    /// The routing rules are changed.
-    SetRule,
-    /// An incremental backup is taken and compared with the store.
-    BackUp,
-    /// The oracle's node reaches other nodes more slowly than clients, and nodes have writers too. No seed draws this fault.
-    SlowLinks,
-    /// The oracle transfers leadership, and keeps offering early grants until it learns of its successor. Nodes have
-    /// writers, and fronts only read keys and renew leases. No seed draws this fault.
-    StaleOracle,
-    /// Participants receive delayed duplicates of the steps of transactions. No seed draws this fault.
-    DuplicateSteps,
-    /// Many transactions contend for a few keys. No seed draws this fault.
-    Contention,
-    /// A machine loses power, and states are recovered offline from copies of disks. No seed draws this fault.
-    OfflineRecover,
-    /// A group loses a majority of its nodes and is recovered, once per run. No seed draws this fault.
-    RecoverGroup,
-}
-
-impl SimFaultKind {
-    /// The faults that any run may have.
-    pub(crate) const COMMON: [SimFaultKind; 16] = [
-        SimFaultKind::Kill,
-        SimFaultKind::PowerLoss,
-        SimFaultKind::Blackout,
-        SimFaultKind::Pause,
-        SimFaultKind::CutOneWay,
-        SimFaultKind::CutPair,
-        SimFaultKind::Isolate,
-        SimFaultKind::Storm,
-        SimFaultKind::Reset,
-        SimFaultKind::SlowDisk,
-        SimFaultKind::FullDisk,
-        SimFaultKind::FailedSync,
-        SimFaultKind::WallJump,
-        SimFaultKind::TransferLeadership,
-        SimFaultKind::RouterKill,
-        SimFaultKind::Compact,
-    ];
-
-    /// The faults that most runs do not have.
-    pub(crate) const RARE: [SimFaultKind; 7] = [
-        SimFaultKind::Wipe,
-        SimFaultKind::Rot,
-        SimFaultKind::LostVotes,
-        SimFaultKind::YoungLeader,
-        SimFaultKind::Deposed,
-        SimFaultKind::NoMajority,
-        SimFaultKind::DelayedStepDown,
-    ];
-
-    fn all() -> impl Iterator<Item = SimFaultKind> {
-        let all = SimFaultKind::COMMON.into_iter().chain(SimFaultKind::RARE);
-        all.chain([
-            SimFaultKind::OracleMinority,
-            SimFaultKind::MoveReplica,
-            SimFaultKind::MoveVnodes,
-            SimFaultKind::Split,
-            SimFaultKind::SetRule,
-            SimFaultKind::BackUp,
-        ])
-    }
-
-    /// Whether the fault consists of requests from a front, and needs no healing.
-    pub(crate) fn is_request(self) -> bool {
-        let requests = [
-            SimFaultKind::Contention,
-            SimFaultKind::Compact,
-            SimFaultKind::MoveReplica,
-            SimFaultKind::MoveVnodes,
-            SimFaultKind::Split,
-            SimFaultKind::SetRule,
-            SimFaultKind::BackUp,
-        ];
-        requests.contains(&self)
-    }
-
-    /// Parses a fault name. The error lists the valid names.
-    pub(crate) fn named(name: &str) -> Result<SimFaultKind, String> {
-        let on_request = [
-            SimFaultKind::RecoverGroup,
-            SimFaultKind::OfflineRecover,
-            SimFaultKind::SlowLinks,
-            SimFaultKind::StaleOracle,
-            SimFaultKind::DuplicateSteps,
-            SimFaultKind::Contention,
-        ];
-        let all = || SimFaultKind::all().chain(on_request);
-        all().find(|kind| kind.name() == name).ok_or_else(|| {
-            let names: Vec<&str> = all().map(SimFaultKind::name).collect();
-            format!("expected one of: {}", names.join(", "))
-        })
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            SimFaultKind::Kill => "kill",
-            SimFaultKind::PowerLoss => "power-loss",
-            SimFaultKind::Blackout => "blackout",
-            SimFaultKind::Pause => "pause",
-            SimFaultKind::CutOneWay => "cut-one-way",
-            SimFaultKind::CutPair => "cut-pair",
-            SimFaultKind::Isolate => "isolate",
-            SimFaultKind::Storm => "storm",
-            SimFaultKind::Reset => "reset",
-            SimFaultKind::SlowDisk => "slow-disk",
-            SimFaultKind::FullDisk => "full-disk",
-            SimFaultKind::FailedSync => "failed-sync",
-            SimFaultKind::WallJump => "wall-jump",
-            SimFaultKind::TransferLeadership => "hand-over",
-            SimFaultKind::RouterKill => "router-kill",
-            SimFaultKind::Compact => "compact",
-            SimFaultKind::Wipe => "wipe",
-            SimFaultKind::Rot => "rot",
-            SimFaultKind::LostVotes => "lost-votes",
-            SimFaultKind::YoungLeader => "young-leader",
-            SimFaultKind::Deposed => "deposed",
-            SimFaultKind::NoMajority => "no-majority",
-            SimFaultKind::DelayedStepDown => "delayed-step-down",
-            SimFaultKind::OracleMinority => "oracle-minority",
-            SimFaultKind::MoveReplica => "move-replica",
-            SimFaultKind::MoveVnodes => "move-vnodes",
-            SimFaultKind::Split => "split",
-            SimFaultKind::SetRule => "set-rule",
-            SimFaultKind::BackUp => "back-up",
-            SimFaultKind::SlowLinks => "slow-links",
-            SimFaultKind::StaleOracle => "stale-oracle",
-            SimFaultKind::DuplicateSteps => "duplicate-steps",
-            SimFaultKind::Contention => "contention",
-            SimFaultKind::OfflineRecover => "offline-recover",
-            SimFaultKind::RecoverGroup => "recover-group",
-        }
-    }
-}
+/// The salt for [`SimPlan::extended`].
+const EXTENDED: u64 = 10_485_767;
 
 /// All parameters that a seed determines before the run. Times are in ms.
 #[derive(Debug, Clone)]
@@ -240,6 +36,7 @@ pub(crate) struct SimPlan {
     pub(crate) log_bytes_max: u64,
     pub(crate) snapshot_chunk_bytes: usize,
     pub(crate) tail_bytes_max: usize,
+    pub(crate) tuning: Tuning,
     /// Whether the run includes the plain workload.
     pub(crate) has_plain: bool,
     /// Whether the run includes clients that use a key as a lock, clients that only renew leases, and watchers that
@@ -259,8 +56,8 @@ pub(crate) struct SimPlan {
 }
 
 impl SimPlan {
-    /// Derives the plan from a seed. `length` is in ms.
-    pub(crate) fn new(seed: u64, length: u64) -> SimPlan {
+    /// Derives the basic plan from a seed. `length` is in ms. The regression seeds depend on these plans.
+    pub(crate) fn basic(seed: u64, length: u64) -> SimPlan {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut more = fastrand::Rng::with_seed(seed ^ MORE);
         let nodes = random.usize(3..=5);
@@ -292,6 +89,7 @@ impl SimPlan {
             log_bytes_max: if is_small { 24 << 10 } else { 64 << 20 },
             snapshot_chunk_bytes: if is_small { 2 << 10 } else { 256 << 10 },
             tail_bytes_max: if is_small { 4 << 10 } else { 1 << 20 },
+            tuning: Tuning::default(),
             has_plain: false,
             has_odd: false,
             has_quiet: false,
@@ -320,14 +118,10 @@ impl SimPlan {
         if others != 0 {
             self.even_more(random);
         }
-        let is_new = self.seed >= MINORITIES_FROM;
-        if is_new && fastrand::Rng::with_seed(self.seed ^ MINORITIES).u8(0..8) == 0 {
-            self.kinds.push(SimFaultKind::OracleMinority);
-        }
         self.large_enough().with_moves()
     }
 
-    /// Adds vnode moves to most runs, directory splits to half of them, and replica moves to most runs that have a spare node.
+    /// Adds vnode moves to most runs, and replica moves to most runs that have a spare node.
     fn with_moves(mut self) -> SimPlan {
         let draws = fastrand::Rng::with_seed(self.seed ^ MOVES).u8(0..4);
         if self.nodes > 3 && draws > 0 {
@@ -336,20 +130,16 @@ impl SimPlan {
         if draws < 3 {
             self.kinds.push(SimFaultKind::MoveVnodes);
         }
-        // Earlier seeds keep their plans.
-        let is_new = self.seed >= SPLITS_FROM || SPLIT_SEEDS.contains(&self.seed);
-        if is_new && fastrand::Rng::with_seed(self.seed ^ SPLITS).bool() {
-            self.kinds.push(SimFaultKind::Split);
-        }
-        let is_new = self.seed >= RULES_FROM;
-        if is_new && fastrand::Rng::with_seed(self.seed ^ RULES).u8(0..3) == 0 {
-            self.kinds.push(SimFaultKind::SetRule);
-        }
-        let is_new = self.seed >= SAVES_FROM;
-        if is_new && fastrand::Rng::with_seed(self.seed ^ SAVES).u8(0..3) == 0 {
-            self.kinds.push(SimFaultKind::BackUp);
-        }
         self
+    }
+
+    /// Adds the faults that a basic plan lacks, and randomizes the thresholds.
+    pub(crate) fn extended(mut self) -> SimPlan {
+        let mut random = fastrand::Rng::with_seed(self.seed ^ EXTENDED);
+        self.tuning = Tuning::draw(&mut random);
+        let drawn = SimFaultKind::EXTENDED.into_iter();
+        let drawn = drawn.filter(|(_, one_in)| random.u8(0..*one_in) == 0);
+        drawn.fold(self, |plan, (kind, _)| plan.with(kind))
     }
 
     /// Adds a fault kind if the plan does not have it yet.
@@ -358,6 +148,10 @@ impl SimPlan {
             self.kinds.push(kind);
         }
         self.has_plain |= kind == SimFaultKind::SlowLinks;
+        if matches!(kind, SimFaultKind::SlowLinks | SimFaultKind::StaleOracle) {
+            // These faults aim at early grants.
+            self.tuning.shard.slow_grant = Tuning::default().shard.slow_grant;
+        }
         self.large_enough()
     }
 
@@ -368,12 +162,14 @@ impl SimPlan {
 
     fn large_enough(mut self) -> SimPlan {
         if self.recovers_groups() {
-            // A corrupt disk would be a third lost node, and the checks of backups and counters allow no lost writes.
+            // A corrupt disk would be a third lost node, and the checks of the other faults allow no lost writes.
             let excluded = [
                 SimFaultKind::Wipe,
                 SimFaultKind::Rot,
                 SimFaultKind::BackUp,
                 SimFaultKind::Contention,
+                SimFaultKind::OfflineRecover,
+                SimFaultKind::StaleOracle,
             ];
             self.kinds.retain(|kind| !excluded.contains(kind));
             self.nodes = self.nodes.max(5);
@@ -441,12 +237,12 @@ fn rate(random: &mut fastrand::Rng) -> u64 {
 mod tests {
     use super::*;
 
-    /// Covers the regression seeds of `tests/tests/simulation.rs` that predate the separate random streams.
+    /// Covers the regression seeds of `tests/sim/tests/simulation.rs` that predate the separate random streams.
     #[test]
     fn regression_seeds_keep_their_plans() {
         let failed = [2, 10, 22, 37, 1795835108542, 1795835108631, 1795835108636];
         for seed in failed {
-            let plan = SimPlan::new(seed, 1000);
+            let plan = SimPlan::basic(seed, 1000);
             let is_rare = |kind: &SimFaultKind| SimFaultKind::RARE.contains(kind);
             let is_new = plan.has_plain || plan.has_odd;
             assert!(
@@ -461,8 +257,8 @@ mod tests {
     fn plans_cover_all_sizes_and_faults() {
         // The sample is large enough that a rare fault, which one run in twelve has, does not fall below one in twenty
         // by chance.
-        let seeds = SPLITS_FROM..SPLITS_FROM + 4000;
-        let plans: Vec<SimPlan> = seeds.map(|seed| SimPlan::new(seed, 1000)).collect();
+        let plan = |seed| SimPlan::basic(seed, 1000).extended();
+        let plans: Vec<SimPlan> = (0..4000).map(plan).collect();
         for nodes in 3..=7 {
             assert!(plans.iter().any(|p| p.nodes == nodes), "{nodes} nodes");
         }
@@ -473,5 +269,7 @@ mod tests {
             let with = plans.iter().filter(|p| p.kinds.contains(&kind)).count();
             assert!(with >= 200, "{} in {with} of 4000", kind.name());
         }
+        let tunings = plans.iter().map(|plan| format!("{:?}", plan.tuning));
+        assert!(std::collections::BTreeSet::from_iter(tunings).len() > 1000);
     }
 }

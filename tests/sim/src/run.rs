@@ -6,14 +6,16 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
 use caucus_history::history::Type;
+use caucus_planted::Mark;
 use serde_json::{Value, json};
 
 use crate::entropy;
+use crate::faults::SimFaultKind;
 use crate::group_recovery;
 use crate::judge;
 use crate::nemesis::Nemesis;
 use crate::offline::OfflineRecoveries;
-use crate::plan::{SimFaultKind, SimPlan};
+use crate::plan::SimPlan;
 use crate::trace::Trace;
 use crate::world::SimWorld;
 
@@ -30,8 +32,9 @@ pub(crate) struct RunOptions {
     pub(crate) length: u64,
     /// The faults to include regardless of the seed.
     pub(crate) with: Vec<SimFaultKind>,
+    /// Whether the run keeps its basic plan.
+    pub(crate) is_basic: bool,
     /// The bug to plant.
-    #[cfg(feature = "planted")]
     pub(crate) planted: Option<caucus_planted::Bug>,
     /// Whether to print the trace.
     pub(crate) traces: bool,
@@ -49,7 +52,6 @@ pub(crate) struct SeedReport {
 /// Runs a seed in a new thread, so that all thread-local state starts fresh.
 pub(crate) fn run(order: RunOptions) -> SeedReport {
     entropy::seed(order.seed);
-    #[cfg(feature = "planted")]
     caucus_planted::plant(order.planted);
     panic::set_hook(Box::new(|info| {
         let mut panics = PANICS
@@ -73,7 +75,12 @@ pub(crate) fn run(order: RunOptions) -> SeedReport {
 }
 
 fn simulate(order: &RunOptions) -> SeedReport {
-    let plan = SimPlan::new(order.seed, order.length);
+    let plan = SimPlan::basic(order.seed, order.length);
+    let plan = if order.is_basic {
+        plan
+    } else {
+        plan.extended()
+    };
     let with = order.with.iter().copied();
     let plan = with.fold(plan, SimPlan::with);
     let trace = Trace::new(order.traces);
@@ -182,9 +189,14 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
         kept = written.is_ok().then(|| file.display().to_string());
     }
     let colocated = world.scene.contention.colocated.load(Ordering::Relaxed);
-    if colocated > 0 {
-        world.faults.insert("completed-colocation", colocated);
-    }
+    let reached = [
+        ("completed-colocation", colocated),
+        ("early-grant", Mark::EarlyGrant.count()),
+        ("reservation", Mark::Reservation.count()),
+    ];
+    world
+        .faults
+        .extend(reached.into_iter().filter(|(_, count)| *count > 0));
     let (digest, packets) = world.trace.digest();
     let value = json!({
         "seed": order.seed,

@@ -13,7 +13,8 @@ use caucus_router::Router;
 use tokio::time::sleep;
 
 use crate::clients::Client;
-use crate::plan::{SimFaultKind, SimPlan};
+use crate::faults::SimFaultKind;
+use crate::plan::SimPlan;
 use crate::scene::{Scene, deadline};
 use crate::wire::HostId;
 use crate::world::SimWorld;

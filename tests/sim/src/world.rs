@@ -10,9 +10,10 @@ use caucus_placement::{Bootstrap, Voter};
 use caucus_router::{Retention, Router, RouterOptions};
 
 use crate::clients::Client;
+use crate::faults::SimFaultKind;
 use crate::host::{Host, Program, unix_ms};
 use crate::leaders::Leaders;
-use crate::plan::{SimFaultKind, SimPlan};
+use crate::plan::SimPlan;
 use crate::scene::Scene;
 use crate::splits::SplitProgress;
 use crate::trace::{self, Trace};
@@ -262,9 +263,10 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
             log_bytes_kept: plan.log_bytes_max / 2,
             snapshot_chunk_bytes: plan.snapshot_chunk_bytes,
             tail_bytes_max: plan.tail_bytes_max,
+            append_bytes_max: plan.tuning.append_bytes_max,
             ..caucus_raft::Options::default()
         },
-        shard: caucus_shard::Options::default(),
+        shard: plan.tuning.shard.clone(),
         router: RouterOptions {
             timeout: Duration::from_secs(3),
             unix_ms,
@@ -272,7 +274,7 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
         },
         keeps: Retention::default(),
         liveness: caucus_placement::liveness::Options::default(),
-        limits: caucus_placement::planner::PlannerLimits::default(),
+        limits: plan.tuning.limits,
         leader_zone: String::new(),
     }
 }

@@ -152,6 +152,27 @@ fn cli_shows_the_cluster() {
     finish(put.env("CAUCUS_ENDPOINTS", endpoints)).succeeds();
 }
 
+fn nodes_report_their_build(cluster: &DevCluster) {
+    let version = run("version").succeeds();
+    let commit = version
+        .lines()
+        .find_map(|line| line.strip_prefix("commit: "));
+    let commit = commit.expect("the version names the commit");
+    wait_until("every node to report its release", LIMIT, || {
+        let nodes = at(cluster, "node list -o json").json();
+        let nodes = nodes.as_array().expect("nodes");
+        nodes.iter().all(|node| {
+            node["release"] == env!("CARGO_PKG_VERSION") && node["build_commit"] == commit
+        })
+    });
+    let metrics = cluster.client(1).request("GET", "/metrics", &[], b"");
+    let metrics = metrics.expect("the node responds").text();
+    assert!(
+        metrics.contains(&format!("commit=\"{commit}\"")),
+        "{version}"
+    );
+}
+
 /// The list and show commands agree on nodes, groups, vnodes and the ring.
 fn parts_of_the_cluster(cluster: &DevCluster) {
     let show = |args: &str| -> Value { at(cluster, &format!("{args} -o json")).json() };
@@ -160,13 +181,7 @@ fn parts_of_the_cluster(cluster: &DevCluster) {
     });
     assert_eq!(at(cluster, "cluster status").succeeds(), "healthy\n");
     assert_eq!(show("cluster status")["problems"], json!([]));
-    wait_until("every node to report its release", LIMIT, || {
-        let nodes = show("node list");
-        let nodes = nodes.as_array().expect("nodes");
-        nodes
-            .iter()
-            .all(|node| node["release"] == env!("CARGO_PKG_VERSION"))
-    });
+    nodes_report_their_build(cluster);
     let groups = show("group list");
     let groups = groups.as_array().expect("groups");
     let number_of = |value: &Value, name: &str| value[name].as_u64().expect("a number");

@@ -1,4 +1,4 @@
-//! Every planted bug and fail point appears in the source, and none appears in the release binary.
+//! Every planted bug and fail point appears in the source, and `caucus` can select none of them.
 
 use caucus_tests::process;
 use caucus_tests::sources;
@@ -7,8 +7,8 @@ use caucus_tests::sources;
 const IN_ANY_BINARY: &str = "failed to sync the Raft log";
 
 fn names() -> impl Iterator<Item = &'static str> {
-    let bugs = caucus_planted::ALL.into_iter().map(|bug| bug.name);
-    bugs.chain(caucus_planted::POINTS.iter().map(|point| point.name))
+    let bugs = caucus_planted::ALL.into_iter().map(|bug| bug.name());
+    bugs.chain(caucus_planted::POINTS.iter().map(|point| point.name()))
 }
 
 /// `str::contains` would be compiled into this unoptimized test, and take a minute on the binary.
@@ -16,6 +16,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     memchr::memmem::find(bytes, text.as_bytes()).is_some()
 }
 
+/// Only a name selects a bug or a fail point.
 #[test]
 fn release_binary_has_no_planted_bug() {
     let binary = std::fs::read(process::shipped()).expect("failed to read the release binary");
@@ -26,6 +27,16 @@ fn release_binary_has_no_planted_bug() {
     let mut found: Vec<&str> = names().collect();
     found.retain(|name| contains(&binary, name));
     assert!(found.is_empty(), "planted in the binary: {found:?}");
+}
+
+#[test]
+fn only_the_planted_binary_reads_the_variables() {
+    let run = |binary: std::path::PathBuf| {
+        let mut command = process::command_of(&binary, &[], &["--version"]);
+        process::finish(command.env(caucus_planted::VARIABLE, "no-such-bug"))
+    };
+    run(process::shipped()).succeeds();
+    run(process::planted()).fails(2, &["there is no bug `no-such-bug`"]);
 }
 
 #[test]

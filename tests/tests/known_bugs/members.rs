@@ -7,13 +7,12 @@ use caucus_tests::{ports, process::ChildProcess, report_skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::gateway::EtcdGatewayClient;
 
-const ETCD: &str = "/usr/bin/etcd";
+const ETCD: &str = "etcd";
 pub(super) const COUNT: usize = 3;
 
 /// Returns a member's client port. Its peer port is the next one.
@@ -45,7 +44,7 @@ pub(super) struct Members {
 impl Members {
     /// Starts the members and waits until all are ready. Reports a skip and returns `None` if etcd is not installed.
     pub(super) fn start(options: &[&str]) -> Option<Members> {
-        if !Path::new(ETCD).exists() {
+        if Command::new(ETCD).arg("--version").output().is_err() {
             report_skip("etcd is not installed");
             return None;
         }

@@ -277,6 +277,7 @@ fn clients_cannot_increase_label_cardinality() {
         .collect();
     let known = [
         "code",
+        "commit",
         "direction",
         "kind",
         "le",

@@ -33,6 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-metrics", ""),
     ("caucus-model", ""),
     ("caucus-power", ""),
+    ("caucus-test-runner", ""),
     ("caucus-api", "accounts ring"),
     ("caucus-raft", "engine metrics peer planted"),
     ("caucus-client", "accounts api peer ring"),
@@ -56,7 +57,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-access",
         "accounts activity api client metrics ring router tls",
     ),
-    ("caucus-recipes", "access api metrics ring router"),
+    ("caucus-schema", ""),
+    ("caucus-recipes", "access api metrics ring router schema"),
     // The protocols do not depend on each other.
     (
         "caucus-http",

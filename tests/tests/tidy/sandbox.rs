@@ -25,13 +25,16 @@ const FAKES: [(&str, &str); 8] = [
     ),
     (
         "apt-get",
-        r#"[ "$1" = install ] || exit 0
+        r#"if [ "$1" = download ]; then
+            echo "download $3" >>"$HOME/calls"
+            case $3 in etcd-server) echo etcd ;; prometheus) echo promtool ;; esac >"$3.deb"
+        fi
+        [ "$1" = install ] || exit 0
         for package in "${@:5}"; do
             echo "install $package" >>"$HOME/calls"
             touch "$HOME/packages/$package"
             case $package in
-            etcd-server) touch "$HOME/units/etcd.service" ;;
-            prometheus) touch "$HOME/units/prometheus.service" ;;
+            krb5-kdc) touch "$HOME/units/krb5-kdc.service" ;;
             golang-go) cp "$HOME/debian-go" "$HOME/bin/go" ;;
             esac
         done"#,

@@ -7,87 +7,76 @@ use caucus_tests::sources;
 use crate::assert_none;
 use crate::sandbox::{Sandbox, ScriptRun};
 
-/// The test binaries of the fake workspace, sorted. Two of the names contain the name of a background target as a
-/// substring.
-const BINARIES: [&str; 8] = [
-    "caucus",
-    "caucus_model",
-    "consistency",
-    "consistency_checks",
-    "faults",
-    "recovery",
-    "simulation",
-    "zookeeper",
-];
+/// A fake cargo that records its commands. `cargo test` runs the script `tests-of-cargo`.
+const CARGO: &str = r#"
+[[ $* != *--version* ]] || exit 0
+echo "cargo $*" >>"$HOME/calls"
+[ "$1" != test ] || exec "$HOME/tests-of-cargo""#;
 
-/// A fake `cargo test` that selects binaries by `--bin` and `--test`, and starts them through the configured runner.
-const CARGO_TEST: &str = r#"
-[ "$1" != build ] || { mkdir -p "$CARGO_TARGET_DIR/release"; touch "$CARGO_TARGET_DIR/release/caucus"; }
-[ "$1" = test ] || exit 0
-runner=() binaries=() status=0
-while [ $# -gt 0 ] && [ "$1" != -- ]; do
-    case $1 in
-    --no-run) exit ;;
-    --lib) binaries+=("$HOME"/deps/caucus*) ;;
-    --bin | --test) binaries+=("$HOME/deps/${2//-/_}-0a1b") ;;
-    *.runner=*) list=${1#*=[}; list=${list%]}; eval "runner=(${list//, / })" ;;
-    esac
-    shift
-done
-[ ${#binaries[@]} -gt 0 ] || binaries=("$HOME"/deps/*)
-for binary in "${binaries[@]}"; do "${runner[@]}" "$binary" "${@:2}" || status=101; done
-exit $status"#;
-
+const RUNNER: &str = "target/release/caucus-test-runner";
 const SKIP: &str = "echo 'SKIPPED, a test of the engine: no small disk' >&2";
 
-/// Returns a sandbox in which the gate passes: every package is installed, and every test binary records its arguments.
+/// Returns a sandbox in which the gate passes. Every package is installed, and the test runner records its options.
 fn ci_machine() -> Sandbox {
     let sandbox = Sandbox::new();
-    sandbox.command("cargo", CARGO_TEST);
+    sandbox.command("cargo", CARGO);
     sandbox.command("dpkg-query", "echo installed");
     sandbox.command("go", "echo go1.999.0");
     sandbox.command("mvn", r#"mkdir -p "${4#*=}""#);
-    for name in ["cargo-deny", "promtool", "renice", "sleep"] {
+    for name in ["cargo-deny", "etcd", "promtool"] {
         sandbox.command(name, "");
     }
-    sandbox.script("tests/bench/lint", "");
-    sandbox.script("tests/bench/compare", "");
-    sandbox.script("router/sdk/python/check", "");
-    for name in BINARIES {
-        let body = format!(r#"echo {name} "$@" >>"$HOME/calls"; [ "$CAUCUS_TEST_STRICT" = 1 ]"#);
-        sandbox.script(&format!("deps/{name}-0a1b"), &body);
-    }
+    sandbox.script("tests-of-cargo", "");
+    sandbox.script(
+        RUNNER,
+        r#"echo "runner strict=${CAUCUS_TEST_STRICT:-} ${*:3}" >>"$HOME/calls""#,
+    );
     sandbox
 }
 
 fn setup(sandbox: &Sandbox, commands: &str) -> ScriptRun {
-    sandbox.run(&format!(". deploy/local/lib/setup.sh; {commands}"))
+    sandbox.run(&format!(
+        ". deploy/local/lib/setup.sh; . deploy/local/lib/test-tools.sh; {commands}"
+    ))
 }
 
+/// `tests/runner/tests/runner.rs` checks that the runner starts every test of these tiers once.
 #[test]
-fn the_gate_runs_every_test_binary_once_without_a_filter() {
-    let mut run = ci_machine().run(".ci/run").succeeds();
-    run.calls.sort();
-    assert_eq!(run.calls, BINARIES);
-    let mut lines = run.output.lines();
-    let durations = lines.find(|line| line.starts_with("== test binaries: "));
-    let durations = durations.expect("the gate reports durations");
-    assert_eq!(durations.split(", ").count(), BINARIES.len(), "{durations}");
+fn the_gate_runs_the_test_command_strictly_and_without_a_filter() {
+    const OPTIONS: &str = "--release --workspace --features caucus/planted";
+    let sandbox = ci_machine();
+    for (command, options) in [
+        ("deploy/local/test", "strict= "),
+        (".ci/run", "strict=1 --lints "),
+        (".ci/run --full", "strict=1 --lints --full "),
+    ] {
+        let run = sandbox.run(command).succeeds();
+        assert_eq!(
+            run.calls_with("runner strict"),
+            [format!("runner {options}-- {OPTIONS}")]
+        );
+        assert_eq!(
+            run.calls_with("cargo fmt").is_empty(),
+            !command.starts_with(".ci")
+        );
+    }
+    // The same options let the tests reuse this build.
+    sandbox.script("target/release/caucus", "");
+    let run = sandbox.run("deploy/local/run").succeeds();
+    assert_eq!(run.calls, [format!("cargo build {OPTIONS} --bin=caucus")]);
 }
 
 #[test]
 fn the_quick_gate_runs_only_unit_tests_and_tidy() {
     let sandbox = ci_machine();
-    for name in ["caucus", "tidy"] {
-        let body = format!(r#"echo {name} "$RUST_TEST_THREADS" >>"$HOME/calls""#);
-        sandbox.script(&format!("deps/{name}-0a1b"), &body);
-    }
     for unused in ["deploy/local/test", "bin/go", "bin/cargo-deny"] {
         sandbox.script(unused, r#"echo "$0" >>"$HOME/calls""#);
     }
     let run = sandbox.run(".ci/run --quick").succeeds();
-    assert_eq!(run.calls, ["caucus 2", "tidy 2"]);
-    sandbox.script("deps/tidy-0a1b", "echo broken; exit 1");
+    let commands = run.calls.iter().map(|call| call.split(' ').nth(1));
+    assert!(commands.eq(["fmt", "clippy", "test"].map(Some)), "{run:#?}");
+    assert!(run.calls[2].ends_with("--lib --test tidy"), "{run:#?}");
+    sandbox.script("tests-of-cargo", "echo broken; exit 1");
     sandbox.run(".ci/run --quick").fails_with("broken");
 }
 
@@ -101,11 +90,27 @@ fn the_gate_prints_help_and_rejects_unknown_options() {
 }
 
 #[test]
-fn the_gate_terminates_a_binary_at_its_time_limit() {
-    let sandbox = ci_machine();
-    sandbox.script("deps/zookeeper-0a1b", "exec tail -f /dev/null");
-    let run = sandbox.run("CAUCUS_TEST_LIMIT_SECONDS=1 .ci/run");
-    run.fails_with("zookeeper exceeded its time limit of 1 s");
+fn the_test_command_installs_no_service_and_no_browser() {
+    let sandbox = Sandbox::new();
+    sandbox.script(RUNNER, "etcd && promtool");
+    let unpack = r#"mkdir -p "$3/usr/bin" && cp "$HOME/bin/cargo" "$3/usr/bin/$(<"$2")""#;
+    sandbox.command("dpkg-deb", unpack);
+    let run = sandbox
+        .run("CAUCUS_TEST_STRICT=1 deploy/local/test")
+        .succeeds();
+    assert_eq!(
+        run.calls_with("download"),
+        ["download etcd-server", "download prometheus"]
+    );
+    assert_eq!(run.calls_with("etcd-client"), ["install etcd-client"]);
+    for name in "etcd-server prometheus chromium systemd maven java golang".split(' ') {
+        assert!(
+            run.calls_with(&format!("install {name}")).is_empty(),
+            "{run:#?}"
+        );
+    }
+    let again = sandbox.run("deploy/local/test").succeeds();
+    assert!(again.calls.is_empty(), "{again:#?}");
 }
 
 #[test]
@@ -121,40 +126,36 @@ fn setup_compiles_cargo_deny_only_without_a_prebuilt_binary() {
     assert!(install().calls.is_empty());
 }
 
+/// `tests/runner/tests/runner.rs` checks that a skip or a failure fails the runner.
 #[test]
-fn the_gate_fails_on_a_skip_or_a_failure_in_any_step() {
-    let places = [
-        "deps/zookeeper-0a1b",
-        "deps/consistency-0a1b",
-        "deps/simulation-0a1b",
-        "bin/cargo-deny",
-        "tests/bench/lint",
-        "tests/bench/compare",
-        "router/sdk/python/check",
-    ];
-    let sandbox = ci_machine();
-    for place in places {
-        if place != "bin/cargo-deny" {
-            sandbox.script(place, SKIP);
-            let run = sandbox.run(".ci/run");
-            run.fails_with("strict mode does not allow skipped tests:\nSKIPPED");
-        }
-        sandbox.script(place, "echo broken; exit 1");
+fn the_gate_fails_on_a_failure_in_any_step() {
+    for (place, body) in [
+        (RUNNER, "echo broken; exit 1"),
+        (
+            "bin/cargo",
+            r#"[ "$*" != "fmt --all --check" ] || { echo broken; exit 1; }"#,
+        ),
+        (
+            "bin/cargo",
+            r#"[ "$1" != build ] || { echo broken; exit 1; }"#,
+        ),
+    ] {
+        let sandbox = ci_machine();
+        sandbox.script(place, body);
         sandbox.run(".ci/run").fails_with("broken");
-        sandbox.script(place, "");
     }
 }
 
 #[test]
 fn local_tests_fail_on_a_skip_only_in_strict_mode() {
-    const LENIENT: &str = "CAUCUS_TEST_STRICT=0 deploy/local/test --test zookeeper";
-    const STRICT: &str = "CAUCUS_TEST_STRICT=1 deploy/local/test --test zookeeper";
+    const LENIENT: &str = "CAUCUS_TEST_STRICT=0 deploy/local/test --full --test zookeeper";
+    const STRICT: &str = "CAUCUS_TEST_STRICT=1 deploy/local/test --full --test zookeeper";
     let sandbox = ci_machine();
-    sandbox.script("deps/zookeeper-0a1b", SKIP);
+    sandbox.script("tests-of-cargo", SKIP);
     sandbox.run(LENIENT).succeeds();
     sandbox.run(STRICT).fails_with("does not allow skipped");
 
-    sandbox.script("deps/zookeeper-0a1b", "");
+    sandbox.script("tests-of-cargo", "");
     sandbox.command("go", "exit 1");
     sandbox.run(LENIENT).succeeds();
     sandbox.run(STRICT).fails_with("error: cannot install Go");
@@ -162,41 +163,30 @@ fn local_tests_fail_on_a_skip_only_in_strict_mode() {
 
 #[test]
 fn setup_announces_a_package_and_disables_its_new_service() {
-    let sandbox = Sandbox::new();
-    sandbox.command("promtool", "");
-    for (unit, package) in [("etcd", "etcd-server"), ("prometheus", "prometheus")] {
-        let run = setup(&sandbox, &format!("caucus_install_{unit}")).succeeds();
-        let disabled = format!("systemctl disable --now {unit}.service");
-        assert_eq!(run.calls_with("systemctl"), [disabled]);
-        let announced = format!("installing Debian packages and their dependencies: {package}\n");
-        assert!(run.output.contains(&announced), "{run:#?}");
-    }
+    let run = setup(&Sandbox::new(), "caucus_install_service krb5-kdc krb5-kdc").succeeds();
+    assert_eq!(
+        run.calls_with("systemctl"),
+        ["systemctl disable --now krb5-kdc.service"]
+    );
+    let announced = "installing Debian packages and their dependencies: krb5-kdc\n";
+    assert!(run.output.contains(announced), "{run:#?}");
 }
 
 #[test]
 fn setup_leaves_an_existing_service_alone() {
-    // The server is installed, and only a client is missing.
-    let packaged = ["bin/etcd", "packages/etcd-server", "units/etcd.service"];
-    // The server's binary is not on `PATH`.
-    let custom = ["units/etcd.service"];
+    let packaged = ["packages/krb5-kdc", "units/krb5-kdc.service"];
+    // The unit does not come from the package.
+    let custom = ["units/krb5-kdc.service"];
     for (existing, is_usable) in [(&packaged[..], true), (&custom[..], false)] {
         let sandbox = Sandbox::new();
         for file in existing {
             sandbox.script(file, "");
-            sandbox.script(
-                &file
-                    .replace("etcd-server", "etcd")
-                    .replace("etcd", "prometheus"),
-                "",
-            );
         }
-        let commands = "caucus_install_prometheus || true; caucus_install_etcd";
-        let run = setup(&sandbox, commands);
-        assert_eq!(run.succeeded, is_usable, "{run:#?}");
-        assert_eq!(run.calls_with("etcd-client"), ["install etcd-client"]);
-        for untouched in ["systemctl", "etcd-server", "prometheus"] {
-            assert!(run.calls_with(untouched).is_empty(), "{run:#?}");
-        }
+        let run = setup(&sandbox, "caucus_install_service krb5-kdc krb5-kdc");
+        assert!(
+            run.succeeded == is_usable && run.calls.is_empty(),
+            "{run:#?}"
+        );
     }
 }
 
@@ -237,7 +227,7 @@ fn setup_installs_go_only_if_it_is_missing_or_too_old() {
 fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     const FLAGS: &str = "-msse4.2 -mpclmul";
     const BUILD: &str = "unset ROCKSDB_LIB_DIR; deploy/local/lib/build-shipped.sh --quick";
-    const CARGO: &str = r#"
+    const BUILDING_CARGO: &str = r#"
     case $1 in
     metadata) printf '"manifest_path":"%s/Cargo.toml",' "$HOME/librocksdb-sys" "$HOME/lz4-sys" ;;
     build) [ -z "$ROCKSDB_LIB_DIR" ] || cat "$ROCKSDB_LIB_DIR/librocksdb.a" >>"$HOME/calls"
@@ -256,7 +246,7 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     assert!(read("deploy/local/package").contains("deploy/local/lib/build-shipped.sh "));
 
     let sandbox = Sandbox::new();
-    sandbox.command("cargo", CARGO);
+    sandbox.command("cargo", BUILDING_CARGO);
     sandbox.command("c++", COMPILER);
     sandbox.command("ar", r#"cat "${@:3}" >"$2""#);
     sandbox.command("rustc", "");
@@ -279,30 +269,12 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     assert_eq!(sandbox.run(BUILD).succeeds().calls, [FLAGS]);
 }
 
+/// The tests' profile has no debug assertions, so one would never be checked.
 #[test]
-fn debug_assertions_are_enabled_in_exactly_the_crates_that_have_one() {
-    let options = setup(&Sandbox::new(), r#"echo "${caucus_quick[@]}""#).succeeds();
-    let words = options.output.split_whitespace();
-    let enabled = words.filter(|word| word.ends_with(".debug-assertions=true"));
-    let mut unneeded: Vec<String> = enabled.map(str::to_owned).collect();
-    let mut disabled = Vec::new();
-    for source in sources::rust() {
-        let has_assertion = source.text.contains(concat!("debug_", "assert"));
-        let Some((folder, _)) = source.path.split_once("/src/").filter(|_| has_assertion) else {
-            continue;
-        };
-        let manifest = fs::read_to_string(sources::root().join(folder).join("Cargo.toml"));
-        let manifest: toml::Table = manifest.expect("a crate").parse().expect("valid TOML");
-        let name = manifest["package"]["name"].as_str().expect("a name");
-        let option = format!(".{name}.debug-assertions=true");
-        unneeded.retain(|word| !word.ends_with(&option));
-        if !options.output.contains(&option) {
-            disabled.push(format!("{name}: {}", source.path));
-        }
-    }
-    assert_none(
-        "deploy/local/lib/setup.sh disables assertions in",
-        &disabled,
-    );
-    assert_none("deploy/local/lib/setup.sh needlessly sets", &unneeded);
+fn invariants_are_checked_without_debug_assertions() {
+    let sources = sources::rust().into_iter();
+    let names = ["!", "_eq!", "_ne!"].map(|suffix| format!("debug_assert{suffix}"));
+    let found = sources.filter(|source| names.iter().any(|name| source.text.contains(name)));
+    let found: Vec<String> = found.map(|source| source.path).collect();
+    assert_none("use `assert!` or `check_invariant!` in", &found);
 }

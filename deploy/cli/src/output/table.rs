@@ -9,6 +9,9 @@ use crate::json::{JsonShape, field, one_line, visible};
 /// The fields of one object.
 type FieldSlice<'a> = [(String, &'a RawValue)];
 
+/// The columns that a later release has added to a table. They come last, so that the other columns keep their positions.
+const ADDED_COLUMNS: [&str; 1] = ["build_commit"];
+
 /// Formats a response: first the plain fields, one per line, and then each list of objects as a named table.
 pub(super) fn text(response: &RawValue) -> String {
     match JsonShape::of(response) {
@@ -58,6 +61,7 @@ fn rows_of(rows: &[&RawValue]) -> String {
         own.retain(|name| !names.contains(name));
         names.extend(own);
     }
+    names.sort_by_key(|name| ADDED_COLUMNS.iter().position(|added| added == name));
     if names.is_empty() {
         return rows.iter().map(|row| format!("{}\n", cell(row))).collect();
     }
@@ -115,6 +119,15 @@ mod tests {
 
     fn table(json: &str) -> String {
         text(&json::value_of(json))
+    }
+
+    #[test]
+    fn an_added_column_comes_last() {
+        let response = r#"[{"zone":"a","build_commit":"0a1b","node":1}]"#;
+        assert_eq!(
+            table(response),
+            "node  zone  build_commit\n1     a     0a1b\n"
+        );
     }
 
     #[test]

@@ -69,6 +69,7 @@ const NODES: &[Column] = &[
     ("Leads", "leads", Count),
     ("Disk free", "free_bytes", Bytes),
     ("Release", "release", Name),
+    ("Commit", "build_commit", Name),
 ];
 
 const GROUPS: &[Column] = &[
@@ -114,6 +115,7 @@ fn node(v: &mut CommandView<'_>) {
         ("Disk used", "disk_bytes", Bytes),
         ("Disk free", "free_bytes", Bytes),
         ("Release", "release", Name),
+        ("Commit", "build_commit", Name),
         ("Format level", "level", Name),
     ]);
     v.screen.gap();

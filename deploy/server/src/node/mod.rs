@@ -136,6 +136,7 @@ pub(crate) async fn run(
     config: ValidatedConfig,
     stop: Stop,
     rejoiner: Arc<Rejoiner>,
+    commit: &'static str,
 ) -> Result<(), NodeError> {
     let shutdown = stop.now.clone();
     // A node that is not serving yet has no leaderships to transfer.
@@ -146,7 +147,7 @@ pub(crate) async fn run(
     let dns_port = dns::Port::open(&config).await?;
     let (acceptor, peer_acceptor, audit, schedule, zookeeper) = open_acceptors(&config).await?;
     let acceptors = [acceptor.acceptor().cloned(), peer_acceptor.clone()];
-    let telemetry = telemetry::install(unix_ms(), acceptors).map_err(NodeError::System)?;
+    let telemetry = telemetry::install(unix_ms(), acceptors, commit).map_err(NodeError::System)?;
     let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
     let has_started = shutdown.child_token();
     let (text, until) = (telemetry.text(None), has_started.clone());
@@ -160,7 +161,7 @@ pub(crate) async fn run(
         storage_id: data_dir.storage_id().into(),
         net: peer_tls::net(&config.tls, peer_net(&config))?,
         listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
-        hooks: hooks(schedule.as_ref(), rejoiner.hook(&engine)),
+        hooks: hooks(schedule.as_ref(), rejoiner.hook(&engine), commit),
         shutdown: shutdown.clone(),
     })
     .await?;
@@ -175,8 +176,7 @@ pub(crate) async fn run(
         let is_new = data_dir.cluster_id().is_none();
         data_dir.remember(number, &cluster_id)?;
         let number = NodeId(number.get());
-        #[cfg(feature = "planted")]
-        caucus_planted::arm_from_environment(number.0).map_err(NodeError::System)?;
+        caucus_planted::node_started(number.0).map_err(NodeError::System)?;
         let roles = node.start_serving(number).await?;
         let identity = (number, &cluster_id[..], is_new);
         let recorder = ActivityRecorder::start(&config, identity, (&node, &roles), &telemetry);
@@ -497,9 +497,14 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
     }
 }
 
-fn hooks(schedule: Option<&BackupSchedule>, rejoin: Arc<dyn AutoRejoin>) -> NodeHooks {
+fn hooks(
+    schedule: Option<&BackupSchedule>,
+    rejoin: Arc<dyn AutoRejoin>,
+    commit: &'static str,
+) -> NodeHooks {
     let failure = schedule.map(BackupSchedule::failure);
     NodeHooks {
+        commit,
         random: Arc::new(fill_random),
         on_stats: Arc::new(telemetry::gauge),
         on_health: Arc::new(telemetry::health::record),

@@ -85,6 +85,7 @@ function summary(node, stop, uptime) {
         .filter((role) => node.roles[role])
         .join(', '),
       release: node.release ?? '–',
+      commit: node.build_commit ?? '–',
       uptime: uptime === undefined ? '–' : age(1000 * uptime),
       disk: size(node.disk_bytes),
       free: size(node.free_bytes),

@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::net::TcpListener;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::etcdserverpb::RangeRequest;
 use crate::etcdserverpb::kv_client::KvClient;
 
-const ETCD: &str = "/usr/bin/etcd";
+const ETCD: &str = "etcd";
 const START: Duration = Duration::from_secs(30);
 const ATTEMPTS: usize = 5;
 
@@ -27,8 +26,8 @@ pub struct Etcd {
 impl Etcd {
     /// Starts etcd and waits until it serves requests. Returns `None` if etcd is not installed.
     pub async fn start() -> Option<Self> {
-        if !Path::new(ETCD).exists() {
-            // `tests/strict` looks for this line, and the test harness would hide the output of `eprintln!`.
+        if Command::new(ETCD).arg("--version").output().is_err() {
+            // Strict mode looks for this line, and the test harness would hide the output of `eprintln!`.
             let _ = writeln!(std::io::stderr(), "SKIPPED: {ETCD} is not installed");
             return None;
         }

@@ -110,7 +110,7 @@ fn of_node() -> ObjectSchema {
         .has("state", state)
         .has("suspect", or_null(json!({ "type": "boolean" })))
         .has("silent_ms level disk_bytes free_bytes", or_null(number()))
-        .has("release", or_null(text()))
+        .has("release build_commit", or_null(text()))
         .texts("peer_address client_address zone")
         .has("roles", fields().booleans("router shard placement"))
         .booleans("in_placement")

@@ -158,6 +158,7 @@ impl ObservedCluster {
             "suspect": is_suspect,
             "silent_ms": node_report.map(|node_report| node_report.silent_ms),
             "release": about.map(|about| &about.release),
+            "build_commit": about.map(|about| &about.commit).filter(|commit| !commit.is_empty()),
             // The first release does not report its level.
             "level": about.map(|about| about.level.max(1)),
             "peer_address": node.peer_address,

@@ -74,6 +74,7 @@ impl Sequencer {
             return None;
         };
         self.replica.meters.early_grants.increment(1);
+        caucus_planted::Mark::EarlyGrant.reach();
         self.last_revision = revision;
         Some((revision, ticket))
     }

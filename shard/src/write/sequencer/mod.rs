@@ -20,7 +20,6 @@
 mod batch_order;
 mod early_grant;
 mod lock_queue;
-#[cfg(feature = "planted")]
 mod planted;
 mod replies;
 mod reservations;
@@ -225,8 +224,9 @@ impl Sequencer {
         };
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.ordered(now));
-        #[cfg(feature = "planted")]
-        let jobs = self.let_commits_overtake(term, jobs).await;
+        if caucus_planted::is(caucus_planted::OVERTAKEN_IS_APPLIED) {
+            jobs = Box::pin(self.let_commits_overtake(term, jobs)).await;
+        }
         self.propose(term, jobs, granted, Some(slot)).await;
     }
 
@@ -334,7 +334,6 @@ impl Sequencer {
                         .record(started.elapsed().as_secs_f64());
                     self.replica.inflight.recent_reads().granted(term, first);
                     self.last_revision = first + u64::from(count) - 1;
-                    #[cfg(feature = "planted")]
                     self.join_late(jobs);
                     return Some((first, ticket));
                 }

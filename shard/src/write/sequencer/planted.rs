@@ -25,7 +25,7 @@ impl Sequencer {
         jobs: Vec<WriteJob>,
     ) -> Vec<WriteJob> {
         let is_step = |job: &WriteJob| !matches!(job.step, Some(Step::Drive) | None);
-        if !caucus_planted::is(caucus_planted::OVERTAKEN_IS_APPLIED) || jobs.iter().any(is_step) {
+        if jobs.iter().any(is_step) {
             return jobs;
         }
         tokio::time::sleep(LATE_GRANT).await;

@@ -58,8 +58,9 @@ impl KeyReservations {
 
     /// Returns the obstacle of a waiter with which a write conflicts.
     pub(super) fn obstacle(&self, job: &WriteJob) -> Option<LockObstacle> {
-        let conflicting = self.keys.iter().find(|(_, keys)| keys.blocks(job));
-        conflicting.map(|(obstacle, _)| *obstacle)
+        let conflicting = self.keys.iter().find(|(_, keys)| keys.blocks(job))?;
+        caucus_planted::Mark::Reservation.reach();
+        Some(*conflicting.0)
     }
 
     /// Returns the time at which the reservations must be rebuilt, because one of them expires.

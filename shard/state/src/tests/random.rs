@@ -33,7 +33,7 @@ fn property<S: Strategy>(
         .and_then(|max| max.parse().ok());
     let cases = cases.min(limit.unwrap_or(u32::MAX));
     if let Err(error) = search(seed, cases, strategy, test) {
-        panic!("{error}\nTo reproduce: {SEED}={seed} cargo test -p caucus-state {name}");
+        panic!("{error}\nTo reproduce: {SEED}={seed} deploy/local/test --lib {name}");
     }
 }
 

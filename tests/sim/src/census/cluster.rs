@@ -43,7 +43,7 @@ impl CensusCluster {
             nodes: options.nodes,
             voters: 3,
             groups: options.groups,
-            ..SimPlan::new(options.seed, 0)
+            ..SimPlan::basic(options.seed, 0)
         };
         let boot = |id: HostId| {
             let program: Program = Arc::new(|_| ());

@@ -51,7 +51,7 @@ fn restore_etcd(dir: &Path, snapshot: &str) -> (ChildProcess, String) {
     let serve = format!(
         "{member} --listen-peer-urls {peer} --listen-client-urls {client} --advertise-client-urls {client}"
     );
-    let mut command = process::command_of(&Path::new(ETCDCTL).with_file_name("etcd"), &[], &[]);
+    let mut command = process::command_of(Path::new("etcd"), &[], &[]);
     command.args(serve.split_whitespace());
     let etcd = ChildProcess::start(command, dir, "etcd");
     wait_until("etcd to accept root", LIMIT, || {

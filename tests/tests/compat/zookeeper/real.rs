@@ -25,7 +25,9 @@ pub(super) fn jars_in(variable: &str) -> Option<String> {
     let folder = std::env::var_os(variable).map(PathBuf::from);
     let folder = folder.filter(|folder| folder.join("done").exists());
     if folder.is_none() {
-        report_skip("the Java test programs are missing; run `deploy/local/test` to fetch them");
+        report_skip(
+            "the Java test programs are missing; run `deploy/local/test --full` to fetch them",
+        );
     }
     folder.map(|folder| folder.join("*").display().to_string())
 }

@@ -43,7 +43,7 @@ fn places(wanted: &PendingCrashes, node: u32) -> String {
 fn node_crashes_at_each_fail_point() {
     let all = 0..POINTS.len();
     let (sent, mut wanted): (PendingCrashes, PendingCrashes) =
-        all.partition(|at| SNAPSHOT_POINTS.contains(&POINTS[*at].name));
+        all.partition(|at| SNAPSHOT_POINTS.contains(&POINTS[*at].name()));
     let mut cluster = DevCluster::start(traffic::options());
     let traffic = Traffic::start(&cluster);
     traffic.await_progress();
@@ -52,7 +52,7 @@ fn node_crashes_at_each_fail_point() {
     while !wanted.is_empty() {
         let only_cuts = wanted
             .iter()
-            .all(|at| TRUNCATION_POINTS.contains(&POINTS[*at].name));
+            .all(|at| TRUNCATION_POINTS.contains(&POINTS[*at].name()));
         let turn = if only_cuts { TURN_OF_CUTS } else { TURN };
         for node in cluster.nodes() {
             let since = &mut since[node as usize - 1];
@@ -67,7 +67,7 @@ fn node_crashes_at_each_fail_point() {
             cluster.revive_armed(node, Some(&places(&wanted, node)));
             *since = Some(Stopwatch::start());
         }
-        let left = || wanted.iter().map(|at| POINTS[*at].name);
+        let left = || wanted.iter().map(|at| POINTS[*at].name());
         assert!(
             begun.elapsed() < LIMIT,
             "fail points not reached: {:?}",
@@ -98,7 +98,7 @@ fn node_crashes_at_each_fail_point() {
 /// Crashes the sender or the receiver of a snapshot.
 fn dies_when_sent(cluster: &mut DevCluster, traffic: &Traffic, at: usize) {
     let point = &POINTS[at];
-    let victims = match point.name {
+    let victims = match point.name() {
         "snapshot-sending" => vec![1, 2],
         _ => vec![3],
     };
@@ -120,7 +120,7 @@ fn dies_when_sent(cluster: &mut DevCluster, traffic: &Traffic, at: usize) {
         }
         victims.iter().find(|node| !cluster.is_up(**node))
     });
-    assert_eq!(died_at(cluster, *dead), at, "{}", point.name);
+    assert_eq!(died_at(cluster, *dead), at, "{}", point.name());
     for node in victims {
         if cluster.is_up(node) {
             cluster.kill(node);

@@ -16,7 +16,7 @@ use caucus_tests::sources;
 /// Returns the number of times that a node passes a fail point before it triggers. Points that every node passes at
 /// startup must trigger under load instead.
 fn passes(point: &Point) -> u32 {
-    match point.name {
+    match point.name() {
         "log-writing" | "log-written" | "log-synced" | "state-applying" | "state-applied" => 40,
         "router-answered" => 20,
         // Skip one per group at startup, and a few more.
@@ -27,13 +27,13 @@ fn passes(point: &Point) -> u32 {
 
 /// Formats a fail point for a node's environment.
 fn armed(node: u32, point: &Point, action: &str) -> String {
-    let (name, passes) = (point.name, passes(point));
+    let (name, passes) = (point.name(), passes(point));
     format!("{node}/{name}={action}@{passes}")
 }
 
 /// Returns the line that a node logs when it triggers a fail point.
 fn trigger_line(point: &Point, action: &str) -> String {
-    format!("fail point: {}={action}", point.name)
+    format!("fail point: {}={action}", point.name())
 }
 
 #[test]
@@ -42,13 +42,13 @@ fn docs_list_every_fail_point() {
     let page = std::fs::read_to_string(path).expect("failed to read docs/internals/testing.md");
     let mut missing = Vec::new();
     for point in POINTS {
-        let row = format!("| `{}` |", point.name);
+        let row = format!("| `{}` |", point.name());
         let fails = page
             .lines()
             .find(|line| line.starts_with(&row))
             .map(|line| line.contains("fails"));
-        if fails != Some(point.can_fail) {
-            missing.push(point.name);
+        if fails != Some(point.can_fail()) {
+            missing.push(point.name());
         }
     }
     assert!(

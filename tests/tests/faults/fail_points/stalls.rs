@@ -20,7 +20,7 @@ const TURN: Duration = Duration::from_secs(8);
 const STOPS: [&str; 2] = ["log-writing", "state-applying"];
 
 fn stops(point: &Point) -> bool {
-    STOPS.contains(&point.name)
+    STOPS.contains(&point.name())
 }
 
 /// The pairs of fail point and action that have not triggered yet.
@@ -41,7 +41,7 @@ fn nodes_stall_or_fail_at_each_fail_point() {
     let mut wanted = PendingActions::new();
     for (at, point) in POINTS.iter().enumerate() {
         wanted.insert((at, "stall"));
-        if point.can_fail && !stops(point) {
+        if point.can_fail() && !stops(point) {
             wanted.insert((at, "fail"));
         }
     }
@@ -71,7 +71,11 @@ fn nodes_stall_or_fail_at_each_fail_point() {
             next = next % 3 + 1;
             since = Stopwatch::start();
         }
-        let left = || wanted.iter().map(|(at, action)| (POINTS[*at].name, action));
+        let left = || {
+            wanted
+                .iter()
+                .map(|(at, action)| (POINTS[*at].name(), action))
+        };
         assert!(
             begun.elapsed() < LIMIT,
             "fail points not reached: {:?}",

@@ -19,9 +19,9 @@ fn steps() -> (Vec<&'static Point>, Vec<&'static Point>) {
     // Recovery is reached only after another failure, so the other tests cover it.
     let steps = POINTS
         .iter()
-        .filter(|point| point.name.starts_with("txn-") && point.name != "txn-recovering");
+        .filter(|point| point.name().starts_with("txn-") && point.name() != "txn-recovering");
     let steps: Vec<&Point> = steps.collect();
-    let decided = steps.iter().position(|point| point.name == "txn-decided");
+    let decided = steps.iter().position(|point| point.name() == "txn-decided");
     let (before, after) = steps.split_at(decided.expect("txn-decided is a fail point"));
     (before.to_vec(), after.to_vec())
 }
@@ -33,7 +33,7 @@ fn dies_at(step: &Point) {
     let mut client = cluster.client(1);
     let mut outcomes = TransferOutcomes::default();
     while cluster.is_up(victim) {
-        let name = step.name;
+        let name = step.name();
         assert!(
             outcomes.sent() < TRANSFERS_MAX,
             "{name}: no transfer reached this fail point"
@@ -42,9 +42,9 @@ fn dies_at(step: &Point) {
     }
     // This covers all keys, including those that the crashed node left locked.
     outcomes.await_unlocked(&mut cluster.client(3), UNLOCK_LIMIT);
-    outcomes.check(&mut cluster.client(3), step.name);
+    outcomes.check(&mut cluster.client(3), step.name());
     cluster.revive(victim);
-    outcomes.check(&mut cluster.client(victim), step.name);
+    outcomes.check(&mut cluster.client(victim), step.name());
 }
 
 #[test]

@@ -68,8 +68,8 @@ caucus_metrics::table! {
     SNAPSHOTS = describe_gauge "caucus_engine_snapshots" in Count;
     /// Errors in background flushes and compactions
     BACKGROUND_ERRORS = describe_counter "caucus_engine_background_errors_total" in Count;
-    /// Always 1; the label is the release version
-    BUILD = describe_gauge "caucus_build_info" in Count by "version";
+    /// Always 1; the labels identify the binary
+    BUILD = describe_gauge "caucus_build_info" in Count by "version" "commit";
     /// Memory that the caches are sized for
     MEMORY = describe_gauge "caucus_node_memory_bytes" in Bytes;
     /// 1 if history.keep_seconds or history.keep_revisions is set
@@ -126,7 +126,11 @@ impl Telemetry {
 
 /// Installs the recorder. Call this before any metric handle is resolved, on a runtime that lives as long as the
 /// process.
-pub(super) fn install(unix_ms: u64, acceptors: TlsAcceptors) -> Result<Telemetry, String> {
+pub(super) fn install(
+    unix_ms: u64,
+    acceptors: TlsAcceptors,
+    commit: &'static str,
+) -> Result<Telemetry, String> {
     let recorder = PrometheusBuilder::new()
         .set_buckets(&COUNTS)
         .and_then(|builder| {
@@ -135,7 +139,7 @@ pub(super) fn install(unix_ms: u64, acceptors: TlsAcceptors) -> Result<Telemetry
         .and_then(PrometheusBuilder::install_recorder)
         .map_err(|error| format!("cannot install the metrics recorder: {error}"))?;
     describe_all();
-    gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+    gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION"), "commit" => commit).set(1.0);
     tokio::spawn(keep_up(recorder.clone()));
     Ok(Telemetry {
         recorder,

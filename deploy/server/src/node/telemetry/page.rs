@@ -44,12 +44,13 @@ const PARTS: [(&str, &[&str]); 16] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 21] = [
+const LABELS: [(&str, &str); 22] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "code",
         "the response status: a number for HTTP, a name for gRPC and DNS",
     ),
+    ("commit", "the commit that the binary was built from"),
     ("direction", "`sent`, `received`"),
     ("grpc_code", "the same as `code`, in Go's spelling"),
     ("grpc_method", "the same as `call`"),

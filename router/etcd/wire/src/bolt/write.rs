@@ -117,7 +117,7 @@ impl<'a> BoltLayout<'a> {
         for word in [self.root, 0, 2, self.root + 1, number] {
             meta.extend_from_slice(&word.to_le_bytes());
         }
-        debug_assert_eq!(meta.len(), META_BYTES);
+        assert_eq!(meta.len(), META_BYTES);
         let sum = checksum(meta);
         meta.extend_from_slice(&sum.to_le_bytes());
         page.finish(1)
@@ -302,7 +302,7 @@ impl BoltPageBuilder {
             }
         }
         out.extend_from_slice(&self.data);
-        debug_assert!(out.len() <= bytes);
+        assert!(out.len() <= bytes);
         out.resize(bytes, 0);
         out
     }

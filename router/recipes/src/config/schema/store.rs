@@ -8,11 +8,10 @@ use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
+use caucus_schema::{Document, Job, ambiguity_of_schema};
 use tokio::time::Instant;
 
-use super::ambiguity;
-use super::violation::printable;
-use super::worker::{self, Job};
+use super::worker;
 use crate::config::backoff::Backoff;
 use crate::config::{Error, Expect, Path, read};
 
@@ -72,7 +71,7 @@ impl Schemas {
             .0
             .iter()
             .filter_map(|(path, schema)| Some(job(path, &schema.as_ref()?.value, values)));
-        let jobs = jobs.filter(|job| !job.values.is_empty()).collect();
+        let jobs = jobs.filter(|job| !job.documents.is_empty()).collect();
         worker::validate(jobs, deadline).await
     }
 
@@ -92,12 +91,16 @@ impl Schemas {
 fn job(path: &Path, schema: &Bytes, values: &[(Path, Record)]) -> Job {
     let applies = |value: &Path| value == path || value.in_any_layer().as_ref() == Some(path);
     Job {
-        path: path.clone(),
+        path: path.to_string(),
         schema: schema.clone(),
-        values: values
+        documents: values
             .iter()
             .filter(|(value, _)| applies(value))
-            .cloned()
+            .map(|(path, record)| Document {
+                path: path.to_string(),
+                content_type: record.content_type.clone(),
+                value: record.value.clone(),
+            })
             .collect(),
     }
 }
@@ -180,8 +183,7 @@ pub async fn set(
         let old = expected_revision(frontend, &key, expect, deadline).await?;
         worker::validate(vec![job(path, &schema, &[])], deadline).await?;
         // Only a new schema is checked, so that a stored one keeps working.
-        if let Ok(Some(field)) = ambiguity::find(&schema) {
-            let why = printable(&format!("`#{}`: {}", field.pointer, field.why));
+        if let Some(why) = ambiguity_of_schema(&schema) {
             return Err(Error::InvalidSchema {
                 path: path.to_string(),
                 why,
@@ -231,7 +233,7 @@ async fn validate_current(
                 .map(|entry| (entry.path, entry.record)),
         );
         let job = job(path, schema, &values);
-        if !job.values.is_empty() {
+        if !job.documents.is_empty() {
             match worker::validate(vec![job], deadline).await {
                 Err(Error::SchemaViolation(found)) => return Err(Error::IncompatibleSchema(found)),
                 result => result?,

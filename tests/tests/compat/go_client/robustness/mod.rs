@@ -68,7 +68,10 @@ fn etcd_validators_reject_a_planted_bug() {
         Err(why) => return report_skip(why),
     };
     let options = Options::nodes(1).armed("");
-    let options = options.env(caucus_planted::VARIABLE, caucus_planted::REVISION_CUT.name);
+    let options = options.env(
+        caucus_planted::VARIABLE,
+        caucus_planted::REVISION_CUT.name(),
+    );
     let cluster = DevCluster::start(options);
     let recorder = Recorder::start(program, "planted", "etcd", &cluster);
     faults::await_events(&recorder, 300);

@@ -1,18 +1,17 @@
-//! Compiles a schema and validates values against it. This code blocks, and needs the worker's stack size.
+//! Compiles a schema and validates values against it. This code blocks, and needs a large stack.
 
 use std::fmt::Display;
+use std::time::Instant;
 
-use caucus_api::shard::Record;
 use jsonschema::Validator;
 use serde_json::Value;
-use tokio::time::Instant;
 
-use super::metered::{Budget, Exceeded, Metered, memory_bytes};
-use super::patterns::{self, LengthLimits};
-use super::structure::{self, DEPTH_MAX};
-use super::violation::Violations;
-use super::{ambiguity, metaschema, text};
-use crate::config::Path;
+use crate::job::Document;
+use crate::metered::{Budget, Exceeded, Metered, memory_bytes};
+use crate::patterns::{self, LengthLimits};
+use crate::structure::{self, DEPTH_MAX};
+use crate::violation::Violations;
+use crate::{ambiguity, metaschema, text};
 
 const SCHEMA_BYTES_MAX: usize = 128 << 10;
 /// The memory for the errors of one value.
@@ -23,7 +22,7 @@ const ERROR_BYTES: usize = 2 << 10;
 const TYPE_HINT: &str = "for JSON, set the content type (`--content-type application/json`)";
 
 /// A schema that is ready to validate values.
-pub(super) struct CompiledSchema {
+pub(crate) struct CompiledSchema {
     validator: Validator<Metered>,
     lengths: LengthLimits,
     /// The length of the longest location in the schema.
@@ -36,7 +35,7 @@ pub(super) struct CompiledSchema {
 
 impl CompiledSchema {
     /// Compiles a schema, or returns the reason why it is invalid.
-    pub(super) fn new(json: &[u8], deadline: Instant) -> Result<CompiledSchema, String> {
+    pub(crate) fn new(json: &[u8], deadline: Instant) -> Result<CompiledSchema, String> {
         let schema = parse_schema(json)?;
         let all = structure::check(&schema)?;
         metaschema::check(&schema, &all, deadline)?;
@@ -63,14 +62,14 @@ impl CompiledSchema {
     }
 
     /// Validates a value. If the value is invalid, `violations` is not empty afterwards.
-    pub(super) fn validate(
+    pub(crate) fn validate(
         &self,
-        path: &Path,
-        record: &Record,
+        document: &Document,
         deadline: Instant,
         violations: &mut Violations,
     ) -> Result<(), Exceeded> {
-        let (value, is_text) = match parse_value(record) {
+        let path = &document.path;
+        let (value, is_text) = match parse_value(document) {
             Ok(parsed) => parsed,
             Err((field, why)) => {
                 violations.push(path, &field, "", &why);
@@ -105,7 +104,7 @@ impl CompiledSchema {
             );
         }
         if is_text
-            && record
+            && document
                 .value
                 .trim_ascii_start()
                 .first()
@@ -149,8 +148,8 @@ fn parse_schema(json: &[u8]) -> Result<Value, String> {
 }
 
 /// Returns a value as JSON responses represent it, and whether it is text. An error has the field and the reason.
-fn parse_value(record: &Record) -> Result<(Value, bool), (String, String)> {
-    let essence = record.content_type.split(';').next().unwrap_or_default();
+fn parse_value(document: &Document) -> Result<(Value, bool), (String, String)> {
+    let essence = document.content_type.split(';').next().unwrap_or_default();
     let malformed = |error: &dyn Display| {
         (
             String::new(),
@@ -160,15 +159,16 @@ fn parse_value(record: &Record) -> Result<(Value, bool), (String, String)> {
     match essence.trim().to_ascii_lowercase().as_str() {
         "application/json" | "application/vnd.caucus.integer" => {
             if let Some(field) =
-                ambiguity::find(&record.value).map_err(|error| malformed(&error))?
+                ambiguity::find(&document.value).map_err(|error| malformed(&error))?
             {
                 return Err((field.pointer, field.why.to_owned()));
             }
-            let value = serde_json::from_slice(&record.value).map_err(|error| malformed(&error))?;
+            let value =
+                serde_json::from_slice(&document.value).map_err(|error| malformed(&error))?;
             Ok((value, false))
         }
         "text/plain" => {
-            let text = std::str::from_utf8(&record.value).map_err(|error| malformed(&error))?;
+            let text = std::str::from_utf8(&document.value).map_err(|error| malformed(&error))?;
             Ok((text.into(), true))
         }
         other => Err((

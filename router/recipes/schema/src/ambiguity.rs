@@ -6,21 +6,27 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::violation::child_pointer;
+use crate::violation::{child_pointer, printable};
 
 /// `serde_json` replaces an object whose first field has this prefix with the JSON in that field's string.
 const RESERVED_PREFIX: &str = "$serde_json::private::";
 
 /// A field that makes a document ambiguous.
-pub(super) struct AmbiguousField {
+pub(crate) struct AmbiguousField {
     /// A JSON Pointer.
-    pub(super) pointer: String,
-    pub(super) why: &'static str,
+    pub(crate) pointer: String,
+    pub(crate) why: &'static str,
 }
 
 /// Returns the first ambiguous field of a document.
-pub(super) fn find(json: &[u8]) -> serde_json::Result<Option<AmbiguousField>> {
+pub(crate) fn find(json: &[u8]) -> serde_json::Result<Option<AmbiguousField>> {
     serde_json::from_slice(json).map(|Scan(found)| found)
+}
+
+/// Describes the first field of a schema that JSON parsers read differently, if there is one.
+pub fn ambiguity_of_schema(schema: &[u8]) -> Option<String> {
+    let field = find(schema).ok()??;
+    Some(printable(&format!("`#{}`: {}", field.pointer, field.why)))
 }
 
 /// The result for one value, and its visitor.

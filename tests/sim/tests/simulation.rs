@@ -1,14 +1,14 @@
-//! Deterministic simulation of whole clusters (`tests/sim`): a range of seeds, regression seeds, a determinism
-//! check and a message census.
+//! Deterministic simulation of whole clusters: fresh seeds, fixed seeds, regression seeds, a
+//! determinism check and a message census.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use caucus_tests::process::program;
 use serde_json::{Value, json};
 
-/// The first seed. The seeds are fixed, so that the result for a commit is reproducible. A product change produces
-/// different histories from the same seeds. A separate command runs fresh seeds.
+/// The number of seeds that are derived from the commit.
+const FRESH_SEEDS: &str = "36";
+/// The first of the fixed seeds.
 const FIRST: &str = "1000";
 const SEEDS: &str = "200";
 /// The simulated duration of each seed, in seconds.
@@ -44,14 +44,32 @@ const FAILED: [(u64, &str); 9] = [
 
 fn sim(args: &[&str]) -> (bool, String) {
     let keep = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("sim");
-    let mut command = Command::new(program("caucus-sim"));
-    command.args(args).arg("--keep").arg(keep);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_caucus-sim"));
+    // The test runner uses the other cores.
+    command.args(args).args(["--jobs", "1", "--keep"]).arg(keep);
     let output = command.stdin(Stdio::null()).output();
     let output = output.expect("failed to start caucus-sim");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     (output.status.success(), text)
 }
 
+/// Every commit tries other seeds, and the result for a commit is reproducible.
+#[test]
+fn seeds_of_this_commit_pass() {
+    let head = Command::new("git").args(["rev-parse", "HEAD"]).output();
+    let commit = head.map(|head| head.stdout).unwrap_or_default();
+    let prefix: String = commit
+        .iter()
+        .take(10)
+        .map(|digit| char::from(*digit))
+        .collect();
+    // Sources outside a checkout have no commit.
+    let first = u64::from_str_radix(&prefix, 16).unwrap_or(0).to_string();
+    let (holds, output) = sim(&["--from", &first, "--seeds", FRESH_SEEDS, "--length", LENGTH]);
+    assert!(holds && output.contains(" 0 failed"), "{output}");
+}
+
+/// A run of this length also fails if it misses a rare path.
 #[test]
 fn simulated_seeds_pass() {
     let (holds, output) = sim(&["--from", FIRST, "--seeds", SEEDS, "--length", LENGTH]);
@@ -62,7 +80,6 @@ fn simulated_seeds_pass() {
     }
 }
 
-/// The seeds above never draw these faults. Only newer seeds do.
 #[test]
 fn simulated_seeds_pass_with_oracle_minorities_new_rules_and_backups() {
     let seeds = ["--from", FIRST, "--seeds", "20", "--length", LENGTH];
@@ -118,8 +135,8 @@ fn unknown_planted_bug_is_not_reported_as_found() {
 #[test]
 fn simulated_regression_seeds_pass() {
     for (seed, what) in FAILED {
-        let (holds, output) = sim(&["--seed", &seed.to_string(), "--length", "300"]);
-        assert!(holds, "seed {seed} ({what}): {output}");
+        let (holds, output) = sim(&["--from", &seed.to_string(), "--length", "300", "--basic"]);
+        assert!(holds, "{what}: {output}");
     }
 }
 

@@ -3,18 +3,19 @@
 //! The validator's own error copies the schema at each level above the mistake, which can take gigabytes. This check
 //! builds an error only for the innermost invalid subschema.
 
+use std::time::Instant;
+
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Draft, ValidationError, draft4, draft6, draft7, draft201909, draft202012};
 use serde_json::Value;
-use tokio::time::Instant;
 
-use super::structure::Subschema;
+use crate::structure::Subschema;
 
 type IsValid = fn(&Value) -> bool;
 type Validate = fn(&Value) -> Result<(), ValidationError<'_>>;
 
 /// Returns the location and the cause of a mistake. `all` lists each subschema before its children.
-pub(super) fn check(
+pub(crate) fn check(
     schema: &Value,
     all: &[Subschema<'_>],
     deadline: Instant,

@@ -6,8 +6,6 @@ use std::fmt;
 use jsonschema::ValidationError;
 use jsonschema::error::ValidationErrorKind as Kind;
 
-use crate::config::Path;
-
 /// The maximum number of violations in an error.
 const VIOLATIONS_MAX: usize = 20;
 /// The number of violations in an error's text.
@@ -19,7 +17,7 @@ const TEXT_CHARS_MAX: usize = 1200;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldViolation {
     /// The path of the value.
-    pub path: Path,
+    pub path: String,
     /// The field as a JSON Pointer (RFC 6901); empty for the whole value.
     pub field: String,
     /// The schema keyword that failed; empty if it is unknown.
@@ -33,13 +31,13 @@ pub struct FieldViolation {
 pub struct Violations(pub Vec<FieldViolation>);
 
 impl Violations {
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.0.len() >= VIOLATIONS_MAX
     }
 
-    pub(super) fn push(&mut self, path: &Path, field: &str, keyword: &str, message: &str) {
+    pub(crate) fn push(&mut self, path: &str, field: &str, keyword: &str, message: &str) {
         let violation = FieldViolation {
-            path: path.clone(),
+            path: path.to_owned(),
             field: truncated(field),
             keyword: keyword.to_owned(),
             message: truncated(message),
@@ -49,7 +47,7 @@ impl Violations {
         }
     }
 
-    pub(super) fn add_errors(&mut self, path: &Path, errors: &[ValidationError<'_>]) {
+    pub(crate) fn add_errors(&mut self, path: &str, errors: &[ValidationError<'_>]) {
         for error in errors.iter().take(VIOLATIONS_MAX) {
             let (field, keyword) = (error.instance_path().as_str(), error.kind().keyword());
             match (error.kind(), intended_branch(error)) {
@@ -126,7 +124,7 @@ impl fmt::Display for Violations {
     }
 }
 
-pub(super) fn child_pointer(parent: &str, name: &str) -> String {
+pub(crate) fn child_pointer(parent: &str, name: &str) -> String {
     format!("{parent}/{}", name.replace('~', "~0").replace('/', "~1"))
 }
 
@@ -138,6 +136,6 @@ fn truncated(text: &str) -> String {
 }
 
 /// Truncates a text and replaces its control characters, because clients print errors to terminals.
-pub(super) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     truncated(text).replace(char::is_control, "\u{fffd}")
 }

@@ -4,17 +4,17 @@
 //! size of the pattern times the length of the string. Schemas with large patterns therefore accept shorter strings.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use jsonschema::{PatternOptions, Regex};
 use serde_json::{Map, json};
-use tokio::time::Instant;
 
-use super::structure::Subschema;
+use crate::structure::Subschema;
 
 const PATTERN_BYTES_MAX: usize = 1024;
 /// The compiled size of the smallest class of patterns. Each further class is four times as large.
 const COMPILED_BYTES_MIN: usize = 4 << 10;
-pub(super) const COMPILED_BYTES_MAX: usize = 4 << 20;
+pub(crate) const COMPILED_BYTES_MAX: usize = 4 << 20;
 /// The maximum compiled size of all patterns of a schema.
 const TOTAL_BYTES_MAX: usize = 16 << 20;
 /// The size of a pattern's cache of DFA states.
@@ -24,20 +24,20 @@ const MATCH_COST_MAX: usize = 1 << 32;
 
 /// The longest strings that a schema's patterns may match.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LengthLimits {
-    pub(super) string_bytes: usize,
+pub(crate) struct LengthLimits {
+    pub(crate) string_bytes: usize,
     /// The limit for a property name, which every pattern in `patternProperties` may match.
-    pub(super) name_bytes: usize,
+    pub(crate) name_bytes: usize,
 }
 
-pub(super) fn options(size_limit: usize) -> PatternOptions<Regex> {
+pub(crate) fn options(size_limit: usize) -> PatternOptions<Regex> {
     PatternOptions::regex()
         .size_limit(size_limit)
         .dfa_size_limit(DFA_BYTES_MAX)
 }
 
 /// Checks all patterns of a schema.
-pub(super) fn check(all: &[Subschema<'_>], deadline: Instant) -> Result<LengthLimits, String> {
+pub(crate) fn check(all: &[Subschema<'_>], deadline: Instant) -> Result<LengthLimits, String> {
     let mut sizes: HashMap<&str, usize> = HashMap::new();
     let (mut largest, mut of_names, mut total) = (1, 1, 0);
     for Subschema { pointer, value, .. } in all {

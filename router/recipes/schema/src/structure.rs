@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use jsonschema::Draft;
 use serde_json::Value;
 
-use super::metered::memory_bytes;
-use super::violation::child_pointer;
+use crate::metered::memory_bytes;
+use crate::violation::child_pointer;
 
 const SUBSCHEMAS_MAX: usize = 4096;
 /// The maximum memory of separate copies of all subschemas. The validator copies some, such as the operand of `not`.
@@ -16,21 +16,21 @@ const POINTER_BYTES_MAX: usize = 1024;
 /// The maximum number of subschemas that apply to one field after references are expanded.
 const EXPANSION_MAX: usize = 10_000;
 /// The maximum nesting of those subschemas.
-pub(super) const DEPTH_MAX: usize = 32;
+pub(crate) const DEPTH_MAX: usize = 32;
 /// The validator evaluates the subschemas next to an `unevaluated…` keyword up to this many times.
 const UNEVALUATED_FACTOR: usize = 3;
 
 /// A schema, or a part of it that is itself a schema.
-pub(super) struct Subschema<'a> {
+pub(crate) struct Subschema<'a> {
     /// The location in the document, such as `#/properties/size`.
-    pub(super) pointer: String,
-    pub(super) value: &'a Value,
+    pub(crate) pointer: String,
+    pub(crate) value: &'a Value,
     /// The indexes of the subschemas that apply to the same field as this one.
-    pub(super) in_place: Vec<usize>,
+    pub(crate) in_place: Vec<usize>,
 }
 
 /// Returns all subschemas, or the reason why the schema is not supported.
-pub(super) fn check(schema: &Value) -> Result<Vec<Subschema<'_>>, String> {
+pub(crate) fn check(schema: &Value) -> Result<Vec<Subschema<'_>>, String> {
     let mut all = Vec::new();
     collect(schema, "#".to_owned(), &mut all)?;
     let draft = Draft::default().detect(schema);

@@ -1,11 +1,8 @@
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use caucus_api::shard::Record;
 use serde_json::{Map, Value, json};
-use tokio::time::Instant;
 
-use super::worker::{self, Job, STACK_BYTES};
-use crate::config::{Error, Path};
+use crate::{Error, Job, STACK_BYTES};
 
 /// A time limit that no test reaches, even on a loaded machine.
 const AMPLE: Duration = Duration::from_secs(30);
@@ -18,28 +15,14 @@ fn check_bytes(schema: Vec<u8>, value: &Value, limit: Duration) -> Result<(), Er
     )
 }
 
-fn check_typed(
-    schema: Vec<u8>,
-    (content_type, value): (&str, Vec<u8>),
-    limit: Duration,
-) -> Result<(), Error> {
-    let path = Path::parse("app/a").expect("a path");
-    let record = Record {
-        value: value.into(),
-        content_type: content_type.to_owned(),
-        ..Record::default()
-    };
-    let job = Job {
-        path: path.clone(),
-        schema: schema.into(),
-        values: vec![(path, record)],
-    };
+fn check_typed(schema: Vec<u8>, value: (&str, Vec<u8>), limit: Duration) -> Result<(), Error> {
+    let job = Job::of_one_value(schema, value);
     let (sender, receiver) = std::sync::mpsc::channel();
-    // Half of the worker's stack proves a margin.
+    // Half of the required stack proves a margin.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES / 2);
     let run = move || {
         sender
-            .send(worker::run(&[job], Instant::now() + limit))
+            .send(crate::run(&[job], Instant::now() + limit))
             .is_ok()
     };
     thread.spawn(run).expect("the thread starts");

@@ -6,31 +6,31 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::Instant;
 
 use jsonschema::JsonType;
 use jsonschema::json::{self, Json, NodeIdentity, SerdeJson};
 use serde_json::{Map, Number, Value};
-use tokio::time::Instant;
 
-use super::patterns::LengthLimits;
+use crate::patterns::LengthLimits;
 
 /// The approximate size of a node of the B-tree that holds an object's members.
 const OBJECT_BYTES: usize = 640;
 
 /// The resources of one run of the validator.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Budget {
-    pub(super) deadline: Instant,
-    pub(super) lengths: LengthLimits,
+pub(crate) struct Budget {
+    pub(crate) deadline: Instant,
+    pub(crate) lengths: LengthLimits,
     /// The memory that remains for errors.
-    pub(super) memory_bytes: usize,
+    pub(crate) memory_bytes: usize,
     /// The maximum size of an error, without its copy of the field's value.
-    pub(super) error_bytes: usize,
+    pub(crate) error_bytes: usize,
 }
 
 /// The limit that ended a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Exceeded {
+pub(crate) enum Exceeded {
     #[error("the validation exceeded its time limit")]
     Time,
     #[error("the validation exceeded its memory limit")]
@@ -46,7 +46,7 @@ thread_local! {
 
 impl Budget {
     /// Runs a validation within the budget.
-    pub(super) fn run<T>(self, validate: impl FnOnce() -> T) -> Result<T, Exceeded> {
+    pub(crate) fn run<T>(self, validate: impl FnOnce() -> T) -> Result<T, Exceeded> {
         BUDGET.set(Some(self));
         let result = catch_unwind(AssertUnwindSafe(|| timed(validate)()));
         BUDGET.set(None);
@@ -78,7 +78,7 @@ fn check_length(text: &str, limit: usize) -> Option<Exceeded> {
 }
 
 /// Estimates the memory of a copy of a value.
-pub(super) fn memory_bytes(value: &Value) -> usize {
+pub(crate) fn memory_bytes(value: &Value) -> usize {
     let heap = match value {
         Value::String(text) => text.len(),
         Value::Array(items) => items.iter().map(memory_bytes).sum(),
@@ -111,7 +111,7 @@ fn normalized(value: &Value) -> Value {
 }
 
 /// The representation, whose nodes are plain references to values.
-pub(super) struct Metered;
+pub(crate) struct Metered;
 
 impl Json for Metered {
     type Node<'a> = &'a Value;

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::structure::Subschema;
+use crate::structure::Subschema;
 
 /// The keywords that apply only to one type other than string, by the name of that type.
 const KEYWORDS: [(&str, &str); 3] = [
@@ -25,7 +25,7 @@ const KEYWORDS: [(&str, &str); 3] = [
 ];
 
 /// Returns the type that a schema describes for the whole value, unless the schema also describes a string.
-pub(super) fn other_type(all: &[Subschema<'_>]) -> Option<&'static str> {
+pub(crate) fn other_type(all: &[Subschema<'_>]) -> Option<&'static str> {
     let applied = of_whole_value(all);
     if applied.iter().copied().any(describes_string) {
         return None;

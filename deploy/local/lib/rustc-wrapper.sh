@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# rustc-wrapper.sh RUSTC ARGUMENT...: compiles the workspace's test binaries with less optimization than its libraries.
+#
+# Cargo gives a crate's tests the settings of its library. Unit tests would therefore repeat the most expensive part of the
+# build, and a profile of their own would compile every library again.
+level=()
+if [[ " $* " == *" --test "* ]]; then
+    case ${CARGO_CRATE_NAME:-} in
+    # These tests search large state spaces.
+    caucus_model) ;;
+    # These property tests take minutes without optimization.
+    caucus_state) level=(-C opt-level=1) ;;
+    *) level=(-C opt-level=0) ;;
+    esac
+fi
+exec "$@" "${level[@]}"

@@ -1,0 +1,119 @@
+//! `caucus`: one binary for nodes, operators and users.
+//!
+//! ```text
+//!   server, join ── config ── node      a node with the configured roles
+//!   dev ── caucus server × N            a cluster on one machine, one process per node
+//!   doctor ── config, endpoints         diagnoses a node's machine and a cluster
+//!   kv, txn, watch, import, bench ── endpoints  clients of a running cluster
+//!   auth, user, role                            access control
+//!   lease, lock, elect, config, service, topic  clients for the recipes
+//!   version, completions, man           the build, shell completions and man pages
+//! ```
+//!
+//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-import`,
+//! `caucus-recover` and `caucus-bench`, behind blocking functions, so that their code is compiled in those crates.
+//!
+//! Data goes to standard output and diagnostics go to standard error. Exit code 2 means that the command line, the
+//! configuration or the machine must be fixed first. Exit code 1 means that the operation failed.
+
+mod arguments;
+mod cli;
+mod manual;
+
+use std::process::ExitCode;
+
+use caucus_cli::fatal::Fatal;
+use caucus_cli::{context, notice, run, views};
+use caucus_server::{cert, rejoin, server};
+use clap::{CommandFactory, FromArgMatches};
+
+use cli::{Cli, Command, Config};
+
+const _: () = assert!(
+    cfg!(feature = "planted") || !caucus_planted::COMPILED_IN,
+    "test hooks are compiled into a release binary: build it separately from the crates that enable them"
+);
+
+/// The commit that the binary was built from, or `unknown`. Only this crate is recompiled after a commit.
+const COMMIT: &str = env!("SOURCE_COMMIT");
+
+/// Requests cause many small allocations on several threads, for which the system allocator is slow.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Runs the command line of the process.
+pub fn main() -> ExitCode {
+    caucus_server::allow_huge_pages(false);
+    match execute(parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(fatal) => {
+            if !fatal.message.is_empty() {
+                notice!("error: {}", fatal.message);
+            }
+            ExitCode::from(fatal.code)
+        }
+    }
+}
+
+/// Parses the command line and selects the command's terminal view. An invalid command line ends the process.
+fn parse() -> Command {
+    let root = Cli::command();
+    let args = arguments::arranged(&root, std::env::args_os());
+    let matches = root.get_matches_from(args);
+    views::select(&matches);
+    Cli::from_arg_matches(&matches)
+        .unwrap_or_else(|error| error.exit())
+        .command
+}
+
+/// Prints the release with the commit that it was built from.
+fn version() -> Result<(), Fatal> {
+    let release = env!("CARGO_PKG_VERSION");
+    let level = caucus_server::FORMAT_LEVEL;
+    let text = format!("release: {release}\ncommit: {COMMIT}\nformat level: {level}\n");
+    caucus_cli::output::print_bytes(text.as_bytes())
+}
+
+fn execute(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::Server(args) => server::run(args, COMMIT),
+        Command::Join(args) => server::join(args, COMMIT),
+        Command::Rejoin(args) => rejoin::run(args),
+        Command::Dev(args) => caucus_server::run_dev(args),
+        Command::Kv(command) => run::kv(command),
+        Command::Txn(args) => run::txn(args),
+        Command::Watch(args) => run::watch(args),
+        Command::Compact(args) => run::compact(args),
+        Command::Backup(command) => run::backup(command),
+        Command::Restore(args) => run::restore(args),
+        Command::Recover(args) => caucus_recover::run(args),
+        Command::Import(command) => caucus_import::run(command),
+        Command::Ready(cluster) => run::ready(cluster),
+        Command::Doctor(args) => caucus_server::run_doctor(args),
+        Command::Cluster(args) => run::cluster(args),
+        Command::Node(command) => run::node(command),
+        Command::Group(command) => run::group(command),
+        Command::Vnode(command) => run::vnode(command),
+        Command::Ring(command) => run::ring(command),
+        Command::Route(command) => run::route(command),
+        Command::Rebalance(args) => run::rebalance(args),
+        Command::Split(args) => run::split(args),
+        Command::Merge(args) => run::merge(args),
+        Command::Pin(args) => run::pin(args),
+        Command::Top(args) => run::top(args),
+        Command::Events(args) => run::events(args),
+        Command::Context(command) => context::run(command),
+        Command::Auth(command) => run::auth(command),
+        Command::User(command) => run::user(command),
+        Command::Role(command) => run::role(command),
+        Command::Quota(command) => run::quota(command),
+        Command::Config(Config::Server(command)) => server::config(command),
+        Command::Config(Config::Recipe(command)) => run::config(command),
+        Command::Recipe(command) => run::recipe(command),
+        Command::Cert(args) => cert::run(&args),
+        Command::Bench(args) => caucus_bench::run(*args),
+        Command::Version => version(),
+        Command::Completions { shell } => manual::completions(shell),
+        Command::Man { dir } => manual::pages(&dir),
+    }
+}

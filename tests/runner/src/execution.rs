@@ -1,0 +1,115 @@
+//! Runs one test or command, and judges its result.
+
+use std::fs::File;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+
+use crate::{LIMIT_VARIABLE, Options};
+
+/// A test or a command.
+pub(crate) struct TestJob {
+    /// The binary and the test, or `command` and the command's name.
+    pub(crate) name: String,
+    pub(crate) program: PathBuf,
+    pub(crate) arguments: Vec<String>,
+    /// The directory of a test's package.
+    pub(crate) package: Option<PathBuf>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Passed,
+    /// The job lacked a prerequisite, and printed this line.
+    Skipped(String),
+    Failed(String),
+}
+
+pub(crate) struct FinishedJob {
+    pub(crate) name: String,
+    pub(crate) verdict: Verdict,
+    pub(crate) duration: Duration,
+    /// The file with the job's output.
+    pub(crate) log: PathBuf,
+}
+
+/// Returns a command for a program. At a low priority, it uses only the CPU time that the other tests leave.
+pub(crate) fn with_priority(is_low: bool, program: &str) -> Command {
+    let mut command = Command::new("nice");
+    command.args(["-n", if is_low { "19" } else { "0" }, program]);
+    command
+}
+
+impl TestJob {
+    pub(crate) fn run(self, low_priority: bool, options: &Options) -> FinishedJob {
+        let file = self
+            .name
+            .replace(|c: char| !c.is_alphanumeric() && c != '_', "-");
+        let log = options.logs.join(file + ".log");
+        let start = Instant::now();
+        let status = File::create(&log).and_then(|file| {
+            // The test ends with the runner, and its nodes end with the test.
+            let mut command = with_priority(low_priority, "setpriv");
+            command
+                .args(["--pdeathsig", "KILL"])
+                .arg(&self.program)
+                .args(&self.arguments);
+            if let Some(package) = &self.package {
+                command
+                    .current_dir(package)
+                    .env("CARGO_MANIFEST_DIR", package);
+            }
+            command.env_remove(LIMIT_VARIABLE).stdin(Stdio::null());
+            run_within(
+                command.stdout(file.try_clone()?).stderr(file),
+                options.limit,
+            )
+        });
+        let output = std::fs::read(&log).unwrap_or_default();
+        FinishedJob {
+            verdict: judge(status, &String::from_utf8_lossy(&output), options),
+            name: self.name,
+            duration: start.elapsed(),
+            log,
+        }
+    }
+}
+
+/// Runs a command in a new process group, and then kills the rest of the group. Returns `None` after a timeout.
+fn run_within(command: &mut Command, limit: Duration) -> std::io::Result<Option<ExitStatus>> {
+    let mut child = command.process_group(0).spawn()?;
+    let pid = Pid::from_child(&child);
+    let (exited, exit) = mpsc::channel();
+    // The child stays a zombie until the kill, so that no other process can take its ID.
+    let wait = move || {
+        waitid(
+            WaitId::Pid(pid),
+            WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        )
+    };
+    std::thread::spawn(move || exited.send(wait().is_ok()));
+    let is_in_time = exit.recv_timeout(limit).is_ok();
+    kill_process_group(pid, Signal::KILL)?;
+    Ok(Some(child.wait()?).filter(|_| is_in_time))
+}
+
+fn judge(status: std::io::Result<Option<ExitStatus>>, output: &str, options: &Options) -> Verdict {
+    let is_skip = |line: &&str| line.contains("SKIPPED: ") || line.contains("SKIPPED, ");
+    match (status, output.lines().find(is_skip)) {
+        (Err(error), _) => Verdict::Failed(format!("cannot run it: {error}")),
+        (Ok(None), _) => Verdict::Failed(format!(
+            "it exceeded its time limit of {} s",
+            options.limit.as_secs()
+        )),
+        (Ok(Some(status)), _) if !status.success() => Verdict::Failed(status.to_string()),
+        (_, Some(_)) if options.is_strict => {
+            Verdict::Failed("strict mode does not allow skipped tests".to_owned())
+        }
+        (_, Some(line)) => Verdict::Skipped(line.to_owned()),
+        (_, None) => Verdict::Passed,
+    }
+}

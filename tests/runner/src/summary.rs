@@ -1,0 +1,114 @@
+//! Reports the progress of a run, and its result.
+
+use std::cmp::Reverse;
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use crate::Options;
+use crate::execution::{FinishedJob, Verdict};
+
+/// A test that passes faster than this gets no line of its own.
+const REPORTED_FROM: Duration = Duration::from_secs(5);
+/// The number of lines that the summary shows from the end of a failed test's output.
+const LOG_LINES_MAX: usize = 200;
+
+pub(crate) struct Summary {
+    start: Instant,
+    finished: Vec<FinishedJob>,
+    /// The number of selected tests so far.
+    pub(crate) submitted: usize,
+    /// The number of tests that belong to another tier.
+    pub(crate) omitted: usize,
+    /// The failures of the run itself.
+    pub(crate) errors: Vec<String>,
+}
+
+impl Default for Summary {
+    fn default() -> Summary {
+        Summary {
+            start: Instant::now(),
+            finished: Vec::new(),
+            submitted: 0,
+            omitted: 0,
+            errors: Vec::new(),
+        }
+    }
+}
+
+impl Summary {
+    pub(crate) fn add(&mut self, job: FinishedJob) {
+        if job.verdict != Verdict::Passed || job.duration >= REPORTED_FROM {
+            let (elapsed, done) = (self.start.elapsed().as_secs(), self.finished.len() + 1);
+            let (minutes, seconds) = (elapsed / 60, elapsed % 60);
+            println!(
+                "{minutes:2}:{seconds:02} {done:4}/{:<4} {}",
+                self.submitted,
+                line(&job)
+            );
+        }
+        self.finished.push(job);
+    }
+
+    /// Prints the output of the failed tests, and then the summary. Returns whether the run has passed.
+    pub(crate) fn print(mut self, options: &Options) -> bool {
+        self.finished.sort_by_key(|job| Reverse(job.duration));
+        let (mut listed, mut failed, mut skipped) = (String::new(), 0, 0);
+        for job in &self.finished {
+            match &job.verdict {
+                Verdict::Passed => {}
+                Verdict::Skipped(why) => {
+                    skipped += 1;
+                    let _ = writeln!(listed, "{}: {why}", line(job));
+                }
+                Verdict::Failed(why) => {
+                    failed += 1;
+                    print_log(job);
+                    let _ = writeln!(listed, "{}: {why}; see {}", line(job), job.log.display());
+                }
+            }
+        }
+        let durations = options.logs.join("durations.txt");
+        let all: String = self.finished.iter().map(|job| line(job) + "\n").collect();
+        let written = std::fs::write(&durations, all).err();
+        self.errors
+            .extend(written.map(|error| format!("{}: {error}", durations.display())));
+
+        println!("\n== Summary after {} s", self.start.elapsed().as_secs());
+        println!("{} lists the duration of each test.", durations.display());
+        if self.omitted > 0 {
+            println!(
+                "`.ci/run --full` runs {} more tests and checks.",
+                self.omitted
+            );
+        }
+        print!("{listed}");
+        self.errors
+            .iter()
+            .for_each(|error| println!("error: {error}"));
+        let passed = self.finished.len() - failed - skipped;
+        let failed = failed + self.errors.len();
+        println!("{passed} passed, {failed} failed, {skipped} skipped");
+        failed == 0
+    }
+}
+
+fn line(job: &FinishedJob) -> String {
+    let word = match job.verdict {
+        Verdict::Passed => "ok",
+        Verdict::Skipped(_) => "skipped",
+        Verdict::Failed(_) => "FAILED",
+    };
+    format!(
+        "{word:7} {:6.1} s  {}",
+        job.duration.as_secs_f64(),
+        job.name
+    )
+}
+
+fn print_log(job: &FinishedJob) {
+    let output = std::fs::read(&job.log).unwrap_or_default();
+    let output = String::from_utf8_lossy(&output);
+    let lines: Vec<&str> = output.lines().collect();
+    let tail = &lines[lines.len().saturating_sub(LOG_LINES_MAX)..];
+    println!("\n== Output of {}\n{}", job.name, tail.join("\n"));
+}

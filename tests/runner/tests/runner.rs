@@ -1,0 +1,166 @@
+//! Runs the runner against a fake cargo and fake test binaries.
+
+use std::process::Command;
+
+use tempfile::TempDir;
+
+const SCHEDULE: &str = r#"
+builds = [{ cargo = "test --test api" }, { cargo = "test --tests", low_priority = true }]
+pools.all = { tests_per_core = 1 }
+commands.lint = 'echo lint "$@" >>calls'
+commands.client = 'echo client >>calls; eval "$CLIENT"'
+rules = [
+    { tests = ["api slow::"], pool = "all", full = true },
+    { tests = ["command lint"], pool = "all", lint = true },
+    { tests = [""], pool = "all" },
+]"#;
+
+/// Both builds report `api`. The second also reports a library's tests, a program and a library.
+const CARGO: &str = r#"
+artifact() {
+    printf '{"executable":%s,"manifest_path":"%s/Cargo.toml","target":{"name":"%s"},"profile":{"test":%s}}\n' "$2" "$PWD" "$1" "$3"
+}
+artifact api "\"$PWD/api\"" true
+eval "$BUILD"
+[ "$2" = --tests ] || exit 0
+artifact my-lib "\"$PWD/lib\"" true
+artifact server "\"$PWD/server\"" false
+artifact library null false"#;
+
+/// The test `api one` runs the commands in `$ONE`.
+const BINARY: &str = r#"
+case $* in
+*--list*--ignored) echo 'soak: test' ;;
+*--list*) printf '%s: test\n' one one::more slow::one soak ;;
+*) echo "${0##*/} $2" >>calls; [ "${0##*/} $2" != "api one" ] || eval "$ONE" ;;
+esac"#;
+
+const FAST_TIER: [&str; 6] = [
+    "api one",
+    "api one::more",
+    "client",
+    "lib one",
+    "lib one::more",
+    "lib slow::one",
+];
+
+#[derive(Debug)]
+struct Run {
+    code: Option<i32>,
+    output: String,
+    /// The tests and commands that have run, sorted.
+    calls: Vec<String>,
+}
+
+/// Runs the runner with environment variables. A child process writes the scripts, because a concurrent `fork` could
+/// inherit an open file of this process, and executing that file would fail with `ETXTBSY`.
+fn run(schedule: &str, options: &[&str], variables: &[(&str, &str)]) -> Run {
+    const SCRIPT: &str = r#"
+    script() { printf '#!/usr/bin/env bash\n%s\n' "$2" >"$1" && chmod +x "$1"; }
+    script cargo "$1" && script api "$2" && script lib "$2" && echo "$3" >schedule.toml && touch calls &&
+    PATH=$PWD:$PATH exec "$0" schedule.toml logs "${@:4}" -- --release 2>&1"#;
+    let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let runner = env!("CARGO_BIN_EXE_caucus-test-runner");
+    let mut command = Command::new("bash");
+    command
+        .args(["-c", SCRIPT, runner, CARGO, BINARY, schedule])
+        .args(options);
+    command
+        .env_remove("CAUCUS_TEST_STRICT")
+        .envs(variables.iter().copied());
+    let done = command.current_dir(&dir).output().expect("bash starts");
+    let calls = std::fs::read_to_string(dir.path().join("calls")).expect("the file exists");
+    let mut calls: Vec<String> = calls.lines().map(str::to_owned).collect();
+    calls.sort();
+    Run {
+        code: done.status.code(),
+        output: String::from_utf8_lossy(&done.stdout).into_owned(),
+        calls,
+    }
+}
+
+impl Run {
+    #[track_caller]
+    fn assert_ends(&self, code: i32, message: &str, totals: &str) {
+        assert_eq!(self.code, Some(code), "{self:#?}");
+        assert!(self.output.contains(message), "{self:#?}");
+        assert_eq!(self.output.lines().last(), Some(totals), "{self:#?}");
+    }
+}
+
+#[test]
+fn every_test_of_the_tier_runs_once() {
+    let fast = run(SCHEDULE, &[], &[]);
+    assert_eq!(fast.calls, FAST_TIER);
+    fast.assert_ends(0, "runs 2 more tests", "6 passed, 0 failed, 0 skipped");
+    let mut full = run(SCHEDULE, &["--full", "--lints"], &[]);
+    full.assert_ends(0, "Summary", "8 passed, 0 failed, 0 skipped");
+    full.calls.retain(|call| !FAST_TIER.contains(&&call[..]));
+    assert_eq!(full.calls, ["api slow::one", "lint --release"]);
+}
+
+#[test]
+fn a_failure_stops_no_other_test() {
+    for variable in ["ONE", "CLIENT"] {
+        let failed = run(SCHEDULE, &[], &[(variable, "echo broken; exit 1")]);
+        assert_eq!(failed.calls, FAST_TIER);
+        failed.assert_ends(1, "broken", "5 passed, 1 failed, 0 skipped");
+    }
+}
+
+#[test]
+fn a_skip_fails_only_in_strict_mode() {
+    for variable in ["ONE", "CLIENT"] {
+        let skip = (
+            variable,
+            "echo 'SKIPPED, a test of the engine: no small disk' >&2",
+        );
+        run(SCHEDULE, &[], &[skip]).assert_ends(
+            0,
+            "no small disk",
+            "5 passed, 0 failed, 1 skipped",
+        );
+        let strict = run(SCHEDULE, &[], &[skip, ("CAUCUS_TEST_STRICT", "1")]);
+        strict.assert_ends(1, "does not allow skipped", "5 passed, 1 failed, 0 skipped");
+    }
+}
+
+#[test]
+fn a_test_is_terminated_at_its_time_limit() {
+    let variables = [
+        ("ONE", "tail -f /dev/null"),
+        ("CAUCUS_TEST_LIMIT_SECONDS", "5"),
+    ];
+    let message = "api one: it exceeded its time limit of 5 s";
+    run(SCHEDULE, &[], &variables).assert_ends(1, message, "5 passed, 1 failed, 0 skipped");
+}
+
+#[test]
+fn a_failed_build_fails_the_run() {
+    let failed = run(SCHEDULE, &[], &[("BUILD", "exit 101")]);
+    failed.assert_ends(
+        1,
+        "the build of the tests failed",
+        "3 passed, 1 failed, 0 skipped",
+    );
+}
+
+#[test]
+fn a_stale_or_invalid_schedule_fails_the_run() {
+    let stale = run(&SCHEDULE.replace("api slow::", "api renamed::"), &[], &[]);
+    stale.assert_ends(
+        1,
+        "`api renamed::` of the schedule",
+        "7 passed, 1 failed, 0 skipped",
+    );
+    for (from, to, message) in [
+        ("pools.all", "pools.any", "no pool `all`"),
+        ("[\"\"]", "[]", "must match all"),
+    ] {
+        let invalid = run(&SCHEDULE.replace(from, to), &[], &[]);
+        assert!(
+            invalid.code == Some(2) && invalid.output.contains(message),
+            "{invalid:#?}"
+        );
+    }
+}
