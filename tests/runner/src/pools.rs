@@ -5,7 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 
 use crate::Options;
 use crate::execution::TestJob;
-use crate::schedule::Schedule;
+use crate::schedule::{QueueRank, Schedule};
 use crate::summary::Summary;
 
 /// More clusters would exhaust the range of ports from which the tests allocate.
@@ -20,11 +20,33 @@ pub(crate) struct Pools<'a> {
 
 #[derive(Default)]
 struct PoolState<'a> {
-    /// The waiting jobs of each pool, by their rank and their order of arrival.
-    queues: BTreeMap<&'a str, BTreeMap<(usize, usize), TestJob>>,
+    queues: BTreeMap<&'a str, PoolQueue>,
     /// Whether all jobs have been submitted.
     is_closed: bool,
     summary: Summary,
+}
+
+#[derive(Default)]
+struct PoolQueue {
+    /// The waiting jobs, by their rank and their order of arrival.
+    waiting: BTreeMap<(QueueRank, usize), TestJob>,
+    running: usize,
+    /// Whether the job that started last runs alone.
+    is_exclusive: bool,
+}
+
+impl PoolQueue {
+    /// Returns the first job if it may start.
+    fn start(&mut self) -> Option<TestJob> {
+        let first = self.waiting.first_entry()?;
+        let is_alone = first.key().0.is_alone;
+        if self.running > 0 && (is_alone || self.is_exclusive) {
+            return None;
+        }
+        self.running += 1;
+        self.is_exclusive = is_alone;
+        Some(first.remove())
+    }
 }
 
 impl<'a> Pools<'a> {
@@ -65,25 +87,35 @@ impl<'a> Pools<'a> {
             };
             state.summary.submitted += 1;
             let order = (rank, state.summary.submitted);
-            state.queues.entry(pool).or_default().insert(order, job);
+            state
+                .queues
+                .entry(pool)
+                .or_default()
+                .waiting
+                .insert(order, job);
         }
         self.changed.notify_all();
     }
 
-    fn work(&self, pool: &str, low_priority: bool) {
+    fn work(&self, pool: &'a str, low_priority: bool) {
         while let Some(job) = self.next(pool) {
             let finished = job.run(low_priority, self.options);
-            self.lock().summary.add(finished);
+            let mut state = self.lock();
+            state.summary.add(finished);
+            state.queues.entry(pool).or_default().running -= 1;
+            self.changed.notify_all();
         }
     }
 
     /// Waits for a job. Returns `None` if the pool receives no more.
-    fn next(&self, pool: &str) -> Option<TestJob> {
+    fn next(&self, pool: &'a str) -> Option<TestJob> {
         let mut state = self.lock();
         loop {
-            match state.queues.get_mut(pool).and_then(BTreeMap::pop_first) {
-                Some((_, job)) => return Some(job),
-                None if state.is_closed => return None,
+            let is_closed = state.is_closed;
+            let queue = state.queues.entry(pool).or_default();
+            match queue.start() {
+                Some(job) => return Some(job),
+                None if is_closed && queue.waiting.is_empty() => return None,
                 None => state = self.changed.wait(state).expect("no thread has panicked"),
             }
         }

@@ -42,6 +42,16 @@ struct ScheduleRule {
     full: bool,
     #[serde(default)]
     lint: bool,
+    #[serde(default)]
+    alone: bool,
+}
+
+/// The position of a test in the queue of its pool.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QueueRank {
+    /// Whether the test must be the only one that runs in its pool. Such tests come last.
+    pub(crate) is_alone: bool,
+    pattern: usize,
 }
 
 /// The optional rules that a run includes.
@@ -82,8 +92,12 @@ impl Schedule {
     }
 
     /// Returns the pool of a test and its rank in that pool, or `None` if the selection omits the test.
-    pub(crate) fn place(&self, name: &str, selection: Selection) -> Option<(&str, usize)> {
-        let (rank, rule) = self.first_match(name);
+    pub(crate) fn place(&self, name: &str, selection: Selection) -> Option<(&str, QueueRank)> {
+        let (pattern, rule) = self.first_match(name);
+        let rank = QueueRank {
+            is_alone: rule.alone,
+            pattern,
+        };
         let is_selected = (selection.full || !rule.full) && (selection.lints || !rule.lint);
         is_selected.then_some((&rule.pool, rank))
     }

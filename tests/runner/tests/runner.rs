@@ -136,6 +136,17 @@ fn a_test_is_terminated_at_its_time_limit() {
 }
 
 #[test]
+fn a_test_that_runs_alone_waits_for_the_others_of_its_pool() {
+    let alone = r#"rules = [{ tests = ["api one::more"], pool = "all", alone = true },"#;
+    let schedule = SCHEDULE
+        .replace("rules = [", alone)
+        .replace("core = 1", "core = 4");
+    // `api one` is listed first, and fails if the other test starts beside it.
+    let one = ("ONE", "sleep 1; ! grep -q 'api one::more' calls");
+    run(&schedule, &[], &[one]).assert_ends(0, "Summary", "6 passed, 0 failed, 0 skipped");
+}
+
+#[test]
 fn a_failed_build_fails_the_run() {
     let failed = run(SCHEDULE, &[], &[("BUILD", "exit 101")]);
     failed.assert_ends(
