@@ -6,7 +6,6 @@ The servers are cached outside the checkout, and rebuilt only when their version
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 
 from harness.programs import CACHE, ROOT, Missing, asked, commit, jars, need, run
@@ -40,7 +39,8 @@ def go_program(name: str, package: str) -> pathlib.Path:
 
 def debian_etcd() -> pathlib.Path:
     """The distribution's etcd, installed in the same way as for the tests."""
-    script = ". deploy/local/lib/setup.sh && . deploy/local/lib/test-tools.sh && caucus_unpack etcd etcd-server && command -v etcd"
+    script = (". deploy/local/lib/setup.sh && . deploy/local/lib/test-tools.sh"
+              " && caucus_unpack etcd etcd-server && command -v etcd")
     found = subprocess.run(["bash", "-c", script], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     if found.returncode:
         raise Missing("no etcd package is available")
