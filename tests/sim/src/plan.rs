@@ -169,7 +169,9 @@ impl SimPlan {
                 SimFaultKind::BackUp,
                 SimFaultKind::Contention,
                 SimFaultKind::OfflineRecover,
+                // These two run writers on the nodes, but a recovery requires that the lost nodes have no clients.
                 SimFaultKind::StaleOracle,
+                SimFaultKind::SlowLinks,
             ];
             self.kinds.retain(|kind| !excluded.contains(kind));
             self.nodes = self.nodes.max(5);
