@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 /// The default timeout for a condition. It allows for a busy machine.
 pub const LIMIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// Backs off briefly, so that a retry loop does not spin. Do not use it to wait for a condition.
 pub fn pause() {
@@ -31,6 +32,7 @@ impl Stopwatch {
 pub fn wait_for<T>(what: &str, limit: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
+        let polled = Instant::now();
         if let Some(answer) = poll() {
             return answer;
         }
@@ -38,7 +40,9 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut poll: impl FnMut() -> Option
             begun.elapsed() < limit,
             "timed out after {limit:?} waiting for: {what}"
         );
-        std::thread::sleep(POLL_INTERVAL);
+        // Frequent polls that start a command or scrape metrics would take the CPU from the nodes.
+        let interval = (3 * polled.elapsed()).max(begun.elapsed() / 20);
+        std::thread::sleep(interval.clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));
     }
 }
 

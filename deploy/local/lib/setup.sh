@@ -66,6 +66,11 @@ if [ "${#caucus_packages[@]}" -gt 0 ]; then
     caucus_install "${caucus_packages[@]}" || exit
 fi
 
+# AWS-LC's additional entropy source measures CPU jitter in each new process. Only release artifacts include it; the other
+# builds seed from the operating system.
+export AWS_LC_SYS_NO_JITTER_ENTROPY=1
+[ "${caucus_profile:-}" != shipped ] || AWS_LC_SYS_NO_JITTER_ENTROPY=0
+
 # The RocksDB library of rocksdb.sh saves most of an hour. The configuration file lets plain cargo commands use it too.
 caucus_config=.cargo/config.toml
 caucus_mark='# Written by deploy/local/lib/setup.sh, so that cargo by itself takes the same RocksDB.'
@@ -76,8 +81,8 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
         export ROCKSDB_LIB_DIR=$caucus_rocksdb ROCKSDB_STATIC=1
         if [ ! -e $caucus_config ] || grep -qxF -e "$caucus_mark" -e "$caucus_old_mark" $caucus_config; then
             mkdir -p .cargo
-            printf '%s\n[env]\nROCKSDB_LIB_DIR = "%s"\nROCKSDB_STATIC = "1"\n' \
-                "$caucus_mark" "$ROCKSDB_LIB_DIR" >$caucus_config
+            printf '%s\n[env]\nROCKSDB_LIB_DIR = "%s"\nROCKSDB_STATIC = "1"\nAWS_LC_SYS_NO_JITTER_ENTROPY = "%s"\n' \
+                "$caucus_mark" "$ROCKSDB_LIB_DIR" "$AWS_LC_SYS_NO_JITTER_ENTROPY" >$caucus_config
         fi
     else
         echo "warning: falling back to the RocksDB build of librocksdb-sys, which takes most of an hour on two cores" >&2

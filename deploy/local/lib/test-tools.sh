@@ -5,25 +5,30 @@
 caucus_unpack() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/$2
     command -v "$1" >/dev/null && return
-    [ -e "$prefix" ] || caucus_fetch_package "$2" "$prefix" || return
+    [ -e "$prefix" ] || caucus_fetch "$prefix" caucus_fetch_package "$2" || return
     export PATH=$PATH:$prefix/usr/bin
 }
 
-# caucus_fetch_package PACKAGE FOLDER: downloads and unpacks a package. The folder appears atomically.
-caucus_fetch_package() (
-    echo "unpacking the Debian package $1 into $2" >&2
-    mkdir -p "${2%/*}" && work=$(mktemp -d -p "${2%/*}") || exit
+# caucus_fetch FOLDER COMMAND...: runs the command in an empty directory, where it creates `files`. That folder then appears
+# atomically as FOLDER.
+caucus_fetch() (
+    echo "installing $1" >&2
+    mkdir -p "${1%/*}" && work=$(mktemp -d -p "${1%/*}") || exit
     trap 'rm -rf "$work"' EXIT
-    cd "$work" || exit
+    cd "$work" && "${@:2}" || exit
+    # A concurrent run may have finished first.
+    mv -T files "$1" 2>/dev/null || [ -e "$1" ]
+)
+
+# caucus_fetch_package PACKAGE: downloads and unpacks a Debian package.
+caucus_fetch_package() {
     if ! apt-get download -qq "$1" 2>/dev/null; then
         # The package lists may be missing or out of date.
         caucus_as_root apt-get update -q >&2 </dev/null
-        apt-get download -qq "$1" >&2 || exit
+        apt-get download -qq "$1" >&2 || return
     fi
-    dpkg-deb --extract ./*.deb files || exit
-    # A concurrent run may have finished first.
-    mv -T files "$2" 2>/dev/null || [ -e "$2" ]
-)
+    dpkg-deb --extract ./*.deb files
+}
 
 # etcd's Go client and the newest etcd are built from their modules. Debian's Go may be too old for them, but it can fetch
 # and verify a newer toolchain, which is published as a Go module. This function puts that toolchain on PATH.
@@ -35,7 +40,7 @@ caucus_install_go() {
     if [ ! -x "$toolchain/bin/go" ]; then
         command -v go >/dev/null || caucus_install golang-go ca-certificates || return
         caucus_has_go "$required" && return
-        caucus_fetch_go "$required" "$toolchain" || return
+        caucus_fetch "$toolchain" caucus_fetch_go "$required" || return
     fi
     unset GOROOT
     export PATH=$toolchain/bin:$PATH
@@ -49,19 +54,16 @@ caucus_has_go() {
     printf '%s\n' "$1" "${found#go}" | sort --version-sort --check=quiet
 }
 
-# caucus_fetch_go VERSION FOLDER: downloads a toolchain through the configured Go module proxy. The folder appears atomically.
-caucus_fetch_go() (
-    echo "installing Go $1 into $2" >&2
-    mkdir -p "${2%/*}" && work=$(mktemp -d -p "${2%/*}") || exit
-    trap 'rm -rf "$work"' EXIT
+# caucus_fetch_go VERSION: downloads a toolchain through the configured Go module proxy.
+caucus_fetch_go() {
+    local module file
     module=golang.org/toolchain@v0.0.1-go$1.$(go env GOHOSTOS)-$(go env GOHOSTARCH)
-    cd "$work" && GOMODCACHE=$work GOFLAGS=-modcacherw GOTOOLCHAIN=local go mod download "$module" >&2 || exit
+    GOMODCACHE=$PWD GOFLAGS=-modcacherw GOTOOLCHAIN=local go mod download "$module" >&2 || return
     # A module's archive has no execute bits, and stores nested go.mod files as _go.mod.
-    chmod -R +x "$module/bin" "$module/pkg/tool" || exit
+    chmod -R +x "$module/bin" "$module/pkg/tool" || return
     find "$module" -name _go.mod | while read -r file; do cp "$file" "${file%_go.mod}go.mod"; done
-    # A concurrent run may have finished first.
-    mv -T "$module" "$2" 2>/dev/null || [ -x "$2/bin/go" ]
-)
+    mv "$module" files
+}
 
 # The tests check that the checkers detect ZooKeeper's known anomalies.
 caucus_install_zookeeper() {

@@ -50,6 +50,8 @@ impl TestJob {
             .name
             .replace(|c: char| !c.is_alphanumeric() && c != '_', "-");
         let log = options.logs.join(file + ".log");
+        // A job at a low priority first waits for all others.
+        let limit = options.limit * if low_priority { 3 } else { 1 };
         let start = Instant::now();
         let status = File::create(&log).and_then(|file| {
             // The test ends with the runner, and its nodes end with the test.
@@ -64,14 +66,16 @@ impl TestJob {
                     .env("CARGO_MANIFEST_DIR", package);
             }
             command.env_remove(LIMIT_VARIABLE).stdin(Stdio::null());
-            run_within(
-                command.stdout(file.try_clone()?).stderr(file),
-                options.limit,
-            )
+            run_within(command.stdout(file.try_clone()?).stderr(file), limit)
         });
         let output = std::fs::read(&log).unwrap_or_default();
         FinishedJob {
-            verdict: judge(status, &String::from_utf8_lossy(&output), options),
+            verdict: judge(
+                status,
+                &String::from_utf8_lossy(&output),
+                limit,
+                options.is_strict,
+            ),
             name: self.name,
             duration: start.elapsed(),
             log,
@@ -97,16 +101,21 @@ fn run_within(command: &mut Command, limit: Duration) -> std::io::Result<Option<
     Ok(Some(child.wait()?).filter(|_| is_in_time))
 }
 
-fn judge(status: std::io::Result<Option<ExitStatus>>, output: &str, options: &Options) -> Verdict {
+fn judge(
+    status: std::io::Result<Option<ExitStatus>>,
+    output: &str,
+    limit: Duration,
+    is_strict: bool,
+) -> Verdict {
     let is_skip = |line: &&str| line.contains("SKIPPED: ") || line.contains("SKIPPED, ");
     match (status, output.lines().find(is_skip)) {
         (Err(error), _) => Verdict::Failed(format!("cannot run it: {error}")),
         (Ok(None), _) => Verdict::Failed(format!(
             "it exceeded its time limit of {} s",
-            options.limit.as_secs()
+            limit.as_secs()
         )),
         (Ok(Some(status)), _) if !status.success() => Verdict::Failed(status.to_string()),
-        (_, Some(_)) if options.is_strict => {
+        (_, Some(_)) if is_strict => {
             Verdict::Failed("strict mode does not allow skipped tests".to_owned())
         }
         (_, Some(line)) => Verdict::Skipped(line.to_owned()),
