@@ -75,7 +75,10 @@ fn the_quick_gate_runs_only_unit_tests_and_tidy() {
     let run = sandbox.run(".ci/run --quick").succeeds();
     let commands = run.calls.iter().map(|call| call.split(' ').nth(1));
     assert!(commands.eq(["fmt", "clippy", "test"].map(Some)), "{run:#?}");
-    assert!(run.calls[2].ends_with("--lib --test tidy"), "{run:#?}");
+    assert!(
+        run.calls[2].ends_with("--lib --bin caucus-sim --test tidy"),
+        "{run:#?}"
+    );
     sandbox.script("tests-of-cargo", "echo broken; exit 1");
     sandbox.run(".ci/run --quick").fails_with("broken");
 }
