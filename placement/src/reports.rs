@@ -284,7 +284,10 @@ impl Reports {
         }
         // A node that is low on disk space declines leadership, and takes no keys.
         let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
-        let able = health.live().into_iter().filter(has_room).collect();
+        let able: BTreeSet<NodeId> = health.live().into_iter().filter(has_room).collect();
+        health.unready = planner::unready_groups(catalog, &able);
+        let was_stalled = |id: &NodeId| known.get(id).is_some_and(|about| about.was_stalled);
+        let able = able.into_iter().filter(|id| !was_stalled(id)).collect();
         if self.limits.is_auto && !catalog.pending().is_paused {
             let zone = &self.leader_zone;
             health.preferred_leaders = leader_zone::preferred_nodes(catalog, zone, &able, &known);
@@ -293,7 +296,7 @@ impl Reports {
         health
     }
 
-    /// Adds the balancing decisions that depend on load and time. `able` holds the nodes that can take more work.
+    /// Adds the balancing decisions that depend on load and time. `able` holds the nodes that can take more leaderships.
     fn plan_balance(
         &self,
         catalog: &Catalog,
@@ -303,7 +306,6 @@ impl Reports {
         now: Duration,
     ) {
         let Some(map) = self.view.map() else { return };
-        health.unready = planner::unready_groups(catalog, able);
         health.group_target = work.due_target(planner::group_target(catalog, &health.live()), now);
         health.colocation = work.next_colocation(catalog, self.limits, &health.unready, now);
         health.contention = work.colocation.blockers().to_vec();

@@ -228,6 +228,10 @@ impl Handler for Dispatch {
         Some(self.peers.fence())
     }
 
+    fn peers(&self) -> Option<&Peers> {
+        Some(&self.peers)
+    }
+
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         match Service::from_number(frame.service) {
             // A registered node proves that the placement group has committed entries, even if it does not hold the
@@ -251,7 +255,7 @@ impl Handler for Dispatch {
             },
             Some(Service::Placement) => self.placement_frame(link, frame),
             Some(Service::Recovery) => self.recovery.frame(link, frame),
-            Some(Service::Hello) | None => {
+            Some(Service::Hello | Service::Relay) | None => {
                 tracing::warn!(
                     service = frame.service,
                     "received a frame for an unknown service"

@@ -29,6 +29,7 @@ mod registration;
 mod remote_groups;
 mod reports;
 mod running;
+mod topology;
 
 pub use activity::ActivityChannel;
 pub use consistency::{ConsistencyOptions, describe as describe_metrics};

@@ -10,7 +10,8 @@ use caucus_api::placement::{
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{AuthCache, PlacementClient};
 use caucus_engine::{Engine, SpaceState, Stats};
-use caucus_raft::{Group, Host};
+use caucus_peer::Peers;
+use caucus_raft::{Group, Host, StallCause};
 use caucus_ring::{FormatLevel, NodeId};
 use caucus_router::Router;
 use caucus_shard::Shard;
@@ -31,6 +32,10 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 const LOAD_EVERY: u32 = 10;
 /// Without a response for this long, the placement group counts as unavailable. An ordinary election is shorter.
 const PLACEMENT_LOST_AFTER: Duration = Duration::from_millis(1900);
+/// A stall is reported for this long, so that a disk with consecutive slow syncs stays in the status.
+const STALL_SHOWN_FOR: Duration = Duration::from_secs(3);
+/// After a stall, the balancer gives the node no leadership for this long.
+const STALL_PROBATION: Duration = Duration::from_secs(30);
 
 /// Sends the node's reports until shutdown.
 pub(crate) struct Reporter {
@@ -41,6 +46,7 @@ pub(crate) struct Reporter {
     pub(crate) shard: Option<Shard>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) host: Arc<Host>,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) hooks: NodeHooks,
     pub(crate) checker: Arc<Checker>,
     pub(crate) router: Router,
@@ -89,7 +95,9 @@ impl Reporter {
                 }
                 Some(_) | None => None,
             };
-            if self.report(&stats, load).await {
+            let is_delivered = self.report(&stats, load).await;
+            self.host.note_oracle(is_delivered);
+            if is_delivered {
                 delivered = Instant::now();
             } else if delivered.elapsed() >= PLACEMENT_LOST_AFTER {
                 (self.hooks.on_health)(&HealthSummary::without_placement());
@@ -135,6 +143,11 @@ impl Reporter {
             corrupt_replicas: Vec::new(),
             contradicted_groups: Vec::new(),
             rejoin_obstacle: self.rejoin_obstacle(stats).unwrap_or_default(),
+            stall_ms: storage_stall(&groups).as_millis() as u64,
+            was_stalled: groups
+                .iter()
+                .any(|it| it.stall_within(STALL_PROBATION).is_some()),
+            relayed_nodes: self.relayed_nodes(),
         };
         self.add_corrupt_replicas(&mut about);
         about
@@ -159,6 +172,13 @@ impl Reporter {
                 });
             }
         }
+    }
+
+    fn relayed_nodes(&self) -> Vec<u32> {
+        let (relayed, map) = (self.peers.relayed(), self.router.map());
+        let nodes = map.iter().flat_map(|map| map.nodes());
+        let nodes = nodes.filter(|node| relayed.contains(&node.peer_address));
+        nodes.map(|node| node.id.0).collect()
     }
 
     fn rejoin_obstacle(&self, stats: &Stats) -> Option<String> {
@@ -210,4 +230,13 @@ impl Reporter {
             shard.start_transfer(wanted).await;
         }
     }
+}
+
+/// Returns the longest stall that is the node's own. The health model finds failures of the network in other reports.
+fn storage_stall(groups: &[Group]) -> Duration {
+    let stalls = groups
+        .iter()
+        .filter_map(|it| it.stall_within(STALL_SHOWN_FOR));
+    let own = stalls.filter(|it| matches!(it.cause, StallCause::Disk | StallCause::Apply));
+    own.map(|it| it.lasted).max().unwrap_or_default()
 }

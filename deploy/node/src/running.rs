@@ -40,7 +40,7 @@ use crate::recovery::{RecoveryService, ServingParts};
 use crate::registration::Registration;
 use crate::remote_groups::RemoteGroups;
 use crate::reports::Reporter;
-use crate::{ActivityChannel, Error, NodeHooks, NodeParts, NodeSettings};
+use crate::{ActivityChannel, Error, NodeHooks, NodeParts, NodeSettings, topology};
 
 /// The maximum number of inbound links from other nodes.
 const PEER_LINKS_MAX: usize = 4096;
@@ -188,6 +188,7 @@ impl RunningNode {
         self.tasks
             .spawn(caucus_peer::serve(listener, options, dispatch, shutdown));
         self.spawn(self.dispatch.recovery.fence.clone().run());
+        self.spawn(self.peers.clone().monitor());
         greeter.check_not_a_copy().await?;
         let registration = self.registration.clone();
         self.spawn(async move { greeter.run(&registration).await });
@@ -238,6 +239,7 @@ impl RunningNode {
         let (book, client) = (self.book.clone(), self.client.clone());
         self.tasks
             .spawn(book.follow(maps.subscribe(), client, self.shutdown.clone()));
+        self.spawn(topology::follow(node, self.peers.clone(), maps.subscribe()));
         let others = Arc::new(RemoteGroups::default());
         let with_shard = self.settings.roles.shard;
         let oracle = Arc::new(PlacementProxy {
@@ -261,6 +263,7 @@ impl RunningNode {
             shard: shard.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
+            peers: self.peers.clone(),
             hooks: self.hooks.clone(),
             checker,
             activity: self.dispatch.activity.clone(),

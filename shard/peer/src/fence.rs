@@ -56,7 +56,7 @@ impl Fence {
         self.has(self.member())
     }
 
-    fn has(&self, node: u32) -> bool {
+    pub(crate) fn has(&self, node: u32) -> bool {
         self.lost.borrow().contains(&node)
     }
 

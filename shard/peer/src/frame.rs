@@ -11,7 +11,7 @@ pub const FRAME_BYTES_MAX: usize = 256 << 20;
 /// The bit that is set in [`Frame::service`] of a response.
 pub const REPLY: u8 = 0x80;
 
-const HEADER_BYTES: usize = 4 + 1 + 8;
+pub(crate) const HEADER_BYTES: usize = 4 + 1 + 8;
 /// The maximum memory that is reserved for a frame before its bytes arrive.
 const RESERVE_BYTES_MAX: usize = 4 << 20;
 
@@ -35,6 +35,8 @@ pub enum Service {
     RaftReadIndex = 7,
     /// Checks whether a Raft replica has an empty log.
     RaftBlank = 8,
+    /// As the first frame, a request for a relayed connection, or a probe. On a link, a ping.
+    Relay = 9,
     /// Requests to data groups.
     Shard = 16,
     /// Requests to the placement group.
@@ -55,6 +57,7 @@ impl Service {
             6 => Service::RaftHeartbeat,
             7 => Service::RaftReadIndex,
             8 => Service::RaftBlank,
+            9 => Service::Relay,
             16 => Service::Shard,
             17 => Service::Placement,
             50 => Service::Recovery,
@@ -106,6 +109,16 @@ impl Frame {
         out.put_slice(&self.body);
     }
 
+    /// Returns the size of the encoded frame that has this header.
+    pub(crate) fn declared_size(head: &[u8]) -> usize {
+        4 + u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize
+    }
+
+    /// Returns the service of the frame that has this header.
+    pub(crate) fn declared_service(head: &[u8]) -> u8 {
+        head[4]
+    }
+
     /// Takes one frame from the front of `buffer`. Returns `None` while the frame is incomplete, and `Err` with the
     /// declared length if that length is invalid or the body exceeds `body_bytes_max`.
     pub(crate) fn decode(
@@ -115,7 +128,7 @@ impl Frame {
         if buffer.len() < HEADER_BYTES {
             return Ok(None);
         }
-        let length = u32::from_le_bytes([buffer[0], buffer[1], buffer[2], buffer[3]]) as usize;
+        let length = Frame::declared_size(buffer) - 4;
         if !(9..=9 + body_bytes_max).contains(&length) {
             return Err(length);
         }

@@ -39,6 +39,8 @@
 //! The protocol avoids HTTP/2 because header compression, flow-control windows and per-stream state would dominate the
 //! cost of a put or a heartbeat. Bodies are protobuf. TLS wraps the socket behind [`Net`].
 //!
+//! If the direct link to a peer is cut, another node relays the connection ([`Peers::monitor`]).
+//!
 //! Invariants: the frames of a link arrive in queue order; queues, frames and connection attempts are bounded; a link
 //! that loses a frame is closed.
 
@@ -49,7 +51,9 @@ mod frame;
 mod hello;
 mod link;
 mod net;
+mod paths;
 mod peers;
+mod relay;
 mod server;
 
 pub use call::Calls;
@@ -59,5 +63,6 @@ pub use frame::{FRAME_BYTES_MAX, Frame, REPLY, Service};
 pub use hello::{Hello, PROTOCOL_VERSION};
 pub use link::Link;
 pub use net::{Listener, Net, Socket, TcpNet, set_up};
+pub use paths::Topology;
 pub use peers::{Handler, Lane, Peer, Peers, PeersOptions};
 pub use server::{ServerOptions, serve};

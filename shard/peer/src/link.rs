@@ -8,8 +8,9 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::paths::Overdue;
 use crate::{FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
 
 /// The maximum number of frames in the send queue of a link.
@@ -19,15 +20,20 @@ const WRITE_FRAMES_MAX: usize = 512;
 /// The maximum capacity of the write buffer that is kept between writes.
 const WRITE_BUFFER_KEPT_BYTES: usize = 1 << 20;
 /// The maximum size of the hello, the only frame that is read from an unidentified caller.
-const HELLO_BYTES_MAX: usize = 64 << 10;
+pub(crate) const HELLO_BYTES_MAX: usize = 64 << 10;
 /// The time in which a caller must send its hello.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The side of a connection that a link is on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum LinkEnd {
-    Dialing,
-    Accepting,
+    /// Each write expects a response from the peer, and each read is one.
+    Dialing(Arc<Overdue>),
+    Accepting {
+        /// The bytes that were already read.
+        head: BytesMut,
+        hello_deadline: Instant,
+    },
 }
 
 /// One end of a connection. Cheap to share; closed when its tasks end.
@@ -67,9 +73,13 @@ impl Link {
         });
         let (reader, writer) = tokio::io::split(socket);
         let stop = gone.clone();
+        let response = match &end {
+            LinkEnd::Dialing(response) => Some(response.clone()),
+            LinkEnd::Accepting { .. } => None,
+        };
         tokio::spawn(async move {
             let _close = stop.clone().drop_guard();
-            stop.run_until_cancelled(write_frames(writer, waiting))
+            stop.run_until_cancelled(write_frames(writer, waiting, response))
                 .await;
         });
         let reading = link.clone();
@@ -112,6 +122,11 @@ impl Link {
         self.gone.cancel();
     }
 
+    /// Returns a guard that closes the link.
+    pub fn close_on_drop(&self) -> DropGuard {
+        self.gone.clone().drop_guard()
+    }
+
     /// Whether the link is closed.
     pub fn is_gone(&self) -> bool {
         self.gone.is_cancelled()
@@ -138,7 +153,11 @@ impl Link {
     }
 }
 
-async fn write_frames(mut socket: WriteHalf<Box<dyn Socket>>, mut queue: mpsc::Receiver<Frame>) {
+async fn write_frames(
+    mut socket: WriteHalf<Box<dyn Socket>>,
+    mut queue: mpsc::Receiver<Frame>,
+    response: Option<Arc<Overdue>>,
+) {
     let mut frames = Vec::with_capacity(WRITE_FRAMES_MAX);
     let mut out = BytesMut::new();
     while queue.recv_many(&mut frames, WRITE_FRAMES_MAX).await > 0 {
@@ -151,6 +170,9 @@ async fn write_frames(mut socket: WriteHalf<Box<dyn Socket>>, mut queue: mpsc::R
         }
         for frame in frames.drain(..) {
             frame.encode(&mut out);
+        }
+        if let Some(response) = &response {
+            response.expect();
         }
         if let Err(error) = socket.write_all(&out).await {
             tracing::debug!(%error, "failed to write to a peer link");
@@ -170,18 +192,24 @@ async fn read_frames(
     mut on_frame: impl FnMut(Frame) -> bool,
 ) {
     let mut buffer = BytesMut::with_capacity(64 << 10);
-    let hello_deadline = Instant::now() + HELLO_TIMEOUT;
+    let (response, hello_deadline) = match end {
+        LinkEnd::Dialing(response) => (Some(response), None),
+        LinkEnd::Accepting {
+            head,
+            hello_deadline,
+        } => {
+            buffer.extend_from_slice(&head);
+            (None, Some(hello_deadline))
+        }
+    };
     loop {
         // A rejected caller is read until the link closes, because unread data would reset the connection before the
         // caller receives the reason.
         if link.is_refused() {
             buffer.clear();
         }
-        let awaits_hello = end == LinkEnd::Accepting && link.hello().is_none();
-        let bytes_max = match awaits_hello {
-            true => HELLO_BYTES_MAX,
-            false => FRAME_BYTES_MAX,
-        };
+        let hello_deadline = hello_deadline.filter(|_| link.hello().is_none());
+        let bytes_max = hello_deadline.map_or(FRAME_BYTES_MAX, |_| HELLO_BYTES_MAX);
         match Frame::decode(&mut buffer, bytes_max) {
             Ok(Some(frame)) => {
                 if !on_frame(frame) {
@@ -201,14 +229,17 @@ async fn read_frames(
         }
         buffer.reserve(16 << 10);
         let read = socket.read_buf(&mut buffer);
-        let read = match awaits_hello {
-            true => timeout_at(hello_deadline, read).await,
-            false => Ok(read.await),
+        let read = match hello_deadline {
+            Some(deadline) => timeout_at(deadline, read).await,
+            None => Ok(read.await),
         };
         match read {
             Ok(Ok(1..)) => {}
             Ok(_) => return,
             Err(_) => return tracing::debug!("peer sent no hello in time"),
+        }
+        if let Some(response) = &response {
+            response.clear();
         }
     }
 }
@@ -220,7 +251,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_caller_without_a_hello_is_disconnected() {
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let link = Link::start(Box::new(ours), LinkEnd::Accepting, |_, _| true, || ());
+        let end = LinkEnd::Accepting {
+            head: BytesMut::new(),
+            hello_deadline: Instant::now() + HELLO_TIMEOUT,
+        };
+        let link = Link::start(Box::new(ours), end, |_, _| true, || ());
         theirs.write_all(&[99, 0, 0, 0]).await.unwrap();
         tokio::time::sleep(HELLO_TIMEOUT / 2).await;
         theirs.write_all(&[0; 20]).await.unwrap();

@@ -9,6 +9,7 @@ use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::link::LinkEnd;
+use crate::paths::{Paths, PeerPath, Via};
 use crate::{CallError, Calls, Fence, Frame, Gone, Hello, Link, Net, Service, Socket};
 
 /// Handles incoming frames that are not responses to calls.
@@ -23,6 +24,11 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Returns the lost nodes for the handshake, if the handler belongs to a node.
     fn fence(&self) -> Option<&Fence> {
+        None
+    }
+
+    /// Returns the dialing side of the handler's node, which lets the node relay connections.
+    fn peers(&self) -> Option<&Peers> {
         None
     }
 }
@@ -47,22 +53,23 @@ impl Default for PeersOptions {
 
 /// All peers that this process talks to, by address.
 pub struct Peers {
-    dialer: Arc<PeerDialer>,
+    pub(crate) dialer: Arc<PeerDialer>,
+    pub(crate) paths: Paths,
     peers: Mutex<HashMap<String, Arc<Peer>>>,
 }
 
 /// The dialing state that all links of this process share.
-struct PeerDialer {
-    net: Arc<dyn Net>,
+pub(crate) struct PeerDialer {
+    pub(crate) net: Arc<dyn Net>,
     hello: Hello,
     /// Set later than the other fields of the hello.
     cluster_id: OnceLock<Bytes>,
     fence: Fence,
-    options: PeersOptions,
+    pub(crate) options: PeersOptions,
 }
 
 impl PeerDialer {
-    fn hello(&self) -> Hello {
+    pub(crate) fn hello(&self) -> Hello {
         self.fence.stamp(Hello {
             cluster_id: self.cluster_id.get().cloned().unwrap_or_default(),
             ..self.hello.clone()
@@ -82,6 +89,7 @@ impl Peers {
         };
         Arc::new(Peers {
             dialer: Arc::new(dialer),
+            paths: Paths::default(),
             peers: Mutex::new(HashMap::new()),
         })
     }
@@ -111,10 +119,21 @@ impl Peers {
         let peer = Arc::new(Peer {
             addr: addr.into(),
             dialer: self.dialer.clone(),
+            path: PeerPath::default(),
             state: tokio::sync::Mutex::new(State::default()),
         });
         peers.insert(addr.to_owned(), peer.clone());
         peer
+    }
+
+    /// Returns the peers at those of the addresses that this process has used.
+    pub(crate) fn used(&self, addrs: &[String]) -> Vec<Arc<Peer>> {
+        let peers = self.peers.lock().expect("the mutex is not poisoned");
+        addrs
+            .iter()
+            .filter_map(|addr| peers.get(addr))
+            .cloned()
+            .collect()
     }
 
     /// Closes every link.
@@ -131,10 +150,14 @@ impl Peers {
     }
 }
 
+/// A connection and its path.
+type Dialed = (Box<dyn Socket>, Via);
+
 /// One peer.
 pub struct Peer {
     addr: Arc<str>,
     dialer: Arc<PeerDialer>,
+    pub(crate) path: PeerPath,
     state: tokio::sync::Mutex<State>,
 }
 
@@ -286,7 +309,7 @@ impl Peer {
         Ok(lane)
     }
 
-    fn make_lane(&self, socket: Box<dyn Socket>) -> Result<Lane, CallError> {
+    fn make_lane(&self, socket: Dialed) -> Result<Lane, CallError> {
         let calls = Arc::new(Calls::default());
         let (answering, ending) = (calls.clone(), calls.clone());
         let on_frame = move |_: &Arc<Link>, frame| {
@@ -307,17 +330,26 @@ impl Peer {
         })
     }
 
-    async fn connect(&self) -> Result<Box<dyn Socket>, CallError> {
+    async fn connect(&self) -> Result<Dialed, CallError> {
         if self.dialer.fence.is_fenced() {
             return Err(self.unreachable("this node was declared lost".to_owned()));
         }
-        let connecting = self.dialer.net.connect(self.addr.to_string());
-        let limit = self.dialer.options.connect_timeout;
-        let result = match timeout(limit, connecting).await {
-            Ok(result) => result.map_err(|error| error.to_string()),
-            Err(_) => Err("the connection attempt timed out".to_owned()),
+        let mut paths = self.path.via.subscribe();
+        let via = paths.borrow_and_update().clone();
+        // The count continues if the attempt fails, or if the caller abandons it.
+        self.path.connection.expect();
+        let connecting = self.dialer.dial(via.as_deref(), &self.addr);
+        let result = tokio::select! {
+            biased;
+            result = timeout(self.dialer.options.connect_timeout, connecting) => match result {
+                Ok(result) => result.map_err(|error| error.to_string()),
+                Err(_) => Err("the connection attempt timed out".to_owned()),
+            },
+            _ = paths.changed() => Err("the path to the peer has changed".to_owned()),
         };
-        result.map_err(|reason| self.unreachable(reason))
+        let socket = result.map_err(|reason| self.unreachable(reason))?;
+        self.path.connection.clear();
+        Ok((socket, via))
     }
 
     fn unreachable(&self, reason: String) -> CallError {
@@ -329,7 +361,7 @@ impl Peer {
 
     fn start<F, E>(
         &self,
-        socket: Box<dyn Socket>,
+        (socket, via): Dialed,
         mut on_frame: F,
         on_end: E,
     ) -> Result<Arc<Link>, CallError>
@@ -339,6 +371,9 @@ impl Peer {
     {
         let dialer = self.dialer.clone();
         let take = move |link: &Arc<Link>, frame: Frame| {
+            if Service::from_number(frame.service) == Some(Service::Relay) {
+                return true;
+            }
             if frame.service != Service::Hello as u8 {
                 return on_frame(link, frame);
             }
@@ -352,11 +387,16 @@ impl Peer {
             }
             false
         };
-        let link = Link::start(socket, LinkEnd::Dialing, take, on_end);
+        let end = LinkEnd::Dialing(self.path.response.clone());
+        let link = Link::start(socket, end, take, on_end);
         self.dialer.fence.track(&link);
         let hello = Bytes::from(self.dialer.hello().encode_to_vec());
         match link.send_now(Frame::new(Service::Hello, 0, hello)) {
-            Ok(()) => Ok(link),
+            Ok(()) => {
+                // A ping must not precede the hello.
+                self.path.track(&link, via);
+                Ok(link)
+            }
             Err(_) => Err(CallError::Broken {
                 addr: self.addr.to_string(),
             }),

@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::link::LinkEnd;
-use crate::{Frame, Handler, Hello, Link, Listener, Service};
+use crate::link::{HELLO_TIMEOUT, LinkEnd};
+use crate::{Frame, Handler, Hello, Link, Listener, Service, Socket, relay};
 
 /// How long a rejected link stays open, so that the caller can read the reason.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
@@ -49,16 +50,11 @@ pub async fn serve(
                 continue;
             }
         };
-        let handler = handler.clone();
-        let cluster_name = options.cluster_name.clone();
-        let take =
-            move |link: &Arc<Link>, frame| on_frame(&cluster_name, handler.as_ref(), link, frame);
-        let link = Link::start(stream, LinkEnd::Accepting, take, || ());
+        let connection = serve_connection(stream, options.cluster_name.clone(), handler.clone());
         let shutdown = shutdown.clone();
         tasks.spawn(async move {
-            tokio::select! {
-                () = link.gone() => tracing::debug!(%from, "peer link closed"),
-                () = shutdown.cancelled() => link.close(),
+            if let Some(result) = shutdown.run_until_cancelled(connection).await {
+                tracing::debug!(%from, error = result.err().map(tracing::field::display), "peer link closed");
             }
             drop(permit);
         });
@@ -67,8 +63,49 @@ pub async fn serve(
     tasks.wait().await;
 }
 
+/// Serves one connection until it closes. Dropping the future closes it.
+async fn serve_connection(
+    mut socket: Box<dyn Socket>,
+    cluster_name: String,
+    handler: Arc<dyn Handler>,
+) -> std::io::Result<()> {
+    let hello_deadline = Instant::now() + HELLO_TIMEOUT;
+    let head = timeout_at(hello_deadline, relay::read_head(&mut socket)).await??;
+    if Frame::declared_service(&head) == Service::Relay as u8 {
+        let ours = own_hello(&cluster_name, handler.as_ref());
+        return relay::serve(socket, head, ours, handler.as_ref()).await;
+    }
+    let take =
+        move |link: &Arc<Link>, frame| on_frame(&cluster_name, handler.as_ref(), link, frame);
+    let link = Link::start(
+        socket,
+        LinkEnd::Accepting {
+            head,
+            hello_deadline,
+        },
+        take,
+        || (),
+    );
+    let _closing = link.close_on_drop();
+    link.gone().await;
+    Ok(())
+}
+
+fn own_hello(cluster_name: &str, handler: &dyn Handler) -> Hello {
+    Hello {
+        cluster_id: handler.cluster_id(),
+        ..Hello::new(cluster_name, 0)
+    }
+}
+
 fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: Frame) -> bool {
     if link.hello().is_some() {
+        if let Some(peers) = handler.peers() {
+            peers.paths.inbound.clear();
+        }
+        if frame.service == Service::Relay as u8 {
+            return link.send_now(frame.reply(Bytes::new())).is_ok();
+        }
         handler.frame(link, frame);
         return true;
     }
@@ -83,10 +120,7 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
             return false;
         }
     };
-    let ours = Hello {
-        cluster_id: handler.cluster_id(),
-        ..Hello::new(cluster_name, 0)
-    };
+    let ours = own_hello(cluster_name, handler);
     let refusal = ours.refusal(&theirs);
     if let Some(reason) = &refusal {
         tracing::warn!(node = theirs.node, reason, "rejected a peer");

@@ -17,7 +17,7 @@
 //! - **A failed election is retried** after the minimum election timeout, with exponential backoff, so that the timeout
 //!   eventually suffices for slow disks.
 //!
-//! A replica whose node is short of disk space skips the first turns, so that a replica with space wins if one can.
+//! A replica that is short of disk space or was recently stalled skips the first turns, so that another one wins if it can.
 //!
 //! The campaigning replica starts with a pre-vote, which has no effect if the other voters still have a leader or a
 //! longer log.
@@ -37,9 +37,9 @@ use crate::{Group, wire};
 pub(crate) const SLOW_DISK_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of times that the backoff after a failed election doubles.
 const DOUBLINGS_MAX: u64 = 3;
-/// The number of turns that a replica skips while its node is short of disk space. In a group of up to five, every
-/// other voter gets a turn in that time.
-const LOW_SPACE_TURNS: u32 = 6;
+/// The number of turns that a replica skips while it is unfit to lead. In a group of up to five, every other voter gets
+/// a turn in that time.
+const UNFIT_TURNS: u32 = 6;
 /// A replica id that is never assigned.
 const NO_REPLICA: u64 = u64::MAX;
 
@@ -52,6 +52,8 @@ pub(crate) struct Turns {
     pub(crate) pause: Duration,
     /// The length of a turn. It must fit an election on a loaded machine, because concurrent candidates split the vote.
     pub(crate) turn: Duration,
+    /// The stall from which a replica is unfit to lead.
+    pub(crate) stall_limit: Duration,
 }
 
 /// The failed elections that one replica has seen since the last leader.
@@ -107,7 +109,7 @@ impl Turns {
             return false;
         }
         let voters = metrics.membership_config.voter_ids().count();
-        if over < self.delay(group.log.space(), voters) {
+        if over < self.delay(group.log.space(), group.log.stalls.recent(), voters) {
             return false;
         }
         let voters = metrics.membership_config.voter_ids();
@@ -118,10 +120,10 @@ impl Turns {
         self.has_turn(over, voters, group.replica(), group.id())
     }
 
-    /// Returns how long a replica with this disk space lets the other voters campaign first.
-    fn delay(&self, space: SpaceState, voters: usize) -> Duration {
-        match space != SpaceState::Ok && voters > 1 {
-            true => self.turn * LOW_SPACE_TURNS,
+    /// Returns how long a replica with this disk space and recent stall lets the other voters campaign first.
+    fn delay(&self, space: SpaceState, stall: Duration, voters: usize) -> Duration {
+        match (space != SpaceState::Ok || stall >= self.stall_limit) && voters > 1 {
+            true => self.turn * UNFIT_TURNS,
             false => Duration::ZERO,
         }
     }
@@ -161,6 +163,7 @@ mod tests {
         lease: Duration::from_millis(700),
         pause: Duration::from_millis(600),
         turn: Duration::from_millis(100),
+        stall_limit: Duration::from_millis(1500),
     };
 
     /// Returns the replicas among 1 to 3 whose turn it is after `ms`. Replica 2 is the former leader.
@@ -180,9 +183,22 @@ mod tests {
 
     #[test]
     fn a_replica_short_of_space_campaigns_after_the_others() {
-        assert_eq!(TURNS.delay(SpaceState::Ok, 3), Duration::ZERO);
-        assert!(TURNS.delay(SpaceState::Low, 5) > 5 * TURNS.turn);
-        assert_eq!(TURNS.delay(SpaceState::Full, 1), Duration::ZERO);
+        assert_eq!(
+            TURNS.delay(SpaceState::Ok, Duration::ZERO, 3),
+            Duration::ZERO
+        );
+        assert!(TURNS.delay(SpaceState::Low, Duration::ZERO, 5) > 5 * TURNS.turn);
+        assert_eq!(
+            TURNS.delay(SpaceState::Full, Duration::ZERO, 1),
+            Duration::ZERO
+        );
+    }
+
+    #[test]
+    fn a_recently_stalled_replica_campaigns_after_the_others() {
+        let delay = |stall| TURNS.delay(SpaceState::Ok, stall, 5);
+        assert_eq!(delay(TURNS.stall_limit / 2), Duration::ZERO);
+        assert!(delay(TURNS.stall_limit) > 5 * TURNS.turn);
     }
 
     #[test]

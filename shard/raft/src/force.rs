@@ -138,12 +138,8 @@ impl Group {
             leader_commit: end,
         };
         let response = self.raft().append_entries(request).await;
-        if !response
-            .map_err(|fatal| ForceError::Stopped(fatal.to_string()))?
-            .is_success()
-        {
-            return Err(ForceError::Changed);
-        }
+        let appended = response.map_err(|fatal| ForceError::Stopped(fatal.to_string()))?;
+        appended.map_err(|_| ForceError::Changed)?;
         let end = end.map_or(0, |end| end.index);
         while self.log.applied() < end {
             if let Some(reason) = self.progress().stopped {

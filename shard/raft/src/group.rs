@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_engine::SpaceState;
@@ -11,6 +12,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
+use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 
 use crate::confirm::Confirmer;
@@ -26,6 +28,8 @@ use crate::{Backing, ConfirmError, Confirmed, ProposeError};
 
 /// The factor by which a log may exceed its limit to retain entries for replicas that are receiving a snapshot.
 const NEEDED_FACTOR: u64 = 16;
+/// The metrics of a follower change with every append. They are read at most this often while its leader stays the same.
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One replica's view of its group's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -165,6 +169,9 @@ impl Group {
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(
                 ProposeError::Stopped("it is not one of the group's initial members".to_owned()),
             ),
+            Err(RaftError::APIError(InitializeError::InvalidMembership(error))) => {
+                Err(ProposeError::Stopped(error.to_string()))
+            }
             Err(RaftError::Fatal(fatal)) => Err(self.stopped(&fatal)),
         }
     }
@@ -354,6 +361,25 @@ fn failure(
     }
 }
 
+/// A replica that has stepped aside is no leader, even if openraft has not noticed.
+fn leadership(
+    server: &RaftServerMetrics<crate::types::TypeConfig>,
+    abandoned_term: u64,
+) -> Leadership {
+    let (term, leads) = (
+        server.vote.leader_id.term,
+        server.state == ServerState::Leader,
+    );
+    let is_abandoned = leads && term == abandoned_term;
+    let leader = server.current_leader.filter(|_| !is_abandoned);
+    let member = leader.and_then(|id| server.membership_config.get_node(&id));
+    Leadership {
+        term,
+        here: leads && !is_abandoned,
+        leader: member.map(|member| member.node),
+    }
+}
+
 /// Spawns a task that translates openraft's metrics into a [`Leadership`]. The task ends with the replica, and stops
 /// the replica if its state is corrupt.
 fn follow_leadership(
@@ -364,30 +390,29 @@ fn follow_leadership(
 ) -> watch::Receiver<Leadership> {
     let (group, replica) = (log.place.group, log.place.replica);
     let mut server = raft.server_metrics();
+    let mut abandoned_term = log.stalls.abandoned_term.subscribe();
     let (sender, receiver) = watch::channel(Leadership::default());
     tokio::spawn(async move {
         loop {
-            let now = {
-                let server = server.borrow_watched();
-                let leader = server.current_leader;
-                let node = leader.and_then(|id| server.membership_config.get_node(&id).copied());
-                Leadership {
-                    term: server.vote.leader_id.term,
-                    here: server.state == ServerState::Leader,
-                    leader: node.map(|member| member.node),
-                }
-            };
-            sender.send_if_modified(|old| {
+            let now = leadership(
+                &server.borrow_watched(),
+                *abandoned_term.borrow_and_update(),
+            );
+            let has_changed = sender.send_if_modified(|old| {
                 if now.leader.is_some() && (now.leader, now.term) != (old.leader, old.term) {
                     meters.leader_changes.increment(1);
                     leaders.fetch_add(1, Ordering::Relaxed);
                 }
                 std::mem::replace(old, now) != now
             });
+            if !has_changed && !now.here && now.leader.is_some() {
+                tokio::time::sleep(FOLLOWER_POLL_INTERVAL).await;
+            }
             tokio::select! {
                 changed = server.changed() => if changed.is_err() {
                     break;
                 },
+                _ = abandoned_term.changed() => {}
                 error = damage.found() => {
                     log.stop.note_storage(&error);
                     if let Err(error) = raft.shutdown().await {

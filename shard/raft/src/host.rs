@@ -30,6 +30,7 @@ use crate::net::{
 };
 use crate::quarantine::Quarantine;
 use crate::space::SpaceReports;
+use crate::stall::NodeWaits;
 use crate::state::{
     Adapter, CorruptionMonitor, Places, StateMachine, StateView, applied, write_now,
 };
@@ -64,6 +65,7 @@ pub struct Host {
     marks: Arc<Marks>,
     quarantined: Arc<Quarantine>,
     writer: LogWriterHandle,
+    waits: Arc<NodeWaits>,
     leader_checks: Arc<LeaderChecks>,
     snapshot_rate: Arc<RateLimit>,
     inbox: Arc<Inbox>,
@@ -90,6 +92,11 @@ impl Host {
                 parts.directory.clone(),
                 parts.options.lease(),
             ),
+            waits: Arc::new(NodeWaits {
+                disk: writer.wait.clone(),
+                oracle: Default::default(),
+                peers: parts.peers.clone(),
+            }),
             config: Arc::new(config(&parts.options)?),
             engine: parts.engine,
             peers: parts.peers,
@@ -109,8 +116,8 @@ impl Host {
         tokio::spawn(host.clone().trim_logs());
         let beating = host.clone();
         let groups = move |look: &mut dyn FnMut(&Group)| beating.lock().values().for_each(look);
-        let options = host.options.clone();
-        tokio::spawn(pulse::beat(options, groups, host.shutdown.clone()));
+        let (options, waits) = (host.options.clone(), host.waits.clone());
+        tokio::spawn(pulse::beat(options, waits, groups, host.shutdown.clone()));
         Ok(host)
     }
 
@@ -142,6 +149,12 @@ impl Host {
     /// A replica's contact with the rest of its group.
     pub fn contact(&self, group: &Group) -> Contact {
         group.contact(self.options.contact_timeout())
+    }
+
+    /// Records whether the placement leader has responded to the node's last request. The leaders of data groups stall
+    /// without it.
+    pub fn note_oracle(&self, has_responded: bool) {
+        self.waits.oracle.set(!has_responded);
     }
 
     /// Returns whether an initial member of a group may start with an empty log, because the other members report that
@@ -198,6 +211,7 @@ impl Host {
             group,
             peers: self.peers.clone(),
             directory: self.directory.clone(),
+            heartbeat_timeout: self.options.contact_timeout(),
             snapshot_chunk_bytes: self.options.snapshot_chunk_bytes,
             snapshot_rate: self.snapshot_rate.clone(),
             appended: log.appended.clone(),
@@ -432,8 +446,8 @@ fn gauge(groups: &[Group], quarantined_count: usize) {
     ::metrics::gauge!(metrics::QUARANTINED).set(quarantined_count as f64);
 }
 
-/// Builds openraft's configuration. This crate triggers snapshots and purges (`Group::trim_log`) and elections
-/// (`campaign`) itself.
+/// Builds openraft's configuration. This crate triggers snapshots and purges (`Group::trim_log`), heartbeats
+/// (`pulse`) and elections (`campaign`) itself.
 fn config(options: &Options) -> Result<Config, HostError> {
     let slow_disk_ms = SLOW_DISK_TIMEOUT.as_millis() as u64;
     let lease = options.election_timeout_ms_max.max(slow_disk_ms + 1);
@@ -442,6 +456,7 @@ fn config(options: &Options) -> Result<Config, HostError> {
         heartbeat_interval: options.heartbeat_interval_ms,
         election_timeout_min: options.election_timeout_ms_min.max(slow_disk_ms),
         election_timeout_max: lease,
+        enable_tick: false,
         enable_pre_vote: Some(true),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

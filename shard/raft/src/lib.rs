@@ -72,6 +72,7 @@ mod pulse;
 mod quarantine;
 mod run_blocking;
 mod space;
+mod stall;
 mod state;
 mod stop;
 #[cfg(test)]
@@ -94,6 +95,7 @@ pub use net::{Directory, Inbox};
 pub use options::Options;
 pub use run_blocking::run_blocking;
 pub use space::GroupSpace;
+pub use stall::{Stall, StallCause};
 pub use state::{Position, StateMachine, StateView, Txn};
 pub use transfer::TransferTarget;
 pub use types::Reply;

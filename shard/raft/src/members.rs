@@ -1,7 +1,7 @@
 //! Membership changes.
 //!
 //! ```text
-//!   add_learner ──▶ log or snapshot replication ──▶ keeps_up ──▶ set_voters: joint consensus ──▶ new voters only
+//!   add_learner ──▶ log or snapshot replication ──▶ keeps_up ──▶ set_voters: joint consensus if needed ──▶ new voters only
 //! ```
 //!
 //! If the leader fails partway, its successor can resume the change, because the next step follows from the current
@@ -14,8 +14,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
+use openraft::impls::ChangeMembers;
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, Instant as _, RaftMetrics};
+use openraft::{Instant as _, RaftMetrics};
 
 use crate::transfer::NEARLY_ENTRIES;
 use crate::types::{LogId, Member, TypeConfig, committed};
@@ -47,14 +48,17 @@ impl Members {
     }
 }
 
-/// Returns whether a replica has recently acknowledged a heartbeat of this leader.
-pub(crate) fn is_responsive(metrics: &RaftMetrics<TypeConfig>, replica: u64) -> bool {
-    let all = metrics.heartbeat.as_ref();
-    let acknowledged = all.and_then(|all| *all.get(&replica)?);
-    acknowledged.is_some_and(|at| at.elapsed() <= RESPONSIVE_WITHIN)
-}
-
 impl Group {
+    /// Returns whether a replica has recently acknowledged a heartbeat of this leader. A replica whose disk hangs does that
+    /// too, but reports a stall.
+    pub(crate) fn is_responsive(&self, metrics: &RaftMetrics<TypeConfig>, replica: u64) -> bool {
+        let all = metrics.heartbeat.as_ref();
+        let acknowledged = all.and_then(|all| *all.get(&replica)?);
+        let stall = self.acked.stall(replica, RESPONSIVE_WITHIN);
+        acknowledged.is_some_and(|at| at.elapsed() <= RESPONSIVE_WITHIN)
+            && stall <= Some(RESPONSIVE_WITHIN)
+    }
+
     /// Returns the membership, if this replica is the leader.
     pub fn members(&self) -> Option<Members> {
         let metrics = self.raft().metrics();
@@ -64,7 +68,7 @@ impl Group {
         let membership = stored.membership();
         Some(Members {
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             is_joint: membership.get_joint_config().len() > 1,
             is_committed: metrics.committed_membership_config.log_id() == stored.log_id(),
             entry: *stored.log_id(),
@@ -83,7 +87,7 @@ impl Group {
             .as_ref()
             .and_then(|all| *all.get(&replica)?);
         let last = metrics.last_log_index.unwrap_or(0);
-        is_responsive(&metrics, replica)
+        self.is_responsive(&metrics, replica)
             && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
     }
 
@@ -97,7 +101,7 @@ impl Group {
         let last = metrics.last_log_index.unwrap_or(0);
         let others = matched
             .iter()
-            .filter(|(id, _)| **id != self.replica() && is_responsive(&metrics, **id));
+            .filter(|(id, _)| **id != self.replica() && self.is_responsive(&metrics, **id));
         let behind = others.map(|(_, matched)| {
             last.saturating_sub(matched.as_ref().map_or(0, |matched| matched.index))
         });

@@ -35,6 +35,8 @@ caucus_metrics::table! {
     LEADER_CHANGES = describe_counter "caucus_raft_leader_changes_total" in Count;
     /// Time a group was paused for a leadership transfer, by result
     TRANSFER_SECONDS = describe_histogram "caucus_raft_transfer_seconds" in Seconds by "result";
+    /// Leaderships that this node gave up because of a stall, by cause
+    STEPPED_ASIDE = describe_counter "caucus_raft_stepped_aside_total" in Count by "cause";
     /// Snapshots by direction and result
     SNAPSHOTS = describe_counter "caucus_raft_snapshots_total" in Count by "direction" "result";
     /// Bytes of keys and values transferred in snapshots, by direction
@@ -139,6 +141,10 @@ pub(crate) fn peer(node: u32) -> Histogram {
 pub(crate) fn transfer(took: Duration, is_done: bool) {
     let result = if is_done { "done" } else { "failed" };
     metrics::histogram!(TRANSFER_SECONDS, "result" => result).record(took.as_secs_f64());
+}
+
+pub(crate) fn stepped_aside(cause: &'static str) {
+    metrics::counter!(STEPPED_ASIDE, "cause" => cause).increment(1);
 }
 
 /// Records a completed or failed snapshot transfer.

@@ -31,7 +31,8 @@ impl Options {
         Duration::from_millis(self.election_timeout_ms_max)
     }
 
-    /// The silence after which health reports count a peer as lost. It outlasts an ordinary election.
+    /// The silence after which a peer counts as lost, and the stall after which a leader steps aside. It outlasts an
+    /// ordinary election.
     pub(crate) fn contact_timeout(&self) -> Duration {
         (2 * self.lease()).max(Duration::from_millis(1500))
     }

@@ -1,21 +1,19 @@
-//! Tick suppression and coalesced heartbeats.
+//! The timer that drives the heartbeats and elections of all replicas of a node.
 //!
-//! openraft ticks twenty times per second in every replica, to detect a silent leader and to send heartbeats. With many
-//! groups, this alone keeps an idle node busy. Ticks are therefore enabled only when needed:
-//!
-//! - A follower with recent leader contact does not tick, because no election can be due. It ticks once the
-//!   leader has been silent for half of the minimum election timeout, although `campaign` usually acts first.
-//! - A leader does not tick. The node triggers the heartbeats of all its leaders together, so that those
-//!   for one peer are sent in one write and received in one read.
+//! - The node triggers the heartbeats of all its leaders together, so that those for one peer are sent in one write and
+//!   received in one read.
+//! - openraft's election timer is off while a follower has recent contact with its leader, because openraft notices that
+//!   contact only after its disk operations. It is a fallback, since `campaign` usually acts first.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::campaign::{self, Elections, Turns};
+use crate::stall::NodeWaits;
 use crate::types::Raft;
 use crate::{Group, Options};
 
@@ -67,6 +65,7 @@ impl LeaderContact {
 /// cloning them on every tick would add a tenth to their idle cost.
 pub(crate) async fn beat(
     options: Options,
+    waits: Arc<NodeWaits>,
     each_group: impl Fn(&mut dyn FnMut(&Group)),
     shutdown: CancellationToken,
 ) {
@@ -78,6 +77,7 @@ pub(crate) async fn beat(
         lease: options.lease(),
         pause: Duration::from_millis(options.election_timeout_ms_min),
         turn: 4 * period,
+        stall_limit: options.contact_timeout(),
     };
     let mut heartbeats_at = Instant::now();
     let mut tick = tokio::time::interval_at(heartbeats_at, period);
@@ -89,19 +89,23 @@ pub(crate) async fn beat(
         };
         let (mut leaders, mut candidates) = (Vec::new(), Vec::new());
         // Use the scheduled time, not the current one. Otherwise a slightly late tick would delay the next heartbeats
-        // by a whole period, and followers would start ticking.
+        // by a whole period.
         let beats = due >= heartbeats_at;
         each_group(&mut |group| {
+            if beats {
+                group.review_stalls(&waits, turns.stall_limit);
+            }
             let leads = group.leadership().here;
             let silence = group.last_contact.silence();
             let may_campaign =
                 !leads && !group.is_campaigning_disabled() && !group.log.stop.has_stopped();
-            let ticks = may_campaign && silence.is_none_or(|silence| silence >= quiet);
-            group.raft().runtime_config().tick(ticks);
+            let is_silent = may_campaign && silence.is_none_or(|silence| silence >= quiet);
+            // A leader campaigns only after a transfer that has failed.
+            set_election_timer(group.raft(), leads || is_silent);
             if leads && beats {
                 leaders.push(group.raft().clone());
                 group.review_space();
-            } else if ticks && turns.is_due(group) {
+            } else if is_silent && turns.is_due(group) {
                 candidates.push(group.raft().clone());
             }
         });
@@ -113,6 +117,13 @@ pub(crate) async fn beat(
         heartbeats_at = due + heartbeat_every;
         let beat = |raft: Raft| async move { raft.trigger().heartbeat().await };
         trigger_all(period, leaders.into_iter().map(beat)).await;
+    }
+}
+
+/// Switches openraft's election timer, which wakes its core.
+fn set_election_timer(raft: &Raft, is_on: bool) {
+    if raft.runtime_config().is_elect_enabled() != is_on {
+        raft.runtime_config().elect(is_on);
     }
 }
 

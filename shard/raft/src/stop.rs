@@ -8,7 +8,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use caucus_engine::Error;
-use openraft::errors::Fatal;
+use openraft::ConfigError;
+use openraft::errors::{Fatal, RaftError};
 
 use crate::HostError;
 use crate::types::TypeConfig;
@@ -87,14 +88,16 @@ impl Stop {
         &self,
         group: u32,
         replica: u64,
-        fatal: &Fatal<TypeConfig>,
+        error: &RaftError<TypeConfig, ConfigError>,
     ) -> HostError {
         match self.storage().filter(|error| error.is_corruption()) {
             Some(error) => HostError::Engine(error.clone()),
             None => HostError::Fatal {
                 group,
                 replica,
-                reason: self.reason(fatal),
+                reason: error
+                    .fatal()
+                    .map_or_else(|| error.to_string(), |fatal| self.reason(fatal)),
             },
         }
     }

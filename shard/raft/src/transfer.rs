@@ -1,6 +1,6 @@
 //! Graceful leadership transfer, which pauses the group for one round of votes instead of an election timeout.
 //!
-//! Once an openraft leader starts a transfer, it accepts no commands, sends no entries and never cancels the transfer.
+//! Once an openraft leader starts a transfer, it accepts no commands and sends no heartbeats for the rest of its term.
 //! A transfer to a lagging voter therefore leaves the group leaderless until the next election. This module starts the
 //! transfer only after the target has caught up:
 //!
@@ -21,7 +21,6 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::members::is_responsive;
 use crate::{Group, Leadership, TransferError, metrics};
 
 /// The maximum time that commands are blocked while the target catches up.
@@ -103,7 +102,7 @@ impl Group {
                     replica: id,
                     node: membership.get_node(&id)?.node,
                     behind: last.saturating_sub(matched.map_or(0, |matched| matched.index)),
-                    is_responsive: is_responsive(&metrics, id),
+                    is_responsive: self.is_responsive(&metrics, id),
                     space: self.space_reports.last(id),
                 })
             })

@@ -67,12 +67,12 @@ openraft::declare_raft_types!(
 pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = <LeaderId as openraft::vote::RaftLeaderId>::Committed;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
-pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
-pub(crate) type EntryPayload = openraft::EntryPayload<Payload, u64, Member>;
-pub(crate) type Entry = openraft::Entry<CommittedLeaderId, EntryPayload>;
-pub(crate) type Membership = openraft::Membership<u64, Member>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Member>;
-pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, u64, Member>;
+pub(crate) type LogId = openraft::impls::LogId<CommittedLeaderId>;
+pub(crate) type EntryPayload = openraft::impls::EntryPayload<Payload, Membership>;
+pub(crate) type Entry = openraft::impls::Entry<CommittedLeaderId, EntryPayload>;
+pub(crate) type Membership = openraft::impls::Membership<u64, Member>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, Membership>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, crate::state::Adapter>;
 
 /// Returns the leader id of a term, as used in log ids.

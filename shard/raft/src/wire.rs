@@ -136,6 +136,9 @@ pub(crate) struct AppendResponse {
     pub(crate) higher: Option<Vote>,
     #[prost(enumeration = "DiskSpace", tag = "4")]
     pub(crate) space: i32,
+    /// In the response to a heartbeat, the follower's longest recent stall. Earlier releases omit it.
+    #[prost(uint32, tag = "5")]
+    pub(crate) stall_ms: u32,
 }
 
 /// The disk space of a follower's node. A release that omits the field counts as having room.

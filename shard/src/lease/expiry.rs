@@ -16,6 +16,8 @@ const MARGIN_PART: u32 = 64;
 const CHECKPOINT_MIN: Duration = Duration::from_secs(1);
 /// The number of stale heap entries that are tolerated in addition to one per lease.
 const DUE_SPARE: usize = 1024;
+/// After a stall, a lease gets its full TTL, or at least this much of it. A short stall thus cannot add hours to a long lease.
+const EXTENSION_MIN: Duration = Duration::from_secs(60);
 /// The cap on TTLs, which keeps `Instant` from overflowing.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
@@ -25,6 +27,8 @@ pub(super) struct ExpiryQueue {
     leases: HashMap<u64, LeaseTimer>,
     /// Timers by time, id and grant. An entry is valid only if it matches the lease's `place`.
     due: BinaryHeap<Reverse<(Instant, u64, u64)>>,
+    /// The start of the leader's current stall, during which no task is due.
+    stalled_since: Option<Instant>,
 }
 
 struct LeaseTimer {
@@ -35,6 +39,8 @@ struct LeaseTimer {
     recorded: Duration,
     /// Whether less than the full TTL is recorded, so that a renewal must go through the log.
     is_checkpointed: bool,
+    /// Whether a stall has extended the lease since its last keepalive.
+    is_extended: bool,
     /// Whether a log operation on the lease is in flight.
     busy: bool,
     /// Whether the lease has started to end.
@@ -80,6 +86,7 @@ impl LeaseTimer {
             },
             recorded,
             is_checkpointed: lease.rest_ms != 0,
+            is_extended: false,
             busy: false,
             ends: lease.ends,
             place: None,
@@ -111,6 +118,7 @@ impl ExpiryQueue {
             term,
             leases: HashMap::with_capacity(leases.len()),
             due: BinaryHeap::with_capacity(leases.len()),
+            stalled_since: None,
         };
         for (id, lease) in leases {
             let mut live = LeaseTimer::new(&lease, now);
@@ -173,8 +181,30 @@ impl ExpiryQueue {
         }
     }
 
+    /// Suspends the timers while the leader is stalled, and extends the leases afterwards. A lease is extended only once
+    /// between two keepalives, so repeated stalls cannot keep it alive.
+    pub(super) fn set_stalled(&mut self, is_stalled: bool, now: Instant) {
+        if is_stalled {
+            self.stalled_since.get_or_insert(now);
+        } else if let Some(since) = self.stalled_since.take() {
+            let extension = (now - since).max(EXTENSION_MIN);
+            for live in self
+                .leases
+                .values_mut()
+                .filter(|it| !it.ends && !it.is_extended)
+            {
+                let until = now + live.ttl.min(extension);
+                live.is_extended = until > live.until;
+                live.until = live.until.max(until);
+            }
+        }
+    }
+
     /// Returns the next lease with a due task and marks it busy.
     pub(super) fn next_due(&mut self, now: Instant) -> Option<(u64, Due)> {
+        if self.stalled_since.is_some() {
+            return None;
+        }
         while let Some(Reverse((at, id, grant))) = self.due.peek().copied() {
             if at > now {
                 return None;
@@ -209,7 +239,8 @@ impl ExpiryQueue {
 
     /// Returns the earliest time at which `next_due` may return a task.
     pub(super) fn next_at(&self) -> Option<Instant> {
-        self.due.peek().map(|Reverse((at, _, _))| *at)
+        let next = self.due.peek().filter(|_| self.stalled_since.is_none());
+        next.map(|Reverse((at, _, _))| *at)
     }
 
     /// Handles a keepalive. Leadership must have been confirmed after `arrived`.
@@ -223,6 +254,7 @@ impl ExpiryQueue {
         if live.ends {
             return KeepAliveResult::Gone;
         }
+        live.is_extended = false;
         if live.busy {
             return KeepAliveResult::Busy;
         }
@@ -454,6 +486,43 @@ mod tests {
             );
             assert_eq!(expiry.next_due(now), None);
             assert_eq!(expiry.due.len(), 1);
+        }
+    }
+
+    /// Lets a stall last from `from` to `to`, and returns the remaining TTL of lease 1 afterwards.
+    fn rest_after_stall(expiry: &mut ExpiryQueue, from: Instant, to: Instant) -> Option<Duration> {
+        expiry.set_stalled(true, from);
+        assert_eq!((expiry.next_due(to), expiry.next_at()), (None, None));
+        expiry.set_stalled(false, to);
+        expiry.rest(1, to)
+    }
+
+    #[test]
+    fn a_stall_extends_a_lease_once_between_keepalives() {
+        let start = Instant::now();
+        let at = |seconds| start + S * seconds;
+        let mut expiry = ExpiryQueue::new(1, vec![(1, lease(5, 10))], start);
+        assert_eq!(rest_after_stall(&mut expiry, at(2), at(30)), Some(10 * S));
+        assert_eq!(expiry.next_due(at(31)), None);
+        expiry.keep_alive(1, at(31));
+        assert_eq!(rest_after_stall(&mut expiry, at(32), at(60)), Some(10 * S));
+        assert_eq!(
+            rest_after_stall(&mut expiry, at(61), at(90)),
+            Some(Duration::ZERO)
+        );
+        assert_eq!(expiry.next_due(at(90)), Some((1, Due::End { grant: 5 })));
+    }
+
+    #[test]
+    fn a_long_lease_is_extended_by_the_stall_or_a_minute() {
+        let start = Instant::now();
+        let at = |seconds| start + S * seconds;
+        for (from, to, rest) in [(100, 102, 3498), (3590, 3592, 60), (3000, 3900, 900)] {
+            let mut expiry = ExpiryQueue::new(1, vec![(1, lease(5, 3600))], start);
+            assert_eq!(
+                rest_after_stall(&mut expiry, at(from), at(to)),
+                Some(S * rest)
+            );
         }
     }
 }

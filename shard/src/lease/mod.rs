@@ -13,7 +13,8 @@
 //! whose clock triggered it (protocols.md §8). An old leader therefore cannot expire a lease that a new leader has
 //! renewed.
 //!
-//! A lease is not guaranteed to expire on time: expiry requires a leader and a quorum.
+//! A lease is not guaranteed to expire on time: expiry requires a leader and a quorum. A stalled leader may miss
+//! keepalives, so it suspends its timers, and afterwards gives the clients time to renew.
 
 mod calls;
 mod ending;
@@ -28,6 +29,7 @@ use ::metrics::Gauge;
 use caucus_api::shard::{LeaseStep, Operation, Txn};
 use caucus_api::txn::lease_step;
 use caucus_api::{Failure, LeaseStepKind, TxnOp};
+use caucus_planted as planted;
 use caucus_raft::Leadership;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -128,9 +130,14 @@ impl Lessor {
         let leases = self.parts.replica.published.leases().start_tracking();
         *self.lock() = Some(ExpiryQueue::new(term, leases, Instant::now()));
         let mut settled = self.parts.settled.subscribe();
+        let mut stalled = self.parts.replica.group.watch_stalled();
         loop {
             settled.borrow_and_update();
-            let next = self.act(term).unwrap_or_else(|| Instant::now() + IDLE);
+            let is_stalled =
+                *stalled.borrow_and_update() && !planted::is(planted::LEASE_EXPIRED_BY_STALL);
+            let next = self
+                .act(term, is_stalled)
+                .unwrap_or_else(|| Instant::now() + IDLE);
             tokio::select! {
                 changed = leadership.changed() => {
                     if changed.is_err() || !still(&leadership.borrow_and_update()) {
@@ -140,17 +147,19 @@ impl Lessor {
                 () = self.parts.replica.published.leases().changed() => {}
                 // A lease whose operation has finished may be due again.
                 _ = settled.changed() => {}
+                _ = stalled.changed() => {}
                 () = sleep_until(next) => {}
             }
         }
     }
 
     /// Starts all due checkpoints and expirations, and returns the next due time.
-    fn act(&self, term: u64) -> Option<Instant> {
+    fn act(&self, term: u64, is_stalled: bool) -> Option<Instant> {
         let mut guard = self.lock();
         let expiry = guard.as_mut()?;
         let now = Instant::now();
         expiry.apply_changes(self.parts.replica.published.leases().updates(), now);
+        expiry.set_stalled(is_stalled, now);
         let mut over = Vec::new();
         while let Some((id, due)) = expiry.next_due(now) {
             match due {

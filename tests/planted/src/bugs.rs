@@ -60,6 +60,10 @@ bugs! {
 
     /// Leadership is transferred to a lagging voter, which leaves the group without a leader for a whole election.
     TRANSFER_TO_ONE_BEHIND = "transfer-to-one-behind", breaks [14], seen by ["lead"];
+    /// A leader keeps its group although its disk hangs or its port is closed.
+    STALLED_LEADER_STAYS = "stalled-leader-stays", breaks [13], seen by ["liveness"];
+    /// A node does not connect through a relay when its link to a peer is cut.
+    CUT_LINK_NOT_RELAYED = "cut-link-not-relayed", breaks [13], seen by ["liveness"];
 
     // ---- Membership changes (shard) ----
 
@@ -221,6 +225,8 @@ bugs! {
     KEEPALIVE_OF_ENDING = "keepalive-of-ending", breaks [9], seen by ["lease", "locks"];
     /// A lease operation from a deposed leader is executed under the current leader (etcd #12528).
     LEASE_STEP_OF_OLD_TERM = "lease-step-of-old-term", breaks [9], seen by ["lease"];
+    /// The time in which a leader could not receive keepalives counts against its leases.
+    LEASE_EXPIRED_BY_STALL = "lease-expired-by-stall", breaks [13], seen by ["liveness"];
     /// Revoking a lease does not delete its keys in other groups.
     LEASE_LEAVES_KEYS = "lease-leaves-keys", breaks [9], seen by ["lease", "replay"];
     /// Fencing tokens wrap around after a while.

@@ -75,6 +75,10 @@ pub(crate) enum SimFaultKind {
     OfflineRecover,
     /// A group loses a majority of its nodes and is recovered, once per run.
     RecoverGroup,
+    /// No sync of a disk completes.
+    HungDisk,
+    /// A node's peer port drops all packets, while its own connections work.
+    ClosedPort,
 }
 
 impl SimFaultKind {
@@ -110,7 +114,7 @@ impl SimFaultKind {
     ];
 
     /// The faults that a basic plan lacks. One run in the given number has each of them.
-    pub(crate) const EXTENDED: [(SimFaultKind, u8); 10] = [
+    pub(crate) const EXTENDED: [(SimFaultKind, u8); 12] = [
         (SimFaultKind::Split, 2),
         (SimFaultKind::SetRule, 3),
         (SimFaultKind::BackUp, 3),
@@ -122,6 +126,8 @@ impl SimFaultKind {
         // These two replace workloads or checkers.
         (SimFaultKind::StaleOracle, 10),
         (SimFaultKind::RecoverGroup, 10),
+        (SimFaultKind::HungDisk, 3),
+        (SimFaultKind::ClosedPort, 3),
     ];
 
     pub(crate) fn all() -> impl Iterator<Item = SimFaultKind> {
@@ -190,6 +196,8 @@ impl SimFaultKind {
             SimFaultKind::Contention => "contention",
             SimFaultKind::OfflineRecover => "offline-recover",
             SimFaultKind::RecoverGroup => "recover-group",
+            SimFaultKind::HungDisk => "hung-disk",
+            SimFaultKind::ClosedPort => "closed-port",
         }
     }
 }

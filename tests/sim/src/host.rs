@@ -92,8 +92,11 @@ pub(crate) struct Host {
     alive: Arc<Mutex<Option<ProcessHandles>>>,
     /// The error with which the process exited, if any.
     ended: Arc<Mutex<Option<Error>>>,
-    /// The maximum sync latency, in ms.
+    /// The minimum and the maximum sync latency, in ms.
+    pub(crate) sync_min: u64,
     pub(crate) sync_max: u64,
+    /// Whether no sync completes.
+    pub(crate) is_disk_hung: bool,
     sync_due: Option<u64>,
     random: fastrand::Rng,
     pub(crate) is_paused: bool,
@@ -132,7 +135,9 @@ impl Host {
             damage: None,
             alive: Arc::default(),
             ended: Arc::default(),
+            sync_min: 0,
             sync_max,
+            is_disk_hung: false,
             sync_due: None,
             random: fastrand::Rng::with_seed(seed),
             is_paused: false,
@@ -315,7 +320,7 @@ impl Host {
             (EPOCH_MS + now).saturating_add_signed(self.wall_ahead),
             Ordering::Relaxed,
         );
-        let is_synced = self.sync_due.is_some_and(|due| due <= now);
+        let is_synced = !self.is_disk_hung && self.sync_due.is_some_and(|due| due <= now);
         let paused_ms = Duration::from_millis(std::mem::take(&mut self.paused_ms));
         let span = tracing::info_span!("host", id = self.id, now);
         let _entered = span.enter();
@@ -334,7 +339,7 @@ impl Host {
             self.sync_due = None;
         }
         if self.sync_due.is_none() && self.engine.held_syncs() > 0 {
-            self.sync_due = Some(now + self.random.u64(0..=self.sync_max));
+            self.sync_due = Some(now + self.random.u64(self.sync_min..=self.sync_max));
         }
     }
 }

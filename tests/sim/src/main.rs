@@ -24,6 +24,7 @@ mod judge;
 mod leaders;
 mod ledger;
 mod lessees;
+mod liveness;
 mod lock_liveness;
 mod lockers;
 mod many;

@@ -236,12 +236,9 @@ impl Nemesis {
             }
             Reset => world.wire.reset(host, random.usize(all)),
             SlowDisk => world.hosts[host].sync_max = random.u64(50..SLOW_MAX),
-            FullDisk => {
-                let space = [SpaceState::Low, SpaceState::Full];
-                world.hosts[host]
-                    .engine
-                    .set_space(space[random.usize(0..2)]);
-            }
+            HungDisk => world.hosts[host].is_disk_hung = true,
+            ClosedPort => world.wire.set_port(host, false),
+            FullDisk => fill_disk(world, host, random),
             FailedSync => fail_sync(world, host),
             WallJump => world.hosts[host].wall_ahead = random.i64(-WALL_JUMP_MAX..WALL_JUMP_MAX),
             TransferLeadership => {
@@ -290,68 +287,49 @@ fn record_event(world: &SimWorld, kind: SimFaultKind, step: &str, hosts: &[HostI
 }
 
 fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
+    use SimFaultKind::*;
     let heal = |(from, to): &Cut| world.wire.heal(*from, *to);
     fault.cuts.iter().for_each(heal);
-    if fault.kind == SimFaultKind::Rot {
+    if fault.kind == Rot {
         // The second host is the lagging one.
         rot(world, fault.hosts[0], random);
     }
     for host in fault.hosts.iter().copied() {
         let is_up = world.hosts[host].is_up();
         match fault.kind {
-            SimFaultKind::Kill
-            | SimFaultKind::RouterKill
-            | SimFaultKind::PowerLoss
-            | SimFaultKind::OfflineRecover
-            | SimFaultKind::Blackout
-            | SimFaultKind::Wipe
-            | SimFaultKind::Rot => {
+            Kill | RouterKill | PowerLoss | OfflineRecover | Blackout | Wipe | Rot => {
                 // Another fault may have restarted the host already.
                 if !is_up {
                     world.hosts[host].boot();
                 }
             }
-            SimFaultKind::Pause | SimFaultKind::Deposed => world.hosts[host].is_paused = false,
-            SimFaultKind::SlowDisk => world.hosts[host].sync_max = world.plan.sync_max,
-            SimFaultKind::NoMajority => {
+            Pause | Deposed => world.hosts[host].is_paused = false,
+            SlowDisk => world.hosts[host].sync_max = world.plan.sync_max,
+            HungDisk => world.hosts[host].is_disk_hung = false,
+            ClosedPort => world.wire.set_port(host, true),
+            NoMajority => {
                 world.hosts[host].sync_max = world.plan.sync_max;
                 // Without a restart, the delayed messages would arrive now and complete the half-finished transactions.
                 if is_up && random.bool() {
                     world.hosts[host].restart(false, u64::MAX);
                 }
             }
-            SimFaultKind::FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
-            SimFaultKind::FailedSync => restart_after_failed_sync(world, host, random),
-            SimFaultKind::WallJump => world.hosts[host].wall_ahead = 0,
-            SimFaultKind::YoungLeader => {
+            FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
+            FailedSync => restart_after_failed_sync(world, host, random),
+            WallJump => world.hosts[host].wall_ahead = 0,
+            YoungLeader => {
                 world.hosts[host].sync_max = world.plan.sync_max;
                 if is_up && fault.aim.as_ref().is_some_and(|aim| aim.is_at(host)) {
                     world.hosts[host].restart(true, 0);
                 }
             }
-            SimFaultKind::LostVotes => {
+            LostVotes => {
                 world.hosts[host].sync_max = world.plan.sync_max;
                 power_cycle(world, host);
             }
-            SimFaultKind::CutOneWay
-            | SimFaultKind::CutPair
-            | SimFaultKind::Isolate
-            | SimFaultKind::DelayedStepDown
-            | SimFaultKind::SlowLinks
-            | SimFaultKind::StaleOracle
-            | SimFaultKind::DuplicateSteps
-            | SimFaultKind::Contention
-            | SimFaultKind::OracleMinority
-            | SimFaultKind::Storm
-            | SimFaultKind::Reset
-            | SimFaultKind::TransferLeadership
-            | SimFaultKind::Compact
-            | SimFaultKind::MoveReplica
-            | SimFaultKind::MoveVnodes
-            | SimFaultKind::Split
-            | SimFaultKind::SetRule
-            | SimFaultKind::RecoverGroup
-            | SimFaultKind::BackUp => {}
+            CutOneWay | CutPair | Isolate | DelayedStepDown | SlowLinks | StaleOracle
+            | DuplicateSteps | Contention | OracleMinority | Storm | Reset | TransferLeadership
+            | Compact | MoveReplica | MoveVnodes | Split | SetRule | RecoverGroup | BackUp => {}
         }
     }
     restore_network(world, fault.kind);
@@ -389,6 +367,11 @@ fn storm(world: &SimWorld, random: &mut fastrand::Rng) {
         delay_max: calm.delay_max * random.u64(5..20),
         loss: random.u64(5..120),
     });
+}
+
+fn fill_disk(world: &SimWorld, host: HostId, random: &mut fastrand::Rng) {
+    let space = [SpaceState::Low, SpaceState::Full][random.usize(0..2)];
+    world.hosts[host].engine.set_space(space);
 }
 
 fn fail_sync(world: &SimWorld, host: HostId) {

@@ -13,6 +13,7 @@ use crate::entropy;
 use crate::faults::SimFaultKind;
 use crate::group_recovery;
 use crate::judge;
+use crate::liveness;
 use crate::nemesis::Nemesis;
 use crate::offline::OfflineRecoveries;
 use crate::plan::SimPlan;
@@ -115,15 +116,7 @@ fn simulate(order: &RunOptions) -> SeedReport {
     }
     inject_until(&mut world, &mut nemesis, &mut recoveries, end);
     if rates {
-        // Clock drift lasts for the whole run. It is recorded as ending here, so that the coverage checker can count
-        // the responses after the last fault.
-        for step in ["begin", "end"] {
-            let what = json!({"step": step});
-            world
-                .scene
-                .recorder
-                .record_event(Type::Info, "nemesis", "clock-rate", what);
-        }
+        record_clock_drift(&world);
     }
     if world.wrong.is_empty() {
         judge::end(&mut world);
@@ -132,8 +125,20 @@ fn simulate(order: &RunOptions) -> SeedReport {
     }
     if world.wrong.is_empty() && world.plan.recovers_groups() {
         group_recovery::judge(&mut world);
+    } else if world.wrong.is_empty() {
+        world.longest_outage = liveness::check(&mut world);
+        look(&mut world);
     }
     verdict(world, order)
+}
+
+/// Clock drift lasts for the whole run. It is recorded as ending with the other faults, so that the coverage checker can
+/// count the responses after the last fault.
+fn record_clock_drift(world: &SimWorld) {
+    for step in ["begin", "end"] {
+        let recorder = &world.scene.recorder;
+        recorder.record_event(Type::Info, "nemesis", "clock-rate", json!({"step": step}));
+    }
 }
 
 /// Injects faults until `end`, and then heals them.
@@ -205,6 +210,7 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
         "answers": history.operations().iter().filter(|o| o.outcome == caucus_history::Outcome::Ok).count(),
         "checked": checked.answers,
         "placed": checked.placed,
+        "longest_outage_ms": world.longest_outage,
         "packets": packets,
         "faults": world.faults,
         "trace": format!("{digest:016x}"),

@@ -116,6 +116,8 @@ pub(crate) struct Inner {
     events: u64,
     machines: Vec<NetworkEndpoint>,
     cuts: BTreeSet<(HostId, HostId)>,
+    /// The hosts that drop all packets for their peer port. Their own connections work.
+    closed_ports: BTreeSet<HostId>,
     /// The extra delay of individual links, in ms.
     extra_delays: BTreeMap<(HostId, HostId), u64>,
     link_conditions: LinkConditions,
@@ -147,6 +149,7 @@ impl SimNetwork {
             events: 0,
             machines: (0..hosts).map(|_| NetworkEndpoint::default()).collect(),
             cuts: BTreeSet::new(),
+            closed_ports: BTreeSet::new(),
             extra_delays: BTreeMap::new(),
             link_conditions,
             pipes: BTreeMap::new(),
@@ -197,6 +200,16 @@ impl SimNetwork {
     /// Blocks all traffic from the first host of each pair to the second.
     pub(crate) fn cut_all(&self, pairs: &[(HostId, HostId)]) {
         self.lock().cuts.extend(pairs);
+    }
+
+    /// Opens or closes a host's peer port.
+    pub(crate) fn set_port(&self, host: HostId, is_open: bool) {
+        let mut inner = self.lock();
+        if !is_open {
+            inner.closed_ports.insert(host);
+        } else if inner.closed_ports.remove(&host) {
+            inner.resend(|pipe| pipe.to == host);
+        }
     }
 
     /// Delays all traffic from the first host of each pair to the second by an extra `ms`.
@@ -376,7 +389,8 @@ impl Inner {
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return Vec::new();
         };
-        let is_cut = self.cuts.contains(&(pipe.from, pipe.to));
+        let is_closed = name < pipe.twin && self.closed_ports.contains(&pipe.to);
+        let is_cut = is_closed || self.cuts.contains(&(pipe.from, pipe.to));
         if is_cut || !self.machines[pipe.to].is_on {
             pipe.stalled += 1;
             if pipe.stalled == 1 {
@@ -474,7 +488,7 @@ impl Inner {
             return Vec::new();
         }
         let is_cut = self.cuts.contains(&(from, to)) || self.cuts.contains(&(to, from));
-        if is_cut || !self.machines[to].is_on {
+        if is_cut || self.closed_ports.contains(&to) || !self.machines[to].is_on {
             let again = self.now + SYN_AGAIN_MS;
             self.plan(again, NetworkEvent::Syn(from, to, connected));
             return Vec::new();

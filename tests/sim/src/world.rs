@@ -42,6 +42,8 @@ pub(crate) struct SimWorld {
     splits: SplitProgress,
     /// Whether a recovery may have lost acknowledged writes, which the history checkers do not permit.
     pub(crate) may_have_lost: bool,
+    /// The longest outage of the liveness phase, in ms.
+    pub(crate) longest_outage: Option<u64>,
     /// The violations found so far.
     pub(crate) wrong: Vec<String>,
     /// The number of times that each fault was injected, and that some of them had a certain outcome.
@@ -98,6 +100,7 @@ impl SimWorld {
             voters: Voters::default(),
             splits: SplitProgress::default(),
             may_have_lost: false,
+            longest_outage: None,
             wrong: Vec::new(),
             faults: BTreeMap::new(),
         }

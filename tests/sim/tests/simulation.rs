@@ -67,6 +67,7 @@ fn seeds_of_this_commit_pass() {
     let first = u64::from_str_radix(&prefix, 16).unwrap_or(0).to_string();
     let (holds, output) = sim(&["--from", &first, "--seeds", FRESH_SEEDS, "--length", LENGTH]);
     assert!(holds && output.contains(" 0 failed"), "{output}");
+    assert!(output.contains("lasting-"), "no liveness phase: {output}");
 }
 
 /// A run of this length also fails if it misses a rare path.

@@ -6,6 +6,7 @@ mod full_disk;
 mod lost_disk;
 mod mixed_workload;
 mod node_crashes;
+mod partial;
 mod planted;
 mod power_loss;
 mod slow_disk;

@@ -21,7 +21,6 @@ const CRATE_LINES_MAX: usize = 20_000;
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
 /// `planted`, which is empty in release builds, and the three services know each other only through `api`.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
-    ("base2histogram", ""),
     ("display-more", ""),
     ("caucus-ring", ""),
     ("caucus-accounts", ""),

@@ -96,6 +96,10 @@ kinds! {
     NodeStopping "node_stopping",
     /// A node reports, but leaders cannot reach its replicas.
     NodeUnreachable "node_unreachable",
+    /// A node's disk hangs or is very slow, or one of its replicas cannot apply an entry.
+    NodeStalled "node_stalled",
+    /// A node reaches another one only through a relay.
+    LinkCut "link_cut",
     /// A node has started, and its replicas have not caught up yet.
     NodeCatchingUp "node_catching_up",
     /// A replica does not run.
@@ -130,7 +134,7 @@ pub struct HealthProblem {
 pub enum Access {
     /// None: the group has no quorum, or its leader cannot be reached.
     Unavailable,
-    /// Reads only: no quorum has enough disk space, or an alarm is active.
+    /// Reads only: no quorum has a working disk with enough space, or an alarm is active.
     ReadOnly,
     /// Reads and writes.
     ReadWrite,

@@ -25,6 +25,7 @@ impl View<'_> {
             found.extend(self.silence(node));
             if let Some(about) = self.about(node.id) {
                 found.extend(self.full_disk(node, about));
+                found.extend(self.stall(node, about));
                 found.extend(self.corrupt_store(node, about));
                 found.extend(of_report(node, about));
                 found.extend(self.rebuilding(node.id));
@@ -81,20 +82,45 @@ impl View<'_> {
         })
     }
 
-    fn full_disk(&self, node: &Node, about: &NodeStatus) -> Option<HealthProblem> {
-        if !about.low_space {
+    fn stall(&self, node: &Node, about: &NodeStatus) -> Option<HealthProblem> {
+        if about.stall_ms == 0 {
             return None;
         }
-        let groups = self.groups().filter(|g| g.replica_on(node.id).is_some());
+        let (number, seconds) = (node.id, about.stall_ms as f64 / 1000.0);
+        let (status, effect) = self.failing_writes(node, |group| self.is_hung(group));
+        Some(HealthProblem {
+            status,
+            kind: Kind::NodeStalled,
+            problem: format!(
+                "node {number} has waited {seconds:.1} s for its disk, or to apply a log entry{effect}"
+            ),
+            advice: format!(
+                "check the disk of node {number}; the node recovers by itself once the disk responds"
+            ),
+        })
+    }
+
+    /// The severity and the effect of a node's problem that makes the `affected` groups read-only.
+    fn failing_writes(&self, node: &Node, affected: impl Fn(&Group) -> bool) -> (Status, String) {
+        let groups = self
+            .groups()
+            .filter(|g| g.replica_on(node.id).is_some() && affected(g));
         let read_only = groups.filter(|group| self.access(group) == Access::ReadOnly);
         let read_only: Vec<u32> = read_only.map(|group| group.id.0).collect();
-        let (status, effect) = match read_only.is_empty() {
+        match read_only.is_empty() {
             true => (Status::Degraded, String::new()),
             false => (
                 Status::Unavailable,
                 format!(": writes to {} fail", listed("group", read_only)),
             ),
-        };
+        }
+    }
+
+    fn full_disk(&self, node: &Node, about: &NodeStatus) -> Option<HealthProblem> {
+        if !about.low_space {
+            return None;
+        }
+        let (status, effect) = self.failing_writes(node, |_| true);
         let (number, free_mib) = (node.id, about.free_bytes >> 20);
         Some(HealthProblem {
             status,
@@ -172,7 +198,7 @@ impl View<'_> {
             kind: Kind::NodeUnreachable,
             problem: format!("node {number} does not respond to the leader of {groups}{effect}"),
             advice: format!(
-                "check that other nodes can resolve and reach {}; stopping the node ends its leaderships",
+                "check that other nodes can resolve and reach {}",
                 node.peer_address
             ),
         }
@@ -209,6 +235,13 @@ fn of_report(node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
         let problem = format!("node {number} has started, and its replicas have not caught up");
         let advice = "wait until it is ready before you stop another node".to_owned();
         found.push(degraded(Kind::NodeCatchingUp, problem, advice));
+    }
+    if !about.relayed_nodes.is_empty() {
+        let others = listed("node", about.relayed_nodes.iter().copied());
+        let problem = format!("node {number} reaches {others} only through another node");
+        let advice =
+            format!("check the network and the firewall between node {number} and {others}");
+        found.push(degraded(Kind::LinkCut, problem, advice));
     }
     if !about.audit_failure.is_empty() {
         let cause = &about.audit_failure;

@@ -124,6 +124,7 @@ impl<'a> View<'a> {
             (about.leaving, "is shutting down"),
             (!about.corruption.is_empty(), "has a corrupt store"),
             (about.low_space, "has a full disk"),
+            (about.stall_ms > 0, "is stalled"),
             (
                 report.is_none_or(|r| !r.stopped.is_empty()),
                 "has a stopped replica",

@@ -122,7 +122,13 @@ impl Reports {
 type Fault = fn(&mut Reports);
 
 /// Faults of node 3: the change, the kind and text of the problem, and the reason not to stop another node.
-const FAULTS: [(Fault, Kind, &str, &str); 10] = [
+const FAULTS: [(Fault, Kind, &str, &str); 11] = [
+    (
+        |r| r.about(3).stall_ms = 61_000,
+        Kind::NodeStalled,
+        "has waited 61.0 s for its disk",
+        "is stalled",
+    ),
     (
         |r| r.node(3).silent_ms = 2000,
         Kind::NodeSilent,
@@ -184,6 +190,40 @@ const FAULTS: [(Fault, Kind, &str, &str); 10] = [
         "is not in sync",
     ),
 ];
+
+#[test]
+fn writes_fail_if_a_quorum_needs_a_hung_disk() {
+    let mut reports = Reports::healthy(3);
+    (reports.about(2).stall_ms, reports.about(3).stall_ms) = (2000, 9000);
+    assert_eq!(Status::of(&reports.problems()), Status::Degraded);
+    reports.about(2).stall_ms = 9000;
+    let problems = reports.problems();
+    assert_eq!(
+        (problems[0].status, problems[0].kind),
+        (Status::Unavailable, Kind::NodeStalled)
+    );
+    assert!(
+        problems[0].problem.ends_with("writes to group 1 fail"),
+        "{problems:?}"
+    );
+}
+
+#[test]
+fn a_relayed_link_is_named() {
+    let mut reports = Reports::healthy(3);
+    reports.about(1).relayed_nodes = vec![3];
+    let [problem] = &reports.problems()[..] else {
+        panic!("{:?}", reports.problems());
+    };
+    assert_eq!(
+        (problem.status, problem.kind),
+        (Status::Degraded, Kind::LinkCut)
+    );
+    assert_eq!(
+        problem.problem,
+        "node 1 reaches node 3 only through another node"
+    );
+}
 
 #[test]
 fn faulty_voter_degrades_the_cluster_and_blocks_stopping_other_nodes() {

@@ -10,6 +10,8 @@ use crate::placement::{Contact, NodeReport, NodeStatus, ReplicaReport};
 
 /// Nodes report every second. A node is silent once it has missed a report by another second.
 const SILENT_AFTER_MS: u64 = 2000;
+/// A write that waits for a stall of this length exceeds the default request timeout.
+const HUNG_AFTER_MS: u64 = 5000;
 
 /// Whether a node reports to the placement leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,8 +153,20 @@ impl<'a> View<'a> {
         match leader {
             Some((leader, _)) if self.cut_off.contains(&leader.node) => Access::Unavailable,
             Some((_, contact)) if contact.no_space => Access::ReadOnly,
+            Some(_) if self.is_hung(group) => Access::ReadOnly,
             Some(_) | None => Access::ReadWrite,
         }
+    }
+
+    /// Whether every quorum of a group needs a node whose disk hangs.
+    pub(super) fn is_hung(&self, group: &Group) -> bool {
+        let hangs = |voter: &&Replica| {
+            self.about(voter.node)
+                .is_some_and(|it| it.stall_ms >= HUNG_AFTER_MS)
+        };
+        let working =
+            voters(group).filter(|it| !hangs(it) && self.liveness(it.node) != Liveness::Silent);
+        voters(group).any(|it| hangs(&it)) && working.count() < quorum(voters(group).count())
     }
 
     /// Whether a group has a leader that a quorum follows.

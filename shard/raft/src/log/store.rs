@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use super::tail::Tail;
 use super::writer::stopped;
 use super::{LogOp, LogWriterHandle, Mark, Marks, Needed};
+use crate::stall::Stalls;
 use crate::stop::Stop;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
@@ -64,6 +65,7 @@ pub(crate) struct Log {
     wiped: RwLock<bool>,
     /// Whether the replica has stopped, and why.
     pub(crate) stop: Stop,
+    pub(crate) stalls: Stalls,
 }
 
 #[derive(Debug)]
@@ -179,6 +181,7 @@ impl Log {
             broken: OnceLock::new(),
             wiped: RwLock::default(),
             stop: Stop::default(),
+            stalls: Stalls::default(),
         }))
     }
 

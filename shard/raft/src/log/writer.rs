@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Log;
 use crate::metrics;
+use crate::stall::WaitClock;
 use crate::types::TypeConfig;
 use crate::wire;
 
@@ -52,14 +53,17 @@ pub(crate) enum LogOp {
 #[derive(Clone)]
 pub(crate) struct LogWriterHandle {
     queue: mpsc::Sender<LogOp>,
+    /// The wait for the batch that is being written or synced.
+    pub(crate) wait: Arc<WaitClock>,
 }
 
 impl LogWriterHandle {
     /// Starts the writer; it ends when the last clone is dropped and the queue is empty.
     pub(crate) fn start(engine: Arc<dyn Engine>) -> (LogWriterHandle, tokio::task::JoinHandle<()>) {
         let (queue, ops) = mpsc::channel(QUEUE_OPS_MAX);
-        let task = tokio::spawn(run(engine, ops));
-        (LogWriterHandle { queue }, task)
+        let wait = Arc::<WaitClock>::default();
+        let task = tokio::spawn(run(engine, ops, wait.clone()));
+        (LogWriterHandle { queue, wait }, task)
     }
 
     pub(crate) async fn push(&self, op: LogOp) -> io::Result<()> {
@@ -71,7 +75,7 @@ pub(crate) fn stopped() -> io::Error {
     io::Error::other("the log writer has stopped")
 }
 
-async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<LogOp>) {
+async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<LogOp>, wait: Arc<WaitClock>) {
     let meters = metrics::LogWriter::new();
     let mut ops = Vec::with_capacity(BATCH_OPS_MAX);
     while queue.recv_many(&mut ops, BATCH_OPS_MAX).await > 0 {
@@ -86,42 +90,49 @@ async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<LogOp>) {
         if ops.is_empty() {
             continue;
         }
-        let started = Instant::now();
-        let mut batch = WriteBatch::new();
-        for op in &mut ops {
-            batch.append(op.take_batch());
-        }
-        meters.batch(ops.len(), batch.size_bytes());
-        let wrote = match planted::fails(planted::LOG_WRITING) {
-            true => Err(caucus_engine::Error::Closed),
-            false => engine.write(batch.essential()),
-        };
-        if let Err(error) = wrote {
-            tracing::error!(%error, "failed to write the Raft log");
-            // None of these logs may continue, because later writes would follow a gap.
-            ops.iter().for_each(|op| op.log().set_broken(&error));
-            ops.drain(..).for_each(|op| op.fail(&error));
-            continue;
-        }
-        let waiting = written(ops.drain(..));
-        if waiting.is_empty() {
-            continue;
-        }
-        planted::at(planted::LOG_WRITTEN);
-        let (sender, synced) = oneshot::channel();
-        engine.sync(Box::new(move |result| {
-            // The writer awaits the result below, and is gone only if the process is exiting.
-            let _ = sender.send(result);
-        }));
-        let result = synced.await.unwrap_or(Err(caucus_engine::Error::Closed));
-        meters.synced(started.elapsed());
-        planted::at(planted::LOG_SYNCED);
-        match result {
-            Ok(()) => waiting.into_iter().for_each(LogOp::succeed),
-            Err(error) => {
-                tracing::error!(%error, "failed to sync the Raft log");
-                waiting.into_iter().for_each(|op| op.fail(&error));
-            }
+        wait.set(true);
+        write_batch(engine.as_ref(), &mut ops, &meters).await;
+        wait.set(false);
+    }
+}
+
+/// Writes and syncs the operations, and completes all of them.
+async fn write_batch(engine: &dyn Engine, ops: &mut Vec<LogOp>, meters: &metrics::LogWriter) {
+    let started = Instant::now();
+    let mut batch = WriteBatch::new();
+    for op in ops.iter_mut() {
+        batch.append(op.take_batch());
+    }
+    meters.batch(ops.len(), batch.size_bytes());
+    let wrote = match planted::fails(planted::LOG_WRITING) {
+        true => Err(caucus_engine::Error::Closed),
+        false => engine.write(batch.essential()),
+    };
+    if let Err(error) = wrote {
+        tracing::error!(%error, "failed to write the Raft log");
+        // None of these logs may continue, because later writes would follow a gap.
+        ops.iter().for_each(|op| op.log().set_broken(&error));
+        ops.drain(..).for_each(|op| op.fail(&error));
+        return;
+    }
+    let waiting = written(ops.drain(..));
+    if waiting.is_empty() {
+        return;
+    }
+    planted::at(planted::LOG_WRITTEN);
+    let (sender, synced) = oneshot::channel();
+    engine.sync(Box::new(move |result| {
+        // The writer awaits the result below, and is gone only if the process is exiting.
+        let _ = sender.send(result);
+    }));
+    let result = synced.await.unwrap_or(Err(caucus_engine::Error::Closed));
+    meters.synced(started.elapsed());
+    planted::at(planted::LOG_SYNCED);
+    match result {
+        Ok(()) => waiting.into_iter().for_each(LogOp::succeed),
+        Err(error) => {
+            tracing::error!(%error, "failed to sync the Raft log");
+            waiting.into_iter().for_each(|op| op.fail(&error));
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendError, AppendResult};
 use tokio::time::Instant;
 
 use crate::types::TypeConfig;
@@ -28,6 +28,8 @@ struct FollowerAcks {
     confirmed: Option<(u64, u64)>,
     /// The arrival of the last usable response. openraft notes the time of the request, which a slow disk makes look old.
     responded: Option<Instant>,
+    /// The last reported stall, and the arrival of the report.
+    stall: Option<(Duration, Instant)>,
 }
 
 impl Acked {
@@ -36,7 +38,7 @@ impl Acked {
         &self,
         follower: u64,
         term: u64,
-        answer: &StreamAppendResult<TypeConfig>,
+        answer: &AppendResult<TypeConfig>,
     ) -> bool {
         let mut all = self.followers.lock().expect("the mutex is not poisoned");
         let follower = all.entry(follower).or_default();
@@ -46,16 +48,30 @@ impl Acked {
                 let last = known.map_or(0, |known| known.1).max(matched.index);
                 follower.confirmed = Some((term, last));
             }
-            Err(StreamAppendError::Conflict(missing)) => {
+            Err(AppendError::Conflict {
+                log_id: missing, ..
+            }) => {
                 if known.is_some_and(|known| missing.index <= known.1) {
                     return true;
                 }
             }
             Ok(None) => {}
-            Err(StreamAppendError::HigherVote(_)) => return false,
+            Err(AppendError::HigherVote(_)) => return false,
         }
         follower.responded = Some(Instant::now());
         false
+    }
+
+    pub(super) fn note_stall(&self, follower: u64, stall: Duration) {
+        let mut all = self.followers.lock().expect("the mutex is not poisoned");
+        all.entry(follower).or_default().stall = Some((stall, Instant::now()));
+    }
+
+    /// A follower's longest recent stall, unless its report is older than `age_max`.
+    pub(crate) fn stall(&self, follower: u64, age_max: Duration) -> Option<Duration> {
+        let all = self.followers.lock().expect("the mutex is not poisoned");
+        let (stall, at) = all.get(&follower)?.stall?;
+        (at.elapsed() <= age_max).then_some(stall)
     }
 
     /// The time since a follower's last response; `None` if it has never responded.
@@ -74,7 +90,12 @@ mod tests {
     fn only_entries_acknowledged_in_the_same_term_count_as_lost() {
         let acked = Acked::default();
         let at = |term, index| LogId { term, index }.into();
-        let conflict = |index| Err(StreamAppendError::Conflict(at(3, index)));
+        let conflict = |index| {
+            Err(AppendError::Conflict {
+                log_id: at(3, index),
+                hint: None,
+            })
+        };
         assert!(
             !acked.contradicts(7, 4, &conflict(9)),
             "the leader is probing the follower's position"

@@ -23,8 +23,9 @@ impl ReplicaReceiver {
             let vote = self.raft.server_metrics().borrow_watched().vote;
             return refusal(vote, None);
         }
-        // Marking the request as a transfer bypasses openraft's lease.
-        rpc.leadership_transfer = true;
+        // A transfer from the leader that this replica follows bypasses openraft's lease.
+        let current = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+        rpc.leadership_transfer_from = current.ok();
         match self.raft.vote(rpc).await {
             Ok(response) => wire::VoteResponse {
                 vote: Some(response.vote.into()),

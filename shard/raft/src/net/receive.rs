@@ -11,9 +11,7 @@ use bytes::Bytes;
 use caucus_engine::{Engine, SpaceState};
 use caucus_peer::{Frame, Handler, Link, Service};
 use futures::StreamExt;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
 use prost::Message;
 use tokio::sync::mpsc;
 
@@ -184,16 +182,17 @@ impl Inbox {
             if !replica.admits_append(&rpc) {
                 return reply(&link, &frame, &wire::AppendResponse::default());
             }
-            let (prev, last) = (rpc.prev_log_id, rpc.prev_log_id);
             let response = match replica.raft.append_entries(rpc).await {
-                Ok(response) => match response.into_stream_result(prev, last) {
-                    // A heartbeat refers to an acknowledged entry, so a conflict means data loss. An append, in
-                    // contrast, may be a probe.
-                    Err(StreamAppendError::Conflict(missing)) => {
-                        replica.has_lost(missing.into()).await;
-                        wire::AppendResponse::default()
-                    }
-                    result => append_response(result, replica.log.space()),
+                // A heartbeat refers to an acknowledged entry, so a conflict means data loss. An append, in contrast,
+                // may be a probe.
+                Ok(Err(AppendError::Conflict { log_id, .. })) => {
+                    replica.has_lost(log_id.into()).await;
+                    wire::AppendResponse::default()
+                }
+                Ok(result) => wire::AppendResponse {
+                    stall_ms: u32::try_from(replica.log.stalls.recent().as_millis())
+                        .unwrap_or(u32::MAX),
+                    ..append_response(result, replica.log.space())
                 },
                 Err(_) => wire::AppendResponse::default(),
             };
@@ -315,7 +314,13 @@ impl Handler for Inbox {
             Some(Service::RaftVote) => self.vote(link, frame),
             Some(Service::RaftTransfer) => self.transfer(link, frame),
             Some(Service::RaftSnapshot) => self.snapshot(link, frame),
-            Some(Service::Hello | Service::Shard | Service::Placement | Service::Recovery)
+            Some(
+                Service::Hello
+                | Service::Relay
+                | Service::Shard
+                | Service::Placement
+                | Service::Recovery,
+            )
             | None => Ok(()),
         };
         if let Err(error) = taken {
@@ -427,10 +432,7 @@ fn append_request(request: wire::AppendRequest) -> AppendEntriesRequest<TypeConf
     }
 }
 
-fn append_response(
-    result: StreamAppendResult<TypeConfig>,
-    space: SpaceState,
-) -> wire::AppendResponse {
+fn append_response(result: AppendResult<TypeConfig>, space: SpaceState) -> wire::AppendResponse {
     let mut response = wire::AppendResponse::default();
     response.set_space(space.into());
     match result {
@@ -438,11 +440,11 @@ fn append_response(
             response.set_result(wire::AppendResult::Matched);
             response.log_id = matched.map(Into::into);
         }
-        Err(StreamAppendError::Conflict(log_id)) => {
+        Err(AppendError::Conflict { log_id, .. }) => {
             response.set_result(wire::AppendResult::Conflict);
             response.log_id = Some(log_id.into());
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             response.set_result(wire::AppendResult::HigherVote);
             response.higher = Some(vote.into());
         }

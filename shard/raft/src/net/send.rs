@@ -9,15 +9,15 @@ use caucus_peer::{CallError, Lane, Peer, Peers, Service};
 use caucus_planted as planted;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::{BoxStream, Stream};
+use futures::stream::{BoxStream, FuturesUnordered, Stream};
 use openraft::RaftNetworkFactory;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use prost::Message;
 use tokio::sync::watch;
@@ -45,6 +45,8 @@ pub(crate) struct DialerFactory {
     pub(crate) group: u32,
     pub(crate) peers: Arc<Peers>,
     pub(crate) directory: Arc<dyn Directory>,
+    /// The time for which a late response to a heartbeat still counts.
+    pub(crate) heartbeat_timeout: Duration,
     pub(crate) snapshot_chunk_bytes: usize,
     pub(crate) snapshot_rate: Arc<super::RateLimit>,
     /// The last index of the local log.
@@ -137,7 +139,7 @@ impl Dialer {
             to: self.to,
             vote: rpc.vote.into(),
             last: rpc.last_log_id.map(Into::into),
-            transfer: rpc.leadership_transfer,
+            transfer: rpc.leadership_transfer_from.is_some(),
             pre_vote,
         };
         let body = self
@@ -201,14 +203,15 @@ fn encode_append(
 
 fn append_result(
     response: &wire::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     match (response.result(), response.log_id, response.higher) {
         (wire::AppendResult::Matched, log_id, _) => Ok(Ok(log_id.map(Into::into))),
-        (wire::AppendResult::Conflict, Some(log_id), _) => {
-            Ok(Err(StreamAppendError::Conflict(log_id.into())))
-        }
+        (wire::AppendResult::Conflict, Some(log_id), _) => Ok(Err(AppendError::Conflict {
+            log_id: log_id.into(),
+            hint: None,
+        })),
         (wire::AppendResult::HigherVote, _, Some(vote)) => {
-            Ok(Err(StreamAppendError::HigherVote(vote.into())))
+            Ok(Err(AppendError::HigherVote(vote.into())))
         }
         (wire::AppendResult::Conflict, None, _)
         | (wire::AppendResult::HigherVote, _, None)
@@ -256,7 +259,43 @@ where
     }
 }
 
-type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
+/// Queues a request now, and again after each `interval` without a response. Returns the first response.
+///
+/// openraft sends no heartbeat while one is in flight, so a follower that responds late would start an election.
+fn request_repeatedly(
+    lane: &Lane,
+    service: Service,
+    body: Bytes,
+    interval: Option<Duration>,
+) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
+    let first = lane.request(service, body.clone())?;
+    let repeated = interval.map(|interval| (interval, lane.clone(), body));
+    Ok(async move {
+        let Some((interval, lane, body)) = repeated else {
+            return first.await;
+        };
+        let mut pending = FuturesUnordered::from_iter([first]);
+        loop {
+            match tokio::time::timeout(interval, pending.select_next_some()).await {
+                Ok(response) => return response,
+                Err(_) => pending.push(lane.request(service, body.clone())?),
+            }
+        }
+    })
+}
+
+/// Ends a stream after its first failure. openraft reads a stream to its end, and the follower ignores the later requests.
+fn until_failure(responses: Appended<'_>) -> Appended<'_> {
+    let next = |responses: Option<_>| async move {
+        let mut responses: Appended<'_> = responses?;
+        let response = responses.next().await?;
+        let rest = matches!(response, Ok(Ok(_))).then_some(responses);
+        Some((response, rest))
+    };
+    futures::stream::unfold(Some(responses), next).boxed()
+}
 
 impl NetStreamAppend<TypeConfig> for Dialer {
     fn stream_append<'s, S>(
@@ -280,9 +319,9 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             };
             let stream = STREAMS.fetch_add(1, Ordering::Relaxed);
             let (to, service) = (self.to, self.service);
-            let limit = match service {
-                Service::RaftHeartbeat => option.hard_ttl(),
-                _ => APPEND_TIMEOUT,
+            let (limit, interval) = match service {
+                Service::RaftHeartbeat => (self.factory.heartbeat_timeout, Some(option.hard_ttl())),
+                _ => (APPEND_TIMEOUT, None),
             };
             // Each request is queued when it is taken from `input`, so requests arrive in order. Only the responses are
             // awaited concurrently.
@@ -294,7 +333,7 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                 let allowed = check_space(&space, to, service).map_err(RPCError::Unreachable);
                 let pending = allowed.and_then(|()| {
                     let body = Bytes::from(encode_append(to, stream, rpc).encode_to_vec());
-                    lane.request(service, body).map_err(rpc_error)
+                    request_repeatedly(&lane, service, body, interval).map_err(rpc_error)
                 });
                 let (peer, acked, space) = (peer.clone(), acked.clone(), space.clone());
                 async move {
@@ -308,13 +347,21 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                     let response = wire::AppendResponse::decode(body).map_err(unreadable)?;
                     let answer = append_result(&response)?;
                     space.note(to.replica, term, response.space().into());
+                    if service == Service::RaftHeartbeat {
+                        acked.note_stall(
+                            to.replica,
+                            Duration::from_millis(response.stall_ms.into()),
+                        );
+                    }
                     match acked.contradicts(to.replica, term, &answer) {
                         true => Err(unavailable()),
                         false => Ok(answer),
                     }
                 }
             });
-            Ok(answers.buffered(APPENDS_IN_FLIGHT_MAX).boxed())
+            Ok(until_failure(
+                answers.buffered(APPENDS_IN_FLIGHT_MAX).boxed(),
+            ))
         })
     }
 }

@@ -69,8 +69,9 @@ async fn send(
     dialer.check_space().map_err(StreamingError::Unreachable)?;
     let peer = dialer.peer().map_err(StreamingError::Unreachable)?;
     let lane = peer.own_lane().await.map_err(failure)?;
+    // The receiver keeps its staged copy until the link closes, also if this future is cancelled.
+    let _closing = lane.link().close_on_drop();
     let sent = send_chunks(dialer, vote, source, sending, &lane).await;
-    lane.link().close();
     metrics::snapshot_sent(begun.elapsed(), sent.is_ok());
     sent
 }

@@ -26,15 +26,15 @@ use super::{Places, Position, Staged, StateMachine, StateView, applied};
 use crate::log::Log;
 use crate::metrics;
 use crate::types::{
-    CommittedLeaderId, Entry, EntryPayload, LogId, Member, Reply, SnapshotMeta, StoredMembership,
-    TypeConfig,
+    CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Reply, SnapshotMeta,
+    StoredMembership, TypeConfig,
 };
 use crate::{Checkpoint, CheckpointSink, wire};
 
 /// The maximum number of entries in one apply round.
 const ROUND_ENTRIES_MAX: usize = 256;
 
-pub(crate) type OpenraftSnapshot = Snapshot<CommittedLeaderId, u64, Member, StateSnapshot>;
+pub(crate) type OpenraftSnapshot = Snapshot<CommittedLeaderId, Membership, StateSnapshot>;
 
 /// The snapshot data that openraft passes around, which is a reference to a state and never its contents.
 pub(crate) enum StateSnapshot {

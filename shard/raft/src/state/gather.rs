@@ -12,7 +12,6 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, ready};
-use openraft::async_runtime::WatchReceiver;
 use tokio::time::timeout;
 
 use super::{Adapter, StateView, Txn};
@@ -49,11 +48,12 @@ impl Gathered {
 
 /// Writes buffered changes when they are due. Ends with the replica.
 pub(crate) async fn write_in_time(raft: Raft, view: StateView) {
-    let mut server = raft.server_metrics();
+    // The vote rarely changes, and its channel closes with the replica.
+    let mut vote = raft.watch_vote_progress();
     loop {
         tokio::select! {
             () = view.gathering().notified() => {}
-            changed = server.changed() => match changed {
+            changed = vote.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
             },

@@ -18,6 +18,7 @@ mod read_index;
 mod reads;
 mod snapshots;
 mod space;
+mod stalls;
 mod support;
 mod support_cluster;
 mod support_disk;

@@ -107,6 +107,7 @@ fn kind(service: u8, first_byte: u8) -> &'static str {
         Service::RaftHeartbeat => "raft_heartbeat",
         Service::RaftReadIndex => "raft_read_index",
         Service::RaftBlank => "raft_blank",
+        Service::Relay => "relay",
         Service::Shard => "shard",
         Service::Placement => placement_kind(first_byte >> 3, service & REPLY != 0),
         Service::Recovery => "recovery",

@@ -53,6 +53,11 @@ const fn degraded(
 }
 
 const SILENT: Expected = degraded("node_silent", &["node 3", "start it"], &[DEGRADED]);
+const UNREACHABLE: Expected = degraded(
+    "node_unreachable",
+    &["node 3", "resolve and reach"],
+    &[DEGRADED],
+);
 
 const NODE_FAULTS: [State; 5] = [
     State {
@@ -73,26 +78,17 @@ const NODE_FAULTS: [State; 5] = [
             lead_all(servers, OBSERVER);
             servers.wires().refuse(3);
         },
-        expected: degraded(
-            "node_unreachable",
-            &["node 3", "resolve and reach"],
-            &[DEGRADED],
-        ),
+        expected: UNREACHABLE,
         leave: Some(|servers| servers.wires().heal()),
     },
     State {
-        name: "a leader that cannot be reached",
+        name: "a leader that cannot be reached, and steps aside",
         enter: |servers| {
             lead_all(servers, 3);
             lead(servers, 0, OBSERVER);
             servers.wires().refuse(3);
         },
-        expected: Expected {
-            status: "unavailable",
-            problem: Some(("node_unreachable", &["node 3", "requests for group"])),
-            isro: "null",
-            alerts: &[UNAVAILABLE],
-        },
+        expected: UNREACHABLE,
         leave: Some(|servers| servers.wires().heal()),
     },
     State {

@@ -1,0 +1,280 @@
+//! The path to each peer: direct, or through a relay while the direct link is cut (protocols.md §18).
+//!
+//! ```text
+//!   no response for 0.5 s ─▶ ping ─▶ still none, or no connection ─▶ probe directly ─▶ probe through relays
+//!                                                                          │                   │
+//!                                                      direct ◀── responds ┴── probe directly ◀┘ ── fails ─▶ relayed
+//! ```
+//!
+//! The path changes only if a relay reaches the peer and a later direct probe does not. A peer that is slow, frozen or
+//! restarting therefore keeps its path. A change closes the links of the old path, and their callers retry.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, sleep};
+
+use crate::relay::Probed;
+use crate::{Frame, Link, Peer, Peers, Service};
+
+const TICK: Duration = Duration::from_millis(200);
+/// The ticks without a response after which a peer gets a ping. A long poll has no response either.
+const PING_TICKS: u32 = 3;
+/// The ticks without a response after which the path is probed.
+const SILENT_TICKS: u32 = 5;
+/// The ticks without a connection after which the path is probed.
+const DIAL_TICKS: u32 = 2;
+/// The interval at which a relayed peer is probed directly, in ticks.
+const RECHECK_TICKS: u32 = 10;
+/// The minimum timeout of a direct probe.
+const DIRECT_TIMEOUT: Duration = Duration::from_millis(200);
+/// The timeout of a probe through a relay. It exceeds the relay's own connection timeout.
+const RELAYED_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of relays that one round probes. The next round continues with others.
+const RELAYS_PER_ROUND: usize = 3;
+/// The delay between the probes of one round, so that usually only the first is sent.
+const RELAY_STAGGER: Duration = Duration::from_millis(100);
+/// The time without an inbound frame after which a node probes its own port.
+const INBOUND_SILENCE: Duration = Duration::from_secs(1);
+
+/// The peer addresses of a cluster whose nodes all support relays.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// All nodes. A relay connects to no other address.
+    pub nodes: Vec<String>,
+    /// The other nodes through which this one may connect.
+    pub relays: Vec<String>,
+    /// This node, if it should check that others can reach it.
+    pub own: Option<String>,
+}
+
+/// Counts the ticks for which an event has been awaited.
+#[derive(Debug, Default)]
+pub(crate) struct Overdue(AtomicU32);
+
+impl Overdue {
+    /// Starts the count, unless it is running.
+    pub(crate) fn expect(&self) {
+        if self.0.load(Ordering::Relaxed) == 0 {
+            self.0.store(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn clear(&self) {
+        if self.0.load(Ordering::Relaxed) != 0 {
+            self.0.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a tick, and returns the ticks so far.
+    fn tick(&self) -> u32 {
+        let next = |ticks: u32| (ticks > 0).then_some(ticks.saturating_add(1));
+        let before = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        before.unwrap_or(0)
+    }
+}
+
+/// The address of a relay, or `None` for the direct path.
+pub(crate) type Via = Option<Arc<str>>;
+
+/// The path to one peer.
+#[derive(Debug, Default)]
+pub(crate) struct PeerPath {
+    pub(crate) via: watch::Sender<Via>,
+    pub(crate) response: Arc<Overdue>,
+    pub(crate) connection: Overdue,
+    links: Mutex<Vec<(Weak<Link>, Via)>>,
+    is_probing: AtomicBool,
+}
+
+impl PeerPath {
+    pub(crate) fn track(&self, link: &Arc<Link>, via: Via) {
+        self.open_links().push((Arc::downgrade(link), via));
+    }
+
+    /// Closes the links of an earlier path, and returns the others.
+    fn open_links(&self) -> MutexGuard<'_, Vec<(Weak<Link>, Via)>> {
+        let mut links = self.links.lock().expect("the mutex is not poisoned");
+        links.retain(|(link, via)| {
+            link.upgrade().is_some_and(|link| {
+                if *via != *self.via.borrow() {
+                    link.close();
+                }
+                !link.is_gone()
+            })
+        });
+        links
+    }
+
+    /// Counts a tick, and returns whether the path is in doubt.
+    fn tick(&self) -> bool {
+        let link = self
+            .open_links()
+            .first()
+            .and_then(|(link, _)| link.upgrade());
+        let (silent, dialing) = (self.response.tick(), self.connection.tick());
+        if let Some(link) = link.filter(|_| silent == PING_TICKS) {
+            // A link that closes instead is connected again by its next caller.
+            let _ = link.send_now(Frame::new(Service::Relay, 0, Bytes::new()));
+        }
+        silent >= SILENT_TICKS || dialing >= DIAL_TICKS
+    }
+}
+
+/// The state that the paths of a node share.
+#[derive(Debug, Default)]
+pub(crate) struct Paths {
+    topology: Mutex<Arc<Topology>>,
+    /// The index of the relay with which the next round of probes starts.
+    next_relay: AtomicUsize,
+    pub(crate) inbound: Overdue,
+    unreachable_since: Mutex<Option<Instant>>,
+}
+
+impl Peers {
+    /// Enables relays among these nodes. Until the first call, this node sends no message that relays need.
+    pub fn set_topology(&self, topology: Topology) {
+        *self
+            .paths
+            .topology
+            .lock()
+            .expect("the mutex is not poisoned") = Arc::new(topology);
+    }
+
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        let topology = self.paths.topology.lock();
+        topology.expect("the mutex is not poisoned").clone()
+    }
+
+    /// Returns the addresses of the nodes that this node reaches only through a relay.
+    pub fn relayed(&self) -> Vec<String> {
+        let peers = self.used(&self.topology().nodes).into_iter();
+        let relayed = peers.filter(|peer| peer.path.via.borrow().is_some());
+        relayed.map(|peer| peer.addr().to_owned()).collect()
+    }
+
+    /// Returns the time since which no other node can connect to this one, although it connects to them.
+    pub fn unreachable_since(&self) -> Option<Instant> {
+        *self.unreachable()
+    }
+
+    fn unreachable(&self) -> MutexGuard<'_, Option<Instant>> {
+        let since = self.paths.unreachable_since.lock();
+        since.expect("the mutex is not poisoned")
+    }
+
+    /// Monitors the paths to all peers and this node's own port. Never completes.
+    pub async fn monitor(self: Arc<Self>) {
+        tokio::join!(self.monitor_paths(), self.monitor_port());
+    }
+
+    async fn monitor_paths(self: &Arc<Self>) {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for number in (0..RECHECK_TICKS).cycle() {
+            ticks.tick().await;
+            for peer in self.used(&self.topology().nodes) {
+                let path = &peer.path;
+                let is_due = path.tick() || (number == 0 && path.via.borrow().is_some());
+                if is_due && !path.is_probing.swap(true, Ordering::Relaxed) {
+                    tokio::spawn(self.clone().update_path(peer));
+                }
+            }
+        }
+    }
+
+    async fn update_path(self: Arc<Self>, peer: Arc<Peer>) {
+        let (path, addr) = (&peer.path, peer.addr());
+        let current = path.via.borrow().clone();
+        let found = self.find_path(addr, current.as_deref()).await;
+        if found != current {
+            match &found {
+                Some(relay) => {
+                    tracing::warn!(addr, %relay, "the direct link to a peer is cut; connecting through a relay")
+                }
+                None => tracing::info!(addr, "connecting to a peer directly again"),
+            }
+            path.via.send_replace(found);
+            drop(path.open_links());
+        }
+        // The next request starts the counts again, so a peer that is no longer needed gets no probes.
+        path.response.clear();
+        path.connection.clear();
+        sleep(2 * TICK).await;
+        path.is_probing.store(false, Ordering::Relaxed);
+    }
+
+    async fn find_path(&self, addr: &str, current: Option<&str>) -> Via {
+        let dialer = &self.dialer;
+        if dialer.probe(None, addr, DIRECT_TIMEOUT).await == Probed::Reached {
+            return None;
+        }
+        let begun = Instant::now();
+        let (probed, relay) = self.probe_through_relays(addr, current).await;
+        let relay = relay.filter(|_| probed == Probed::Reached)?;
+        // A distant peer needs more time, but not more than through a relay.
+        let limit = begun.elapsed().clamp(DIRECT_TIMEOUT, RELAYED_TIMEOUT);
+        (dialer.probe(None, addr, limit).await != Probed::Reached).then_some(relay)
+    }
+
+    /// Probes `addr` through a few relays, and returns the best result. The `current` relay gets a head start.
+    async fn probe_through_relays(&self, addr: &str, current: Option<&str>) -> (Probed, Via) {
+        let topology = self.topology();
+        let others = topology.relays.iter().map(String::as_str);
+        let mut others = Vec::from_iter(others.filter(|it| *it != addr && Some(*it) != current));
+        let first = self.paths.next_relay.fetch_add(1, Ordering::Relaxed);
+        let first = first.checked_rem(others.len()).unwrap_or(0);
+        others.rotate_left(first);
+        let head_start = current.map_or(Duration::ZERO, |_| RELAYED_TIMEOUT / 4);
+        let delays = (0..RELAYS_PER_ROUND as u32).map(|turn| head_start + turn * RELAY_STAGGER);
+        let current = current.map(|relay| (relay, Duration::ZERO));
+        let mut probes = FuturesUnordered::new();
+        for (relay, delay) in current.into_iter().chain(others.into_iter().zip(delays)) {
+            probes.push(async move {
+                sleep(delay).await;
+                (
+                    self.dialer.probe(Some(relay), addr, RELAYED_TIMEOUT).await,
+                    relay,
+                )
+            });
+        }
+        let mut best = Probed::NoRelay;
+        while let Some((probed, relay)) = probes.next().await {
+            if probed == Probed::Reached {
+                return (probed, Some(relay.into()));
+            }
+            best = best.max(probed);
+        }
+        (best, None)
+    }
+
+    /// Probes this node's own port while no frame arrives there. A follower receives heartbeats, and sends no probes.
+    async fn monitor_port(&self) {
+        let mut heard_at = Instant::now();
+        loop {
+            self.paths.inbound.expect();
+            sleep(INBOUND_SILENCE / 2).await;
+            let own = self.topology().own.clone();
+            let Some(own) = own.filter(|_| self.paths.inbound.tick() > 0) else {
+                (heard_at, *self.unreachable()) = (Instant::now(), None);
+                continue;
+            };
+            if heard_at.elapsed() < INBOUND_SILENCE {
+                continue;
+            }
+            match self.probe_through_relays(&own, None).await.0 {
+                Probed::NoTarget if self.paths.inbound.tick() > 0 => {
+                    *self.unreachable() = Some(heard_at)
+                }
+                _ => (heard_at, *self.unreachable()) = (Instant::now(), None),
+            }
+        }
+    }
+}

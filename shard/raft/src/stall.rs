@@ -1,0 +1,252 @@
+//! Stalls, and the rule by which a leader that cannot work steps aside (protocols.md §18).
+//!
+//! A *stall* is the time for which a replica has been waiting for something that a leader needs. Each replica samples its
+//! longest stall with every heartbeat, and a follower reports the longest of its recent samples to the leader. The leader
+//! steps aside if its current stall has reached the limit, and a quorum of the other voters reports much shorter ones. A
+//! cluster that is slow everywhere therefore keeps its leaders.
+//!
+//! Stepping aside needs neither the disk nor openraft's core, which may be waiting for the disk. The replica stops acting as
+//! the leader and sends no more heartbeats, so the others elect a successor. A transfer only shortens that election. The
+//! step is final for the term, because the layers above abandon their proposals when the leadership ends.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use caucus_peer::Peers;
+use caucus_planted as planted;
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::net::majorities;
+use crate::{Group, metrics};
+
+/// A replica remembers a stall for one to two of these periods.
+const MEMORY: Duration = Duration::from_secs(5);
+/// The factor by which the leader's stall must exceed those of a quorum.
+const MARGIN: u32 = 4;
+/// The part of an outage of the oracle that does not count. It covers an election, or the switch to a relay.
+const ORACLE_GRACE: Duration = Duration::from_secs(2);
+
+/// What a replica is waiting for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StallCause {
+    /// The node writes or syncs the log.
+    Disk,
+    /// The replica applies a committed entry.
+    Apply,
+    /// No other node can connect to this node.
+    Port,
+    /// The node cannot reach the placement leader.
+    Oracle,
+    /// No quorum responds to this leader.
+    Quorum,
+}
+
+impl StallCause {
+    /// The name in logs and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            StallCause::Disk => "disk",
+            StallCause::Apply => "apply",
+            StallCause::Port => "port",
+            StallCause::Oracle => "oracle",
+            StallCause::Quorum => "quorum",
+        }
+    }
+}
+
+/// A stall that was in progress when it was sampled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stall {
+    /// Its duration until then.
+    pub lasted: Duration,
+    /// Its cause.
+    pub cause: StallCause,
+}
+
+fn stall(cause: StallCause, since: Option<Instant>) -> Option<Stall> {
+    let lasted = since?.elapsed();
+    Some(Stall { lasted, cause })
+}
+
+/// The start of a wait that is in progress.
+#[derive(Debug, Default)]
+pub(crate) struct WaitClock(Mutex<Option<Instant>>);
+
+impl WaitClock {
+    /// Starts the wait unless it is in progress, or ends it.
+    pub(crate) fn set(&self, is_waiting: bool) {
+        let mut since = self.0.lock().expect("the mutex is not poisoned");
+        *since = is_waiting.then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    fn since(&self) -> Option<Instant> {
+        *self.0.lock().expect("the mutex is not poisoned")
+    }
+}
+
+/// The waits that affect all replicas of a node.
+pub(crate) struct NodeWaits {
+    pub(crate) disk: Arc<WaitClock>,
+    pub(crate) oracle: WaitClock,
+    pub(crate) peers: Arc<Peers>,
+}
+
+impl NodeWaits {
+    fn longest(&self, group: u32) -> Option<Stall> {
+        let disk = stall(StallCause::Disk, self.disk.since());
+        let port = stall(StallCause::Port, self.peers.unreachable_since());
+        // Group 0 is the placement group, whose leader is the oracle.
+        let oracle = self.oracle.since().filter(|_| group != 0);
+        let oracle = stall(StallCause::Oracle, oracle.map(|since| since + ORACLE_GRACE));
+        disk.max(port).max(oracle)
+    }
+}
+
+/// The stalls of one replica.
+#[derive(Debug, Default)]
+pub(crate) struct Stalls {
+    samples: Mutex<StallSamples>,
+    quorum: WaitClock,
+    /// Whether the last sample has reached the limit.
+    is_stalled: watch::Sender<bool>,
+    /// The last term in which this replica has stepped aside.
+    pub(crate) abandoned_term: watch::Sender<u64>,
+}
+
+#[derive(Debug, Default)]
+struct StallSamples {
+    /// The applied index while it is behind the commit index, and the time at which it was first sampled.
+    applying: Option<(u64, Instant)>,
+    /// The longest samples of the current period and of the one before.
+    longest: [Duration; 2],
+    period_start: Option<Instant>,
+    /// The last sample that reached the limit, and its time.
+    last: Option<(Stall, Instant)>,
+}
+
+impl Stalls {
+    fn lock(&self) -> MutexGuard<'_, StallSamples> {
+        self.samples.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns the longest recent stall.
+    pub(crate) fn recent(&self) -> Duration {
+        let [current, earlier] = self.lock().longest;
+        current.max(earlier)
+    }
+}
+
+impl StallSamples {
+    fn record(&mut self, lasted: Duration) {
+        let start = self.period_start.get_or_insert_with(Instant::now);
+        if start.elapsed() >= MEMORY {
+            *start = Instant::now();
+            self.longest = [Duration::ZERO, self.longest[0]];
+        }
+        self.longest[0] = self.longest[0].max(lasted);
+    }
+}
+
+impl Group {
+    /// Returns the replica's last stall that reached the limit, if that was at most `age_max` ago.
+    pub fn stall_within(&self, age_max: Duration) -> Option<Stall> {
+        let (stall, at) = self.log.stalls.lock().last?;
+        (at.elapsed() <= age_max).then_some(stall)
+    }
+
+    /// Subscribes to whether the replica is stalled. Clients may then be unable to reach it, even if it leads.
+    pub fn watch_stalled(&self) -> watch::Receiver<bool> {
+        self.log.stalls.is_stalled.subscribe()
+    }
+
+    /// Samples the replica's stalls, and makes a leader step aside if that is due.
+    pub(crate) fn review_stalls(&self, node: &NodeWaits, limit: Duration) {
+        let (stalls, leadership) = (&self.log.stalls, self.leadership());
+        stalls
+            .quorum
+            .set(leadership.here && !self.contact(limit).has_leader);
+        let quorum = stall(StallCause::Quorum, stalls.quorum.since());
+        let longest = node.longest(self.id()).max(self.apply_stall()).max(quorum);
+        let lasted = longest.map_or(Duration::ZERO, |stall| stall.lasted);
+        stalls.lock().record(lasted);
+        let is_stalled = lasted >= limit;
+        let change = |was: &mut bool| std::mem::replace(was, is_stalled) != is_stalled;
+        stalls.is_stalled.send_if_modified(change);
+        let Some(stall) = longest.filter(|_| is_stalled) else {
+            return;
+        };
+        stalls.lock().last = Some((stall, Instant::now()));
+        if leadership.here
+            && !planted::is(planted::STALLED_LEADER_STAYS)
+            && let Some(successor) = self.successor(stall, limit)
+        {
+            self.step_aside(leadership.term, successor, stall);
+        }
+    }
+
+    fn apply_stall(&self) -> Option<Stall> {
+        let progress = self.progress();
+        let is_behind = progress.applied < progress.committed && progress.stopped.is_none();
+        let mut samples = self.log.stalls.lock();
+        let earlier = samples
+            .applying
+            .filter(|(index, _)| *index == progress.applied);
+        samples.applying = is_behind.then(|| earlier.unwrap_or((progress.applied, Instant::now())));
+        stall(StallCause::Apply, samples.applying.map(|(_, since)| since))
+    }
+
+    /// Returns the best transfer target, if the other voters that work much better form a quorum.
+    fn successor(&self, own: Stall, report_age_max: Duration) -> Option<u64> {
+        let works = |replica: &u64| {
+            let reported = self.acked.stall(*replica, report_age_max);
+            reported.is_some_and(|reported| reported * MARGIN < own.lasted)
+        };
+        let targets = self.transfer_targets().into_iter().map(|it| it.replica);
+        let working: Vec<u64> = targets.filter(works).collect();
+        let metrics = self.raft().server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let voters = BTreeSet::from_iter(working.iter().copied());
+        let is_quorum = majorities(stored.membership().get_joint_config(), &voters);
+        working.first().copied().filter(|_| is_quorum)
+    }
+
+    fn step_aside(&self, term: u64, successor: u64, stall: Stall) {
+        if self.log.stalls.abandoned_term.send_replace(term) == term {
+            return;
+        }
+        let (cause, lasted_ms) = (stall.cause.name(), stall.lasted.as_millis() as u64);
+        tracing::warn!(
+            group = self.id(),
+            cause,
+            lasted_ms,
+            "a stalled leader steps aside"
+        );
+        metrics::stepped_aside(cause);
+        let raft = self.raft().clone();
+        // If no other replica takes over, the transfer expires, and openraft campaigns for a new term.
+        tokio::spawn(async move { raft.trigger().transfer_leader(successor).await });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_is_remembered_for_at_least_one_period() {
+        let (stalls, long) = (Stalls::default(), Duration::from_secs(3));
+        let mut remembered = Vec::new();
+        for sample in [Duration::ZERO, long]
+            .into_iter()
+            .chain([Duration::ZERO; 3])
+        {
+            stalls.lock().record(sample);
+            remembered.push(stalls.recent() == long);
+            tokio::time::advance(MEMORY / 2).await;
+        }
+        assert_eq!(remembered, [false, true, true, true, false]);
+    }
+}
