@@ -92,7 +92,11 @@ data:
     node=$(field node <"$CAUCUS_NODE_DATA_DIR/IDENTITY") || node=
     failures=0
     while [ -n "$node" ] && [ "$SECONDS" -lt "$wait_seconds" ] && [ "$failures" -lt 10 ]; do
-        verdict=$(caucus node safe-to-stop "$node" --timeout 5 2>&1) && break
+        if verdict=$(caucus node safe-to-stop "$node" --timeout 5 2>&1); then
+            verdict=$(caucus node safe-to-stop "$node" --reserve --timeout 5 2>&1) && break
+            # A cluster below format level 12 takes no reservations.
+            [[ $verdict == *'not safe to stop'* ]] || break
+        fi
         case $verdict in
         # A scale-down has removed the node.
         *node_not_found*) break ;;

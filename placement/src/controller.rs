@@ -227,34 +227,11 @@ pub(crate) fn decide(
         let version = change.rules.version();
         return Some(Command::StepRules(version, RulesStep::GiveUp));
     }
+    if let Some(number) = health.expired_stop {
+        return Some(Command::ReleaseStop(number));
+    }
     if has_groups {
-        // Only an operator may replace a node that has the last copy of lost writes.
-        let mut spared = health.clone();
-        spared.dead = &health.dead - &health.contradicted;
-        let adjusted = lost::adjust(catalog, takeover::adjust(catalog, &spared));
-        let live = adjusted.live();
-        let Health { usable, dead, .. } = adjusted;
-        let even = || limits.is_auto.then(|| planner::even(catalog, &live))?;
-        // The moves to or from a group could not finish while another group lacks a quorum or disk space.
-        let target = health
-            .group_target
-            .filter(|_| limits.is_auto && health.unready.is_empty());
-        let split = health.split.clone().filter(|_| limits.is_auto);
-        let repair = takeover::next(catalog, health)
-            .or_else(|| planner::repair(catalog, &usable, &dead, limits))
-            .or_else(|| rebuild::next(catalog, health, limits))
-            .or_else(|| lost::next(catalog));
-        if !health.contradicted.is_empty() {
-            // Balancing could move the contradicted replica, or the keys of its group.
-            return repair;
-        }
-        return repair
-            .or_else(|| planner::scale_groups(catalog, &live, health.oracle, target?))
-            .or_else(even)
-            .or_else(|| planner::split_move(catalog, &health.unready, &health.move_bytes, limits))
-            .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due))
-            .or_else(|| health.colocation.clone().map(Command::BeginMove))
-            .or_else(|| Some(Command::Split(SplitCommand::SetTarget(split?))));
+        return maintain(catalog, health, limits);
     }
     // A node is registered before it reports its format level. Wait for the reports, because once groups exist the
     // cluster keeps its level for a day.
@@ -265,6 +242,38 @@ pub(crate) fn decide(
     // Planning fails only if there is no node. The next registration changes the catalog and triggers a retry.
     let plan = planner::initial(catalog, usable).ok()?;
     plan.steps.first().map(planner::PlacementStep::command)
+}
+
+/// Returns the next repair, or else the next step of balancing.
+fn maintain(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {
+    // Only an operator may replace a node that has the last copy of lost writes.
+    let mut spared = health.clone();
+    spared.dead = &health.dead - &health.contradicted;
+    let adjusted = lost::adjust(catalog, takeover::adjust(catalog, &spared));
+    let live = adjusted.live();
+    let Health { usable, dead, .. } = adjusted;
+    let even = || limits.is_auto.then(|| planner::even(catalog, &live))?;
+    // The moves to or from a group could not finish while another group lacks a quorum or disk space.
+    let target = health
+        .group_target
+        .filter(|_| limits.is_auto && health.unready.is_empty());
+    let split = health.split.clone().filter(|_| limits.is_auto);
+    let repair = takeover::next(catalog, health)
+        .or_else(|| planner::repair(catalog, &usable, &dead, limits))
+        .or_else(|| rebuild::next(catalog, health, limits))
+        .or_else(|| lost::next(catalog));
+    if !health.contradicted.is_empty() {
+        // Balancing could move the contradicted replica, or the keys of its group.
+        return repair;
+    }
+    repair
+        .or_else(|| planner::shrink(catalog, &health.reporting, limits))
+        .or_else(|| planner::scale_groups(catalog, &live, health.oracle, target?))
+        .or_else(even)
+        .or_else(|| planner::split_move(catalog, &health.unready, &health.move_bytes, limits))
+        .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due))
+        .or_else(|| health.colocation.clone().map(Command::BeginMove))
+        .or_else(|| Some(Command::Split(SplitCommand::SetTarget(split?))))
 }
 
 fn init(beginning: &ClusterInitSettings) -> Command {

@@ -26,6 +26,8 @@ const SUMMARY_AGE_MAX: Duration = Duration::from_millis(100);
 const SMALL_CLUSTER_NODES: usize = 10;
 /// A node that has missed three reports may be replaced by a new node at its address.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
+/// The age at which the next report of a node is overdue.
+const REPORT_CURRENT_FOR: Duration = Duration::from_millis(1500);
 
 pub(crate) struct Reports {
     view: Arc<CatalogView>,
@@ -54,6 +56,8 @@ pub(crate) struct Health {
     pub(crate) dead: BTreeSet<NodeId>,
     /// The nodes that missed their latest reports but may still be usable.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// The nodes with a current report; none until all have had the time to report to this leader.
+    pub(crate) reporting: BTreeSet<NodeId>,
     /// The corrupt replicas that can be rebuilt safely and automatically.
     pub(crate) to_rebuild: Vec<(GroupId, ReplicaId)>,
     /// The nodes with committed writes that the other replicas have lost.
@@ -74,6 +78,8 @@ pub(crate) struct Health {
     pub(crate) contention: Vec<Blocker>,
     /// Whether a routing rule change has timed out.
     pub(crate) are_rules_late: bool,
+    /// The number of the reservation to stop a node, if its time is up.
+    pub(crate) expired_stop: Option<u64>,
     /// The groups that cannot take keys, because they lack a quorum or disk space.
     pub(crate) unready: BTreeSet<GroupId>,
     /// The estimated size of each remaining move of a split or merge.
@@ -170,6 +176,7 @@ impl Reports {
             hand_over: report.about.as_ref().and_then(|_| work.advice(node, now)),
             health: self.summary(&catalog, liveness, now),
             rejoin: self.should_rejoin(report, &catalog, liveness, now),
+            is_removed: catalog.has_removed(node),
         }
     }
 
@@ -246,6 +253,12 @@ impl Reports {
         self.revived.notify_one();
     }
 
+    /// Returns the time since a node's last report to the leader of `term`.
+    pub(crate) fn silence(&self, term: u64, node: NodeId) -> Duration {
+        let now = (self.clock)();
+        self.of(&mut self.lock(), term, now).0.silent_for(node, now)
+    }
+
     /// Returns node health as seen by the leader of `term`.
     pub(crate) fn health(&self, term: u64, catalog: &Catalog) -> Health {
         let now = (self.clock)();
@@ -257,6 +270,7 @@ impl Reports {
             to_rebuild,
             led_for: liveness.age(now),
             are_rules_late: work.are_rules_late(catalog, now),
+            expired_stop: work.expired_stop(catalog, now),
             oracle: catalog
                 .placement()
                 .and_then(|it| Some(it.replica(self.replica)?.node)),
@@ -270,6 +284,9 @@ impl Reports {
             }
             if liveness.silent_for(id, now) >= SILENT_AFTER {
                 health.silent.insert(id);
+            }
+            if health.led_for >= SILENT_AFTER && liveness.silent_for(id, now) < REPORT_CURRENT_FOR {
+                health.reporting.insert(id);
             }
             let about = known.get(&id);
             if about.is_some_and(|about| !about.contradicted_groups.is_empty()) {

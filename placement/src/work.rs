@@ -43,6 +43,8 @@ pub(crate) struct LoadTracker {
     target_since: Option<(GroupTarget, Duration)>,
     /// The version of the pending routing rules, and the time at which their timeout started.
     rules_since: Option<(u64, Duration)>,
+    /// The number of the reservation to stop a node, and the time at which this leader first saw it.
+    stop_since: Option<(u64, Duration)>,
     /// The pending leadership transfer, with the node that is currently the leader.
     pending_transfer: Option<(NodeId, HandOver)>,
     /// The transfers into the preferred zone, by the current leader. They have no delay and no cooldown.
@@ -202,6 +204,15 @@ impl LoadTracker {
         self.rules_since = known.or_else(|| Some((version?, now)));
         let waits = |(_, since): (u64, Duration)| now.saturating_sub(since) >= RULES_TIMEOUT;
         self.rules_since.is_some_and(waits)
+    }
+
+    /// Returns the number of the reservation to stop a node, if its time is up. Must be called periodically.
+    pub(crate) fn expired_stop(&mut self, catalog: &Catalog, now: Duration) -> Option<u64> {
+        let stop = catalog.pending().stop?;
+        self.stop_since
+            .take_if(|(number, _)| *number != stop.number);
+        let (number, since) = *self.stop_since.get_or_insert((stop.number, now));
+        (now.saturating_sub(since).as_secs() >= stop.seconds.into()).then_some(number)
     }
 
     /// Checks whether a leadership transfer would improve the balance. Must be called periodically.

@@ -12,6 +12,7 @@ use prost::Message;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::progress::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::{GroupRoute, RoutingTable};
 use crate::{Error, Router, slow, trace};
@@ -37,10 +38,12 @@ pub(crate) enum RequestError {
 }
 
 /// An in-flight attempt.
+#[derive(Clone)]
 pub(crate) struct Sent {
     pub(crate) table: Arc<RoutingTable>,
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
+    pub(crate) kind: Option<TrackedKind>,
 }
 
 impl Router {
@@ -211,8 +214,13 @@ impl Router {
             self.attach_early_grant(&mut request, group);
         }
         let submitted = handle.submit(request);
-        let group = group.id();
-        let sent = Sent { table, group, node };
+        let (group, kind) = (group.id(), TrackedKind::of(body));
+        let sent = Sent {
+            table,
+            group,
+            node,
+            kind,
+        };
         match submitted {
             Ok(pending) => Ok((sent, pending)),
             Err(error) => Err((Some(sent), AttemptError::Call(error))),
@@ -264,6 +272,7 @@ impl Router {
         now: Instant,
     ) -> Result<Reply, AttemptError> {
         let judged = self.judged(sent, answer, now);
+        self.note_progress(sent, judged.as_ref().err(), now);
         trace::record((sent.group, sent.node), now, judged.as_ref());
         judged
     }

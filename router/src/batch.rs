@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::attempt::{RequestError, RouteTarget, Sent};
 use crate::get::read;
+use crate::progress::TrackedKind;
 use crate::retry::{AttemptError, Retry};
 use crate::route::RoutingTable;
 use crate::router::{Op, OpAnswer, SequenceTicket, written};
@@ -186,6 +187,7 @@ impl Router {
             table: table.clone(),
             group: group.id(),
             node,
+            kind: TrackedKind::of(&op.body),
         };
         Some((sent, request))
     }

@@ -13,6 +13,8 @@ caucus_metrics::table! {
     ROUTER_WATCHES = describe_gauge "caucus_router_watches" in Count;
     /// Times a slow watch was demoted to catch up from history
     ROUTER_WATCHES_DEMOTED_TOTAL = describe_counter "caucus_router_watches_demoted_total" in Count;
+    /// Groups whose watches on this node have made no progress for 5 s
+    ROUTER_STALLED_WATCH_GROUPS = describe_gauge "caucus_router_stalled_watch_groups" in Count;
     /// Key change events delivered to watches
     ROUTER_WATCH_EVENTS_TOTAL = describe_counter "caucus_router_watch_events_total" in Count;
     /// Groups that this node has recovered from the loss of their quorum
@@ -26,6 +28,7 @@ pub(crate) struct RouterMetrics {
     pub(crate) watches: Gauge,
     pub(crate) watch_demoted: Counter,
     pub(crate) watch_events: Counter,
+    pub(crate) stalled_watch_groups: Gauge,
 }
 
 impl RouterMetrics {
@@ -36,6 +39,7 @@ impl RouterMetrics {
             watches: gauge!(ROUTER_WATCHES),
             watch_demoted: counter!(ROUTER_WATCHES_DEMOTED_TOTAL),
             watch_events: counter!(ROUTER_WATCH_EVENTS_TOTAL),
+            stalled_watch_groups: gauge!(ROUTER_STALLED_WATCH_GROUPS),
         }
     }
 

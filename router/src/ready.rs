@@ -36,6 +36,8 @@ pub enum Readiness {
     Silent(Vec<GroupId>),
     /// The node's replicas have not caught up since it started.
     CatchingUp,
+    /// The node reaches no placement leader, which every write needs.
+    NoPlacement,
     /// This node is shutting down, so clients should use other nodes.
     Leaving,
     /// This node cannot write its audit log, so it refuses changes.
@@ -51,6 +53,7 @@ impl Readiness {
             Readiness::NoGroups => Some("there are no data groups yet"),
             Readiness::Silent(_) => Some("some groups are not responding"),
             Readiness::CatchingUp => Some("the replicas of this node have not caught up"),
+            Readiness::NoPlacement => Some("the node does not reach the placement group"),
             Readiness::Leaving => Some("the node is shutting down"),
             Readiness::AuditFailing => Some("the audit log cannot be written"),
         }
@@ -72,6 +75,11 @@ impl Router {
     /// Sets whether the node's replicas are catching up. The router is not ready while they are.
     pub fn set_catching_up(&self, is_catching_up: bool) {
         (self.shared.is_catching_up).store(is_catching_up, Ordering::Relaxed);
+    }
+
+    /// Sets whether the node has lost the placement group. The router is not ready while it has.
+    pub fn set_placement_lost(&self, is_lost: bool) {
+        (self.shared.is_placement_lost).store(is_lost, Ordering::Relaxed);
     }
 
     /// Sets or clears the reason why the node cannot write its audit log. The router is not ready while one is set.
@@ -109,6 +117,9 @@ impl Router {
         }
         if self.shared.is_catching_up.load(Ordering::Relaxed) {
             return Readiness::CatchingUp;
+        }
+        if self.shared.is_placement_lost.load(Ordering::Relaxed) {
+            return Readiness::NoPlacement;
         }
         let now_ms = self.age_ms(Instant::now());
         let age_ms_max = ANSWER_AGE_MAX.as_millis() as u64;

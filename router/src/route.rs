@@ -9,6 +9,8 @@ use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 use tokio::time::Instant;
 
+use crate::progress::{FailureStreak, TrackedKind};
+
 /// The routing state, built once per map. State that changes between maps is kept in atomics.
 pub(crate) struct RoutingTable {
     map: Arc<ClusterMap>,
@@ -34,6 +36,8 @@ pub(crate) struct GroupRoute {
     read_mark: ArcSwapOption<ReadMark>,
     /// The last node that confirmed its leadership for a probe, and the time until which that result is reused.
     probe: ArcSwapOption<(NodeId, Instant)>,
+    /// Indexed by [`TrackedKind`], and shared with the tables of earlier maps.
+    streaks: Arc<[FailureStreak; 2]>,
 }
 
 impl RoutingTable {
@@ -58,6 +62,7 @@ impl RoutingTable {
                     leader_only_until_ms: AtomicU64::new(0),
                     read_mark: ArcSwapOption::empty(),
                     probe: ArcSwapOption::empty(),
+                    streaks: known.map_or_else(Arc::default, |known| known.streaks.clone()),
                 }
             })
             .collect();
@@ -177,6 +182,10 @@ fn voters(group: &Group) -> Vec<NodeId> {
 impl GroupRoute {
     pub(crate) fn id(&self) -> GroupId {
         self.id
+    }
+
+    pub(crate) fn streak(&self, kind: TrackedKind) -> &FailureStreak {
+        &self.streaks[kind as usize]
     }
 
     /// Records a successful probe of a node.

@@ -93,6 +93,8 @@ pub(crate) struct RouterShared {
     pub(crate) is_leaving: AtomicBool,
     /// Set from the start of the node until its replicas have caught up.
     pub(crate) is_catching_up: AtomicBool,
+    /// Set while the node reaches no placement leader with a quorum.
+    pub(crate) is_placement_lost: AtomicBool,
     /// The reason why the node cannot write its audit log.
     pub(crate) audit_failure: ArcSwapOption<String>,
     created_at: Instant,
@@ -181,6 +183,7 @@ impl Router {
                 metrics: RouterMetrics::new(),
                 is_leaving: AtomicBool::new(false),
                 is_catching_up: AtomicBool::new(false),
+                is_placement_lost: AtomicBool::new(false),
                 audit_failure: ArcSwapOption::empty(),
                 auto_compaction: Mutex::default(),
                 created_at: Instant::now(),

@@ -73,7 +73,8 @@ impl Router {
         }
     }
 
-    async fn still_leads(&self, sent: &Sent, deadline: Instant) -> bool {
+    /// Whether the node of an attempt confirms its leadership. The caller enforces the deadline.
+    pub(crate) async fn still_leads(&self, sent: &Sent, deadline: Instant) -> bool {
         let (target, now) = (RouteTarget::Group(&sent.table, sent.group), Instant::now());
         let Some(group) = sent.table.group(sent.group) else {
             return false;

@@ -15,8 +15,8 @@ use crate::cluster::{ClusterPermit, START_LIMIT};
 use crate::disk::Disks;
 use crate::http::Client;
 use crate::ports;
-use crate::process::{ChildProcess, is_alive, wrapped_command};
-use crate::wait::{wait_for, wait_until};
+use crate::process::{ChildProcess, is_alive, run_at, wrapped_command};
+use crate::wait::{LIMIT, wait_for, wait_until};
 use crate::wires::{Wires, peer_ip};
 
 const STOP_LIMIT: Duration = Duration::from_secs(30);
@@ -348,6 +348,18 @@ impl Servers {
         leaders
             .filter_map(|node| u32::try_from(node).ok())
             .collect()
+    }
+
+    /// Makes one node the leader of the placement group, and one the leader of all data groups. Requests go to node 1.
+    pub fn lead(&self, oracle: u32, leader: u32) {
+        let groups = crate::json::count(&self.client(1).get("/v1/groups").json());
+        for group in 0..=groups {
+            let node = if group == 0 { oracle } else { leader };
+            let command = format!("group transfer-leader {group} --to {node}");
+            wait_until(&command, LIMIT, || {
+                run_at(&self.endpoints(), &command).code == Some(0)
+            });
+        }
     }
 
     /// Returns the node that leads the most groups.

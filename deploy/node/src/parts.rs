@@ -107,6 +107,8 @@ pub struct NodeHooks {
     pub rejoin: Option<Arc<dyn AutoRejoin>>,
     /// Returns the cause of the last scheduled backup's failure, if it failed.
     pub backup_failure: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    /// Returns whether the node's certificate for peers has expired.
+    pub is_certificate_expired: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// The dependencies from which a node is built.

@@ -11,8 +11,8 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{AuthCache, PlacementClient};
 use caucus_engine::{Engine, SpaceState, Stats};
 use caucus_peer::Peers;
-use caucus_raft::{Group, Host, StallCause};
-use caucus_ring::{FormatLevel, NodeId};
+use caucus_raft::{Group, Host};
+use caucus_ring::{FormatLevel, GroupId, NodeId};
 use caucus_router::Router;
 use caucus_shard::Shard;
 use tokio::time::Instant;
@@ -32,6 +32,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 const LOAD_EVERY: u32 = 10;
 /// Without a response for this long, the placement group counts as unavailable. An ordinary election is shorter.
 const PLACEMENT_LOST_AFTER: Duration = Duration::from_millis(1900);
+/// Without a response for this long, the node is not ready.
+const UNREADY_AFTER: Duration = Duration::from_secs(5);
 /// A stall is reported for this long, so that a disk with consecutive slow syncs stays in the status.
 const STALL_SHOWN_FOR: Duration = Duration::from_secs(3);
 /// After a stall, the balancer gives the node no leadership for this long.
@@ -53,6 +55,8 @@ pub(crate) struct Reporter {
     pub(crate) activity: Arc<ActivityInbox>,
     /// Cancelled when the node begins to shut down.
     pub(crate) leaving: CancellationToken,
+    /// Cancelled when the node learns that it was removed from the cluster.
+    pub(crate) removed: CancellationToken,
     pub(crate) is_catching_up: AtomicBool,
 }
 
@@ -101,6 +105,8 @@ impl Reporter {
                 delivered = Instant::now();
             } else if delivered.elapsed() >= PLACEMENT_LOST_AFTER {
                 (self.hooks.on_health)(&HealthSummary::without_placement());
+                self.router
+                    .set_placement_lost(delivered.elapsed() >= UNREADY_AFTER);
             }
         }
     }
@@ -126,6 +132,7 @@ impl Reporter {
                 }),
             }
         };
+        let failing = self.router.failing_groups();
         let mut about = NodeStatus {
             release: RELEASE.to_owned(),
             commit: self.hooks.commit.to_owned(),
@@ -148,6 +155,10 @@ impl Reporter {
                 .iter()
                 .any(|it| it.stall_within(STALL_PROBATION).is_some()),
             relayed_nodes: self.relayed_nodes(),
+            failing_reads: failing.reads,
+            failing_writes: failing.writes,
+            stalled_watches: failing.watches,
+            is_certificate_expired: (self.hooks.is_certificate_expired)(),
         };
         self.add_corrupt_replicas(&mut about);
         about
@@ -189,7 +200,7 @@ impl Reporter {
         }
     }
 
-    /// Returns whether the placement leader has responded.
+    /// Returns whether a placement leader with a quorum has responded.
     async fn report(&self, stats: &Stats, load: Option<Load>) -> bool {
         let led = self.shard.as_ref().map(Shard::led).unwrap_or_default();
         let lead = |led: &caucus_shard::LedGroup| Leads {
@@ -208,8 +219,13 @@ impl Reporter {
         let request = PlacementRequestBody::Report(report);
         match call_placement(&self.own, &self.client, request, REPORT_EVERY).await {
             Ok(PlacementResponseBody::Reported(reported)) => {
+                let is_lost = |it: &HealthSummary| it.unavailable.contains(&GroupId::PLACEMENT.0);
+                let has_quorum = !reported.health.as_ref().is_some_and(is_lost);
+                if has_quorum {
+                    self.router.set_placement_lost(false);
+                }
                 self.follow(*reported).await;
-                true
+                has_quorum
             }
             Ok(_) => false,
             Err(error) => {
@@ -221,6 +237,9 @@ impl Reporter {
 
     async fn follow(&self, reported: Reported) {
         self.auth_cache.observe(reported.accounts);
+        if reported.is_removed {
+            self.removed.cancel();
+        }
         if let (true, Some(rejoin)) = (reported.rejoin, &self.hooks.rejoin) {
             rejoin.begin(&self.client.addrs());
         }
@@ -237,6 +256,6 @@ fn storage_stall(groups: &[Group]) -> Duration {
     let stalls = groups
         .iter()
         .filter_map(|it| it.stall_within(STALL_SHOWN_FOR));
-    let own = stalls.filter(|it| matches!(it.cause, StallCause::Disk | StallCause::Apply));
+    let own = stalls.filter(|it| it.cause.is_local());
     own.map(|it| it.lasted).max().unwrap_or_default()
 }

@@ -55,6 +55,8 @@ pub struct RunningNode {
     shutdown: CancellationToken,
     /// Cancelled when the node begins to transfer its leaderships before a stop.
     leaving: CancellationToken,
+    /// Cancelled when the node learns that it was removed from the cluster.
+    removed: CancellationToken,
     tasks: TaskTracker,
     engine: Arc<dyn Engine>,
     peers: Arc<Peers>,
@@ -158,6 +160,7 @@ impl RunningNode {
             provisional: Provisional::default(),
             shutdown,
             leaving: CancellationToken::new(),
+            removed: CancellationToken::new(),
             tasks: TaskTracker::new(),
             engine,
             peers,
@@ -216,10 +219,18 @@ impl RunningNode {
         self.peers.fence().subscribe()
     }
 
-    /// Completes once a group recovery has declared this node lost. The caller must then stop the node.
+    /// Completes once a group recovery has declared this node lost, or an operator has removed it. The caller must then stop
+    /// the node.
     pub fn fenced(&self) -> BoxFuture<'static, Error> {
-        let fence = self.dispatch.recovery.fence.clone();
-        Box::pin(async move { fence.fenced().await })
+        let (fence, removed) = (self.dispatch.recovery.fence.clone(), self.removed.clone());
+        Box::pin(async move {
+            let reason = "it was removed from the cluster, and can return only under a new ID";
+            tokio::select! {
+                biased;
+                refusal = fence.fenced() => refusal,
+                () = removed.cancelled() => Error::Refused(reason.to_owned()),
+            }
+        })
     }
 
     /// Starts the roles of the node.
@@ -269,6 +280,7 @@ impl RunningNode {
             activity: self.dispatch.activity.clone(),
             router: router.clone(),
             leaving: self.leaving.clone(),
+            removed: self.removed.clone(),
             is_catching_up: AtomicBool::new(true),
         };
         let registration = self.registration.clone();

@@ -13,7 +13,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{self, Config, Layers};
+use crate::config::{self, Config, Layers, ValidatedConfig};
 use crate::node::supervisor;
 use crate::rejoin::Rejoiner;
 use crate::{logging, node};
@@ -169,12 +169,8 @@ fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {
     Ok(layers)
 }
 
-/// The file descriptors that a node needs in addition to client connections: for storage, peer links and a few others.
-pub(crate) const OTHER_FILES: u64 = 2048;
-
-/// Raises the open file limit to the hard limit. The node stops if the storage engine cannot open a file, so
-/// connections must never exhaust the descriptors.
-fn raise_file_limit(connections_max: usize) {
+/// Raises the open file limit to the hard limit, and lowers the connection limits if that is not enough.
+fn fit_file_limit(config: &mut ValidatedConfig) {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -184,23 +180,26 @@ fn raise_file_limit(connections_max: usize) {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    if files < connections_max as u64 + OTHER_FILES {
+    let (configured, wanted) = (config.connections_max(), config.files_wanted());
+    config.fit_connections(files);
+    if files < wanted {
         tracing::warn!(
             files,
-            connections_max,
-            "the open file limit is too low for http.connections_max: raise the limit (ulimit -n) or \
-             lower the setting"
+            configured,
+            connections_max = config.connections_max(),
+            "the open file limit is too low for the connection limits, so the node accepts fewer clients: raise \
+             the limit (ulimit -n)"
         );
     }
 }
 
 fn serve(layers: Layers, commit: &'static str) -> Result<(), Fatal> {
-    let (config, warnings) = layers.check_with_warnings()?;
+    let (mut config, warnings) = layers.check_with_warnings()?;
     crate::keytab::select(&config)?;
     logging::start(&config.log, &warnings);
     crate::assertions::exit_on_failure();
     crate::allow_huge_pages(config.node.huge_pages);
-    raise_file_limit(config.http.connections_max);
+    fit_file_limit(&mut config);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     match config.node.threads {
         0 => {}

@@ -46,7 +46,7 @@ pub use map::{
 pub use map::{
     ClusterMap, DecodeError, Group, GroupState, MapContent, MapError, NextRules, Node,
     PendingChanges, PlannedMove, Replica, ReplicaChange, ReplicaRole, Roles, RulesChange,
-    VnodeMove,
+    StopReservation, VnodeMove,
 };
 pub use range::route_range;
 pub use ring::{Ring, RingError, VNODES_DEFAULT, VNODES_MAX, VNODES_MIN};

@@ -7,7 +7,8 @@ use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{
     Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Effect, Refusal, ceiling,
-    groups, init, leaving, level, moves, nodes, plan, rebuilds, replicas, rules, scaling, splits,
+    groups, init, leaving, level, moves, nodes, plan, rebuilds, replicas, replication, rules,
+    scaling, splits, stops,
 };
 
 impl Catalog {
@@ -47,6 +48,9 @@ impl Catalog {
             }
             Command::ChangeAccounts(change) => self.change_accounts(change),
             Command::Recover(recovery) => self.recover(&recovery),
+            Command::SetReplication(factor) => self.on_cluster(|c| replication::set(c, factor)),
+            Command::ReserveStop(node, time) => self.on_cluster(|c| stops::reserve(c, node, time)),
+            Command::ReleaseStop(number) => self.on_cluster(|c| stops::release(c, number)),
         };
         let outcome = match verdict {
             Ok((answer, change)) => self.record(answer, change),
@@ -136,6 +140,10 @@ impl Catalog {
         let done = verb(cluster)?;
         plan::prune(cluster);
         splits::settle(cluster);
+        // Only a new epoch publishes the result.
+        if done.1 == Change::Map {
+            replication::settle(cluster);
+        }
         Ok(done)
     }
 }

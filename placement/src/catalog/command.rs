@@ -57,6 +57,12 @@ pub enum Command {
     ChangeAccounts(AccountsChange),
     /// Declares nodes lost, and reduces groups without a quorum to their surviving replicas.
     Recover(caucus_api::recovery::CatalogRecovery),
+    /// Changes the replication factor.
+    SetReplication(u32),
+    /// Makes a node the only one that may stop, for this many seconds.
+    ReserveStop(NodeId, u32),
+    /// Ends the reservation with this number.
+    ReleaseStop(u64),
 }
 
 /// The arguments of [`Command::ChangeReplicas`].
@@ -146,7 +152,7 @@ pub enum NodeChange {
 /// The arguments of [`Command::InitCluster`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitCluster {
-    /// The immutable cluster settings.
+    /// The cluster settings.
     pub settings: ClusterSettings,
     /// The members of the placement group, preferred leader first. Their nodes may
     /// register later.

@@ -5,7 +5,7 @@ use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaRole};
 use super::change::{Change, HandlerResult};
 use super::command::NodeChange;
 use super::state::CatalogCluster;
-use super::{CommandOutput, Refusal, level};
+use super::{CommandOutput, Refusal, level, stops};
 
 pub(super) fn change(
     cluster: &mut CatalogCluster,
@@ -45,6 +45,7 @@ pub(super) fn change(
             cluster.pending.heirs.retain(is_other);
             cluster.pending.draining.remove(&node);
             cluster.nodes.remove(&node);
+            stops::release_node(cluster, node);
             cluster.lost.remove(&node);
             cluster.removed.insert(node)
         }

@@ -30,10 +30,12 @@ mod rebuilds;
 mod records;
 mod recovery;
 mod replicas;
+mod replication;
 mod rules;
 mod scaling;
 mod splits;
 mod state;
+mod stops;
 mod wire;
 
 pub use command::{

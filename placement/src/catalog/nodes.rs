@@ -4,7 +4,7 @@ use caucus_ring::{Node, NodeId};
 
 use super::change::{Change, HandlerResult, bounds};
 use super::state::CatalogCluster;
-use super::{CommandOutput, NodeRecord, Refusal, RegisterNode, StorageUuid, level};
+use super::{CommandOutput, NodeRecord, Refusal, RegisterNode, StorageUuid, level, stops};
 
 /// The maximum number of nodes.
 pub const NODES_MAX: usize = 1024;
@@ -34,8 +34,9 @@ pub(super) fn register(cluster: &mut CatalogCluster, register: RegisterNode) -> 
         storage: register.storage,
     };
     let answer = CommandOutput::Registered { node: id };
+    let has_restarted = stops::release_node(cluster, id);
     if cluster.nodes.get(&id) == Some(&record) {
-        return Ok((answer, Change::Nothing));
+        return Ok((answer, Change::of_map(has_restarted)));
     }
     cluster.nodes.insert(id, record);
     cluster.next_node = cluster.next_node.max(NodeId(id.0 + 1));

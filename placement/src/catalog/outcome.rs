@@ -272,6 +272,22 @@ pub enum Refusal {
         /// The number of eligible nodes that would remain.
         rest: usize,
     },
+    /// The replication factor is invalid.
+    #[error("the replication factor must be 1 to {max}, not {0}", max = super::REPLICAS_PER_GROUP_MAX)]
+    Factor(u32),
+    /// The cluster has too few nodes for a higher replication factor.
+    #[error(
+        "{factor} replicas need as many nodes with the shard role, but the cluster has {nodes}: add nodes first"
+    )]
+    TooFewForFactor {
+        /// The requested factor.
+        factor: u32,
+        /// The number of eligible nodes.
+        nodes: usize,
+    },
+    /// Another node has reserved its stop.
+    #[error("node {0} has reserved its stop")]
+    StopReserved(NodeId),
     /// The given node cannot be the replacement.
     #[error("node {heir} cannot replace node {node}: it {why}")]
     BadReplacement {

@@ -43,7 +43,7 @@ pub struct GroupRecord {
     pub vnodes: VnodeSet,
 }
 
-/// Settings that are fixed when the cluster is created.
+/// The settings of a cluster. Only the replication factor can change after its creation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// The id of the cluster.

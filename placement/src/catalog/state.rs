@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_accounts::Accounts;
 use caucus_ring::{
-    ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, NodeId, PendingChanges, Replica,
-    ReplicaId, Revision, Rules, Splits, VnodeRanges,
+    ClusterMap, Epoch, FormatLevel, Group, GroupId, GroupState, MapContent, NodeId, PendingChanges,
+    Replica, ReplicaId, Revision, Rules, Splits, VnodeRanges,
 };
 
 use super::rebuilds::RebuildRecord;
 use super::{ClusterSettings, GroupRatio, NodeRecord};
 
-/// The size of the placement group, unless there are fewer nodes or an operator adds members.
+/// The size of the placement group, unless there are fewer nodes, the replication factor is higher, or an operator adds members.
 const PLACEMENT_REPLICAS: usize = 3;
 
 /// The replicated state of the placement group.
@@ -94,16 +94,26 @@ impl CatalogCluster {
     /// odd for the placement group, because an even size needs the same quorum as the next odd size and tolerates one
     /// failure fewer.
     pub(super) fn replicas_wanted(&self, group: GroupId) -> usize {
-        let nodes = self
-            .nodes
-            .keys()
-            .filter(|node| !self.pending.draining.contains(node) && self.can_hold(group, **node));
-        let nodes = nodes.count();
-        match group {
-            GroupId::PLACEMENT if nodes < PLACEMENT_REPLICAS => 1,
-            GroupId::PLACEMENT => PLACEMENT_REPLICAS,
-            _ => nodes.min(self.settings.replication as usize),
+        let (nodes, factor) = (
+            self.eligible_nodes(group),
+            self.settings.replication as usize,
+        );
+        if group != GroupId::PLACEMENT {
+            return nodes.min(factor);
         }
+        // All replicas of the catalog must agree, including those of earlier releases.
+        let size = match self.pending.supports(FormatLevel::FourthRelease) {
+            true => PLACEMENT_REPLICAS.max(factor),
+            false => PLACEMENT_REPLICAS,
+        };
+        nodes.min(size).saturating_sub(1) | 1
+    }
+
+    /// Returns the number of nodes that accept replicas of a group.
+    pub(super) fn eligible_nodes(&self, group: GroupId) -> usize {
+        let accepts =
+            |node: &&NodeId| !self.pending.draining.contains(node) && self.can_hold(group, **node);
+        self.nodes.keys().filter(accepts).count()
     }
 
     /// Whether a node has the role that replicas of a group need.
@@ -147,7 +157,7 @@ impl Catalog {
         self.cluster.is_some()
     }
 
-    /// Returns the settings that were fixed at creation.
+    /// Returns the settings of the cluster.
     pub fn settings(&self) -> Option<&ClusterSettings> {
         self.cluster.as_ref().map(|cluster| &cluster.settings)
     }
@@ -167,6 +177,12 @@ impl Catalog {
     /// Looks up a node by id.
     pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {
         self.cluster.as_ref()?.nodes.get(&id)
+    }
+
+    /// Whether a node was removed from the cluster.
+    pub fn has_removed(&self, id: NodeId) -> bool {
+        let cluster = self.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.removed.contains(&id))
     }
 
     /// Returns all data groups, sorted by id.
@@ -264,6 +280,8 @@ impl Catalog {
             pending: PendingChanges {
                 next_replica: cluster.next_replica,
                 next_group: cluster.next_group,
+                replication: Some(cluster.settings.replication)
+                    .filter(|_| cluster.pending.supports(FormatLevel::FourthRelease)),
                 rules,
                 ..cluster.pending.clone()
             },

@@ -20,6 +20,9 @@ use crate::service::Placement;
 
 /// The maximum time that a request waits for an accounts change.
 const ACCOUNTS_WAIT_MAX: Duration = Duration::from_secs(10);
+/// A change does not wait for a node that the health model counts as silent.
+const AWAITED_SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The accounts version that each node reports it is enforcing.
 #[derive(Debug)]
@@ -54,20 +57,20 @@ impl Placement {
     }
 
     async fn wait_for_acks(&self, version: u64) {
-        let catalog = self.view.catalog();
-        let health = self.reports.health(self.group.leadership().term, &catalog);
-        let nodes = catalog.nodes().map(|record| &record.node);
-        let nodes = nodes.filter(|node| node.roles.router && health.usable.contains(&node.id));
-        let nodes: Vec<NodeId> = nodes.map(|node| node.id).collect();
+        let (catalog, term) = (self.view.catalog(), self.group.leadership().term);
+        let routers = catalog.nodes().filter(|record| record.node.roles.router);
+        let mut awaited: Vec<NodeId> = routers.map(|record| record.node.id).collect();
         let mut acked_versions = self.acked_versions.0.subscribe();
-        let all = acked_versions.wait_for(|acked_versions| {
-            let has_acked = |node| {
-                acked_versions
-                    .get(node)
-                    .is_some_and(|acked| *acked >= version)
-            };
-            nodes.iter().all(has_acked)
-        });
+        let all = async {
+            loop {
+                awaited.retain(|node| self.reports.silence(term, *node) < AWAITED_SILENCE_MAX);
+                awaited.retain(|node| acked_versions.borrow().get(node) < Some(&version));
+                if awaited.is_empty() {
+                    return;
+                }
+                _ = timeout(SILENCE_POLL_INTERVAL, acked_versions.changed()).await;
+            }
+        };
         if timeout(ACCOUNTS_ACK_TIMEOUT, all).await.is_err() {
             tracing::warn!(
                 version,

@@ -70,6 +70,11 @@ impl Placement {
             Operation::Plan(request) => return self.plan(request.clone(), term).await,
             Operation::SetRoute(request) => return self.set_route(request).await,
             Operation::ChangeAccounts(request) => return self.change_accounts(request).await,
+            Operation::SetReplication(factor) => self.at_level_12(Command::SetReplication(*factor)),
+            Operation::ReserveStop(it) => {
+                self.at_level_12(Command::ReserveStop(NodeId(it.node), it.seconds))
+            }
+            Operation::ReleaseStop(number) => self.at_level_12(Command::ReleaseStop(*number)),
         };
         let command = match command {
             Ok(command) => command,
@@ -91,6 +96,17 @@ impl Placement {
         match followed {
             Ok(()) => response,
             Err(failed) => failed,
+        }
+    }
+
+    /// Keeps a command of level 12 out of the log until then, because a replica of an earlier release would stop at it.
+    fn at_level_12(&self, command: Command) -> Result<Command, OperatorRejection> {
+        let needed = FormatLevel::FourthRelease.number();
+        let level = self.view.catalog().pending().level;
+        let refusal = Refusal::Level { needed, level };
+        match level >= needed {
+            true => Ok(command),
+            false => Err((word(&refusal), refusal.to_string())),
         }
     }
 
@@ -376,10 +392,13 @@ fn word(refusal: &Refusal) -> &'static str {
         Refusal::Level { .. } => "mixed_versions",
         Refusal::UnknownNode(_) | Refusal::Removed(_) => "node_not_found",
         Refusal::UnknownGroup(_) => "group_not_found",
-        Refusal::TooFewNodes { .. } => "too_few_nodes",
+        Refusal::TooFewNodes { .. } | Refusal::TooFewForFactor { .. } => "too_few_nodes",
         Refusal::NodeInUse { .. } => "node_in_use",
-        Refusal::Changing(_) | Refusal::Moving(_) | Refusal::OtherRules => "in_progress",
-        Refusal::Rules(_) | Refusal::Split(_) => "invalid_request",
+        Refusal::Changing(_)
+        | Refusal::Moving(_)
+        | Refusal::OtherRules
+        | Refusal::StopReserved(_) => "in_progress",
+        Refusal::Rules(_) | Refusal::Split(_) | Refusal::Factor(_) => "invalid_request",
         Refusal::LastGroup(_) => "last_group",
         Refusal::StalePlan { .. } => "stale_plan",
         Refusal::Accounts(refusal) => refusal.word(),

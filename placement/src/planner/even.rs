@@ -1,20 +1,25 @@
-//! Balances replica counts across nodes, so that a new node takes its share.
+//! Spreads the replicas of each group over the zones, and balances replica counts, so that a new node takes its share.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{FormatLevel, Group, GroupState, NodeId};
+use caucus_api::health::spread_gain;
+use caucus_ring::{FormatLevel, Group, GroupState, Node, NodeId};
 
-use crate::catalog::{Catalog, ChangeReplicas, Command};
+use crate::catalog::{Catalog, ChangeReplicas, Command, REPLICAS_PER_GROUP_MAX};
 
 /// The minimum difference in replica counts that triggers a move. Smaller differences are tolerated, so that an
 /// operator's manual move is not undone.
 const UNEVEN: usize = 3;
 
-/// Returns the next move of a data replica from the fullest node to the emptiest, if their counts differ enough.
-/// `usable` holds the live nodes.
+/// The nodes that can take replicas, with their numbers of data replicas.
+type ReplicaCounts = BTreeMap<NodeId, usize>;
+
+/// Returns the next move of a replica: to a zone with fewer replicas of its group, or else from the fullest node to the
+/// emptiest, if their counts differ enough. `usable` holds the live nodes.
 ///
-/// Each step reduces the sum of squared counts, so the process converges. No move reduces the number of zones that a
-/// group spans.
+/// Each step reduces the sum of the squared counts of a group's replicas per zone, or keeps that sum and reduces the one per
+/// node. The process therefore converges.
 pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Command> {
     next(catalog, usable).map(Command::ChangeReplicas)
 }
@@ -33,52 +38,86 @@ pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Chang
     if !catalog.groups().all(is_well) {
         return None;
     }
-    let shards = catalog.nodes().map(|record| &record.node);
-    let shards = shards.filter(|node| {
-        let stays = !pending.draining.contains(&node.id);
-        node.roles.shard && stays && usable.contains(&node.id)
-    });
-    let mut counts: BTreeMap<NodeId, usize> = shards.map(|node| (node.id, 0)).collect();
+    let staying = usable.difference(&pending.draining);
+    let mut counts: ReplicaCounts = staying.map(|node| (*node, 0)).collect();
     for replica in catalog.groups().flat_map(|group| &group.replicas) {
-        if let Some(count) = counts.get_mut(&replica.node) {
-            *count += 1;
-        }
+        counts.entry(replica.node).and_modify(|count| *count += 1);
     }
-    let mut nodes: Vec<(usize, NodeId)> = counts.into_iter().map(|(id, n)| (n, id)).collect();
-    nodes.sort_unstable();
-    let pairs = nodes.iter().flat_map(|to| {
-        let from = nodes.iter().rev();
-        from.map(move |from| (from, to))
-    });
-    // The threshold is lower for an empty node, which is new or was drained.
-    let is_uneven = |((many, _), (few, _)): &(&(usize, NodeId), &(usize, NodeId))| {
-        let least = if *few == 0 { UNEVEN - 1 } else { UNEVEN };
-        *many >= few + least
-    };
-    let mut pairs: Vec<_> = pairs.filter(is_uneven).collect();
-    pairs.sort_by_key(|((many, _), (few, _))| std::cmp::Reverse(many - few));
-    pairs.into_iter().find_map(|((_, from), (_, to))| {
-        let movable = |group: &&Group| {
-            let is_there = group.replica_on(*from).is_some() && group.replica_on(*to).is_none();
-            is_there && zones(catalog, group, Some((*from, *to))) >= zones(catalog, group, None)
-        };
-        // Avoid moving a preferred leader if another replica qualifies.
-        let groups = catalog.groups().filter(movable);
-        let group = groups.min_by_key(|group| (group.preferred_leader() == Some(*from), group.id));
-        group.map(|group| ChangeReplicas {
-            group: group.id,
-            to: Some(*to),
-            from: Some(*from),
-        })
+    let placement = catalog.placement().filter(is_well);
+    let mut groups = placement.iter().chain(catalog.groups()).filter(is_movable);
+    groups
+        .find_map(|group| to_other_zone(catalog, group, &counts))
+        .or_else(|| to_emptier_node(catalog, &counts))
+}
+
+/// A move needs room for one more replica.
+fn is_movable(group: &&Group) -> bool {
+    group.replicas.len() < REPLICAS_PER_GROUP_MAX as usize
+}
+
+/// Returns the nodes of a group's replicas.
+pub(super) fn members<'c>(catalog: &'c Catalog, group: &Group) -> Vec<&'c Node> {
+    let records = group.replicas.iter().filter_map(|it| catalog.node(it.node));
+    records.map(|record| &record.node).collect()
+}
+
+fn to_other_zone(
+    catalog: &Catalog,
+    group: &Group,
+    counts: &ReplicaCounts,
+) -> Option<ChangeReplicas> {
+    let members = members(catalog, group);
+    let is_free =
+        |id: &&NodeId| catalog.can_hold(group.id, **id) && group.replica_on(**id).is_none();
+    let targets = counts
+        .keys()
+        .filter(is_free)
+        .filter_map(|id| catalog.node(*id));
+    let moves = targets.flat_map(|to| members.iter().map(move |from| (*from, &to.node)));
+    let gains = moves.filter(|(from, to)| spread_gain(&members, from, to) > 0);
+    let (from, to) = gains.min_by_key(|(from, to)| {
+        (
+            Reverse(spread_gain(&members, from, to)),
+            counts.get(&to.id),
+            group.preferred_leader() == Some(from.id),
+            Reverse(counts.get(&from.id)),
+        )
+    })?;
+    Some(ChangeReplicas {
+        group: group.id,
+        to: Some(to.id),
+        from: Some(from.id),
     })
 }
 
-/// Returns the number of zones that a group spans after moving one replica between the given nodes.
-fn zones(catalog: &Catalog, group: &Group, moved: Option<(NodeId, NodeId)>) -> usize {
-    let nodes = group.replicas.iter().map(|replica| match moved {
-        Some((from, to)) if replica.node == from => to,
-        Some(_) | None => replica.node,
-    });
-    let zones = nodes.filter_map(|node| Some(&*catalog.node(node)?.node.zone));
-    zones.collect::<BTreeSet<&str>>().len()
+fn to_emptier_node(catalog: &Catalog, counts: &ReplicaCounts) -> Option<ChangeReplicas> {
+    let shards = catalog
+        .nodes()
+        .map(|it| &it.node)
+        .filter(|it| it.roles.shard);
+    let mut nodes = Vec::from_iter(shards.filter_map(|node| Some((*counts.get(&node.id)?, node))));
+    nodes.sort_unstable_by_key(|(count, node)| (*count, node.id));
+    let pairs = nodes
+        .iter()
+        .flat_map(|to| nodes.iter().rev().map(move |from| (from, to)));
+    // The threshold is lower for an empty node, which is new or was drained.
+    let least = |few: usize| if few == 0 { UNEVEN - 1 } else { UNEVEN };
+    let mut pairs =
+        Vec::from_iter(pairs.filter(|((many, _), (few, _))| *many >= few + least(*few)));
+    pairs.sort_by_key(|((many, _), (few, _))| Reverse(many - few));
+    pairs.into_iter().find_map(|((_, from), (_, to))| {
+        let fits = |group: &&Group| {
+            let is_there = group.replica_on(from.id).is_some() && group.replica_on(to.id).is_none();
+            is_there && spread_gain(&members(catalog, group), from, to) >= 0
+        };
+        // Avoid moving a preferred leader if another replica qualifies.
+        let groups = catalog.groups().filter(is_movable).filter(fits);
+        let group =
+            groups.min_by_key(|group| (group.preferred_leader() == Some(from.id), group.id));
+        group.map(|group| ChangeReplicas {
+            group: group.id,
+            to: Some(to.id),
+            from: Some(from.id),
+        })
+    })
 }

@@ -3,7 +3,7 @@
 //! The planner is a pure, deterministic function from the catalog and the usable nodes to a [`PlacementPlan`]. A plan is a
 //! value: it can be printed, costed, rejected, or executed later by the controller, one step at a time.
 //!
-//! Each kind of plan has its own file: [`initial`], [`repair()`], [`even()`] and [`rebalance()`], which uses
+//! Each kind of plan has its own file: [`initial`], [`repair()`], [`shrink()`], [`even()`] and [`rebalance()`], which uses
 //! [`Weights`]. [`forecast()`] predicts future moves, and [`explain()`] reports what blocks them. The initial plan
 //! builds on two algorithms: [`spread`](spread::by_weight) distributes weights among bins, and
 //! [`assign`](assign::assign) places replicas on nodes.
@@ -23,6 +23,7 @@ mod plan;
 mod rebalance;
 mod repair;
 mod scaling;
+mod shrink;
 mod split_moves;
 mod split_points;
 pub mod spread;
@@ -37,6 +38,7 @@ pub use plan::{Cost, PlacementPlan, PlacementStep, PlannedGroup};
 pub use rebalance::{balance, is_uneven, rebalance};
 pub use repair::repair;
 pub use scaling::{GroupTarget, explain_scaling, group_target, scale_groups};
+pub use shrink::shrink;
 pub use split_moves::{
     RangeMoveBytes, explain_unready, receiving_groups, split_move, unready_groups,
 };
@@ -71,6 +73,8 @@ impl Default for PlannerLimits {
     }
 }
 
+#[cfg(test)]
+mod redundancy_tests;
 #[cfg(test)]
 mod scaling_tests;
 #[cfg(test)]

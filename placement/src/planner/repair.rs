@@ -90,7 +90,7 @@ pub fn repair(
 }
 
 /// Returns the best node for a new replica of `group` that replaces the one on `from`. The order of preference is the
-/// designated replacement of `from`, a node in an unused zone, and the node with the fewest replicas.
+/// designated replacement of `from`, the zone with the fewest replicas of the group, and the node with the fewest replicas.
 fn place(
     catalog: &Catalog,
     group: &Group,
@@ -119,7 +119,7 @@ fn place(
         let is_other = Some(node.id) != heir;
         (
             is_other,
-            zones.contains(&&*node.zone),
+            zones.iter().filter(|zone| **zone == node.zone).count(),
             load(node.id),
             node.id,
         )

@@ -78,6 +78,11 @@ impl Watches {
         Ok(from)
     }
 
+    /// Makes a watch end if one of its groups makes no progress.
+    pub fn require_progress(&mut self) {
+        self.watches.require_progress();
+    }
+
     /// Closes a watch, and returns whether it was open.
     pub fn close(&mut self, watch: u64) -> bool {
         self.seen.remove(&watch);

@@ -51,14 +51,15 @@ impl Watch for EtcdServices {
 
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> RpcResult<WatchResponses> {
         let wants_leader = request.metadata().get(REQUIRE_LEADER);
-        let leader_gone = match wants_leader.is_some_and(|wants| wants == "true") {
-            true => self.listeners.oracle_gone(),
-            false => OracleLoss::never(),
-        };
+        let (mut watches, mut leader_gone) = (self.frontend.watches(), OracleLoss::never());
+        if wants_leader.is_some_and(|wants| wants == "true") {
+            watches.require_progress();
+            leader_gone = self.listeners.oracle_gone();
+        }
         let every = self.options.watch_progress_interval;
         let every = self.frontend.spread(every.max(PROGRESS_INTERVAL_MIN));
         let session = EtcdWatchStream {
-            watches: self.frontend.watches(),
+            watches,
             budget: ConnectionBudget::of(request.extensions(), &self.frontend),
             etcd: self.clone(),
             request_stream: Some(request.into_inner()),
@@ -261,6 +262,7 @@ impl EtcdWatchStream {
                     End::Compacted { revision } => (revision as i64, String::new()),
                     End::Denied(denial) => (0, denied(denial).to_string()),
                     End::Refused(why) => (0, format!("caucus: {why}")),
+                    End::Stalled => return Err(Refusal::NoLeader.into()),
                     End::Lagging { resume } => return self.resume(id, resume).await,
                 };
                 self.ended(id, compacted, why);

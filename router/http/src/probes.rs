@@ -74,6 +74,7 @@ pub(super) async fn readyz(State(cold): State<ColdState>) -> Answer {
         | Readiness::NoMap
         | Readiness::NoGroups
         | Readiness::CatchingUp
+        | Readiness::NoPlacement
         | Readiness::AuditFailing
         | Readiness::Leaving => Vec::new(),
     };

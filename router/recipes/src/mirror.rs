@@ -138,6 +138,7 @@ pub(crate) fn ended(end: End) -> Error {
         reason: match end {
             End::Compacted { revision } => Reason::Compacted { revision },
             End::Lagging { .. } => Reason::Busy("the reader is too slow".to_owned()),
+            End::Stalled => Reason::Unavailable("a group makes no progress".to_owned()),
             End::Denied(denial) => Reason::Denied(denial),
             End::Refused(why) => Reason::Invalid(why),
         },

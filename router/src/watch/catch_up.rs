@@ -131,7 +131,9 @@ impl CatchUp {
                 // The consumer is gone, and the group may be unavailable for a long time.
                 () = self.spec.sender.closed() => return self.gone(),
             };
-            let FollowResponse { events, position } = match read {
+            let FollowResponse {
+                events, position, ..
+            } = match read {
                 Ok(follow_response) => follow_response,
                 Err(ReplayError::Moved) => return Some(GroupWatchEnd::moved(at + 1)),
                 Err(ReplayError::Failed(error)) => return Some(end(error, at).into()),

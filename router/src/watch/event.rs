@@ -67,6 +67,8 @@ pub enum End {
         /// The revision from which a new watch misses no event.
         resume: u64,
     },
+    /// A group of the watch makes no progress. Only a consumer that requires progress gets this end.
+    Stalled,
     /// The consumer no longer has permission for the watched keys.
     Denied(Denial),
     /// The watch was rejected.

@@ -8,7 +8,8 @@ use caucus_api::shard::{Follow, Followed, Interest, List, Replay};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_client::Pending;
 use caucus_ring::{GroupId, NodeId};
-use tokio::time::{Instant, timeout_at};
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::event::{Event, read};
 use crate::attempt::{RequestError, RouteTarget, Sent, learn};
@@ -17,9 +18,13 @@ use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};
 
 /// How long the leader holds a long-poll request open when there are no events.
-const WAIT: Duration = Duration::from_secs(2);
-/// The extra time allowed for a response before the router abandons the leader.
-const SLACK: Duration = Duration::from_secs(2);
+const WAIT: Duration = Duration::from_secs(1);
+/// The time after which a response is overdue, and the router probes the leader.
+const OVERDUE_AFTER: Duration = Duration::from_millis(1200);
+/// The time after which the router abandons a leader that has not passed the probe.
+const PROBE_LIMIT: Duration = Duration::from_millis(1900);
+/// The time after which the router abandons any leader.
+const RESPONSE_LIMIT: Duration = Duration::from_secs(4);
 /// The timeout after which a history request is retried.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -30,6 +35,8 @@ pub(super) struct PendingFollow {
     sent_at: Instant,
     /// The response, if it arrived before that of the previous request.
     early: Option<FollowResponse>,
+    /// For an overdue request: completes when the leader should be abandoned.
+    abandonment: Option<BoxFuture<'static, ()>>,
 }
 
 /// The failure of a follow request.
@@ -56,6 +63,8 @@ pub(super) enum ReplayError {
 pub(super) struct FollowResponse {
     pub(super) events: Vec<Arc<Event>>,
     pub(super) position: u64,
+    /// Whether the leader knows that the position should be higher.
+    pub(super) is_held: bool,
 }
 
 impl Router {
@@ -78,7 +87,7 @@ impl Router {
         follow.wait_ms = WAIT.as_millis() as u32;
         let body = RequestBody::Follow(follow);
         let sent_at = Instant::now();
-        let deadline = sent_at + WAIT + SLACK;
+        let deadline = sent_at + RESPONSE_LIMIT;
         let target = RouteTarget::Group(&table, group);
         match self.send(target, &body, 0, wanted, sent_at, deadline) {
             Ok((sent, pending)) => Ok(PendingFollow {
@@ -86,6 +95,7 @@ impl Router {
                 pending,
                 sent_at,
                 early: None,
+                abandonment: None,
             }),
             Err((sent, error)) => Err(self.watch_error(group, sent.as_ref(), &error)),
         }
@@ -99,8 +109,15 @@ impl Router {
         if let Some(follow_response) = pending.early.take() {
             return Ok(follow_response);
         }
-        let deadline = pending.sent_at + WAIT + SLACK;
-        let answer = timeout_at(deadline, &mut pending.pending).await;
+        let mut answer = timeout_at(pending.sent_at + OVERDUE_AFTER, &mut pending.pending).await;
+        if answer.is_err() {
+            let abandon = || self.abandonment(pending.sent.clone(), pending.sent_at);
+            tokio::select! {
+                biased;
+                reply = &mut pending.pending => answer = Ok(reply),
+                () = pending.abandonment.get_or_insert_with(abandon) => {}
+            }
+        }
         let group = pending.sent.group;
         let failed = |error: &AttemptError| self.watch_error(group, Some(&pending.sent), error);
         let reply = match self.judge(&pending.sent, answer, pending.sent_at) {
@@ -117,6 +134,16 @@ impl Router {
             }
             Some(_) | None => Err(failed(&AttemptError::NoAnswer)),
         }
+    }
+
+    /// A probe tells a frozen leader from a busy one, whose session would be expensive to set up again.
+    fn abandonment(&self, sent: Sent, sent_at: Instant) -> BoxFuture<'static, ()> {
+        let (router, limit) = (self.clone(), sent_at + PROBE_LIMIT);
+        Box::pin(async move {
+            if timeout_at(limit, router.still_leads(&sent, limit)).await == Ok(true) {
+                sleep_until(sent_at + RESPONSE_LIMIT).await;
+            }
+        })
     }
 
     /// Waits for a request to fail. A successful response is kept for [`follow_response`](Self::follow_response).
@@ -206,6 +233,7 @@ fn follow_response(followed: Followed) -> Option<FollowResponse> {
     Some(FollowResponse {
         events: read(followed.events)?,
         position: followed.position,
+        is_held: followed.is_held,
     })
 }
 

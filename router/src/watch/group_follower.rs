@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{Follow, Span};
 use caucus_ring::{GroupId, NodeId, VnodeRanges};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::catch_up::CatchUp;
@@ -24,6 +24,8 @@ const SPAN_UPDATES_MAX: usize = 10_000;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The first delay while keys are moving, which grows up to [`PAUSE`]. It holds up all watches of the group.
 const MOVE_PAUSE_MIN: Duration = Duration::from_millis(2);
+/// The time without progress after which the watches of a group count as stalled. A change of leader takes less.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// A command to a group's follower. Each group watch has only a few commands pending, so the number of group watches
 /// bounds the queue.
@@ -52,6 +54,8 @@ pub(crate) struct GroupFollowers {
     /// The last allocated group watch id.
     last: AtomicU64,
     followers: Mutex<HashMap<GroupId, mpsc::UnboundedSender<Command>>>,
+    /// The groups whose watches make no progress.
+    pub(crate) stalled: watch::Sender<BTreeSet<GroupId>>,
 }
 
 impl GroupFollowers {
@@ -90,6 +94,8 @@ impl GroupFollowers {
             move_pause: MOVE_PAUSE_MIN,
             promoting: Vec::new(),
             reaching: BTreeSet::new(),
+            progress_at: Instant::now(),
+            is_stalled: false,
         };
         tokio::spawn(follower.run(commands));
         followers.insert(group, sender.clone());
@@ -129,6 +135,9 @@ struct GroupFollower {
     promoting: Vec<Promoting>,
     /// Requested progress revisions with their group watches, some of which may have been removed.
     reaching: BTreeSet<(u64, GroupWatchId)>,
+    /// The last time at which the position advanced, or had no reason to.
+    progress_at: Instant,
+    is_stalled: bool,
 }
 
 /// A group watch that has caught up to a revision.
@@ -145,6 +154,7 @@ impl GroupFollower {
                 return;
             };
             self.send_follow(&router);
+            self.review_progress(&router);
             // The request registers new group watches with the leader. Those already at the follower's position need
             // not wait for the response, which may take long.
             self.promote();
@@ -172,9 +182,29 @@ impl GroupFollower {
         }
     }
 
+    /// Publishes whether the watches are stalled. Every poll ends within seconds, so this needs no timer.
+    fn review_progress(&mut self, router: &Router) {
+        let is_stalled =
+            !self.group_watches.is_empty() && self.progress_at.elapsed() >= STALLED_AFTER;
+        if std::mem::replace(&mut self.is_stalled, is_stalled) == is_stalled {
+            return;
+        }
+        router.shared.followers.stalled.send_modify(|groups| {
+            match is_stalled {
+                true => groups.insert(self.group),
+                false => groups.remove(&self.group),
+            };
+            let gauge = &router.shared.metrics.stalled_watch_groups;
+            gauge.set(groups.len() as f64);
+        });
+    }
+
     fn take(&mut self, command: Command) {
         match command {
             Command::Add(group_watch, spec) => {
+                if self.group_watches.is_empty() {
+                    self.progress_at = Instant::now();
+                }
                 self.follow_rules(spec.rules);
                 // A group watch with outdated rules learns of the change when it has caught up.
                 if spec.rules == self.rules {
@@ -315,6 +345,11 @@ impl GroupFollower {
         match follow_response {
             Ok(follow_response) => {
                 (self.answered, self.move_pause) = (turn, MOVE_PAUSE_MIN);
+                let is_behind =
+                    follow_response.is_held || self.requested_reach > follow_response.position;
+                if !is_behind || self.position < Some(follow_response.position) {
+                    self.progress_at = Instant::now();
+                }
                 let Some(before) = self.position else {
                     self.position = Some(follow_response.position);
                     return;

@@ -61,7 +61,7 @@ impl MockLeaderState {
         ReplyBody::Followed(Followed {
             events: changes.map(event).collect(),
             position: self.position,
-            out_of_step: false,
+            ..Followed::default()
         })
     }
 

@@ -1,12 +1,12 @@
 //! The set of watches of one consumer, such as a connection or a stream.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::Span;
 use caucus_ring::{GroupId, Revision, VnodeRanges};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::catch_up::CatchUp;
@@ -45,6 +45,8 @@ pub struct Watches {
     open: HashMap<u64, OpenWatch>,
     /// The serial number of the last opened watch.
     serial: u64,
+    /// The groups without progress, if the consumer requires progress.
+    stalled: Option<watch::Receiver<BTreeSet<GroupId>>>,
 }
 
 /// An open watch.
@@ -90,11 +92,17 @@ impl Router {
             senders,
             open: HashMap::new(),
             serial: 0,
+            stalled: None,
         }
     }
 }
 
 impl Watches {
+    /// Makes a watch end with [`End::Stalled`] if one of its groups makes no progress. By default, it waits.
+    pub fn require_progress(&mut self) {
+        self.stalled = Some(self.router.shared.followers.stalled.subscribe());
+    }
+
     /// Returns the number of open watches.
     pub fn len(&self) -> usize {
         self.open.len()
@@ -135,6 +143,9 @@ impl Watches {
         };
         self.open.insert(watch, opened);
         self.router.shared.metrics.watches.increment(1.0);
+        if let Some(stalled) = self.stalled.as_mut().filter(|it| !it.borrow().is_empty()) {
+            stalled.mark_changed();
+        }
         Ok(from)
     }
 
@@ -332,11 +343,33 @@ impl Watches {
         }
     }
 
+    async fn receive(&mut self) -> Option<WatchMessage> {
+        while let Some(stalled) = &mut self.stalled {
+            let groups = tokio::select! {
+                biased;
+                Ok(()) = stalled.changed() => stalled.borrow_and_update().clone(),
+                message = self.messages.recv() => return message,
+            };
+            self.end_stalled(&groups);
+        }
+        self.messages.recv().await
+    }
+
+    /// Ends the watches that depend on one of these groups, after the updates that are already queued.
+    fn end_stalled(&self, groups: &BTreeSet<GroupId>) {
+        let is_stalled = |spans: Spans| spans.groups.iter().any(|(id, _)| groups.contains(id));
+        for (watch, open) in self.open.iter().filter(|_| !groups.is_empty()) {
+            if self.spans(&open.spec).is_ok_and(is_stalled) {
+                WatchSender::new((*watch, open.serial), 0, self.senders.clone()).end(End::Stalled);
+            }
+        }
+    }
+
     /// Returns the next update of any watch. This method is cancel safe.
     pub async fn next(&mut self) -> WatchMessage {
         loop {
             // `self` holds a sender, so the channel is never closed.
-            let Some(mut message) = self.messages.recv().await else {
+            let Some(mut message) = self.receive().await else {
                 return std::future::pending().await;
             };
             let open = self.open.get(&message.watch);

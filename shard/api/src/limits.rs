@@ -39,6 +39,8 @@ pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
 pub const NUMBER_TYPE: &str = "application/vnd.caucus.integer";
 /// The maximum number of time marks that one query selects.
 pub const TIME_MARKS_MAX: usize = 10_000;
+/// The durations of a reservation to stop a node, in seconds. The shortest outlasts the check that follows it.
+pub const STOP_RESERVATION_SECONDS: std::ops::RangeInclusive<u32> = 5..=3600;
 /// The maximum time that a change to users or roles waits for the acknowledgements of all nodes. A slower node is
 /// partitioned or stalled.
 pub const ACCOUNTS_ACK_TIMEOUT: Duration = Duration::from_secs(4);

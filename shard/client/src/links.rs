@@ -112,8 +112,9 @@ impl NodeLinks {
         let stop = CancellationToken::new();
         let start = || {
             let shared = &self.shared;
-            let node = RemoteNode::new(addr, shared.options.clone(), shared.progress.clone());
-            tokio::spawn(node.clone().run(shared.peers.peer(addr), stop.clone()));
+            let peer = shared.peers.peer(addr);
+            let node = RemoteNode::new(peer, shared.options.clone(), shared.progress.clone());
+            tokio::spawn(node.clone().run(stop.clone()));
             node
         };
         let node = Arc::new(Remote {

@@ -32,6 +32,7 @@ const QUEUE_KEPT: usize = 4096;
 
 pub(crate) struct RemoteNode {
     addr: Arc<str>,
+    peer: Arc<Peer>,
     options: LinksOptions,
     progress: Arc<SessionWatermark>,
     state: Mutex<State>,
@@ -60,12 +61,13 @@ pub(crate) struct QueuedCall {
 
 impl RemoteNode {
     pub(crate) fn new(
-        addr: &str,
+        peer: Arc<Peer>,
         options: LinksOptions,
         progress: Arc<SessionWatermark>,
     ) -> Arc<RemoteNode> {
         Arc::new(RemoteNode {
-            addr: addr.into(),
+            addr: peer.addr().into(),
+            peer,
             options,
             progress,
             state: Mutex::default(),
@@ -112,10 +114,14 @@ impl RemoteNode {
             state.down = None;
         }
         let bytes = payload_bytes(&request);
-        if state.stopped {
+        if state.stopped || self.peer.is_silent() {
+            let reason = match state.stopped {
+                true => "the node is no longer a member of the cluster",
+                false => "the node does not respond",
+            };
             return Err(CallError::Unreachable {
                 addr: self.addr.clone(),
-                reason: "the node is no longer a member of the cluster".into(),
+                reason: reason.into(),
             });
         }
         // The queue also holds abandoned requests, so it can be longer than the call table.
@@ -158,8 +164,8 @@ impl RemoteNode {
     }
 
     /// Sends requests until `stop` is cancelled.
-    pub(crate) async fn run(self: Arc<RemoteNode>, peer: Arc<Peer>, stop: CancellationToken) {
-        stop.run_until_cancelled(self.connect_and_send(&peer)).await;
+    pub(crate) async fn run(self: Arc<RemoteNode>, stop: CancellationToken) {
+        stop.run_until_cancelled(self.connect_and_send()).await;
         let everything = {
             let mut state = self.lock();
             state.stopped = true;
@@ -171,12 +177,12 @@ impl RemoteNode {
         }
     }
 
-    async fn connect_and_send(self: &Arc<RemoteNode>, peer: &Peer) {
+    async fn connect_and_send(self: &Arc<RemoteNode>) {
         loop {
             while self.lock().queue.is_empty() {
                 self.wake.notified().await;
             }
-            match peer.open(self.clone()).await {
+            match self.peer.open(self.clone()).await {
                 Ok(link) => {
                     self.send_on(&link).await;
                     link.close();

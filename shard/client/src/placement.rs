@@ -169,7 +169,8 @@ impl PlacementClient {
             // The replica did not respond. If it stayed the cached leader, every later request with an equally short
             // deadline would also time out on it.
             let mut known = self.known();
-            known.leader = None;
+            let stalled = search.pending_addr.as_ref();
+            known.leader.take_if(|it| Some(&*it) == stalled);
             known.first = known.first.wrapping_add(1);
             let pending_addr = search
                 .pending_addr
@@ -318,8 +319,11 @@ impl PlacementClient {
                         search.last = reason;
                     }
                 }
-                search.pending_addr = None;
-                self.known().leader = None;
+                // Another request may have found the new leader in the meantime.
+                let failed = search.pending_addr.take();
+                self.known()
+                    .leader
+                    .take_if(|it| Some(&*it) == failed.as_ref());
             }
             // A single address may point into another cluster. If most addresses or all seeds do, this node is the one
             // in the wrong cluster. Addresses from an old map alone prove nothing: another cluster may have taken them.
@@ -340,6 +344,9 @@ impl PlacementClient {
         limit: Duration,
     ) -> PlacementAttempt {
         let peer = self.shared.peers.peer(addr);
+        if peer.is_silent() {
+            return PlacementAttempt::Retry(peer.timed_out().to_string());
+        }
         let answer = match peer.call(Service::Placement, request_body, limit).await {
             Ok(answer) => answer,
             Err(error) => {

@@ -1,4 +1,5 @@
-//! The path to each peer: direct, or through a relay while the direct link is cut (protocols.md §18).
+//! Indirect probes and request forwarding: the path to each peer is direct, or through a relay while the direct link is cut
+//! (protocols.md §18).
 //!
 //! ```text
 //!   no response for 0.5 s ─▶ ping ─▶ still none, or no connection ─▶ probe directly ─▶ probe through relays
@@ -55,19 +56,25 @@ pub struct Topology {
 
 /// Counts the ticks for which an event has been awaited.
 #[derive(Debug, Default)]
-pub(crate) struct Overdue(AtomicU32);
+pub(crate) struct Overdue {
+    ticks: AtomicU32,
+    /// Set if a count has reached [`SILENT_TICKS`] since the last event.
+    is_silent: AtomicBool,
+}
 
 impl Overdue {
     /// Starts the count, unless it is running.
     pub(crate) fn expect(&self) {
-        if self.0.load(Ordering::Relaxed) == 0 {
-            self.0.store(1, Ordering::Relaxed);
+        if self.ticks.load(Ordering::Relaxed) == 0 {
+            self.ticks.store(1, Ordering::Relaxed);
         }
     }
 
+    /// Records the event. Loads before storing, because all cores share this cache line.
     pub(crate) fn clear(&self) {
-        if self.0.load(Ordering::Relaxed) != 0 {
-            self.0.store(0, Ordering::Relaxed);
+        if self.ticks.load(Ordering::Relaxed) != 0 || self.is_silent.load(Ordering::Relaxed) {
+            self.ticks.store(0, Ordering::Relaxed);
+            self.is_silent.store(false, Ordering::Relaxed);
         }
     }
 
@@ -75,8 +82,11 @@ impl Overdue {
     fn tick(&self) -> u32 {
         let next = |ticks: u32| (ticks > 0).then_some(ticks.saturating_add(1));
         let before = self
-            .0
+            .ticks
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        if before == Ok(SILENT_TICKS) {
+            self.is_silent.store(true, Ordering::Relaxed);
+        }
         before.unwrap_or(0)
     }
 }
@@ -125,6 +135,18 @@ impl PeerPath {
             let _ = link.send_now(Frame::new(Service::Relay, 0, Bytes::new()));
         }
         silent >= SILENT_TICKS || dialing >= DIAL_TICKS
+    }
+}
+
+impl Peer {
+    /// Whether the peer has responded to nothing for about a second, not even to a ping. If so, the call causes a probe,
+    /// so the caller need not try the peer to notice its return.
+    pub fn is_silent(&self) -> bool {
+        let is_silent = self.path.response.is_silent.load(Ordering::Relaxed);
+        if is_silent {
+            self.path.connection.expect();
+        }
+        is_silent
     }
 }
 
@@ -193,7 +215,11 @@ impl Peers {
     async fn update_path(self: Arc<Self>, peer: Arc<Peer>) {
         let (path, addr) = (&peer.path, peer.addr());
         let current = path.via.borrow().clone();
-        let found = self.find_path(addr, current.as_deref()).await;
+        let reached = self.find_path(addr, current.as_deref()).await;
+        if reached.is_some() {
+            path.response.clear();
+        }
+        let found = reached.flatten();
         if found != current {
             match &found {
                 Some(relay) => {
@@ -205,23 +231,24 @@ impl Peers {
             drop(path.open_links());
         }
         // The next request starts the counts again, so a peer that is no longer needed gets no probes.
-        path.response.clear();
+        path.response.ticks.store(0, Ordering::Relaxed);
         path.connection.clear();
         sleep(2 * TICK).await;
         path.is_probing.store(false, Ordering::Relaxed);
     }
 
-    async fn find_path(&self, addr: &str, current: Option<&str>) -> Via {
+    /// Returns `None` if no path reaches the peer.
+    async fn find_path(&self, addr: &str, current: Option<&str>) -> Option<Via> {
         let dialer = &self.dialer;
         if dialer.probe(None, addr, DIRECT_TIMEOUT).await == Probed::Reached {
-            return None;
+            return Some(None);
         }
         let begun = Instant::now();
         let (probed, relay) = self.probe_through_relays(addr, current).await;
         let relay = relay.filter(|_| probed == Probed::Reached)?;
         // A distant peer needs more time, but not more than through a relay.
         let limit = begun.elapsed().clamp(DIRECT_TIMEOUT, RELAYED_TIMEOUT);
-        (dialer.probe(None, addr, limit).await != Probed::Reached).then_some(relay)
+        Some((dialer.probe(None, addr, limit).await != Probed::Reached).then_some(relay))
     }
 
     /// Probes `addr` through a few relays, and returns the best result. The `current` relay gets a head start.

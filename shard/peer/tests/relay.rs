@@ -159,6 +159,19 @@ async fn calls_go_around_a_cut_link_until_it_heals() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_peer_is_silent_until_a_probe_reaches_it() {
+    let (network, [a, ..]) = start();
+    assert!(reaches_within(&a, "b", 1).await && !a.peer("b").is_silent());
+    network.cuts.send_replace([("a", "b"), ("c", "b")].into());
+    assert!(!reaches_within(&a, "b", 2).await);
+    sleep(Duration::from_secs(30)).await;
+    network.cuts.send_replace([].into());
+    assert!(a.peer("b").is_silent());
+    sleep(Duration::from_secs(1)).await;
+    assert!(!a.peer("b").is_silent());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_long_poll_causes_no_probe() {
     let (network, [a, ..]) = start();
     let peer = a.peer("b");

@@ -289,7 +289,8 @@ impl Group {
         };
         let is_low = self.view.engine().space() != SpaceState::Ok;
         let needed_bytes_max = (NEEDED_FACTOR * log_bytes_max).max(self.log.needed.sent_bytes());
-        let cut = match is_low || bytes > needed_bytes_max {
+        let is_urgent = is_low || bytes > needed_bytes_max;
+        let cut = match is_urgent {
             true => cut,
             false => cut.min(self.log.needed.before()),
         };
@@ -304,12 +305,17 @@ impl Group {
         // costs nothing, and the entries that it newly covers are purged in a later round. A group that writes more per
         // round than it may keep is never covered up to its purge point.
         let trigger = self.raft.trigger();
-        let covered = self.raft.metrics().borrow_watched().snapshot;
-        let covered = covered.map_or(0, |covered| covered.index);
+        let [covered, purged] = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            [metrics.snapshot, metrics.purged].map(|id| id.map_or(0, |id| id.index))
+        };
         let mut done = Ok(());
         if covered > 0 {
             // After a restart, openraft treats all applied entries as covered.
-            done = trigger.purge_log(cut.min(covered).min(flushed)).await;
+            let wanted = cut.min(covered).min(flushed);
+            let target = self.log.needed.purge_target(wanted, purged, is_urgent);
+            done = trigger.purge_log(target).await;
         }
         if covered < cut {
             done = done.and(trigger.snapshot().await);
@@ -370,7 +376,7 @@ fn leadership(
         server.vote.leader_id.term,
         server.state == ServerState::Leader,
     );
-    let is_abandoned = leads && term == abandoned_term;
+    let is_abandoned = leads && term <= abandoned_term;
     let leader = server.current_leader.filter(|_| !is_abandoned);
     let member = leader.and_then(|id| server.membership_config.get_node(&id));
     Leadership {

@@ -70,6 +70,7 @@ mod net;
 mod options;
 mod pulse;
 mod quarantine;
+mod quorum_wait;
 mod run_blocking;
 mod space;
 mod stall;

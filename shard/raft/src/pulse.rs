@@ -93,7 +93,7 @@ pub(crate) async fn beat(
         let beats = due >= heartbeats_at;
         each_group(&mut |group| {
             if beats {
-                group.review_stalls(&waits, turns.stall_limit);
+                group.review_stalls(&waits, &options);
             }
             let leads = group.leadership().here;
             let silence = group.last_contact.silence();

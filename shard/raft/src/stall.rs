@@ -1,4 +1,4 @@
-//! Stalls, and the rule by which a leader that cannot work steps aside (protocols.md §18).
+//! Disk-stall detection, other stalls, and the rule by which a leader that cannot work steps aside (protocols.md §18).
 //!
 //! A *stall* is the time for which a replica has been waiting for something that a leader needs. Each replica samples its
 //! longest stall with every heartbeat, and a follower reports the longest of its recent samples to the leader. The leader
@@ -20,7 +20,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::net::majorities;
-use crate::{Group, metrics};
+use crate::quorum_wait::QuorumWait;
+use crate::{Group, Options, metrics};
 
 /// A replica remembers a stall for one to two of these periods.
 const MEMORY: Duration = Duration::from_secs(5);
@@ -28,6 +29,10 @@ const MEMORY: Duration = Duration::from_secs(5);
 const MARGIN: u32 = 4;
 /// The part of an outage of the oracle that does not count. It covers an election, or the switch to a relay.
 const ORACLE_GRACE: Duration = Duration::from_secs(2);
+/// The interval at which openraft's core must respond to a request.
+const PING_INTERVAL: Duration = Duration::from_secs(4);
+/// A core that hangs for this long without waiting for storage needs a new process.
+const CORE_HANG_MAX: Duration = Duration::from_secs(60);
 
 /// What a replica is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,20 +41,31 @@ pub enum StallCause {
     Disk,
     /// The replica applies a committed entry.
     Apply,
+    /// openraft's core does not respond.
+    Core,
     /// No other node can connect to this node.
     Port,
     /// The node cannot reach the placement leader.
     Oracle,
-    /// No quorum responds to this leader.
+    /// A quorum responds late to this leader's heartbeats, or not at all.
     Quorum,
 }
 
 impl StallCause {
+    /// Whether the cause lies in the node, and not in the network or in other nodes.
+    pub fn is_local(self) -> bool {
+        matches!(
+            self,
+            StallCause::Disk | StallCause::Apply | StallCause::Core
+        )
+    }
+
     /// The name in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             StallCause::Disk => "disk",
             StallCause::Apply => "apply",
+            StallCause::Core => "core",
             StallCause::Port => "port",
             StallCause::Oracle => "oracle",
             StallCause::Quorum => "quorum",
@@ -95,13 +111,12 @@ pub(crate) struct NodeWaits {
 }
 
 impl NodeWaits {
-    fn longest(&self, group: u32) -> Option<Stall> {
-        let disk = stall(StallCause::Disk, self.disk.since());
+    fn network_stall(&self, group: u32) -> Option<Stall> {
         let port = stall(StallCause::Port, self.peers.unreachable_since());
         // Group 0 is the placement group, whose leader is the oracle.
         let oracle = self.oracle.since().filter(|_| group != 0);
         let oracle = stall(StallCause::Oracle, oracle.map(|since| since + ORACLE_GRACE));
-        disk.max(port).max(oracle)
+        port.max(oracle)
     }
 }
 
@@ -109,10 +124,10 @@ impl NodeWaits {
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
     samples: Mutex<StallSamples>,
-    quorum: WaitClock,
+    core: WaitClock,
     /// Whether the last sample has reached the limit.
     is_stalled: watch::Sender<bool>,
-    /// The last term in which this replica has stepped aside.
+    /// The last term in which this replica has stepped aside, or which it knows to have ended.
     pub(crate) abandoned_term: watch::Sender<u64>,
 }
 
@@ -125,11 +140,24 @@ struct StallSamples {
     period_start: Option<Instant>,
     /// The last sample that reached the limit, and its time.
     last: Option<(Stall, Instant)>,
+    pinged_at: Option<Instant>,
+    /// Set while the replica leads.
+    quorum: Option<QuorumWait>,
+    /// Whether no quorum has accepted a heartbeat within the limit.
+    lacks_quorum: bool,
+    /// The time for which only the core has been waited for. It counts samples, because a paused process has not hung.
+    core_hang: Duration,
 }
 
 impl Stalls {
     fn lock(&self) -> MutexGuard<'_, StallSamples> {
         self.samples.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Ends the replica's leadership of all terms up to this one. Returns whether that is news.
+    pub(crate) fn abandon(&self, term: u64) -> bool {
+        let raise = |last: &mut u64| std::mem::replace(last, term.max(*last)) < term;
+        self.abandoned_term.send_if_modified(raise)
     }
 
     /// Returns the longest recent stall.
@@ -162,14 +190,36 @@ impl Group {
         self.log.stalls.is_stalled.subscribe()
     }
 
-    /// Samples the replica's stalls, and makes a leader step aside if that is due.
-    pub(crate) fn review_stalls(&self, node: &NodeWaits, limit: Duration) {
+    /// Whether the replica is stalled.
+    pub fn is_stalled(&self) -> bool {
+        *self.log.stalls.is_stalled.borrow()
+    }
+
+    /// Whether the replica leads, and no quorum responds to it.
+    pub fn lacks_quorum(&self) -> bool {
+        self.log.stalls.lock().lacks_quorum
+    }
+
+    /// Whether openraft's core has hung for so long that only a new process can help.
+    pub(crate) fn is_core_lost(&self) -> bool {
+        self.log.stalls.lock().core_hang >= CORE_HANG_MAX
+    }
+
+    /// Samples the replica's stalls, and makes a leader step aside if that is due. Runs with every heartbeat.
+    pub(crate) fn review_stalls(&self, node: &NodeWaits, options: &Options) {
         let (stalls, leadership) = (&self.log.stalls, self.leadership());
-        stalls
-            .quorum
-            .set(leadership.here && !self.contact(limit).has_leader);
-        let quorum = stall(StallCause::Quorum, stalls.quorum.since());
-        let longest = node.longest(self.id()).max(self.apply_stall()).max(quorum);
+        let limit = options.contact_timeout();
+        let interval = Duration::from_millis(options.heartbeat_interval_ms);
+        let quorum = self.quorum_stall(leadership.here, options);
+        let (apply, core) = (self.apply_stall(), self.core_stall());
+        let storage = stall(StallCause::Disk, node.disk.since()).max(apply);
+        let core = core.filter(|_| storage.is_none_or(|it| it.lasted < limit));
+        let hang = core.map_or(Duration::ZERO, |_| stalls.lock().core_hang + interval);
+        stalls.lock().core_hang = hang;
+        let longest = storage
+            .max(core)
+            .max(node.network_stall(self.id()))
+            .max(quorum);
         let lasted = longest.map_or(Duration::ZERO, |stall| stall.lasted);
         stalls.lock().record(lasted);
         let is_stalled = lasted >= limit;
@@ -185,6 +235,40 @@ impl Group {
         {
             self.step_aside(leadership.term, successor, stall);
         }
+    }
+
+    /// Returns the wait for the core's response to a ping, and sends the next ping when it is due.
+    fn core_stall(&self) -> Option<Stall> {
+        let stalls = &self.log.stalls;
+        let (waiting, mut samples) = (stalls.core.since(), stalls.lock());
+        let pinged_at = samples.pinged_at.get_or_insert_with(Instant::now);
+        if waiting.is_none() && pinged_at.elapsed() >= PING_INTERVAL {
+            *pinged_at = Instant::now();
+            stalls.core.set(true);
+            let (raft, log) = (self.raft().clone(), self.log.clone());
+            tokio::spawn(async move {
+                // A core that has stopped is reported as such.
+                let _ = raft.with_raft_state(|_| ()).await;
+                log.stalls.core.set(false);
+            });
+        }
+        stall(StallCause::Core, waiting)
+    }
+
+    fn quorum_stall(&self, leads: bool, options: &Options) -> Option<Stall> {
+        let metrics = leads.then(|| self.raft().server_metrics());
+        let stored = metrics.map(|it| it.borrow_watched().membership_config.clone());
+        let mut samples = self.log.stalls.lock();
+        let Some(stored) = stored else {
+            (samples.quorum, samples.lacks_quorum) = (None, false);
+            return None;
+        };
+        let wait = samples.quorum.get_or_insert_with(QuorumWait::start);
+        let voters = (self.replica(), &stored.membership().get_joint_config()[..]);
+        let lasted = wait.sample(voters, |it| self.acked.heartbeat(it), options);
+        samples.lacks_quorum = wait.silence >= options.contact_timeout();
+        let cause = StallCause::Quorum;
+        Some(Stall { lasted, cause })
     }
 
     fn apply_stall(&self) -> Option<Stall> {
@@ -214,7 +298,7 @@ impl Group {
     }
 
     fn step_aside(&self, term: u64, successor: u64, stall: Stall) {
-        if self.log.stalls.abandoned_term.send_replace(term) == term {
+        if !self.log.stalls.abandon(term) {
             return;
         }
         let (cause, lasted_ms) = (stall.cause.name(), stall.lasted.as_millis() as u64);

@@ -5,20 +5,24 @@
 
 use std::io;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use caucus_engine::Error;
 use openraft::ConfigError;
 use openraft::errors::{Fatal, RaftError};
+use tokio::time::Instant;
 
 use crate::HostError;
 use crate::types::TypeConfig;
+
+/// The time for which a replica stays stopped after a panic, which limits the rate of restarts if the panic recurs.
+const RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// Whether one replica has stopped, and why.
 #[derive(Debug, Default)]
 pub(crate) struct Stop {
     cause: OnceLock<Cause>,
-    has_stopped: AtomicBool,
+    stopped_at: OnceLock<Instant>,
 }
 
 #[derive(Debug)]
@@ -43,7 +47,7 @@ impl Stop {
     /// Marks a contradicted replica as stopped at once, so that it takes no message while openraft shuts down.
     pub(crate) fn halt_contradicted(&self, cause: String) {
         self.cause.get_or_init(|| Cause::Contradicted(cause));
-        self.has_stopped.store(true, Ordering::Relaxed);
+        self.stopped_at.get_or_init(Instant::now);
     }
 
     pub(crate) fn is_contradicted(&self) -> bool {
@@ -64,13 +68,19 @@ impl Stop {
 
     /// Marks the replica as stopped. Returns the cause, unless the stop was requested.
     pub(crate) fn finish(&self) -> Option<String> {
-        self.has_stopped.store(true, Ordering::Relaxed);
+        self.stopped_at.get_or_init(Instant::now);
         self.cause()
             .filter(|_| self.storage() != Some(&Error::Closed))
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
-        self.has_stopped.load(Ordering::Relaxed)
+        self.stopped_at.get().is_some()
+    }
+
+    /// Whether the replica may start again after a panic, which leaves no cause.
+    pub(crate) fn is_due_after_panic(&self) -> bool {
+        let is_due = |at: &Instant| at.elapsed() >= RESTART_DELAY;
+        self.cause.get().is_none() && self.stopped_at.get().is_some_and(is_due)
     }
 
     /// Whether free disk space is all that the replica needs to run again.

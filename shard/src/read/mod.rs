@@ -448,7 +448,7 @@ impl Reads {
         let followed = Followed {
             events,
             position,
-            out_of_step: false,
+            ..Followed::default()
         };
         Ok((ReplyBody::Followed(followed), position))
     }

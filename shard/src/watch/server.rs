@@ -129,7 +129,7 @@ impl WatchServer {
             return;
         };
         // Complete the previous poll without events; this poll delivers them.
-        session.respond(Vec::new());
+        session.respond(&self.replica, Vec::new());
         session.turn = follow.turn;
         session.last_poll = now;
         session.adjust(&follow.remove, added);
@@ -141,7 +141,7 @@ impl WatchServer {
         session.waiting = Some(waiting);
         if follow.partial {
             // Do not advance until all interests have arrived.
-            return session.respond(Vec::new());
+            return session.respond(&self.replica, Vec::new());
         }
         self.serve(state, follow.watcher, now);
         self.mark_if_wanted(state);
@@ -160,7 +160,7 @@ impl WatchServer {
         let Some(session) = state.sessions.get_mut(&watcher) else {
             return;
         };
-        match session.serve(&self.replica.published, now) {
+        match session.serve(&self.replica, now) {
             Ok(()) => return,
             Err(Unserved::Older) => {}
             Err(Unserved::Moved) => return state.lose(watcher),
@@ -250,7 +250,7 @@ impl WatchServer {
                         session.at = position;
                         match events.is_empty() {
                             true => self.serve(state, watcher, Instant::now()),
-                            false => session.respond(events),
+                            false => session.respond(&self.replica, events),
                         }
                     }
                     Err(failure) => session.fail(failure),

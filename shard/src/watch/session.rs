@@ -12,6 +12,7 @@ use caucus_state::{ReplicaView, Scope};
 use tokio::time::Instant;
 
 use crate::caller::Caller;
+use crate::replica::LocalReplica;
 
 /// The size limit of the events in one response. A revision is never split.
 pub(super) const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -129,7 +130,8 @@ impl WatcherSession {
     }
 
     /// Completes the pending poll if there is something to report or its time has expired.
-    pub(super) fn serve(&mut self, published: &ReplicaView, now: Instant) -> Result<(), Unserved> {
+    pub(super) fn serve(&mut self, replica: &LocalReplica, now: Instant) -> Result<(), Unserved> {
+        let published = &replica.published;
         if self.reading.is_some() {
             return Ok(());
         }
@@ -146,7 +148,11 @@ impl WatcherSession {
         if events.is_empty() && !reached && now < until {
             return Ok(());
         }
-        self.respond(events);
+        match events.is_empty() && !reached && replica.group.lacks_quorum() {
+            // Another replica may lead by now.
+            true => self.fail(Failure::NotLeader { leader: None }),
+            false => self.respond(replica, events),
+        }
         Ok(())
     }
 
@@ -185,12 +191,14 @@ impl WatcherSession {
     }
 
     /// Completes the pending poll with these events.
-    pub(super) fn respond(&mut self, events: Vec<Event>) {
+    pub(super) fn respond(&mut self, replica: &LocalReplica, events: Vec<Event>) {
         if let Some(waiting) = self.waiting.take() {
             if !events.is_empty() && planted::fails(planted::WATCH_TELLING) {
                 return waiting.caller.fail(Failure::NotLeader { leader: None });
             }
+            let is_held = || replica.published.feed().is_holding() || replica.group.is_stalled();
             waiting.answer(Followed {
+                is_held: events.is_empty() && is_held(),
                 events,
                 position: self.at,
                 out_of_step: false,

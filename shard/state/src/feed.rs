@@ -100,6 +100,12 @@ impl Feed {
         self.lock().position
     }
 
+    /// Whether applied changes are waiting for the position.
+    pub fn is_holding(&self) -> bool {
+        let inner = self.lock();
+        !inner.held.is_empty() || inner.lost.is_some()
+    }
+
     /// Subscribes to increases of the position.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.position.subscribe()

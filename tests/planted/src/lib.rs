@@ -25,7 +25,9 @@ pub use armed::{at, fails, node_started};
 pub use bugs::*;
 pub use marks::Mark;
 pub use points::*;
-pub use selection::{Bug, any, enable_from_environment, is, plant, unless};
+pub use selection::{
+    Bug, any, are_applies_held, enable_from_environment, hold_applies, is, plant, unless,
+};
 
 /// Whether the hooks are compiled in.
 pub const COMPILED_IN: bool = cfg!(feature = "planted");

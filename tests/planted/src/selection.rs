@@ -1,6 +1,6 @@
 //! Selects the planted bug of a process.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use crate::bugs::DESCRIPTIONS;
 use crate::{ALL, COMPILED_IN, POINTS_VARIABLE, VARIABLE, armed};
@@ -9,6 +9,7 @@ use crate::{ALL, COMPILED_IN, POINTS_VARIABLE, VARIABLE, armed};
 const NONE: u8 = u8::MAX;
 /// The number of the planted bug.
 static PLANTED: AtomicU8 = AtomicU8::new(NONE);
+static ARE_APPLIES_HELD: AtomicBool = AtomicBool::new(false);
 
 /// A bug that can be planted. It is only a number, so that a program that cannot select a bug contains no names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +62,17 @@ pub fn unless<T>(bug: Bug, right: T, wrong: T) -> T {
 /// Replaces the planted bug of this process, or clears it with `None`.
 pub fn plant(bug: Option<Bug>) {
     PLANTED.store(bug.map_or(NONE, |bug| bug.0), Ordering::Relaxed);
+}
+
+/// Makes all replicas stop or continue applying their logs. The simulator sets this before the turn of each host.
+pub fn hold_applies(are_held: bool) {
+    ARE_APPLIES_HELD.store(are_held, Ordering::Relaxed);
+}
+
+/// Whether replicas must not apply their logs.
+#[inline(always)]
+pub fn are_applies_held() -> bool {
+    COMPILED_IN && ARE_APPLIES_HELD.load(Ordering::Relaxed)
 }
 
 /// Plants the bug that the environment selects, and lets a node arm the fail points that it lists.

@@ -79,6 +79,8 @@ pub(crate) enum SimFaultKind {
     HungDisk,
     /// A node's peer port drops all packets, while its own connections work.
     ClosedPort,
+    /// No replica of a node applies its log.
+    StuckApply,
 }
 
 impl SimFaultKind {
@@ -114,7 +116,7 @@ impl SimFaultKind {
     ];
 
     /// The faults that a basic plan lacks. One run in the given number has each of them.
-    pub(crate) const EXTENDED: [(SimFaultKind, u8); 12] = [
+    pub(crate) const EXTENDED: [(SimFaultKind, u8); 13] = [
         (SimFaultKind::Split, 2),
         (SimFaultKind::SetRule, 3),
         (SimFaultKind::BackUp, 3),
@@ -128,6 +130,7 @@ impl SimFaultKind {
         (SimFaultKind::RecoverGroup, 10),
         (SimFaultKind::HungDisk, 3),
         (SimFaultKind::ClosedPort, 3),
+        (SimFaultKind::StuckApply, 3),
     ];
 
     pub(crate) fn all() -> impl Iterator<Item = SimFaultKind> {
@@ -198,6 +201,7 @@ impl SimFaultKind {
             SimFaultKind::RecoverGroup => "recover-group",
             SimFaultKind::HungDisk => "hung-disk",
             SimFaultKind::ClosedPort => "closed-port",
+            SimFaultKind::StuckApply => "stuck-apply",
         }
     }
 }

@@ -97,6 +97,8 @@ pub(crate) struct Host {
     pub(crate) sync_max: u64,
     /// Whether no sync completes.
     pub(crate) is_disk_hung: bool,
+    /// Whether no replica applies its log.
+    pub(crate) is_apply_stuck: bool,
     sync_due: Option<u64>,
     random: fastrand::Rng,
     pub(crate) is_paused: bool,
@@ -138,6 +140,7 @@ impl Host {
             sync_min: 0,
             sync_max,
             is_disk_hung: false,
+            is_apply_stuck: false,
             sync_due: None,
             random: fastrand::Rng::with_seed(seed),
             is_paused: false,
@@ -320,6 +323,7 @@ impl Host {
             (EPOCH_MS + now).saturating_add_signed(self.wall_ahead),
             Ordering::Relaxed,
         );
+        caucus_planted::hold_applies(self.is_apply_stuck);
         let is_synced = !self.is_disk_hung && self.sync_due.is_some_and(|due| due <= now);
         let paused_ms = Duration::from_millis(std::mem::take(&mut self.paused_ms));
         let span = tracing::info_span!("host", id = self.id, now);
@@ -335,6 +339,7 @@ impl Host {
             tokio::time::sleep(local).await;
             self.wire.leave();
         });
+        caucus_planted::hold_applies(false);
         if is_synced {
             self.sync_due = None;
         }
@@ -389,5 +394,6 @@ fn hooks() -> NodeHooks {
         on_health: Arc::new(|_| ()),
         rejoin: None,
         backup_failure: Arc::new(|| None),
+        is_certificate_expired: Arc::new(|| false),
     }
 }

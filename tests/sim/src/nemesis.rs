@@ -237,6 +237,7 @@ impl Nemesis {
             Reset => world.wire.reset(host, random.usize(all)),
             SlowDisk => world.hosts[host].sync_max = random.u64(50..SLOW_MAX),
             HungDisk => world.hosts[host].is_disk_hung = true,
+            StuckApply => world.hosts[host].is_apply_stuck = true,
             ClosedPort => world.wire.set_port(host, false),
             FullDisk => fill_disk(world, host, random),
             FailedSync => fail_sync(world, host),
@@ -306,6 +307,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             Pause | Deposed => world.hosts[host].is_paused = false,
             SlowDisk => world.hosts[host].sync_max = world.plan.sync_max,
             HungDisk => world.hosts[host].is_disk_hung = false,
+            StuckApply => world.hosts[host].is_apply_stuck = false,
             ClosedPort => world.wire.set_port(host, true),
             NoMajority => {
                 world.hosts[host].sync_max = world.plan.sync_max;

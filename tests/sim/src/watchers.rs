@@ -153,7 +153,9 @@ fn take(scene: &Scene, watch: &mut SimWatchState, received: WatchUpdate) -> bool
             watch.through = revision;
             false
         }
-        WatchUpdate::Ended(End::Lagging { .. } | End::Refused(_) | End::Denied(_)) => false,
+        WatchUpdate::Ended(
+            End::Lagging { .. } | End::Stalled | End::Refused(_) | End::Denied(_),
+        ) => false,
     }
 }
 

@@ -37,6 +37,8 @@ pub(crate) const HEADER_BYTES: usize = LENGTH_BYTES + 1 + 8;
 pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 /// The retransmission timeout of a lost packet, in ms.
 const RESEND_MS: u64 = 200;
+/// The number of packets per thousand that a lossy host loses, including retransmitted ones.
+const HEAVY_LOSS: u64 = 200;
 /// The time after which a stream with unacknowledged data breaks, in ms.
 const SILENT_MAX_MS: u64 = 5000;
 /// The retry interval of an unanswered connection attempt, in ms.
@@ -118,6 +120,8 @@ pub(crate) struct Inner {
     cuts: BTreeSet<(HostId, HostId)>,
     /// The hosts that drop all packets for their peer port. Their own connections work.
     closed_ports: BTreeSet<HostId>,
+    /// The host whose links lose [`HEAVY_LOSS`] of their packets.
+    pub(crate) lossy_host: Option<HostId>,
     /// The extra delay of individual links, in ms.
     extra_delays: BTreeMap<(HostId, HostId), u64>,
     link_conditions: LinkConditions,
@@ -150,6 +154,7 @@ impl SimNetwork {
             machines: (0..hosts).map(|_| NetworkEndpoint::default()).collect(),
             cuts: BTreeSet::new(),
             closed_ports: BTreeSet::new(),
+            lossy_host: None,
             extra_delays: BTreeMap::new(),
             link_conditions,
             pipes: BTreeMap::new(),
@@ -326,8 +331,12 @@ impl Inner {
 
     /// Returns the arrival time of a segment sent now, which is never before that of an earlier segment on the pipe.
     fn due(&mut self, name: u64) -> u64 {
-        let at = self.local_now() + self.delay();
+        let (mut at, mut backoff) = (self.local_now() + self.delay(), RESEND_MS);
         let pipe = self.pipes.get_mut(&name).expect("the pipe exists");
+        let is_lossy = [Some(pipe.from), Some(pipe.to)].contains(&self.lossy_host);
+        while is_lossy && backoff < SILENT_MAX_MS / 4 && self.random.u64(..1000) < HEAVY_LOSS {
+            (at, backoff) = (at + backoff, 2 * backoff);
+        }
         let detour = self.extra_delays.get(&(pipe.from, pipe.to)).copied();
         pipe.last_due = pipe.last_due.max(at + detour.unwrap_or(0));
         pipe.last_due

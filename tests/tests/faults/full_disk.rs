@@ -199,6 +199,39 @@ fn put_all(client: &mut Client, numbers: std::ops::Range<u64>) {
 }
 
 #[test]
+fn a_defragmentation_needs_no_room_for_a_second_copy() {
+    const BLOCKS: u64 = 480;
+    let options = Options::nodes(1).set("storage.free_space_reserve_bytes=16777216");
+    let mut cluster = DevCluster::prepare(options);
+    if let Err(error) = cluster.mount_disks(&[1], "120m") {
+        return report_skip(&format!("cannot mount a small disk: {error}"));
+    }
+    cluster.up();
+    let mut client = cluster.client(1);
+    put_all(&mut client, 0..BLOCKS);
+    // Every blob file gets garbage, but too little for the background work.
+    for number in (0..BLOCKS).step_by(8) {
+        client.delete(&kv::path(&filler(number))).done();
+    }
+    let revision = kv::put(&mut client, "/last", &json!(1))["revision"].clone();
+    let compaction = json!({"revision": revision, "physical": true});
+    client.post("/v3/kv/compaction", &compaction).done();
+    // The live values take 26 MiB.
+    assert!(leave_free(&cluster, 1, 22 << 20));
+    client.post("/v3/maintenance/defragment", &json!({})).done();
+    assert_eq!(
+        metric(&cluster, 1, "caucus_raft_stopped_replicas"),
+        Some(0.0)
+    );
+    assert_eq!(
+        kv::get(&mut client, &filler(1)).map(|it| it["value"].clone()),
+        Some(block(1))
+    );
+    let log = cluster.log_output(1);
+    assert!(!log.contains("No space left"), "{log}");
+}
+
+#[test]
 fn writes_succeed_with_one_full_disk_of_three() {
     const MIB: u64 = 1 << 20;
     let mut cluster = DevCluster::prepare(Options::nodes(3).set("cluster.groups=2"));

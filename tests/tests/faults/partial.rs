@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use caucus_tests::json::assert_fields;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::process::run_at;
 use caucus_tests::servers::Servers;
 use caucus_tests::strace::{Strace, Sync};
+use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{kv, report_skip};
 use serde_json::json;
@@ -16,16 +18,7 @@ const DIRECTORIES: usize = 24;
 /// Starts three nodes. Node 1 runs the oracle, and node 3 leads all data groups.
 fn start() -> Servers {
     let servers = Servers::start(3, "[balance]\nauto = false");
-    let groups = servers.client(1).get("/v1/groups").json();
-    for group in 0..=groups.as_array().expect("groups").len() {
-        let command = format!(
-            "group transfer-leader {group} --to {}",
-            if group == 0 { 1 } else { 3 }
-        );
-        wait_until(&command, LIMIT, || {
-            run_at(&servers.endpoints(), &command).code == Some(0)
-        });
-    }
+    servers.lead(1, 3);
     servers
 }
 
@@ -83,4 +76,43 @@ fn a_leader_whose_disk_hangs_steps_aside() {
     drop(strace);
     await_status(&servers, "healthy", "");
     await_writes(&servers, 3);
+}
+
+#[test]
+fn an_isolated_node_is_not_ready_and_ends_the_watches_that_require_a_leader() {
+    let servers = start();
+    let open = |query| NdjsonMessages::open(&servers.address(2), &format!("/v1/watch?{query}"));
+    let (mut strict, mut patient) = (
+        open("prefix=/watched/&require_leader"),
+        open("prefix=/watched/"),
+    );
+    servers.wires().cut(&[(1, 2), (2, 1), (2, 3), (3, 2)]);
+    let is_end = |message: &serde_json::Value| message["event"] == "end";
+    let end = std::iter::repeat_with(|| strict.expect_next()).find(is_end);
+    let expected = json!({"code": "unavailable", "retryable": true});
+    assert_fields(&end.expect("the iterator is endless"), &expected);
+    let mut client = servers.client(2);
+    assert!(Scrape::of(&mut client).sum("caucus_router_stalled_watch_groups", &[]) > 0.0);
+    wait_until("the node to be unready", LIMIT, || {
+        client.get("/readyz").status == 503
+    });
+    assert_eq!(servers.client(1).get("/readyz").status, 200);
+
+    kv::put(&mut servers.client(1), "/watched/a/key", &json!(1));
+    servers.wires().heal();
+    let mut messages = std::iter::repeat_with(|| patient.expect_next());
+    assert!(messages.any(|it| it.to_string().contains("/watched/a/key")));
+    wait_until("the node to be ready", LIMIT, || {
+        client.get("/readyz").status == 200
+    });
+}
+
+#[test]
+fn users_can_change_right_after_a_node_has_died() {
+    let mut servers = start();
+    servers.kill(2);
+    let endpoint = format!("http://{}", servers.address(1));
+    run_at(&endpoint, "user set ann --new-password secret").succeeds();
+    let log = servers.log_output(1);
+    assert!(!log.contains("to acknowledge a change"), "{log}");
 }

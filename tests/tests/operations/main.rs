@@ -10,6 +10,7 @@ mod leader_zone;
 mod membership;
 mod metrics;
 mod monitoring;
+mod redundancy;
 mod restart;
 mod routes;
 mod splits;

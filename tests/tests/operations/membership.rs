@@ -66,19 +66,7 @@ fn replicas_move_and_nodes_are_removed_under_load() {
     at(&cluster, &other).fails(1, &["replica_exists"]);
     load.await_progress(20, LIMIT);
 
-    at(&cluster, "node remove 5").fails(1, &["node_in_use", "drain it first"]);
-    at(&cluster, "node drain 5 --wait").succeeds();
-    let drained = shown(&cluster, "node show 5");
-    assert_eq!(
-        (&drained["replicas"], &drained["state"]),
-        (&json!(0), &json!("draining"))
-    );
-    at(&cluster, "node remove 5").succeeds();
-    at(&cluster, "node remove 5").succeeds();
-    cluster.kill(5);
-    let again = cluster.try_revive(5);
-    assert_eq!(again.wait(LIMIT), Some(2), "{}", again.stderr());
-    assert!(again.stderr().contains("was removed"), "{}", again.stderr());
+    a_removed_node_exits_and_cannot_return(&mut cluster);
 
     for (change, state) in [("drain", "draining"), ("add", "up")] {
         at(&cluster, &format!("node {change} 4")).succeeds();
@@ -106,6 +94,25 @@ fn replicas_move_and_nodes_are_removed_under_load() {
     wait_until("a healthy cluster", LIMIT, || {
         at(&cluster, "cluster status").code == Some(0)
     });
+}
+
+fn a_removed_node_exits_and_cannot_return(cluster: &mut DevCluster) {
+    at(cluster, "node remove 5").fails(1, &["node_in_use", "drain it first"]);
+    at(cluster, "node drain 5 --wait").succeeds();
+    let drained = shown(cluster, "node show 5");
+    assert_eq!(
+        (&drained["replicas"], &drained["state"]),
+        (&json!(0), &json!("draining"))
+    );
+    at(cluster, "node remove 5").succeeds();
+    wait_until("the removed node to exit with its reason", LIMIT, || {
+        let reason = "node 5 ended: the cluster refuses this node: it was removed";
+        cluster.dev().stderr().contains(reason)
+    });
+    at(cluster, "node remove 5").succeeds();
+    let again = cluster.try_revive(5);
+    assert_eq!(again.wait(LIMIT), Some(2), "{}", again.stderr());
+    assert!(again.stderr().contains("was removed"), "{}", again.stderr());
 }
 
 #[test]

@@ -1,14 +1,15 @@
 //! Node startup, startup errors and shutdown.
 
 use std::ffi::OsStr;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use caucus_tests::process::{ChildProcess, command, feed, finish, is_alive, run};
-use caucus_tests::wait::wait_until;
+use caucus_tests::http::Client;
+use caucus_tests::process::{ChildProcess, command, feed, finish, is_alive, run, wrapped_command};
+use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, kv, ports};
 use rustix::process::Signal;
 use serde_json::json;
@@ -277,6 +278,32 @@ fn data_directory_in_use_is_rejected() {
         &format!("listen.peer={peer}"),
     ]);
     refused.fails(2, &["in use by another process"]);
+}
+
+#[test]
+fn clients_cannot_exhaust_a_low_open_file_limit() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let port = ports::free_base(1);
+    let config = write_config(dir.path(), port, "");
+    let limit = ["prlimit", "--nofile=400"].map(str::to_owned);
+    let server = wrapped_command(&limit, &["server", "--config", &config]);
+    let server = ChildProcess::start_nodes(server, dir.path(), "node");
+    let address = format!("127.0.0.1:{port}");
+    let mut client = Client::new(&address);
+    wait_until("the node to be ready", LIMIT, || {
+        let readiness = client.request("GET", "/readyz", &[], b"");
+        readiness.is_ok_and(|response| response.status == 200)
+    });
+    // The connections beyond the limit fill the backlog, and then time out.
+    let target = address.parse().expect("an address");
+    let connect = |_| TcpStream::connect_timeout(&target, Duration::from_secs(1)).ok();
+    let _idle: Vec<TcpStream> = (0..500).map_while(connect).collect();
+    // A defragmentation makes the storage open new files.
+    kv::put(&mut client, "/key", &json!(1));
+    client.post("/v3/maintenance/defragment", &json!({})).done();
+    let log = server.stderr();
+    assert!(log.contains("accepts fewer clients"), "{log}");
+    assert!(!log.contains("Too many open files"), "{log}");
 }
 
 #[test]

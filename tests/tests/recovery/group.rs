@@ -41,7 +41,7 @@ fn groups_and_the_placement_group_continue_after_two_of_five_nodes_are_lost() {
         .assert_stderr(2, &["Group 0 continues from node 3", "--yes"]);
     let mut runbook = Runbook::section("Group without a quorum");
     let status = runbook.run_next(&site);
-    assert!(status.stdout.contains("caucus group recover"), "{status:?}");
+    assert!(status.stdout.contains("recovery runbook"), "{status:?}");
     let plan = runbook.run_next(&site).succeeds();
     assert!(plan.contains("to be fenced permanently: 1, 2"), "{plan}");
     runbook.replace("/backups/caucus", &backups);

@@ -3,14 +3,16 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use serde_json::Value;
+use hyper::Method;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, get, table};
 use crate::client_args::ClientArgs;
+use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes};
-use crate::terminal::progress;
+use crate::terminal::{items, plain, progress};
 
 /// Options that repeat a check until it passes.
 #[derive(Debug, clap::Args)]
@@ -24,11 +26,11 @@ pub struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Polls `path`, and returns the first response that passes, or the last one when the wait ends.
-    async fn poll(
+    /// Repeats a request, and returns the first response that passes, or the last one when the wait ends.
+    pub(super) async fn poll(
         &self,
         target: &ClientArgs,
-        path: &str,
+        request: &Ask,
         passes: impl Fn(&Value) -> bool,
     ) -> Result<Value, Fatal> {
         let endpoints = target.cluster.connect()?;
@@ -40,7 +42,7 @@ impl WaitArgs {
             .wait
             .then(|| progress::spinner("waiting for the check to pass"));
         loop {
-            let response = endpoints.send_for_json(&get(path.to_owned())).await;
+            let response = endpoints.send_for_json(request).await;
             let may_change = match &response {
                 Ok(response) => !passes(response),
                 Err(error) => error.is_retryable(),
@@ -56,12 +58,20 @@ impl WaitArgs {
 /// Runs `caucus cluster status`.
 pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), Fatal> {
     let is_healthy = |cluster: &Value| cluster["status"] == "healthy";
-    let cluster = wait.poll(target, "/v1/cluster", is_healthy).await?;
+    let cluster = wait
+        .poll(target, &get("/v1/cluster".to_owned()), is_healthy)
+        .await?;
     match target.output {
         form if form.is_terminal_view() => form.print(&cluster)?,
-        OutputFormat::Table => print_bytes(table::status_text(&cluster).as_bytes())?,
+        OutputFormat::Table => {
+            print_bytes(table::status_text(&cluster).as_bytes())?;
+            // Scripts rely on the lines of the standard output.
+            for warning in items(&cluster["warnings"]) {
+                eprintln!("warning: {}", plain(&warning["problem"]));
+            }
+        }
         form @ (OutputFormat::Json | OutputFormat::Yaml) => {
-            let fields = ["status", "problems", "epoch"];
+            let fields = ["status", "problems", "warnings", "tolerates", "epoch"];
             let fields = fields.map(|name| (name.to_owned(), cluster[name].clone()));
             form.print(&Value::from_iter(fields))?;
         }
@@ -72,12 +82,19 @@ pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), F
 /// Runs `caucus node safe-to-stop`.
 pub(super) async fn safe_to_stop(
     node: u32,
+    reserve: Option<u32>,
     target: &ClientArgs,
     wait: &WaitArgs,
 ) -> Result<(), Fatal> {
     let is_safe = |verdict: &Value| verdict["safe"] == true;
     let path = format!("/v1/nodes/{node}/safe-to-stop");
-    let verdict = wait.poll(target, &path, is_safe).await?;
+    let request = match reserve {
+        None => get(path),
+        Some(seconds) => Ask::new(Method::POST, path)
+            .body(json!({ "seconds": seconds }).to_string())
+            .repeatable(),
+    };
+    let verdict = wait.poll(target, &request, is_safe).await?;
     match target.output {
         form if form.is_terminal_view() => form.print(&verdict)?,
         OutputFormat::Table => {

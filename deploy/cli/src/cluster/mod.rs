@@ -38,11 +38,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The action: `status` reports problems with advice, and exits with 1 if there are any; `upgrade` finalizes a
-    /// rolling upgrade.
+    /// rolling upgrade; `replication` changes the replication factor.
     #[arg(value_enum, value_name = "ACTION")]
     what: Option<Show>,
 
-    /// The wait options of `status`.
+    /// For `replication`: the number of replicas of each group.
+    #[arg(required_if_eq("what", "replication"))]
+    factor: Option<u32>,
+
+    /// The wait options of `status` and `replication`.
     #[command(flatten)]
     wait: WaitArgs,
 
@@ -58,6 +62,8 @@ pub enum Show {
     Status,
     /// Raise the format level to the highest that all nodes support. No node can be downgraded afterwards.
     Upgrade,
+    /// Change the replication factor. The groups add or remove replicas in the background.
+    Replication,
 }
 
 /// `caucus node`.
@@ -77,6 +83,9 @@ pub enum NodeCommand {
     SafeToStop {
         /// The node ID.
         node: u32,
+        /// If the check passes, make it fail for all other nodes until this one has restarted, or for at most this long.
+        #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "60")]
+        reserve: Option<u32>,
         /// The options for waiting.
         #[command(flatten)]
         wait: WaitArgs,
@@ -227,17 +236,42 @@ pub struct ReplicaArgs {
 
 /// Runs `caucus cluster`.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
-    match args.what {
-        Some(Show::Status) => health::status(&args.target, &args.wait).await,
-        _ if args.wait.wait => Err(Fatal {
-            code: 2,
-            message: "--wait applies only to `caucus cluster status`".to_owned(),
-        }),
-        Some(Show::Upgrade) => {
+    let usage = |message: &str| Fatal {
+        code: 2,
+        message: message.to_owned(),
+    };
+    match (args.what, args.factor) {
+        (Some(Show::Replication), Some(factor)) => set_replication(&args, factor).await,
+        (_, Some(_)) | (Some(Show::Replication), None) => {
+            Err(usage("only `caucus cluster replication` takes a factor"))
+        }
+        (Some(Show::Status), None) => health::status(&args.target, &args.wait).await,
+        _ if args.wait.wait => Err(usage(
+            "--wait applies only to `caucus cluster status` and `caucus cluster replication`",
+        )),
+        (Some(Show::Upgrade), None) => {
             let request = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
             print_response(&args.target, &request.repeatable()).await
         }
-        None => print_nodes(args.target, "/v1/cluster".to_owned()).await,
+        (None, None) => print_nodes(args.target, "/v1/cluster".to_owned()).await,
+    }
+}
+
+async fn set_replication(args: &Args, factor: u32) -> Result<(), Fatal> {
+    let request = Ask::new(Method::POST, "/v1/cluster/replication".to_owned());
+    let request = request.body(json!({ "factor": factor }).to_string());
+    print_response(&args.target, &request.repeatable()).await?;
+    if !args.wait.wait {
+        return Ok(());
+    }
+    let is_done = |it: &Value| it["replication"] == json!({ "factor": factor, "resizing": [] });
+    let request = get("/v1/cluster".to_owned());
+    let cluster = args.wait.poll(&args.target, &request, is_done).await?;
+    match is_done(&cluster) {
+        true => Ok(()),
+        false => Err(Fatal::failed(
+            "groups are still changing their replicas: `caucus rebalance explain` shows why",
+        )),
     }
 }
 
@@ -248,9 +282,12 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
         NodeCommand::Show { node, target } => {
             print_nodes(target, format!("/v1/nodes/{node}")).await
         }
-        NodeCommand::SafeToStop { node, wait, target } => {
-            health::safe_to_stop(node, &target, &wait).await
-        }
+        NodeCommand::SafeToStop {
+            node,
+            reserve,
+            wait,
+            target,
+        } => health::safe_to_stop(node, reserve, &target, &wait).await,
         NodeCommand::Drain { change, wait } => {
             change.make(Method::POST, "/drain").await?;
             match wait {

@@ -58,6 +58,10 @@ fn shorten_cluster(cluster: &mut Value) {
     let placement = cluster.pointer("/placement/replicas").map(places);
     if let Some(placement) = placement {
         cluster["placement"] = placement;
+        // Further lines and tables would confuse scripts.
+        if let Some(fields) = cluster.as_object_mut() {
+            fields.retain(|name, _| !["warnings", "tolerates", "replication"].contains(&&**name));
+        }
     }
     list(cluster, "groups").for_each(shorten_item);
     list(cluster, "nodes").for_each(shorten_item);

@@ -84,6 +84,10 @@ const GROUPS: &[Column] = &[
 fn cluster(v: &mut CommandView<'_>) {
     match v.argument("what").as_str() {
         "upgrade" => v.say("The cluster is at format level {level}."),
+        "replication" => v.started(
+            "The replication factor is now {$factor}.",
+            "`caucus group list` shows the replicas of each group.",
+        ),
         "status" => health::status(v),
         _ => {
             health::status(v);
@@ -92,6 +96,7 @@ fn cluster(v: &mut CommandView<'_>) {
                 ("Cluster ID", "cluster_id", Name),
                 ("Format level", "level", Name),
                 ("Epoch", "epoch", Name),
+                ("Replication factor", "replication.factor", Name),
                 ("Placement nodes", "placement.replicas", With(replica_nodes)),
             ]);
             v.section("Nodes", "nodes", NODES);

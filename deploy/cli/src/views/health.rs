@@ -18,7 +18,16 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
 pub(super) fn status(v: &mut CommandView<'_>) {
     let tone = Tone::of_status(&plain(&v.response["status"]));
     v.say_as(tone, "The cluster is {status}.");
-    for problem in v.rows("problems") {
+    match &v.response["tolerates"] {
+        Value::Null => {}
+        it if it["zones"].is_null() => {
+            v.hint("It tolerates the failure of {tolerates.nodes node}.")
+        }
+        _ => {
+            v.hint("It tolerates the failure of {tolerates.nodes node} or {tolerates.zones zone}.")
+        }
+    }
+    for problem in v.rows("problems").iter().chain(v.rows("warnings")) {
         v.screen.gap();
         bullet(v, &problem["problem"]);
         remedy(v, 2, &problem["advice"]);
@@ -41,6 +50,9 @@ fn safe_to_stop(v: &mut CommandView<'_>) {
     match v.response["safe"] == true {
         true => v.say_as(Tone::Good, "Node {$node} is safe to stop."),
         false => v.say_as(Tone::Bad, "Node {$node} is not safe to stop."),
+    }
+    if v.response["safe"] == true && v.has("reserve") {
+        v.hint("No other node passes the check until this one has restarted, or for {$reserve} s.");
     }
     for reason in v.rows("reasons") {
         bullet(v, reason);

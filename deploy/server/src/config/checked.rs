@@ -17,6 +17,11 @@ impl ValidatedConfig {
         ValidatedConfig(config)
     }
 
+    /// Lowers the connection limits to what an open file limit allows.
+    pub(crate) fn fit_connections(&mut self, files: u64) {
+        self.0.fit_connections(files);
+    }
+
     /// Returns the configured node ID, or `None` if the cluster assigns it.
     pub(crate) fn node_id(&self) -> Option<NonZeroU32> {
         NonZeroU32::new(self.node.id)

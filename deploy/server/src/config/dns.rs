@@ -12,7 +12,7 @@ pub(crate) struct Dns {
     domain: String,
     ttl_seconds: u32,
     role: String,
-    connections_max: usize,
+    pub(super) connections_max: usize,
     instances_max: usize,
 }
 

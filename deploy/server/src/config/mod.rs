@@ -12,6 +12,7 @@
 //! Invariant: an unknown field from any source causes an error that names the field.
 
 mod checked;
+mod descriptors;
 mod dns;
 mod load;
 mod memory;

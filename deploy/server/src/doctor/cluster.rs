@@ -31,6 +31,7 @@ pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Fi
         }
     };
     let mut found = health(&seen);
+    found.extend(warnings(&seen));
     found.push(level(&seen));
     if let Ok(auth) = get(&endpoints, "/v1/auth").await {
         found.push(users(&seen, &auth));
@@ -80,6 +81,14 @@ fn health(seen: &Value) -> Vec<Finding> {
     let (nodes, groups) = (count("nodes"), count("groups"));
     let why = format!("healthy, as reported by its {nodes} nodes; {groups} groups");
     vec![Finding::ok("cluster", why)]
+}
+
+fn warnings(seen: &Value) -> impl Iterator<Item = Finding> {
+    let warnings = seen["warnings"].as_array().into_iter().flatten();
+    warnings.map(|warning| {
+        let text = |name: &str| warning[name].as_str().unwrap_or_default();
+        Finding::warning("cluster", text("problem"), text("advice"))
+    })
 }
 
 /// Checks whether the cluster uses the highest format level that all of its nodes support.

@@ -16,7 +16,6 @@ use super::finding::{Finding, Severity};
 use super::samples::Samples;
 use super::watchdog::room;
 use crate::config::Config;
-use crate::server::OTHER_FILES;
 
 const DISK: &str = "disk here";
 const SPACE: &str = "disk space here";
@@ -117,11 +116,13 @@ impl LocalMachine {
             Some(limit) => limit,
             None => getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
         };
-        let wanted = self.config.http.connections_max as u64 + OTHER_FILES;
+        let wanted = self.config.files_wanted();
         match limit < wanted {
             true => Finding::warning(
                 FILES,
-                format!("the limit is {limit}, but http.connections_max may need {wanted}"),
+                format!(
+                    "the limit is {limit}, so the node accepts fewer clients than configured: the connection limits need {wanted}"
+                ),
                 "raise the limit (LimitNOFILE= in systemd, or `ulimit -Hn`), or lower http.connections_max",
             ),
             false => Finding::ok(FILES, format!("the limit is {limit}")),

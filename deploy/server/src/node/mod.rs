@@ -160,8 +160,8 @@ pub(crate) async fn run(
         cluster_id: data_dir.cluster_id().map(Into::into),
         storage_id: data_dir.storage_id().into(),
         net: peer_tls::net(&config.tls, peer_net(&config))?,
+        hooks: hooks(&schedule, rejoiner.hook(&engine), &peer_acceptor, commit),
         listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
-        hooks: hooks(schedule.as_ref(), rejoiner.hook(&engine), commit),
         shutdown: shutdown.clone(),
     })
     .await?;
@@ -312,7 +312,7 @@ async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &Cancella
 }
 
 /// Stops the node if its storage fails. The process cannot recover from that, so its supervisor must restart it. The
-/// task returns the cause, or `None` if the node stopped for another reason. A fenced node is stopped too.
+/// task returns the cause, or `None` if the node stopped for another reason. A fenced or removed node is stopped too.
 fn watch_for_failure(
     node: &RunningNode,
     engine: Arc<dyn Engine>,
@@ -498,11 +498,14 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
 }
 
 fn hooks(
-    schedule: Option<&BackupSchedule>,
+    schedule: &Option<BackupSchedule>,
     rejoin: Arc<dyn AutoRejoin>,
+    peer_acceptor: &Option<Arc<Acceptor>>,
     commit: &'static str,
 ) -> NodeHooks {
-    let failure = schedule.map(BackupSchedule::failure);
+    let failure = schedule.as_ref().map(BackupSchedule::failure);
+    let acceptor = peer_acceptor.clone();
+    let is_expired = |it: &Acceptor| it.expires_at() < (unix_ms() / 1000) as i64;
     NodeHooks {
         commit,
         random: Arc::new(fill_random),
@@ -510,6 +513,7 @@ fn hooks(
         on_health: Arc::new(telemetry::health::record),
         rejoin: Some(rejoin),
         backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
+        is_certificate_expired: Arc::new(move || acceptor.as_deref().is_some_and(is_expired)),
     }
 }
 

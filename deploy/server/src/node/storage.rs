@@ -62,9 +62,9 @@ fn check_store_exists(data_dir: &DataDir) -> Result<(), caucus_engine::Error> {
 /// Returns the maximum number of open data files: the descriptors that clients, peers and other uses do not need.
 fn files_max(config: &ValidatedConfig) -> i32 {
     let all = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let spare = all.saturating_sub(config.http.connections_max as u64 + OTHER_FILES);
-    let least = rocks::Options::default().open_files_max;
-    i32::try_from(spare).unwrap_or(i32::MAX).max(least)
+    let spare = all.saturating_sub(config.connections_max() + OTHER_FILES);
+    let least = (rocks::Options::default().open_files_max as u64).min(all / 2);
+    i32::try_from(spare.max(least)).unwrap_or(i32::MAX)
 }
 
 /// Returns the path of the sync marks file. The memory engine has none.

@@ -32,6 +32,23 @@ pub struct PendingChanges {
     pub next_replica: ReplicaId,
     /// Like `next_replica`, for groups.
     pub next_group: GroupId,
+    /// Set only in a map, from format level 12 on: the replication factor.
+    pub replication: Option<u32>,
+    /// The groups that have not yet followed the last change of the replication factor.
+    pub resizing: BTreeSet<GroupId>,
+    /// The node that may stop now. No other node may meanwhile.
+    pub stop: Option<StopReservation>,
+}
+
+/// The exclusive permission of a node to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StopReservation {
+    /// The change number, which tells a renewal from the earlier reservation.
+    pub number: u64,
+    /// The node.
+    pub node: NodeId,
+    /// The time after which the placement leader ends the reservation.
+    pub seconds: u32,
 }
 
 impl PendingChanges {
@@ -120,6 +137,9 @@ impl Default for PendingChanges {
             rules: NextRules::default(),
             next_replica: ReplicaId(0),
             next_group: GroupId(0),
+            replication: None,
+            resizing: BTreeSet::new(),
+            stop: None,
         }
     }
 }

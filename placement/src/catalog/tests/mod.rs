@@ -8,6 +8,7 @@ mod privileges;
 mod random;
 mod rebuilds;
 mod recovery;
+mod redundancy;
 mod replicas;
 mod restores;
 mod splits;

@@ -1,7 +1,7 @@
 //! The encoding of commands.
 
 use caucus_accounts::ChangeEnvelope;
-use caucus_api::placement::TimeMark;
+use caucus_api::placement::{ReserveStop, TimeMark};
 use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
 
@@ -18,7 +18,7 @@ use super::{ClusterSettings, DecodeError, all, storage};
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 60, 65"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 50, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -79,6 +79,12 @@ enum Verb {
     /// The group's id.
     #[prost(uint32, tag = "28")]
     ScaleDown(u32),
+    #[prost(uint32, tag = "29")]
+    SetReplication(u32),
+    #[prost(message, tag = "30")]
+    ReserveStop(ReserveStop),
+    #[prost(uint64, tag = "31")]
+    ReleaseStop(u64),
     #[prost(message, tag = "50")]
     Recover(caucus_api::recovery::CatalogRecovery),
 }
@@ -263,15 +269,7 @@ impl Command {
             Command::ChangeAccounts(change) => Verb::ChangeAccounts(ChangeEnvelope {
                 change: Some(change.clone()),
             }),
-            Command::StepMove(number, step) => Verb::StepMove(MoveStepArgs {
-                number: *number,
-                step: match step {
-                    MoveStep::Flip => 1,
-                    MoveStep::Abort => 2,
-                    MoveStep::End => 3,
-                    MoveStep::Again => 4,
-                },
-            }),
+            Command::StepMove(number, step) => Verb::StepMove(step_of_move(*number, *step)),
             Command::StepRules(version, step) => Verb::StepRules(step_of_rules(*version, step)),
             Command::EmptyGroup(group, is_emptied) => Verb::EmptyGroup(Empty {
                 group: group.0,
@@ -285,6 +283,12 @@ impl Command {
                 epoch: epoch.0,
             }),
             Command::ChangeNode(node, change) => Verb::ChangeNode(leave(*node, *change)),
+            Command::SetReplication(factor) => Verb::SetReplication(*factor),
+            Command::ReserveStop(node, seconds) => Verb::ReserveStop(ReserveStop {
+                node: node.0,
+                seconds: *seconds,
+            }),
+            Command::ReleaseStop(number) => Verb::ReleaseStop(*number),
         };
         CommandEnvelope { verb: Some(verb) }.encode_to_vec()
     }
@@ -330,16 +334,7 @@ impl Command {
             Verb::ChangeAccounts(ChangeEnvelope { change }) => {
                 Command::ChangeAccounts(change.ok_or(DecodeError::Missing("the accounts change"))?)
             }
-            Verb::StepMove(MoveStepArgs { number, step }) => {
-                let step = match step {
-                    1 => MoveStep::Flip,
-                    2 => MoveStep::Abort,
-                    3 => MoveStep::End,
-                    4 => MoveStep::Again,
-                    _ => return Err(DecodeError::Missing("the move step")),
-                };
-                Command::StepMove(number, step)
-            }
+            Verb::StepMove(encoded) => decode_move_step(&encoded)?,
             Verb::StepRules(encoded) => decode_rules_step(encoded),
             Verb::EmptyGroup(Empty { group, is_emptied }) => {
                 Command::EmptyGroup(GroupId(group), is_emptied)
@@ -353,6 +348,9 @@ impl Command {
                 epoch: Epoch(epoch),
             }),
             Verb::ChangeNode(leave) => decode_leave(&leave)?,
+            Verb::SetReplication(factor) => Command::SetReplication(factor),
+            Verb::ReserveStop(stop) => Command::ReserveStop(NodeId(stop.node), stop.seconds),
+            Verb::ReleaseStop(number) => Command::ReleaseStop(number),
         })
     }
 }
@@ -387,6 +385,27 @@ fn decode_leave(leave: &Leave) -> Result<Command, DecodeError> {
         _ => return Err(DecodeError::Missing("the node change")),
     };
     Ok(Command::ChangeNode(NodeId(leave.node), change))
+}
+
+fn step_of_move(number: u64, step: MoveStep) -> MoveStepArgs {
+    let step = match step {
+        MoveStep::Flip => 1,
+        MoveStep::Abort => 2,
+        MoveStep::End => 3,
+        MoveStep::Again => 4,
+    };
+    MoveStepArgs { number, step }
+}
+
+fn decode_move_step(encoded: &MoveStepArgs) -> Result<Command, DecodeError> {
+    let step = match encoded.step {
+        1 => MoveStep::Flip,
+        2 => MoveStep::Abort,
+        3 => MoveStep::End,
+        4 => MoveStep::Again,
+        _ => return Err(DecodeError::Missing("the move step")),
+    };
+    Ok(Command::StepMove(encoded.number, step))
 }
 
 fn decode_rules_step(encoded: StepOfRules) -> Command {

@@ -63,6 +63,10 @@ struct State {
     splits: Option<wire::WireSplits>,
     #[prost(message, optional, tag = "25")]
     group_ratio: Option<StoredRatio>,
+    #[prost(uint32, repeated, packed = "true", tag = "26")]
+    resizing: Vec<u32>,
+    #[prost(message, optional, tag = "27")]
+    stop: Option<wire::WireStop>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -133,6 +137,8 @@ impl From<&CatalogCluster> for State {
             moves: wire::moves(&cluster.pending),
             emptying: wire::emptying(&cluster.pending),
             is_paused: cluster.pending.is_paused,
+            resizing: cluster.pending.resizing.iter().map(|id| id.0).collect(),
+            stop: cluster.pending.stop.map(Into::into),
             planned: wire::planned(&cluster.pending.planned),
             splits: wire::splits(&cluster.splits),
             group_ratio: cluster
@@ -175,6 +181,8 @@ impl TryFrom<State> for CatalogCluster {
                 planned: wire::decode_planned(state.planned)?,
                 emptying: state.emptying.into_iter().map(GroupId).collect(),
                 is_paused: state.is_paused,
+                resizing: state.resizing.into_iter().map(GroupId).collect(),
+                stop: state.stop.map(Into::into),
                 rules: wire::decode_next_rules(state.next_rules)?,
                 ..wire::pending(state.level, state.changes, state.draining)
             },

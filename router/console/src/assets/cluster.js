@@ -41,12 +41,13 @@ export async function show({ root, signal, ...page }) {
 }
 
 /** @param {any} cluster */
-function health({ status, problems, ...cluster }) {
+function health({ status, tolerates, ...cluster }) {
+  const problems = [...cluster.problems, ...(cluster.warnings ?? [])];
   const [kind, meaning] = STATES[status] ?? ['warn', ''];
   const problem = (/** @type {any} */ found) =>
     h(
       'li',
-      { class: `box ${STATES[found.status]?.[0]}` },
+      { class: `box ${STATES[found.status]?.[0] ?? 'warn'}` },
       h('strong', null, found.problem),
       h('div', null, 'Remedy: ', withCode(found.advice)),
     );
@@ -61,6 +62,8 @@ function health({ status, problems, ...cluster }) {
       vnodes: cluster.vnodes,
       epoch: cluster.epoch,
       'format level': cluster.level,
+      ...(tolerates && { 'node failures tolerated': tolerates.nodes }),
+      ...(Number.isInteger(tolerates?.zones) && { 'zone failures tolerated': tolerates.zones }),
     }),
   );
 }

@@ -108,6 +108,11 @@ const PARAMS: &[(&str, Schema, &str)] = &[
         || range(1..=3600),
         "the interval of progress notifications, in seconds",
     ),
+    (
+        "require_leader",
+        flag,
+        "end the watch with `unavailable` if one of its groups makes no progress for 5 s",
+    ),
     ("revision", from_one, "read at this revision"),
     ("rollback", from_one, "the version whose value to republish"),
     (

@@ -3,6 +3,7 @@
 //! | route | |
 //! |---|---|
 //! | `POST /v1/cluster/upgrade` | raises the format level |
+//! | `POST /v1/cluster/replication` | changes the replication factor |
 //! | `POST /v1/cluster/recover` | see `recover` |
 //! | `POST /v1/groups/{g}/verify` | starts a consistency check |
 //! | `POST /v1/groups/{g}/transfer-leader` | transfers leadership to another node |
@@ -10,6 +11,7 @@
 //! | `POST /v1/groups/{g}/rebuild` | replaces a replica with a new one on the same node |
 //! | `POST /v1/nodes/{n}/drain`, `/add` | moves all replicas off a node; allows replicas on it again |
 //! | `POST /v1/nodes/{n}/replace` | moves all replicas of a node to a given node |
+//! | `POST /v1/nodes/{n}/safe-to-stop` | see `stop` |
 //! | `DELETE /v1/nodes/{n}?dead` | removes a node |
 //! | `POST /v1/vnodes/move` | moves vnodes to another group |
 //! | `POST /v1/groups`, `DELETE /v1/groups/{g}?undo` | adds groups; moves all vnodes off a group |
@@ -34,7 +36,9 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{any_group, lead, missing, number_of, rebuild, recover, ring, routes, seen, splits};
+use super::{
+    any_group, lead, missing, number_of, rebuild, recover, ring, routes, seen, splits, stop,
+};
 use crate::body;
 use crate::call::TIMEOUT;
 use crate::openapi::{self, decimal, fields, list, number};
@@ -137,6 +141,13 @@ struct Groups {
     count: Option<u32>,
 }
 
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ReplicationChange {
+    /// The number of replicas of each data group: 1 to 7.
+    factor: u32,
+}
+
 const NODE_PARAMS: &[&str] = &["timeout", "dead"];
 const GROUP_PARAMS: &[&str] = &["timeout", "undo"];
 
@@ -169,7 +180,15 @@ pub(super) fn step() -> serde_json::Value {
 
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
-    let operations = operations.chain([rebuild::operation()]);
+    let operations = operations.chain([
+        rebuild::operation(),
+        openapi::post(
+            "set_replication",
+            "/v1/cluster/replication",
+            "Changes the replication factor",
+        )
+        .takes::<ReplicationChange>(),
+    ]);
     // Generated clients derive a type name from the released name of this schema.
     let done = || fields().numbers("level change?").named("Operated");
     let operations = operations
@@ -196,6 +215,7 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
             "Starts a consistency check of a group",
         )
         .gives(202, super::verify::schema()),
+        stop::reservation(),
     ]);
     operations
         .map(|it| it.query(TIMEOUT).fails(REFUSALS))
@@ -290,7 +310,11 @@ pub(crate) async fn handle(
         _ => TIMEOUT,
     };
     let params = Params::parse(parts.uri.query(), known)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let timeout = params.timeout(parts, frontend.options())?;
+    if let ["nodes", node, "safe-to-stop"] = segments[..] {
+        return Ok(super::answer(stop::reserve(frontend, node, payload, timeout)).await);
+    }
+    let deadline = Instant::now() + timeout;
     if segments == ["cluster", "recover"] {
         return recover::handle(frontend, payload, deadline).await;
     }
@@ -342,12 +366,10 @@ async fn operation(
     Ok(match segments {
         ["groups", group, "move-replica"] => {
             let group = any_group(map, group)?;
-            let body = payload.read().await?;
-            body::parse::<Move>(&body)?.of(group)?
+            body::parse::<Move>(&payload.read().await?)?.of(group)?
         }
         ["nodes", named, "replace"] => {
-            let body = payload.read().await?;
-            let Replace { with } = body::parse(&body)?;
+            let Replace { with } = body::parse(&payload.read().await?)?;
             node(named, Change::Replace, with)?
         }
         ["nodes", named, "drain"] => node(named, Change::Drain, 0)?,
@@ -381,6 +403,10 @@ async fn operation(
         }
         ["rebalance", "pause"] => Operation::Pause(true),
         ["rebalance", "resume"] => Operation::Pause(false),
+        ["cluster", "replication"] => {
+            let ReplicationChange { factor } = body::parse(&payload.read().await?)?;
+            Operation::SetReplication(factor)
+        }
         ["cluster", "upgrade"] => Operation::Upgrade(Upgrade {}),
         _ => return Err(Problem::no_route(&format!("/v1/{}", segments.join("/")))),
     })

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{RING_PARAMS, VNODES_PARAMS, change, health, routes, splits, top};
+use super::{RING_PARAMS, VNODES_PARAMS, change, routes, splits, stop, top};
 use crate::openapi::{
     ObjectSchema, Operation, decimal, either, fields, get, list, number, or_null, range, text, word,
 };
@@ -39,21 +39,7 @@ fn views() -> Vec<Operation> {
         .served_by(super::node)
         .gives(200, node_with_groups())
         .fails(node),
-        get(
-            "get_safe_to_stop",
-            "/v1/nodes/{node}/safe-to-stop",
-            "Checks whether every group keeps a quorum without a node",
-        )
-        .served_by(health::safe_to_stop)
-        .gives(
-            200,
-            fields()
-                .numbers("node")
-                .booleans("safe")
-                .list("reasons", text())
-                .named("SafeToStop"),
-        )
-        .fails(node),
+        stop::view(),
         get("list_groups", "/v1/groups", "Lists data groups")
             .served_by(super::groups)
             .gives(200, list(of_group())),
@@ -92,9 +78,15 @@ fn cluster() -> Value {
         .has("status", word("healthy degraded unavailable"))
         .texts("kind problem advice");
     let placement = fields().list("replicas", replica());
+    let warning = fields().texts("kind problem advice");
+    let tolerates = fields().numbers("nodes").has("zones", or_null(number()));
+    let replication = fields().has("factor", or_null(number()));
     fields()
         .has("status", word("healthy degraded unavailable"))
         .list("problems", problem.named("ClusterProblem"))
+        .list("warnings?", warning.named("ClusterWarning"))
+        .has("tolerates?", tolerates)
+        .has("replication?", replication.list("resizing", number()))
         .texts("cluster_id")
         .numbers("epoch level vnodes")
         .list("nodes", of_node().named("Node"))

@@ -30,6 +30,7 @@ mod routes;
 mod seen;
 mod split_points;
 mod splits;
+mod stop;
 mod top;
 mod verify;
 
@@ -60,19 +61,18 @@ pub(super) async fn cluster(State(cold): State<ColdState>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let seen = ObservedCluster::observe(&cold.frontend).await?;
-        let (status, problems) = health::status_and_problems(&seen);
-        let map = &seen.map;
-        Ok(json!({
-            "status": status,
-            "problems": problems,
-            "cluster_id": map.cluster_id().to_string(),
-            "epoch": map.epoch().0,
-            "level": map.pending().level,
-            "vnodes": map.ring().vnodes(),
-            "nodes": seen.nodes(),
-            "placement": { "replicas": seen.replicas(map.placement()) },
-            "groups": seen.groups(),
-        }))
+        let (map, mut cluster) = (&seen.map, health::describe(&seen));
+        let pending = map.pending();
+        let resizing = Value::from_iter(pending.resizing.iter().map(|group| group.0));
+        cluster["cluster_id"] = map.cluster_id().to_string().into();
+        cluster["epoch"] = map.epoch().0.into();
+        cluster["level"] = pending.level.into();
+        cluster["vnodes"] = map.ring().vnodes().into();
+        cluster["replication"] = json!({ "factor": pending.replication, "resizing": resizing });
+        cluster["nodes"] = seen.nodes().into();
+        cluster["placement"] = json!({ "replicas": seen.replicas(map.placement()) });
+        cluster["groups"] = seen.groups().into();
+        Ok(cluster)
     })
     .await
 }

@@ -126,10 +126,13 @@ struct Initial {
 
 impl HttpWatch {
     fn new(frontend: &Frontend, requested: HttpWatchRequest) -> HttpWatch {
-        let now = Instant::now();
+        let (now, mut watches) = (Instant::now(), frontend.watches());
+        if requested.requires_leader {
+            watches.require_progress();
+        }
         HttpWatch {
             frontend: frontend.clone(),
-            watches: frontend.watches(),
+            watches,
             spec: requested.spec,
             filter: requested.filter,
             initial: requested
@@ -224,6 +227,7 @@ impl HttpWatch {
             WatchUpdate::Ended(end) => match end {
                 End::Compacted { revision } => writer.compacted(revision),
                 End::Lagging { resume } => writer.lagging(resume),
+                End::Stalled => writer.stalled(),
                 End::Denied(denial) => writer.denied(denial),
                 End::Refused(why) => writer.refused(&why),
             },

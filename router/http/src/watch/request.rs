@@ -32,6 +32,7 @@ pub(super) const PARAMS: &[&str] = &[
     "changed",
     "order",
     "progress",
+    "require_leader",
     "timeout",
 ];
 
@@ -48,6 +49,8 @@ pub(super) struct HttpWatchRequest {
     /// The listing for the initial snapshot, if one was requested.
     pub(super) initial: Option<Listing>,
     pub(super) progress: Option<Duration>,
+    /// Whether the watch ends if one of its groups makes no progress.
+    pub(super) requires_leader: bool,
     /// The timeout of each internal request that the stream makes.
     pub(super) timeout: Duration,
 }
@@ -98,6 +101,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchR
         form,
         initial,
         progress: progress.map(|seconds| Duration::from_secs(seconds as u64)),
+        requires_leader: params.flag("require_leader")?,
         timeout: params.timeout(parts, options)?,
     })
 }

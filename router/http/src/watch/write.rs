@@ -121,6 +121,11 @@ impl<'f> WatchMessageWriter<'f> {
         });
     }
 
+    pub(super) fn stalled(&mut self) {
+        let detail = "a group of the watch makes no progress; watch again after the last revision, preferably on another node";
+        self.end(&Problem::new(Code::Unavailable, detail), |_| {});
+    }
+
     pub(super) fn refused(&mut self, why: &str) {
         self.end(&Problem::new(Code::InvalidRequest, why.to_owned()), |_| {});
     }

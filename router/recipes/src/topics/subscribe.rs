@@ -183,7 +183,9 @@ impl Subscription {
                         }
                     }
                     // Messages outlive the store's history, so read the missed ones again.
-                    WatchUpdate::Ended(End::Compacted { .. } | End::Lagging { .. }) => {
+                    WatchUpdate::Ended(
+                        End::Compacted { .. } | End::Lagging { .. } | End::Stalled,
+                    ) => {
                         let revision = self.frontend.granted(deadline).await?;
                         self.stage = Stage::CatchUp(revision);
                     }

@@ -12,6 +12,8 @@ mod alarms;
 mod lost_writes;
 mod mismatch;
 mod problems;
+mod progress;
+mod redundancy;
 mod repair;
 mod restores;
 mod stop;
@@ -22,6 +24,7 @@ mod view;
 pub use caucus_accounts::AlarmKind;
 use caucus_ring::GroupId;
 
+pub use self::redundancy::{HealthWarning, Tolerance, spread_gain};
 pub use self::repair::Repair;
 pub use self::view::{Liveness, View};
 use crate::placement::HealthSummary;
@@ -82,6 +85,8 @@ kinds! {
     NoQuorum "no_quorum",
     /// A client has raised an alarm, which rejects writes.
     Alarm "alarm",
+    /// Requests through some nodes fail, and no other problem explains that.
+    RequestsFailing "requests_failing",
     /// A node's disk is below its reserve of free space.
     DiskFull "disk_full",
     /// A node has found corrupt data in its store.
@@ -96,7 +101,7 @@ kinds! {
     NodeStopping "node_stopping",
     /// A node reports, but leaders cannot reach its replicas.
     NodeUnreachable "node_unreachable",
-    /// A node's disk hangs or is very slow, or one of its replicas cannot apply an entry.
+    /// A node's disk hangs or is very slow, or one of its replicas hangs.
     NodeStalled "node_stalled",
     /// A node reaches another one only through a relay.
     LinkCut "link_cut",
@@ -106,6 +111,10 @@ kinds! {
     ReplicaStopped "replica_stopped",
     /// A replica lags far behind its leader, or is being rebuilt.
     ReplicaBehind "replica_behind",
+    /// A group has fewer voters than the replication factor.
+    ReplicasMissing "replicas_missing",
+    /// A node's certificate for peers has expired, so it cannot open new links.
+    CertificateExpired "certificate_expired",
     /// A node cannot write its audit log, so it refuses changes.
     AuditFailing "audit_failing",
     /// The last scheduled backup failed.
@@ -146,13 +155,14 @@ impl HealthSummary {
         HealthSummary {
             kinds: vec![Kind::NoQuorum.name().to_owned()],
             unavailable: vec![GroupId::PLACEMENT.0],
-            read_only: Vec::new(),
+            ..HealthSummary::default()
         }
     }
 
     /// The status of the cluster.
     pub fn status(&self) -> Status {
-        if !self.unavailable.is_empty() || !self.read_only.is_empty() || self.has(Kind::Alarm) {
+        let are_groups_impaired = !self.unavailable.is_empty() || !self.read_only.is_empty();
+        if are_groups_impaired || self.has(Kind::Alarm) || self.has(Kind::RequestsFailing) {
             Status::Unavailable
         } else if self.kinds.is_empty() {
             Status::Healthy

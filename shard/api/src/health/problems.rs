@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{Group, GroupId, Node};
+use caucus_ring::{Group, GroupId, Node, NodeId};
 
-use super::view::{Liveness, View, voters};
+use super::view::{Liveness, View, quorum, voters};
 use super::{Access, HealthProblem, Kind, Status, listed};
 use crate::placement::{HealthSummary, NodeStatus};
 
@@ -16,11 +16,11 @@ impl View<'_> {
     /// All problems, the most severe first.
     pub fn problems(&self) -> Vec<HealthProblem> {
         if !self.has_reports {
-            return no_quorum([self.map.placement()]);
+            return self.no_quorum([self.map.placement()]);
         }
         let groups = self.groups();
         let without_quorum = groups.filter(|group| !self.has_quorum(group));
-        let mut found = no_quorum(without_quorum);
+        let mut found = self.no_quorum(without_quorum);
         for node in self.map.nodes() {
             found.extend(self.silence(node));
             if let Some(about) = self.about(node.id) {
@@ -32,6 +32,8 @@ impl View<'_> {
                 found.extend(self.of_replicas(node, about));
             }
         }
+        found.extend(self.failing_requests());
+        found.extend(self.missing_replicas());
         found.extend(self.alarm());
         found.extend(self.mismatches());
         found.extend(self.unfinished_restore());
@@ -53,6 +55,46 @@ impl View<'_> {
             kinds: kinds.iter().map(|kind| kind.name().to_owned()).collect(),
             unavailable: with(Access::Unavailable),
             read_only: with(Access::ReadOnly),
+            tolerated_nodes: self.tolerance().nodes as u32,
+        }
+    }
+
+    /// One problem for the placement group, and one for the data groups of each set of nodes.
+    fn no_quorum<'g>(&self, groups: impl IntoIterator<Item = &'g Group>) -> Vec<HealthProblem> {
+        let mut by_nodes: BTreeMap<(bool, BTreeSet<NodeId>), Vec<u32>> = BTreeMap::new();
+        for group in groups {
+            let nodes = voters(group).map(|voter| voter.node).collect();
+            let key = (group.id != GroupId::PLACEMENT, nodes);
+            by_nodes.entry(key).or_default().push(group.id.0);
+        }
+        let problems = by_nodes.into_iter().map(|((holds_data, nodes), groups)| {
+            let (subject, effect) = match (holds_data, groups.len()) {
+                (false, _) => ("the placement group has".to_owned(), "all writes"),
+                (true, 1) => (listed("group", groups) + " has", "requests for its keys"),
+                (true, _) => (listed("group", groups) + " have", "requests for their keys"),
+            };
+            HealthProblem {
+                status: Status::Unavailable,
+                kind: Kind::NoQuorum,
+                problem: format!("{subject} no leader with a quorum: {effect} fail"),
+                advice: self.quorum_advice(&nodes),
+            }
+        });
+        problems.collect()
+    }
+
+    /// The advice names no recovery command, because silent nodes may have a quorum on the other side of a partition.
+    fn quorum_advice(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let is_up = |node: &&NodeId| self.has_reports && self.liveness(**node) != Liveness::Silent;
+        let names = listed("node", nodes.iter().map(|node| node.0));
+        match nodes.iter().filter(is_up).count() >= quorum(nodes.len()) {
+            true => {
+                format!("check the logs and the disks of {names}, and the network between them")
+            }
+            false => format!(
+                "start a majority of {names} and check the network to them; only if their data is lost, follow the \
+                 disaster recovery runbook"
+            ),
         }
     }
 
@@ -92,10 +134,10 @@ impl View<'_> {
             status,
             kind: Kind::NodeStalled,
             problem: format!(
-                "node {number} has waited {seconds:.1} s for its disk, or to apply a log entry{effect}"
+                "node {number} has waited {seconds:.1} s for its disk, or for a replica that hangs{effect}"
             ),
             advice: format!(
-                "check the disk of node {number}; the node recovers by itself once the disk responds"
+                "check the disk and the log of node {number}; the node recovers by itself once the disk responds"
             ),
         })
     }
@@ -243,6 +285,15 @@ fn of_report(node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
             format!("check the network and the firewall between node {number} and {others}");
         found.push(degraded(Kind::LinkCut, problem, advice));
     }
+    if about.is_certificate_expired {
+        let problem = format!("the peer certificate of node {number} has expired");
+        let advice = "replace the certificate before any node restarts, because new links fail; the node reloads the file";
+        found.push(degraded(
+            Kind::CertificateExpired,
+            problem,
+            advice.to_owned(),
+        ));
+    }
     if !about.audit_failure.is_empty() {
         let cause = &about.audit_failure;
         let problem =
@@ -257,36 +308,6 @@ fn of_report(node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
         found.push(degraded(Kind::BackupFailing, problem, advice.to_owned()));
     }
     found
-}
-
-/// One problem for the placement group, and one for the data groups of each set of nodes.
-fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<HealthProblem> {
-    let mut by_nodes: BTreeMap<(bool, BTreeSet<u32>), Vec<u32>> = BTreeMap::new();
-    for group in groups {
-        let nodes = voters(group).map(|voter| voter.node.0).collect();
-        let holds_data = group.id != GroupId::PLACEMENT;
-        by_nodes
-            .entry((holds_data, nodes))
-            .or_default()
-            .push(group.id.0);
-    }
-    let problems = by_nodes.into_iter().map(|((holds_data, nodes), groups)| {
-        let (subject, effect) = match (holds_data, groups.len()) {
-            (false, _) => ("the placement group has".to_owned(), "all writes"),
-            (true, 1) => (listed("group", groups) + " has", "requests for its keys"),
-            (true, _) => (listed("group", groups) + " have", "requests for their keys"),
-        };
-        let nodes = listed("node", nodes);
-        HealthProblem {
-            status: Status::Unavailable,
-            kind: Kind::NoQuorum,
-            problem: format!("{subject} no leader with a quorum: {effect} fail"),
-            advice: format!(
-                "start a majority of {nodes} and check the network between them; if they are lost for good, run `caucus group recover --all`, or restore a backup"
-            ),
-        }
-    });
-    problems.collect()
 }
 
 fn degraded(kind: Kind, problem: String, advice: String) -> HealthProblem {

@@ -26,7 +26,15 @@ impl<'a> View<'a> {
             age_ms_max,
             must_be_ready: true,
         };
-        self.losses(node, None, criteria)
+        let mut reasons = self.losses(node, None, criteria);
+        if self.about(node).is_some_and(|it| it.is_certificate_expired) {
+            reasons.push(format!(
+                "node {node} could not connect again: its peer certificate has expired"
+            ));
+        }
+        let reserved = self.map.pending().stop.filter(|stop| stop.node != node);
+        reasons.extend(reserved.map(|stop| format!("node {} has reserved its stop", stop.node)));
+        reasons
     }
 
     /// The reasons not to discard a node's replica of `group`, or all its replicas; none if the other voters form a
@@ -125,6 +133,7 @@ impl<'a> View<'a> {
             (!about.corruption.is_empty(), "has a corrupt store"),
             (about.low_space, "has a full disk"),
             (about.stall_ms > 0, "is stalled"),
+            (about.is_certificate_expired, "has an expired certificate"),
             (
                 report.is_none_or(|r| !r.stopped.is_empty()),
                 "has a stopped replica",

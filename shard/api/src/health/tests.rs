@@ -1,5 +1,6 @@
 //! Tests of the health model, on reports that differ from a healthy cluster's in one respect.
 
+mod redundancy;
 mod repair;
 
 use caucus_accounts::{Alarm, AlarmKind};
@@ -19,6 +20,10 @@ fn replica_id(group: GroupId, node: u32) -> u64 {
 
 /// Every node has a replica of the placement group and of one data group.
 fn map(nodes: u32) -> ClusterMap {
+    ClusterMap::new(content(nodes)).expect("a valid map")
+}
+
+fn content(nodes: u32) -> MapContent {
     let node = |number| Node {
         id: NodeId(number),
         peer_address: format!("node-{number}"),
@@ -38,7 +43,7 @@ fn map(nodes: u32) -> ClusterMap {
             replicas: (1..=nodes).map(replica).collect(),
         }
     };
-    let content = MapContent {
+    MapContent {
         splits: Default::default(),
         epoch: Epoch(1),
         cluster_id: ClusterId([1; 16]),
@@ -49,8 +54,7 @@ fn map(nodes: u32) -> ClusterMap {
         placement: group(GroupId::PLACEMENT),
         owners: vec![GROUP; 8],
         pending: Default::default(),
-    };
-    ClusterMap::new(content).expect("a valid map")
+    }
 }
 
 struct Reports(Vec<NodeReport>);
@@ -122,7 +126,13 @@ impl Reports {
 type Fault = fn(&mut Reports);
 
 /// Faults of node 3: the change, the kind and text of the problem, and the reason not to stop another node.
-const FAULTS: [(Fault, Kind, &str, &str); 11] = [
+const FAULTS: [(Fault, Kind, &str, &str); 12] = [
+    (
+        |r| r.about(3).is_certificate_expired = true,
+        Kind::CertificateExpired,
+        "peer certificate",
+        "has an expired certificate",
+    ),
     (
         |r| r.about(3).stall_ms = 61_000,
         Kind::NodeStalled,
@@ -209,6 +219,29 @@ fn writes_fail_if_a_quorum_needs_a_hung_disk() {
 }
 
 #[test]
+fn failing_requests_are_a_problem_unless_another_one_explains_them() {
+    let mut reports = Reports::healthy(3);
+    reports.about(2).failing_writes = vec![GROUP.0, 99];
+    reports.about(3).failing_writes = vec![GROUP.0];
+    reports.about(3).stalled_watches = vec![GROUP.0];
+    let problems = reports.problems();
+    assert_eq!(Status::of(&problems), Status::Unavailable);
+    let texts = Vec::from_iter(problems.iter().map(|it| &*it.problem));
+    let expected = [
+        "writes to group 1 fail on nodes 2, 3",
+        "watches of group 1 stall on node 3",
+    ];
+    assert_eq!(texts, expected);
+
+    reports.contact(1).has_leader = false;
+    let [problem] = &reports.problems()[..] else {
+        panic!("{:?}", reports.problems());
+    };
+    assert_eq!(problem.kind, Kind::NoQuorum);
+    assert!(!problem.advice.contains("recover"), "{problem:?}");
+}
+
+#[test]
 fn a_relayed_link_is_named() {
     let mut reports = Reports::healthy(3);
     reports.about(1).relayed_nodes = vec![3];
@@ -240,7 +273,12 @@ fn faulty_voter_degrades_the_cluster_and_blocks_stopping_other_nodes() {
         assert!(problem.problem.contains("node 3"), "{problem:?}");
         let reasons = reports.reasons_not_to_stop(2);
         assert!(reasons.contains(&format!("node 3 {reason}")), "{reasons}");
-        assert_eq!(reports.reasons_not_to_stop(3), "", "{text}");
+        let can_return = kind != Kind::CertificateExpired;
+        assert_eq!(
+            reports.reasons_not_to_stop(3).is_empty(),
+            can_return,
+            "{text}"
+        );
 
         let mut five = Reports::healthy(5);
         change(&mut five);

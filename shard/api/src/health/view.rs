@@ -181,7 +181,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns whether a replica follows a leader, or no report contradicts that.
-    fn may_follow(&self, group: &Group, replica: &Replica) -> bool {
+    pub(super) fn may_follow(&self, group: &Group, replica: &Replica) -> bool {
         match (self.liveness(replica.node), self.replica(group, replica)) {
             (Liveness::Silent, _) => false,
             (Liveness::Pending, _) => true,

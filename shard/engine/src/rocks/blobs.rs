@@ -3,7 +3,7 @@
 //! A flush writes each large record once to a blob file and puts a reference into the table, so compactions move only
 //! references. A compaction that drops a reference counts the record as garbage, and RocksDB deletes a file that holds
 //! nothing else. RocksDB's own garbage collection relocates records by age, even if nothing was deleted. It is therefore
-//! off, except during a step that `reclaim` has planned and during a full compaction.
+//! off, except during a step that `reclaim` has planned.
 
 use super::failure;
 use super::store::RocksStore;

@@ -137,11 +137,7 @@ impl Engine for RocksEngine {
     }
 
     fn compact(&self) -> Result<()> {
-        for space in Space::ALL {
-            self.store.compact(space)?;
-        }
-        self.store.refresh_space();
-        Ok(())
+        self.reclaim.defragment()
     }
 
     fn enable_blob_files(&self) {

@@ -9,8 +9,8 @@ use crate::error::{Error, Result};
 use crate::{Op, Space, SpaceState, Stats, WriteBatch};
 use bytes::Bytes;
 use rocksdb::{
-    BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    ErrorKind, ReadOptions, ReadTier, WriteOptions, properties,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, ErrorKind, ReadOptions,
+    ReadTier, WriteOptions, properties,
 };
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
@@ -243,7 +243,7 @@ impl RocksStore {
         }
     }
 
-    fn no_space(&self, why: &str) -> Error {
+    pub(super) fn no_space(&self, why: &str) -> Error {
         Error::NoSpace {
             context: format!(
                 "{why}: {} bytes free, {} kept in reserve",
@@ -359,6 +359,11 @@ impl RocksStore {
         self.space.free_bytes().saturating_sub(reserve) / 2
     }
 
+    /// The part of the reserve that is free.
+    pub(super) fn free_reserve_bytes(&self) -> u64 {
+        self.space.free_bytes().min(self.space.reserve_bytes())
+    }
+
     /// Reclaims as much space as possible from the deletes between two keys.
     pub(super) fn reclaim(&self, space: Space, first: &[u8], last: &[u8]) -> Result<()> {
         // Both spaces are flushed, because they share the WAL.
@@ -371,23 +376,6 @@ impl RocksStore {
             let family = self.family(space)?;
             self.db
                 .compact_range_cf_opt(family, Some(first), Some(last), &options);
-        }
-        Ok(())
-    }
-
-    /// Rewrites all tables of a space, including its lowest level, and its blob files if they hold garbage.
-    pub(super) fn compact(&self, space: Space) -> Result<()> {
-        self.flush(space)?;
-        let family = self.family(space)?;
-        let mut options = CompactOptions::default();
-        options.set_exclusive_manual_compaction(false);
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-        let (all, end): (Option<&[u8]>, Option<&[u8]>) = (None, None);
-        self.db.compact_range_cf_opt(family, all, end, &options);
-        // Only the first pass reveals the garbage, and the second pass relocates each record once.
-        if space == Space::State && self.blob_garbage_bytes() > 0 {
-            let _collection = self.collect_blobs(1.0, 1.0)?;
-            self.db.compact_range_cf_opt(family, all, end, &options);
         }
         Ok(())
     }

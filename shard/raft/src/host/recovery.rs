@@ -1,8 +1,8 @@
-//! Replicas that have stopped: their restart after a full disk, and the failures that need a new process.
+//! Replicas that have stopped: their restart after a full disk or a panic, and the failures that need a new process.
 //!
 //! A write that fails for lack of space stops its replica, because later writes would follow a hole. Nothing of the failed
 //! write is in the engine, so the stored replica is what a crash at that moment would have left. The replica is therefore
-//! restarted from the engine, as after a crash, once the engine accepts writes again:
+//! restarted from the engine, as after a crash, once the engine accepts writes again. The same holds after a panic:
 //!
 //! ```text
 //!   stopped ─▶ the engine has room ─▶ restart_due ─▶ release: no more writes, sync ─▶ the owner calls start
@@ -28,12 +28,17 @@ pub(super) struct Recovery {
 }
 
 impl Host {
-    /// The replicas, by group and id, that stopped for lack of disk space and can run again.
+    /// The replicas, by group and id, that stopped for lack of disk space or at a panic, and can run again.
     pub fn restartable(&self) -> Vec<(u32, u64)> {
         let groups = self.lock();
-        let stopped = groups.iter().filter(|(_, it)| it.log.stop.awaits_space());
+        let stopped = groups.iter().filter(|(_, it)| self.awaits_restart(it));
         let has_room = |_: &(u32, u64)| self.engine.space() != SpaceState::Full;
         stopped.map(|(id, _)| *id).filter(has_room).collect()
+    }
+
+    fn awaits_restart(&self, group: &Group) -> bool {
+        let is_quarantined = || self.quarantined.contains(group.id(), group.replica());
+        group.log.stop.awaits_space() || (group.log.stop.is_due_after_panic() && !is_quarantined())
     }
 
     /// Completes within a second while [`Host::restartable`] is not empty.
@@ -61,24 +66,24 @@ impl Host {
             }
             self.end(group, replica).await;
             self.recovery.unanswered.store(0, Ordering::Relaxed);
-            tracing::info!(
-                group,
-                replica,
-                "disk space is available; restarting the replica"
-            );
+            tracing::info!(group, replica, "restarting a stopped replica");
             true
         })
     }
 
-    /// The reason to restart the whole node, if there is one: all replicas have stopped, so the engine has failed.
+    /// The reason to restart the whole node, if there is one: a replica hangs, or all replicas have stopped, so the engine has
+    /// failed.
     ///
     /// A full disk, corruption and a quarantine are no such reason. A new process would repair none of them, and a running
     /// node reports them.
     pub fn failure(&self) -> Option<String> {
         let groups = self.lock();
         let reason = |group: &Group| group.progress().stopped;
+        if let Some(hung) = groups.values().find(|group| group.is_core_lost()) {
+            return Some(format!("the replica of group {} hangs", hung.id()));
+        }
         if self.recovery.unanswered.load(Ordering::Relaxed) > ANNOUNCEMENTS_MAX {
-            let mut waiting = groups.values().filter(|it| it.log.stop.awaits_space());
+            let mut waiting = groups.values().filter(|it| self.awaits_restart(it));
             return waiting.find_map(reason);
         }
         let failed = |group: &Group| {

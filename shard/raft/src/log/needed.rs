@@ -2,6 +2,9 @@
 //!
 //! openraft delays a purge while it sends entries to a replica, but not while it sends a snapshot. The entries after the
 //! snapshot would be gone once the replica has installed it, and the replica would need one snapshot after another.
+//!
+//! That delay needs a bound too. openraft purges up to its latest target or not at all, so the target stays until it is reached.
+//! If the log outgrows its limit meanwhile, the streams that delay the purge fail, and their replicas get a snapshot.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,9 +15,14 @@ use tokio::time::Instant;
 /// A replica that has installed a snapshot requests the following entries within this time.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(10);
 
-/// The snapshots that are being sent.
+/// The snapshots that are being sent, and the purge that is waiting.
 #[derive(Debug, Default)]
-pub(crate) struct Needed(Mutex<Vec<Arc<Transfer>>>);
+pub(crate) struct Needed {
+    transfers: Mutex<Vec<Arc<Transfer>>>,
+    purge_target: AtomicU64,
+    /// The entries up to this index are no longer sent.
+    withheld: AtomicU64,
+}
 
 #[derive(Debug)]
 struct Transfer {
@@ -34,7 +42,7 @@ pub(crate) struct Sending {
 
 impl Needed {
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Transfer>>> {
-        self.0.lock().expect("the mutex is not poisoned")
+        self.transfers.lock().expect("the mutex is not poisoned")
     }
 
     /// Registers a snapshot whose last entry has this index.
@@ -48,6 +56,22 @@ impl Needed {
             started: Instant::now(),
             catch_up: Duration::ZERO,
         }
+    }
+
+    /// Returns the index up to which to purge: the earlier target until it is `purged`, and then `wanted`.
+    pub(crate) fn purge_target(&self, wanted: u64, purged: u64, is_urgent: bool) -> u64 {
+        if is_urgent {
+            self.withheld.fetch_max(wanted, Relaxed);
+        }
+        if is_urgent || self.purge_target.load(Relaxed) <= purged {
+            self.purge_target.fetch_max(wanted, Relaxed);
+        }
+        self.purge_target.load(Relaxed)
+    }
+
+    /// Whether the entries after this index may be sent.
+    pub(crate) fn may_send_after(&self, index: u64) -> bool {
+        index >= self.withheld.load(Relaxed)
     }
 
     /// The last index that no transfer needs.
@@ -90,6 +114,17 @@ impl Drop for Sending {
 mod tests {
     use super::*;
     use tokio::time::sleep;
+
+    #[test]
+    fn a_purge_keeps_its_target_for_a_lagging_follower_until_it_is_urgent() {
+        let needed = Needed::default();
+        assert_eq!(needed.purge_target(10, 0, false), 10);
+        assert_eq!(needed.purge_target(20, 0, false), 10);
+        assert_eq!(needed.purge_target(30, 10, false), 30);
+        assert!(needed.may_send_after(15));
+        assert_eq!(needed.purge_target(40, 10, true), 40);
+        assert!(!needed.may_send_after(39) && needed.may_send_after(40));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn completed_transfer_retains_entries_for_its_own_duration() {

@@ -384,13 +384,17 @@ impl Log {
         (batch, inner.last, inner.truncations)
     }
 
-    async fn write(self: &Arc<Self>, batch: WriteBatch) -> io::Result<()> {
+    /// Queues a batch, and returns the wait for its write.
+    async fn queue(
+        self: &Arc<Self>,
+        batch: WriteBatch,
+    ) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
         let (done, written) = oneshot::channel();
         let log = self.clone();
         self.writer
             .push(LogOp::Written { log, batch, done })
             .await?;
-        written.await.map_err(|_| stopped())?
+        Ok(async { written.await.map_err(|_| stopped())? })
     }
 
     async fn truncate(self: &Arc<Self>, kept: Option<wire::LogId>) -> io::Result<()> {
@@ -422,7 +426,7 @@ impl Log {
         self.marks.clone().flush().await?;
         let mut batch = WriteBatch::new();
         batch.delete_range(Space::Log, keys::entries_from(storage, from));
-        self.write(batch).await?;
+        self.queue(batch).await?.await?;
         self.written
             .send_modify(|written| *written = from.min(*written));
         Ok(())
@@ -468,9 +472,13 @@ impl Log {
         );
         batch.delete_range(Space::Log, keys::entry_range(storage, 0..upto.index + 1));
         planted::at(planted::LOG_PURGING);
-        self.write(batch).await?;
-        planted::at(planted::LOG_PURGED);
-        if !known {
+        let written = self.queue(batch).await?;
+        let purged = async { written.await.inspect(|()| planted::at(planted::LOG_PURGED)) };
+        if known {
+            // openraft's core sends no heartbeats while it waits. A failed write breaks the log, which stops the replica.
+            tokio::spawn(purged);
+        } else {
+            purged.await?;
             self.set_written(upto.index);
         }
         Ok(())

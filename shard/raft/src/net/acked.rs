@@ -6,6 +6,7 @@
 //! unreachable, is retried periodically, and detects the loss itself (`crate::quarantine`).
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -28,8 +29,8 @@ struct FollowerAcks {
     confirmed: Option<(u64, u64)>,
     /// The arrival of the last usable response. openraft notes the time of the request, which a slow disk makes look old.
     responded: Option<Instant>,
-    /// The last reported stall, and the arrival of the report.
-    stall: Option<(Duration, Instant)>,
+    /// The time from the last accepted heartbeat to its response, and the stall that the response reports.
+    heartbeat: Option<(Range<Instant>, Duration)>,
 }
 
 impl Acked {
@@ -62,16 +63,23 @@ impl Acked {
         false
     }
 
-    pub(super) fn note_stall(&self, follower: u64, stall: Duration) {
+    /// Records that a follower has accepted a heartbeat, and the stall that it reports.
+    pub(super) fn note_heartbeat(&self, follower: u64, sent: Instant, stall: Duration) {
         let mut all = self.followers.lock().expect("the mutex is not poisoned");
-        all.entry(follower).or_default().stall = Some((stall, Instant::now()));
+        all.entry(follower).or_default().heartbeat = Some((sent..Instant::now(), stall));
+    }
+
+    /// The time from a follower's last accepted heartbeat to its response.
+    pub(crate) fn heartbeat(&self, follower: u64) -> Option<Range<Instant>> {
+        let all = self.followers.lock().expect("the mutex is not poisoned");
+        Some(all.get(&follower)?.heartbeat.as_ref()?.0.clone())
     }
 
     /// A follower's longest recent stall, unless its report is older than `age_max`.
     pub(crate) fn stall(&self, follower: u64, age_max: Duration) -> Option<Duration> {
         let all = self.followers.lock().expect("the mutex is not poisoned");
-        let (stall, at) = all.get(&follower)?.stall?;
-        (at.elapsed() <= age_max).then_some(stall)
+        let (round_trip, stall) = all.get(&follower)?.heartbeat.as_ref()?;
+        (round_trip.end.elapsed() <= age_max).then_some(*stall)
     }
 
     /// The time since a follower's last response; `None` if it has never responded.

@@ -65,6 +65,8 @@ impl ReplicaReceiver {
     fn record_leader_contact(&self, vote: &wire::Vote) {
         if vote.committed && self.log.supports_leader(vote.term, vote.replica) {
             self.last_contact.now();
+            // A core that waits for the disk does not notice that it was deposed.
+            self.log.stalls.abandon(vote.term.saturating_sub(1));
         }
     }
 

@@ -21,6 +21,7 @@ use openraft::raft::{
 };
 use prost::Message;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::{Acked, Directory};
 use crate::log::Needed;
@@ -176,6 +177,18 @@ fn check_space(
     }
 }
 
+/// Ends a stream whose entries an urgent purge is waiting for.
+fn check_retained(
+    needed: &Needed,
+    rpc: &AppendEntriesRequest<TypeConfig>,
+) -> Result<(), Unreachable<TypeConfig>> {
+    let previous = rpc.prev_log_id.map_or(0, |id| id.index);
+    match rpc.entries.is_empty() || needed.may_send_after(previous) {
+        true => Ok(()),
+        false => Err(Unreachable::from_string("the replica needs a snapshot")),
+    }
+}
+
 fn unreadable(error: prost::DecodeError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&error))
 }
@@ -264,22 +277,24 @@ type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<Type
 /// Queues a request now, and again after each `interval` without a response. Returns the first response.
 ///
 /// openraft sends no heartbeat while one is in flight, so a follower that responds late would start an election.
+/// The repetitions pause while the peer is silent. On a link that works in one direction, they would prevent that election.
 fn request_repeatedly(
-    lane: &Lane,
+    (peer, lane): (&Arc<Peer>, &Lane),
     service: Service,
     body: Bytes,
     interval: Option<Duration>,
 ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
     let first = lane.request(service, body.clone())?;
-    let repeated = interval.map(|interval| (interval, lane.clone(), body));
+    let repeated = interval.map(|interval| (interval, peer.clone(), lane.clone(), body));
     Ok(async move {
-        let Some((interval, lane, body)) = repeated else {
+        let Some((interval, peer, lane, body)) = repeated else {
             return first.await;
         };
         let mut pending = FuturesUnordered::from_iter([first]);
         loop {
             match tokio::time::timeout(interval, pending.select_next_some()).await {
                 Ok(response) => return response,
+                Err(_) if peer.is_silent() => {}
                 Err(_) => pending.push(lane.request(service, body.clone())?),
             }
         }
@@ -327,13 +342,16 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             // awaited concurrently.
             let requests = DelayedAppends::new(input, &self.factory).into_stream();
             let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
+            let needed = self.factory.needed.clone();
             let answers = requests.map(move |rpc| {
                 let last = rpc.entries.last().map(|entry| entry.log_id);
-                let term = rpc.vote.leader_id.term;
-                let allowed = check_space(&space, to, service).map_err(RPCError::Unreachable);
+                let (term, heartbeat_sent) =
+                    (rpc.vote.leader_id.term, interval.map(|_| Instant::now()));
+                let allowed = check_space(&space, to, service).and(check_retained(&needed, &rpc));
+                let allowed = allowed.map_err(RPCError::Unreachable);
                 let pending = allowed.and_then(|()| {
                     let body = Bytes::from(encode_append(to, stream, rpc).encode_to_vec());
-                    request_repeatedly(&lane, service, body, interval).map_err(rpc_error)
+                    request_repeatedly((&peer, &lane), service, body, interval).map_err(rpc_error)
                 });
                 let (peer, acked, space) = (peer.clone(), acked.clone(), space.clone());
                 async move {
@@ -347,11 +365,9 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                     let response = wire::AppendResponse::decode(body).map_err(unreadable)?;
                     let answer = append_result(&response)?;
                     space.note(to.replica, term, response.space().into());
-                    if service == Service::RaftHeartbeat {
-                        acked.note_stall(
-                            to.replica,
-                            Duration::from_millis(response.stall_ms.into()),
-                        );
+                    if let Some(sent) = heartbeat_sent.filter(|_| answer.is_ok()) {
+                        let stall = Duration::from_millis(response.stall_ms.into());
+                        acked.note_heartbeat(to.replica, sent, stall);
                     }
                     match acked.contradicts(to.replica, term, &answer) {
                         true => Err(unavailable()),

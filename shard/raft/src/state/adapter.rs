@@ -152,6 +152,9 @@ impl Adapter {
             return Ok(());
         };
         let last = last.log_id.index;
+        while planted::are_applies_held() {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
         if !self.log.is_written(last) {
             // Write the buffered changes before waiting for the disk.
             self.write()?;

@@ -3,7 +3,7 @@
 use caucus_engine::memory::MemoryEngine;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-use super::support::{LogFixture, append, contents, described, entry, settle, within};
+use super::support::{LogFixture, append, contents, described, entry, settle, vote, within};
 use crate::log::LogHandle;
 use crate::wire::LogId;
 
@@ -115,6 +115,8 @@ async fn purge_retains_about_the_requested_bytes() {
     let left = contents(&mut log).await;
     assert_eq!(left.first().map(|entry| entry.1), Some(cut + 1));
     assert_eq!(log.0.purgeable(1 << 20).1, None, "nothing more to purge");
+    // A purge returns before it is written, and a vote after that.
+    log.save_vote(&vote(1)).await.unwrap();
     let (reopened, _) = rig.log(1).0.purgeable(0);
     assert!(reopened.abs_diff(length) < 128 << 10, "{reopened} {length}");
 }

@@ -1,12 +1,15 @@
-//! Tests of leaders whose disk hangs, or that cannot reach the oracle.
+//! Tests of leaders whose disk hangs, that cannot reach the oracle, or whose core fails.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_peer::{Hello, Peers, TcpNet};
 
-use super::support::{until, within};
-use super::support_cluster::{RaftTestCluster, commands};
+use super::support::{Tape, until, within};
+use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 use crate::StallCause;
+use crate::stall::NodeWaits;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_is_replaced() {
@@ -67,5 +70,58 @@ async fn a_leader_that_cannot_reach_the_oracle_is_replaced() {
     assert_ne!(cluster.leader().await, leader);
     let stall = node.group.stall_within(Duration::MAX).expect("a stall");
     assert_eq!(stall.cause, StallCause::Oracle);
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_whose_core_panics_is_reported_and_restarted() {
+    let (mut cluster, leader) = RaftTestCluster::three().await;
+    cluster.propose(leader, commands("a", 5, 10)).await;
+    cluster.agree(5).await;
+    let node = cluster.nodes.get_mut(&leader).unwrap();
+    let (group, host) = (node.group.clone(), node.host.clone());
+    let _: Result<(), _> = group.raft().with_raft_state(|_| panic!("simulated")).await;
+    until("the report", || group.progress().stopped.is_some()).await;
+    within("the announcement", host.restart_due()).await;
+    assert_eq!(host.restartable(), [(GROUP, replica(leader))]);
+    assert!(host.release(GROUP, replica(leader)).await);
+    let (tape, taped) = Tape::new();
+    let started = host.start(GROUP, replica(leader), Box::new(tape)).await;
+    (node.group, node.taped) = (started.unwrap(), taped);
+    let next = cluster.leader().await;
+    assert_eq!(cluster.propose(next, commands("b", 1, 10)).await, [6]);
+    cluster.agree(6).await;
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn a_core_that_hangs_is_reported_and_fails_the_node() {
+    let (cluster, leader) = RaftTestCluster::three().await;
+    let node = &cluster.nodes[&(leader % 3 + 1)];
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let raft = node.group.raft().clone();
+    let hang = move || tokio::task::block_in_place(|| released.recv().is_ok());
+    tokio::spawn(async move { raft.with_raft_state(move |_| hang()).await });
+    let stall = || node.group.stall_within(Duration::MAX);
+    until("the report", || stall().is_some()).await;
+    assert_eq!(stall().map(|it| it.cause), Some(StallCause::Core));
+    assert_eq!(node.host.failure(), None);
+    // Each sample counts as one heartbeat interval.
+    let waits = NodeWaits {
+        disk: Default::default(),
+        oracle: Default::default(),
+        peers: Peers::new(
+            Arc::new(TcpNet::default()),
+            Hello::new("test", 9),
+            Default::default(),
+        ),
+    };
+    for _ in 0..60_000 / cluster.options.heartbeat_interval_ms + 1 {
+        node.group.review_stalls(&waits, &cluster.options);
+    }
+    let expected = format!("the replica of group {GROUP} hangs");
+    assert_eq!(node.host.failure(), Some(expected));
+    drop(release);
+    until("the recovery", || node.host.failure().is_none()).await;
     cluster.end().await;
 }

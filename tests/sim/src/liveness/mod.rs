@@ -19,26 +19,39 @@ use crate::world::SimWorld;
 const OUTAGE_MAX: u64 = 8_000;
 /// The duration of the fault, in ms. It exceeds that bound and the TTL of the clients' leases.
 const DURATION: u64 = 12_000;
+/// Packet loss shows only over many heartbeats, so its bound and its duration are this many times as long.
+const LOSS_FACTOR: u64 = 2;
+/// The duration of a stall of all disks, in ms. Queues that grow with time overflow within it.
+const LONG_STALL: u64 = 300_000;
+/// One run in this many has that stall, because it takes long to simulate.
+const LONG_STALL_RUNS: u8 = 40;
 /// The time that the cluster gets to finish its changes, and the clients to start, in ms.
 const START_LIMIT: u64 = 30_000;
 /// The latency of each sync of a slow disk, in ms.
 const SLOW_SYNC: u64 = 3_000;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastingFault {
     HungDisk,
     SlowDisk,
+    StuckApply,
     ClosedPort,
+    /// A node loses a fifth of its packets.
+    Loss,
     /// Some links of a node are cut, each in one direction or in both.
     CutLinks,
     Isolate,
     Pause,
     PowerLoss,
-    /// Two nodes with the majority of a data group are partitioned from all other hosts. Only this fault ends.
+    /// Two nodes with the majority of a data group are partitioned from all other hosts. This fault ends.
     Minority,
+    /// All disks hang for minutes. This fault ends.
+    AllDisks,
 }
 
-const FAULTS: [(LastingFault, &str); 8] = [
+const FAULTS: [(LastingFault, &str); 10] = [
+    (LastingFault::StuckApply, "lasting-stuck-apply"),
+    (LastingFault::Loss, "lasting-loss"),
     (LastingFault::HungDisk, "lasting-hung-disk"),
     (LastingFault::SlowDisk, "lasting-slow-disk"),
     (LastingFault::ClosedPort, "lasting-closed-port"),
@@ -57,15 +70,20 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
     }
     let map = redundant_map(world)?;
     let mut random = fastrand::Rng::with_seed(world.plan.seed ^ 0x6c69_7665);
-    let (fault, name) = FAULTS[random.usize(..FAULTS.len())];
+    let (fault, name) = match random.u8(..LONG_STALL_RUNS) {
+        0 => (LastingFault::AllDisks, "lasting-stall-of-all-disks"),
+        _ => FAULTS[random.usize(..FAULTS.len())],
+    };
     let victims = match fault {
         LastingFault::Minority => minority(world, &map)?,
+        LastingFault::AllDisks => world.nodes().collect(),
         _ => {
             let group = random.choice(Vec::from_iter(groups(&map)))?;
             vec![world.leaders.newest(group.id.0)?.1]
         }
     };
-    let healthy = Vec::from_iter(world.nodes().filter(|host| !victims.contains(host)));
+    let is_spared = |host: &HostId| fault == LastingFault::AllDisks || !victims.contains(host);
+    let healthy = Vec::from_iter(world.nodes().filter(is_spared));
     let hosts = [random.choice(healthy)?, world.fronts().start];
     let outages = Arc::new(Outages::new(world.wire.clone()));
     for host in hosts {
@@ -83,24 +101,22 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
         .record_event(world.now, format!("{name} {victims:?}"));
     outages.reset();
     let cuts = inject(world, fault, &victims, &mut random);
-    world.wait(DURATION, |_| false);
-    let lost = lost_groups(&map, &victims);
-    let is_served = |activity: &Activity| match activity {
-        Activity::Put(group) | Activity::Get(group) | Activity::KeepAlive(group) => {
-            !lost.contains(group)
-        }
-        Activity::Txn | Activity::Watch => lost.is_empty(),
-    };
-    let (longest, (client, activity)) = outages.longest(is_served)?;
     let context = format!("{name} on hosts {victims:?} with the cuts {cuts:?}");
-    if longest > OUTAGE_MAX {
-        world.fail(format!(
-            "{context}: {activity:?} on host {client} had no success for {longest} ms"
-        ));
-    }
+    let (duration, outage_max) = match fault {
+        LastingFault::AllDisks => (LONG_STALL, OUTAGE_MAX),
+        LastingFault::Loss => (LOSS_FACTOR * DURATION, LOSS_FACTOR * OUTAGE_MAX),
+        _ => (DURATION, OUTAGE_MAX),
+    };
+    world.wait(duration, |_| false);
+    let lost = lost_groups(&map, &victims);
+    let longest = check_outages(world, &outages, &lost, (&context, outage_max));
     if !lost.is_empty() {
         cuts.iter()
             .for_each(|(from, to)| world.wire.heal(*from, *to));
+        world
+            .hosts
+            .iter_mut()
+            .for_each(|host| host.is_disk_hung = false);
         outages.reset();
         if !world.wait(OUTAGE_MAX, |_| outages.have_all_started()) {
             world.fail(format!(
@@ -111,6 +127,28 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
     if let Some(lease) = outages.lost_lease() {
         world.fail(format!(
             "{context}: lease {lease} expired although its client kept renewing it"
+        ));
+    }
+    longest
+}
+
+/// Checks the requests that need none of the `lost` groups, and returns their longest outage.
+fn check_outages(
+    world: &mut SimWorld,
+    outages: &Outages,
+    lost: &BTreeSet<GroupId>,
+    (context, outage_max): (&str, u64),
+) -> Option<u64> {
+    let is_served = |activity: &Activity| match activity {
+        Activity::Put(group) | Activity::Get(group) | Activity::KeepAlive(group) => {
+            !lost.contains(group)
+        }
+        Activity::Txn | Activity::Watch => lost.is_empty(),
+    };
+    let (longest, (client, activity)) = outages.longest(is_served)?;
+    if longest > outage_max {
+        world.fail(format!(
+            "{context}: {activity:?} on host {client} had no success for {longest} ms"
         ));
     }
     Some(longest)
@@ -171,6 +209,9 @@ fn inject(
     match fault {
         LastingFault::HungDisk => host.is_disk_hung = true,
         LastingFault::SlowDisk => (host.sync_min, host.sync_max) = (SLOW_SYNC, SLOW_SYNC),
+        LastingFault::StuckApply => host.is_apply_stuck = true,
+        LastingFault::Loss => world.wire.lock().lossy_host = Some(victims[0]),
+        LastingFault::AllDisks => world.hosts.iter_mut().for_each(|it| it.is_disk_hung = true),
         LastingFault::ClosedPort => world.wire.set_port(victims[0], false),
         LastingFault::CutLinks => cuts.extend(links.filter(|_| random.u8(..3) == 0)),
         LastingFault::Isolate | LastingFault::Minority => cuts.extend(links),

@@ -5,7 +5,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use caucus_tests::corruption::{corrupt_value, incompressible};
-use caucus_tests::process::run_at;
 use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::{LIMIT, Stopwatch, pause};
 use caucus_tests::{kv, report_skip};
@@ -75,7 +74,7 @@ const NODE_FAULTS: [State; 5] = [
     State {
         name: "a node that reports but cannot be reached",
         enter: |servers| {
-            lead_all(servers, OBSERVER);
+            servers.lead(OBSERVER, OBSERVER);
             servers.wires().refuse(3);
         },
         expected: UNREACHABLE,
@@ -84,8 +83,7 @@ const NODE_FAULTS: [State; 5] = [
     State {
         name: "a leader that cannot be reached, and steps aside",
         enter: |servers| {
-            lead_all(servers, 3);
-            lead(servers, 0, OBSERVER);
+            servers.lead(OBSERVER, 3);
             servers.wires().refuse(3);
         },
         expected: UNREACHABLE,
@@ -94,7 +92,7 @@ const NODE_FAULTS: [State; 5] = [
     State {
         name: "only the placement leader survives",
         enter: |servers| {
-            lead_all(servers, OBSERVER);
+            servers.lead(OBSERVER, OBSERVER);
             [2, 3].into_iter().for_each(|node| servers.kill(node));
         },
         expected: Expected {
@@ -160,22 +158,6 @@ const STORAGE_FAULTS: [State; 4] = [
         leave: None,
     },
 ];
-
-/// Transfers the leadership of every group, the placement group included.
-fn lead_all(servers: &Servers, node: u32) {
-    let groups = servers.client(OBSERVER).get("/v1/groups").json();
-    (0..=groups.as_array().expect("groups").len()).for_each(|group| lead(servers, group, node));
-}
-
-fn lead(servers: &Servers, group: usize, node: u32) {
-    let command = format!("group transfer-leader {group} --to {node}");
-    await_ok("the transfer", LIMIT, || {
-        let transfer = run_at(&servers.endpoints(), &command);
-        (transfer.code == Some(0))
-            .then_some(())
-            .ok_or(transfer.stderr)
-    });
-}
 
 /// Leaves half of the reserve free, as a disk that fills gradually does.
 fn fill_reserve(servers: &Servers, node: u32) {

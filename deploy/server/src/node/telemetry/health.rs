@@ -11,6 +11,8 @@ caucus_metrics::table! {
     PROBLEMS = describe_gauge "caucus_cluster_problems" in Count by "kind";
     /// Groups that have no quorum, or whose leader cannot be reached
     UNAVAILABLE = describe_gauge "caucus_cluster_unavailable_groups" in Count;
+    /// Further node failures that every group survives
+    TOLERATED = describe_gauge "caucus_cluster_tolerated_node_failures" in Count;
 }
 
 /// Sets the gauges.
@@ -22,4 +24,5 @@ pub(in crate::node) fn record(summary: &HealthSummary) {
         gauge!(PROBLEMS, "kind" => kind.name()).set(u8::from(summary.has(kind)));
     }
     gauge!(UNAVAILABLE).set(summary.unavailable.len() as f64);
+    gauge!(TOLERATED).set(summary.tolerated_nodes);
 }

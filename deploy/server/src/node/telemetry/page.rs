@@ -44,8 +44,12 @@ const PARTS: [(&str, &[&str]); 16] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 22] = [
+const LABELS: [(&str, &str); 23] = [
     ("call", "the method of etcd's API, such as `Range`"),
+    (
+        "cause",
+        "what a leader was waiting for: `disk`, `apply`, `core`, `port`, `oracle`, `quorum`",
+    ),
     (
         "code",
         "the response status: a number for HTTP, a name for gRPC and DNS",

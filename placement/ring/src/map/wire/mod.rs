@@ -12,8 +12,8 @@ mod splits;
 use prost::Message;
 
 pub use self::pending::{
-    changes, decode_heirs, decode_moves, decode_next_rules, decode_planned, draining, emptying,
-    heirs, level_number, moves, next_rules, pending, planned,
+    WireStop, changes, decode_heirs, decode_moves, decode_next_rules, decode_planned, draining,
+    emptying, heirs, level_number, moves, next_rules, pending, planned,
 };
 pub use self::splits::{
     WireSplitRange, WireSplits, decode_split_mode, decode_split_ranges, decode_splits, split_mode,
@@ -91,6 +91,15 @@ pub struct Map {
     /// See [`MapContent::splits`]; `None` for the default state.
     #[prost(message, optional, tag = "22")]
     pub splits: Option<WireSplits>,
+    /// See [`crate::PendingChanges::replication`].
+    #[prost(uint32, optional, tag = "23")]
+    pub replication: Option<u32>,
+    /// See [`crate::PendingChanges::resizing`].
+    #[prost(uint32, repeated, packed = "true", tag = "24")]
+    pub resizing: Vec<u32>,
+    /// See [`crate::PendingChanges::stop`].
+    #[prost(message, optional, tag = "25")]
+    pub stop: Option<WireStop>,
 }
 
 /// The replacement for a draining node.
@@ -289,6 +298,9 @@ impl ClusterMap {
             next_rules: next_rules(&content.pending),
             emptying: emptying(&content.pending),
             is_paused: content.pending.is_paused,
+            replication: content.pending.replication,
+            resizing: content.pending.resizing.iter().map(|id| id.0).collect(),
+            stop: content.pending.stop.map(Into::into),
             next_group: content.pending.next_group.0,
             planned: planned(&content.pending.planned),
             splits: splits(&content.splits),
@@ -330,6 +342,9 @@ fn content(bytes: &[u8]) -> Result<MapContent, DecodeError> {
             emptying: map.emptying.into_iter().map(GroupId).collect(),
             is_paused: map.is_paused,
             rules: decode_next_rules(map.next_rules)?,
+            replication: map.replication,
+            resizing: map.resizing.into_iter().map(GroupId).collect(),
+            stop: map.stop.map(Into::into),
             ..pending(map.level, map.changes, map.draining)
         },
     })

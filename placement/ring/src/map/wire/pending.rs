@@ -5,8 +5,39 @@ use std::collections::BTreeMap;
 use super::{DecodeError, Move, NextRules, NodeReplacement, WireReplicaChange, unknown};
 use crate::{
     FormatLevel, GroupId, NodeId, PendingChanges, PlannedMove, ReplicaChange, ReplicaId, Revision,
-    RulesChange, VnodeMove, VnodeRanges, VnodeSet,
+    RulesChange, StopReservation, VnodeMove, VnodeRanges, VnodeSet,
 };
+
+/// The encoding of a [`StopReservation`].
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct WireStop {
+    #[prost(uint64, tag = "1")]
+    number: u64,
+    #[prost(uint32, tag = "2")]
+    node: u32,
+    #[prost(uint32, tag = "3")]
+    seconds: u32,
+}
+
+impl From<StopReservation> for WireStop {
+    fn from(stop: StopReservation) -> WireStop {
+        WireStop {
+            number: stop.number,
+            node: stop.node.0,
+            seconds: stop.seconds,
+        }
+    }
+}
+
+impl From<WireStop> for StopReservation {
+    fn from(stop: WireStop) -> StopReservation {
+        StopReservation {
+            number: stop.number,
+            node: NodeId(stop.node),
+            seconds: stop.seconds,
+        }
+    }
+}
 
 /// Encodes the format level of an [`PendingChanges`]. As with its other fields, the default value takes no bytes.
 pub fn level_number(pending: &PendingChanges) -> u32 {

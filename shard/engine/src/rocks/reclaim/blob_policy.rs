@@ -22,19 +22,18 @@ pub(super) struct BlobLimits {
     pub(super) step_bytes: u64,
     /// The disk space that a step may use.
     pub(super) room_bytes: u64,
-    /// Whether the disk is nearly full.
-    pub(super) is_low: bool,
+    /// The files count as wasteful if garbage is at least their size divided by this number.
+    pub(super) waste_divisor: u64,
 }
 
 /// Plans a step over `files`, which are sorted oldest first.
 ///
-/// A step is due if the oldest files hold more garbage than live data. It is also due if a third of all bytes is
-/// garbage (a tenth on a nearly full disk); files without garbage are then rewritten to reach the newer files after
-/// them.
+/// A step is due if the oldest files hold more garbage than live data. It is also due if all files together are wasteful;
+/// files without garbage are then rewritten to reach the newer files after them.
 pub(super) fn plan(files: &[BlobFile], limits: BlobLimits) -> Option<BlobStep> {
     let sum =
         |files: &[BlobFile], bytes: fn(&BlobFile) -> u64| files.iter().map(bytes).sum::<u64>();
-    let divisor = if limits.is_low { 10 } else { 3 };
+    let divisor = limits.waste_divisor;
     let garbage = sum(files, |file| file.garbage_bytes);
     let is_wasteful = garbage
         >= limits
@@ -43,7 +42,7 @@ pub(super) fn plan(files: &[BlobFile], limits: BlobLimits) -> Option<BlobStep> {
     let (mut live, mut garbage, mut count) = (0, 0, 0);
     let worthwhile = files
         .iter()
-        .rposition(|file| file.garbage_bytes >= file.bytes / divisor)?;
+        .rposition(|file| file.garbage_bytes >= (file.bytes / divisor).max(1))?;
     for (index, file) in files[..=worthwhile].iter().enumerate() {
         live += file.live_bytes();
         garbage += file.garbage_bytes;

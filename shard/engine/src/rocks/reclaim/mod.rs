@@ -13,6 +13,7 @@
 //! both spaces follows when the deletes of clients pause. It covers the deletes from before the disk filled up.
 
 mod blob_policy;
+mod defragment;
 mod deletions;
 mod policy;
 #[cfg(test)]
@@ -102,6 +103,13 @@ impl Reclaim {
             self.reclaim_urgently(batch);
         }
         Ok(())
+    }
+
+    /// Rewrites the whole store on the calling thread.
+    pub(super) fn defragment(&self) -> Result<()> {
+        let done = defragment::run(&self.shared.store, &|pause| self.shared.wait(pause));
+        self.shared.store.refresh_space();
+        done
     }
 
     fn reclaim_urgently(&self, batch: &WriteBatch) {

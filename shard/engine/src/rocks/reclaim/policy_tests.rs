@@ -175,7 +175,7 @@ fn blob_steps_follow_the_garbage_within_their_limits() {
         garbage_bytes_min: 20,
         step_bytes: 250,
         room_bytes: 1000,
-        is_low: false,
+        waste_divisor: 3,
     };
     let last = |garbage: &[u64], limits| {
         let file = |(number, garbage_bytes): (u64, &u64)| BlobFile {
@@ -196,7 +196,7 @@ fn blob_steps_follow_the_garbage_within_their_limits() {
     assert_eq!(last(&[40, 40, 40], limits), Some(3));
     assert_eq!(last(&[0, 0, 0, 99, 99, 99], limits), Some(2));
     let low = BlobLimits {
-        is_low: true,
+        waste_divisor: 10,
         room_bytes: 150,
         ..limits
     };

@@ -16,7 +16,7 @@ use rocksdb::{
 use std::time::Duration;
 
 /// The bytes that a step rewrites, as a multiple of the smallest amount that is reclaimed: 128 MiB by default.
-const STEP_FACTOR: u64 = 16;
+pub(super) const STEP_FACTOR: u64 = 16;
 /// RocksDB's default number of levels is seven.
 const LAST_LEVEL: i32 = 6;
 /// The survey compacts a run of this many deleted entries between two live keys.
@@ -28,7 +28,7 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 1200;
 
 /// Waits for a duration, and returns whether the engine is closing.
-type WaitFn<'a> = dyn Fn(Duration) -> bool + 'a;
+pub(super) type WaitFn<'a> = dyn Fn(Duration) -> bool + 'a;
 
 impl Sizes for RocksStore {
     fn table_bytes(&self, space: Space) -> u64 {
@@ -53,7 +53,7 @@ impl Sizes for RocksStore {
             garbage_bytes_min: self.reclaim_bytes_min(),
             step_bytes: 2 * STEP_FACTOR * self.reclaim_bytes_min(),
             room_bytes: self.room_bytes(),
-            is_low: self.is_low(),
+            waste_divisor: if self.is_low() { 10 } else { 3 },
         };
         if self.blob_garbage_bytes() < limits.garbage_bytes_min {
             return None;
@@ -132,7 +132,7 @@ fn flush(store: &RocksStore) -> Result<JobOutcome> {
 }
 
 /// The tables that overlap a span, sorted by their last key.
-fn tables(store: &RocksStore, space: Space, span: &KeySpan) -> Result<Vec<LiveFile>> {
+pub(super) fn tables(store: &RocksStore, space: Space, span: &KeySpan) -> Result<Vec<LiveFile>> {
     let mut tables = store.db().live_files().map_err(failure)?;
     tables.retain(|table| {
         table.column_family_name == RocksStore::family_name(space)
@@ -148,22 +148,34 @@ fn compact_step(store: &RocksStore, space: Space, spans: &[KeySpan]) -> Result<J
     let Some((span, others)) = spans.split_first() else {
         return Ok(JobOutcome::Done);
     };
-    let (mut step, mut rest, mut bytes) = (span.clone(), others.to_vec(), 0);
-    for table in tables(store, space, span)? {
-        bytes += table.size as u64;
-        if bytes >= STEP_FACTOR * store.reclaim_bytes_min()
-            && let Some(last) = table.end_key.filter(|last| last[..] < span.last[..])
-        {
-            rest.insert(0, KeySpan::new(&successor(&last).into(), &span.last));
-            step.last = last.into();
-            break;
-        }
-    }
+    let (step, remainder) =
+        split_off_step(store, space, span, STEP_FACTOR * store.reclaim_bytes_min())?;
+    let rest = Vec::from_iter(remainder.into_iter().chain(others.iter().cloned()));
     Ok(match compact(store, space, &step)? {
         false => JobOutcome::Retry(Some(Job::Compact(space, spans.to_vec()))),
         true if rest.is_empty() => JobOutcome::Done,
         true => JobOutcome::Continue(Job::Compact(space, rest)),
     })
+}
+
+/// Divides a span into a start with about `step_bytes` of tables, and the rest.
+pub(super) fn split_off_step(
+    store: &RocksStore,
+    space: Space,
+    span: &KeySpan,
+    step_bytes: u64,
+) -> Result<(KeySpan, Option<KeySpan>)> {
+    let mut bytes = 0;
+    for table in tables(store, space, span)? {
+        bytes += table.size as u64;
+        if bytes >= step_bytes
+            && let Some(last) = table.end_key.filter(|last| last[..] < span.last[..])
+        {
+            let rest = KeySpan::new(&successor(&last).into(), &span.last);
+            return Ok((KeySpan::new(&span.first, &last.into()), Some(rest)));
+        }
+    }
+    Ok((span.clone(), None))
 }
 
 fn successor(key: &[u8]) -> Vec<u8> {
@@ -197,7 +209,11 @@ fn compact(store: &RocksStore, space: Space, span: &KeySpan) -> Result<bool> {
 }
 
 /// Lets RocksDB rewrite the tables that refer to the files of a step, and waits until those files are gone.
-fn collect_blobs(store: &RocksStore, step: BlobStep, wait: &WaitFn<'_>) -> Result<JobOutcome> {
+pub(super) fn collect_blobs(
+    store: &RocksStore,
+    step: BlobStep,
+    wait: &WaitFn<'_>,
+) -> Result<JobOutcome> {
     // The margin covers rounding and newly flushed files. RocksDB stops by itself at files with less garbage.
     let _collection = store.collect_blobs(step.share, 0.8 * step.garbage_ratio)?;
     let activity = [

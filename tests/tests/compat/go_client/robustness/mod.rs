@@ -9,6 +9,7 @@
 //! - `ROBUSTNESS_SUMMARY`: a file that receives one line for each accepted run.
 
 mod faults;
+mod partial;
 
 use std::io::PipeWriter;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -73,7 +74,7 @@ fn etcd_validators_reject_a_planted_bug() {
         caucus_planted::REVISION_CUT.name(),
     );
     let cluster = DevCluster::start(options);
-    let recorder = Recorder::start(program, "planted", "etcd", &cluster);
+    let recorder = Recorder::start(program, "planted", "etcd", &cluster.endpoints());
     faults::await_events(&recorder, 300);
     let report = recorder.stop();
     drop(cluster);
@@ -98,7 +99,7 @@ fn setting(name: &str, default: u64) -> u64 {
 fn run(program: &Path, seed: u64, duration: Duration) -> String {
     let traffic = TRAFFIC[(seed % TRAFFIC.len() as u64) as usize];
     let mut cluster = DevCluster::start(Options::nodes(3));
-    let recorder = Recorder::start(program, &seed.to_string(), traffic, &cluster);
+    let recorder = Recorder::start(program, &seed.to_string(), traffic, &cluster.endpoints());
     eprintln!("seed {seed}: recording in {}", recorder.report.display());
     // The history is also saved if a fault fails.
     let inject = || FaultInjector::new(&mut cluster, &recorder, seed).inject(duration);
@@ -106,22 +107,25 @@ fn run(program: &Path, seed: u64, duration: Duration) -> String {
     let report = recorder.stop();
     let rounds = rounds.unwrap_or_else(|panic| resume_unwind(panic));
     drop(cluster);
-    let verdict = validate(program, &report);
+    let summary = assert_accepted(program, &report);
+    let line = format!("seed {seed}, {traffic}: fault rounds: {rounds}; {summary}");
+    eprint!("{line}");
+    line
+}
+
+/// Returns the validators' summary, and removes the report. Panics if they reject the history.
+fn assert_accepted(program: &Path, report: &Path) -> String {
+    let verdict = validate(program, report);
     let failure = verdict.stderr.rfind("FAILED").unwrap_or(0);
     assert!(
         verdict.code == Some(0),
-        "seed {seed}, {traffic}: exit code {:?}: {}\nThe report is in {}",
+        "exit code {:?}: {}\nThe report is in {}",
         verdict.code,
         verdict.stderr[failure..].trim_end(),
         report.display()
     );
     std::fs::remove_dir_all(report).expect("failed to remove the report");
-    let line = format!(
-        "seed {seed}, {traffic}: fault rounds: {rounds}; {}",
-        verdict.stdout
-    );
-    eprint!("{line}");
-    line
+    verdict.stdout
 }
 
 /// Runs the validators, and adds their output to the report.
@@ -142,7 +146,7 @@ struct Recorder {
 }
 
 impl Recorder {
-    fn start(program: &Path, name: &str, traffic: &str, cluster: &DevCluster) -> Recorder {
+    fn start(program: &Path, name: &str, traffic: &str, endpoints: &str) -> Recorder {
         let report = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("robustness-{name}"));
         if report.exists() {
             std::fs::remove_dir_all(&report).expect("failed to remove the previous report");
@@ -151,7 +155,7 @@ impl Recorder {
         let (reader, input) = std::io::pipe().expect("failed to create a pipe");
         let mut command = Command::new(program);
         command.arg("record").arg(&report).stdin(reader);
-        command.args([traffic, &cluster.endpoints()]);
+        command.args([traffic, endpoints]);
         Recorder {
             process: ChildProcess::start(command, &report, "recorder"),
             input,

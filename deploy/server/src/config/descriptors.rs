@@ -1,0 +1,72 @@
+//! The division of the open file limit. The node stops if its storage cannot open a file, so client connections must never
+//! exhaust the descriptors.
+
+use super::Config;
+
+/// The descriptors for storage, peer links and a few others.
+const OTHER_FILES: u64 = 2048;
+
+impl Config {
+    fn connection_limits(&mut self) -> impl Iterator<Item = &mut usize> {
+        let limits = [
+            (true, &mut self.http.connections_max),
+            (
+                !self.listen.zookeeper.is_empty(),
+                &mut self.zookeeper.connections_max,
+            ),
+            (!self.listen.dns.is_empty(), &mut self.dns.connections_max),
+        ];
+        limits
+            .into_iter()
+            .filter_map(|(is_open, limit)| is_open.then_some(limit))
+    }
+
+    /// The number of client connections that all open ports accept together.
+    pub(crate) fn connections_max(&self) -> u64 {
+        self.clone()
+            .connection_limits()
+            .map(|limit| *limit as u64)
+            .sum()
+    }
+
+    /// The open file limit that the largest connection limit needs. Several ports are rarely full at once.
+    pub(crate) fn files_wanted(&self) -> u64 {
+        let largest = self.clone().connection_limits().map(|it| *it as u64).max();
+        largest.map_or(0, |it| (it + OTHER_FILES).min(4 * it))
+    }
+
+    /// Lowers the connection limits in proportion, until they fit an open file limit.
+    pub(super) fn fit_connections(&mut self, files: u64) {
+        let room = files - OTHER_FILES.min(files / 4 * 3);
+        let wanted = self.connections_max();
+        for limit in self.connection_limits().filter(|_| wanted > room) {
+            *limit = (*limit as u64 * room / wanted).max(1) as usize;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Config, REFERENCE};
+
+    #[test]
+    fn connections_leave_descriptors_for_the_storage() {
+        let fitted = |files, zookeeper: &str| {
+            let mut config: Config = toml::from_str(REFERENCE).unwrap();
+            (
+                config.http.connections_max,
+                config.zookeeper.connections_max,
+            ) = (9000, 3000);
+            config.listen.zookeeper = zookeeper.to_owned();
+            config.fit_connections(files);
+            (
+                config.http.connections_max,
+                config.zookeeper.connections_max,
+            )
+        };
+        assert_eq!(fitted(u64::MAX, "127.0.0.1:2181"), (9000, 3000));
+        assert_eq!(fitted(11_048, ""), (9000, 3000));
+        assert_eq!(fitted(6048, "127.0.0.1:2181"), (3000, 1000));
+        assert_eq!(fitted(1024, ""), (256, 3000));
+    }
+}

@@ -1,0 +1,47 @@
+//! The reservation to stop a node. It ends when the node registers again or is removed, or when its time is up.
+
+use caucus_api::limits::STOP_RESERVATION_SECONDS;
+use caucus_ring::{FormatLevel, NodeId, StopReservation};
+
+use super::change::{Change, HandlerResult, bounds};
+use super::state::CatalogCluster;
+use super::{CommandOutput, Refusal, level};
+
+pub(super) fn reserve(cluster: &mut CatalogCluster, node: NodeId, seconds: u32) -> HandlerResult {
+    level::needs(cluster, FormatLevel::FourthRelease)?;
+    let (min, max) = STOP_RESERVATION_SECONDS.into_inner();
+    bounds(
+        "the seconds of a reservation",
+        seconds.into(),
+        min.into(),
+        max.into(),
+    )?;
+    if !cluster.nodes.contains_key(&node) {
+        return Err(Refusal::UnknownNode(node));
+    }
+    if let Some(other) = cluster.pending.stop.filter(|stop| stop.node != node) {
+        return Err(Refusal::StopReserved(other.node));
+    }
+    let number = cluster.next_change;
+    cluster.next_change += 1;
+    cluster.pending.stop = Some(StopReservation {
+        number,
+        node,
+        seconds,
+    });
+    Ok((CommandOutput::Changing(number), Change::Map))
+}
+
+pub(super) fn release(cluster: &mut CatalogCluster, number: u64) -> HandlerResult {
+    let ended = cluster.pending.stop.take_if(|stop| stop.number == number);
+    Ok((CommandOutput::Done, Change::of_map(ended.is_some())))
+}
+
+/// Ends the reservation of a node, and returns whether it had one.
+pub(super) fn release_node(cluster: &mut CatalogCluster, node: NodeId) -> bool {
+    cluster
+        .pending
+        .stop
+        .take_if(|stop| stop.node == node)
+        .is_some()
+}

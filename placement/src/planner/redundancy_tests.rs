@@ -1,0 +1,113 @@
+//! Tests of the return to all zones, and of changes of the replication factor.
+
+use std::collections::BTreeSet;
+
+use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Roles};
+
+use super::tests::{all, catalog};
+use super::{PlannerLimits, even, initial, repair, shrink};
+use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
+
+fn apply(catalog: &mut Catalog, command: Command) {
+    catalog.apply(command).answer.unwrap();
+    for (group, change) in catalog.pending().replicas {
+        let number = change.number;
+        catalog
+            .apply(Command::EndReplicas(ChangeId { group, number }))
+            .answer
+            .unwrap();
+    }
+}
+
+/// Completes all membership changes that the planner makes while the `dead` nodes are gone.
+fn converge(catalog: &mut Catalog, dead: &[u32]) {
+    let dead = BTreeSet::from_iter(dead.iter().copied().map(NodeId));
+    let (live, limits) = (&all(catalog) - &dead, PlannerLimits::default());
+    for _ in 0..100 {
+        let next = repair(catalog, &live, &dead, limits)
+            .or_else(|| shrink(catalog, &live, limits))
+            .or_else(|| even(catalog, &live));
+        let Some(command) = next else { return };
+        apply(catalog, command);
+    }
+    panic!("the planner does not converge");
+}
+
+/// Returns five nodes in the zones a, b, c, a and b, with three data groups.
+fn five_nodes() -> Catalog {
+    let mut catalog = catalog(
+        64,
+        3,
+        &["a", "b", "c", "a", "b"].map(|zone| (Roles::ALL, zone)),
+    );
+    apply(
+        &mut catalog,
+        Command::RaiseLevel(FormatLevel::LATEST.number()),
+    );
+    let plan = initial(&catalog, &all(&catalog)).unwrap();
+    apply(&mut catalog, plan.steps[0].command());
+    (1..=3).for_each(|group| apply(&mut catalog, Command::ActivateGroup(GroupId(group))));
+    converge(&mut catalog, &[]);
+    catalog
+}
+
+/// Returns the sorted zones of each group's replicas, the placement group first.
+fn zones(catalog: &Catalog) -> Vec<String> {
+    let of = |group: &Group| {
+        let nodes = even::members(catalog, group);
+        let mut zones = Vec::from_iter(nodes.iter().map(|node| &*node.zone));
+        zones.sort_unstable();
+        zones.concat()
+    };
+    catalog
+        .placement()
+        .iter()
+        .chain(catalog.groups())
+        .map(of)
+        .collect()
+}
+
+#[test]
+fn all_groups_return_to_a_zone_after_its_outage() {
+    let mut catalog = five_nodes();
+    assert_eq!(zones(&catalog), ["abc"; 4]);
+    converge(&mut catalog, &[3]);
+    assert!(
+        zones(&catalog)
+            .iter()
+            .all(|it| it.len() == 3 && !it.contains('c'))
+    );
+    converge(&mut catalog, &[]);
+    assert_eq!(zones(&catalog), ["abc"; 4]);
+}
+
+#[test]
+fn all_groups_follow_the_replication_factor_and_keep_their_zones() {
+    let mut catalog = five_nodes();
+    for (factor, expected) in [(5, "aabbc"), (3, "abc")] {
+        apply(&mut catalog, Command::SetReplication(factor));
+        converge(&mut catalog, &[]);
+        assert_eq!(zones(&catalog), [expected; 4]);
+        assert!(catalog.pending().resizing.is_empty());
+    }
+    let to = all(&catalog)
+        .into_iter()
+        .find(|it| catalog.group(GroupId(1)).unwrap().replica_on(*it).is_none());
+    let (group, from) = (GroupId(1), None);
+    apply(
+        &mut catalog,
+        Command::ChangeReplicas(ChangeReplicas { group, to, from }),
+    );
+    converge(&mut catalog, &[]);
+    assert_eq!(zones(&catalog)[1].len(), 4, "an operator's replica stays");
+}
+
+#[test]
+fn a_lower_factor_removes_the_replicas_of_dead_nodes_first() {
+    let mut catalog = five_nodes();
+    apply(&mut catalog, Command::SetReplication(5));
+    converge(&mut catalog, &[]);
+    apply(&mut catalog, Command::SetReplication(3));
+    converge(&mut catalog, &[1, 3]);
+    assert_eq!(zones(&catalog), ["abb"; 4]);
+}

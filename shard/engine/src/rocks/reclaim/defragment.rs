@@ -1,0 +1,88 @@
+//! Defragmentation: all tables, and the blob files with garbage, are rewritten in steps that fit the free disk space.
+
+use super::blob_policy::{self, BlobLimits};
+use super::deletions::KeySpan;
+use super::policy::JobOutcome;
+use super::steps::{self, STEP_FACTOR, WaitFn};
+use crate::Space;
+use crate::error::{Error, Result};
+use crate::rocks::store::RocksStore;
+use rocksdb::{BottommostLevelCompaction, CompactOptions};
+
+/// The number of times in a row that a step over blob files may stay incomplete.
+const ATTEMPTS_MAX: u32 = 10;
+const NO_ROOM: &str = "the next step of the defragmentation does not fit";
+
+pub(super) fn run(store: &RocksStore, wait: &WaitFn<'_>) -> Result<()> {
+    for space in Space::ALL {
+        store.flush(space)?;
+        rewrite_tables(store, space)?;
+    }
+    // Only the compaction of the tables reveals the garbage.
+    collect_garbage(store, wait)
+}
+
+/// A disk that is just above its reserve gets as much room as one that is just below.
+fn room_bytes(store: &RocksStore) -> u64 {
+    store.room_bytes().max(store.free_reserve_bytes() / 2)
+}
+
+fn rewrite_tables(store: &RocksStore, space: Space) -> Result<()> {
+    let mut options = CompactOptions::default();
+    options.set_exclusive_manual_compaction(false);
+    options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+    let mut rest = Some(KeySpan::all());
+    while let Some(span) = rest {
+        store.refresh_space();
+        let step_bytes = (STEP_FACTOR * store.reclaim_bytes_min()).min(room_bytes(store) / 2);
+        let step;
+        (step, rest) = steps::split_off_step(store, space, &span, step_bytes)?;
+        let inputs = steps::tables(store, space, &step)?;
+        if inputs.iter().map(|table| table.size as u64).sum::<u64>() > room_bytes(store) {
+            return Err(store.no_space(NO_ROOM));
+        }
+        let (family, errors) = (store.family(space)?, store.background_errors());
+        let (first, last) = (Some(&step.first), rest.as_ref().map(|_| &step.last));
+        store
+            .db()
+            .compact_range_cf_opt(family, first, last, &options);
+        // RocksDB's C API discards the result of a compaction.
+        if store.background_errors() > errors {
+            store.probe()?;
+            return Err(incomplete("a compaction has failed"));
+        }
+    }
+    Ok(())
+}
+
+fn collect_garbage(store: &RocksStore, wait: &WaitFn<'_>) -> Result<()> {
+    let newest = store.blob_files()?.last().map_or(0, |file| file.number);
+    let mut failures = 0;
+    while failures < ATTEMPTS_MAX {
+        // The garbage of later writes does not count, because it would never end.
+        let mut files = store.blob_files()?;
+        let later = files.iter_mut().filter(|file| file.number > newest);
+        later.for_each(|file| file.garbage_bytes = 0);
+        if files.iter().all(|file| file.garbage_bytes == 0) {
+            return Ok(());
+        }
+        store.refresh_space();
+        let limits = BlobLimits {
+            garbage_bytes_min: 1,
+            step_bytes: 2 * STEP_FACTOR * store.reclaim_bytes_min(),
+            room_bytes: room_bytes(store),
+            waste_divisor: u64::MAX,
+        };
+        let step = blob_policy::plan(&files, limits).ok_or_else(|| store.no_space(NO_ROOM))?;
+        match steps::collect_blobs(store, step, wait)? {
+            JobOutcome::Done => failures = 0,
+            JobOutcome::Continue(_) | JobOutcome::Retry(_) => failures += 1,
+        }
+    }
+    Err(incomplete("blob files were not collected"))
+}
+
+fn incomplete(cause: &str) -> Error {
+    let context = format!("the defragmentation is incomplete: {cause}");
+    Error::Io { context }
+}
