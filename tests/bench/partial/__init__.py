@@ -1,0 +1,1 @@
+"""Partial failures of links, ports and disks, beside etcd."""
