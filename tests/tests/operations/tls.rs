@@ -91,6 +91,11 @@ fn cluster_works_with_mutual_tls() {
 /// Certificate rotation fails no request, on existing or new connections.
 fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
     let shown = files.options();
+    // The load gets its own files, because it could read a new certificate with the old key.
+    let copies = tempfile::tempdir().expect("a directory");
+    for name in ["ca.crt", "client.crt", "client.key"] {
+        std::fs::copy(files.path(name), copies.path().join(name)).expect("the file exists");
+    }
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             let args = [
@@ -103,7 +108,7 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
                 "-o",
                 "json",
             ];
-            caucus(endpoints, &shown, &args).json()
+            caucus(endpoints, &Files(copies.path()).options(), &args).json()
         });
         let mut renewed = 0;
         while !load.is_finished() {
