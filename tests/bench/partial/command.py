@@ -3,7 +3,7 @@
 Five nodes of each system run in network namespaces. Clients put, get, write to all groups in one transaction, renew leases
 and watch through every node. Each fault lasts 14 s, and strikes the oracle's node, another leader and a follower in turn;
 in etcd it strikes the leader and a follower. An outage is the longest time without a success through a node that the fault
-does not touch. The run needs `ip`, `unshare`, `nsenter` and `strace`, and takes about 20 minutes.
+does not touch. The run needs `ip`, `unshare`, `nsenter` and `strace`, and takes about 22 minutes.
 """
 
 import argparse
@@ -98,7 +98,8 @@ def run(options: argparse.Namespace) -> int:
     lines = [["fault", *KINDS, "leases lost", "status"]]
     lines += [row(FAULTS[name].title, *(it[name] for it in struck)) for name in names]
     missed = [miss for name in names for miss in misses(name, struck[0][name])]
-    print(report.plain(lines))
+    if names:
+        print(report.plain(lines))
     stall_text = ""
     if resumed_s:
         caucus, other = (f"{it:.1f} s" if it <= trials.RESUME_TIMEOUT_S else "over a minute" for it in resumed_s)
