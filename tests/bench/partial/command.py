@@ -51,7 +51,9 @@ def row(title: str, caucus: list[Trial], etcd: list[Trial]) -> list[str]:
         return " / ".join(f"{max(map(figure, system)):.{digits}f}" for system in (caucus, etcd))
 
     outages = [both(lambda trial: trial.outages_s[kind]) for kind in KINDS]  # noqa: B023 - called immediately
-    return [title, *outages, both(lambda trial: trial.lost_leases, 0), f"{max(trial.status_s for trial in caucus):.1f}"]
+    status_s = max(trial.status_s for trial in caucus)
+    status = f"{status_s:.1f}" if status_s <= trials.FAULT_S else f"over {trials.FAULT_S}"
+    return [title, *outages, both(lambda trial: trial.lost_leases, 0), status]
 
 
 def misses(name: str, results: list[Trial]) -> list[str]:
