@@ -39,7 +39,11 @@ fn rewrite_tables(store: &RocksStore, space: Space) -> Result<()> {
         (step, rest) = steps::split_off_step(store, space, &span, step_bytes)?;
         let inputs = steps::tables(store, space, &step)?;
         if inputs.iter().map(|table| table.size as u64).sum::<u64>() > room_bytes(store) {
-            return Err(store.no_space(NO_ROOM));
+            match space {
+                // The log's tables are the largest, and a purge deletes them without a copy.
+                Space::Log => continue,
+                Space::State => return Err(store.no_space(NO_ROOM)),
+            }
         }
         let (family, errors) = (store.family(space)?, store.background_errors());
         let (first, last) = (Some(&step.first), rest.as_ref().map(|_| &step.last));
