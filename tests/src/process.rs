@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
-use crate::wait::wait_for;
+use crate::wait::{LIMIT, wait_for, wait_until};
 
 /// Returns the binary under test: the release binary, or the planted binary if the environment selects a planted bug
 /// (`tests/planted`).
@@ -198,6 +198,17 @@ pub fn send(pid: u32, signal: Signal) {
     if let Some(pid) = number(pid) {
         let _ = kill_process(pid, signal);
     }
+}
+
+/// Stops a process, and waits for its threads. They keep running until one of them has handled the signal.
+pub fn freeze(pid: u32) {
+    send(pid, Signal::STOP);
+    wait_until("the process to stop", LIMIT, || {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process exists");
+        let mut statuses = threads
+            .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+        statuses.all(|status| status.contains(") T "))
+    });
 }
 
 /// Whether a process with this PID exists and is not a zombie.

@@ -2,7 +2,7 @@
 
 use caucus_tests::json::{assert_fields, fields};
 use caucus_tests::ports::zookeeper_address;
-use caucus_tests::process::{run_at, send};
+use caucus_tests::process::{freeze, run_at, send};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
@@ -98,7 +98,7 @@ fn slow_requests_and_missing_nodes_are_reported_without_a_quorum() {
 
     let (runtime, mut session) = zookeeper(&cluster, 1);
     cluster.kill(3);
-    send(cluster.pid(2), Signal::STOP);
+    freeze(cluster.pid(2));
     session.enqueue(set_data("/znode"));
     runtime
         .block_on(session.flush())
@@ -187,13 +187,14 @@ fn permissions_hide_keys_and_users(cluster: &mut DevCluster) {
         ""
     );
 
-    send(cluster.pid(2), Signal::STOP);
-    request_as(
+    freeze(cluster.pid(2));
+    let put = request_as(
         &mut cluster.client(1),
         "root:secret",
         ("PUT", "/v1/kv/private?timeout=1"),
         &json!(1),
     );
+    assert!(put.status >= 500, "{}", put.text());
     let [of_root, of_ann] =
         ["root:secret", "ann:pw"].map(|user| get(user, "/v1/slow-requests?node=1"));
     send(cluster.pid(2), Signal::CONT);

@@ -50,7 +50,7 @@ fn locks_watches_and_writes_survive_a_frozen_node() {
         let mut changes = client.watch("/frozen/", Some(revision.expect("a write")));
         changes.next().await.expect("the first change");
 
-        process::send(cluster.pid(1), Signal::STOP);
+        process::freeze(cluster.pid(1));
         let frozen = sleep(TTL + Duration::from_secs(2));
         // Wait for new leaders, so that the commands below fail only for lack of failover.
         wait_until("a write", LIMIT, || {

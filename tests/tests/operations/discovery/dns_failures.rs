@@ -54,7 +54,7 @@ fn change_and_compact_while_frozen(cluster: &DevCluster, address: &str) {
         Scrape::of(&mut cluster.client(node)).sum("caucus_shard_compacted_records_total", &[])
     };
     let removed_before = [(1, removed(1)), (2, removed(2))];
-    process::send(cluster.pid(3), Signal::STOP);
+    process::freeze(cluster.pid(3));
     // Large values fill the leader's buffers for the frozen node, and then evict the changes from the change feed.
     let filler = json!("x".repeat(400_000));
     let fill = || (0..4).for_each(|_| send(cluster, "PUT", "/v1/kv/@service/web/filler", &filler));
