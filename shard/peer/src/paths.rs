@@ -41,7 +41,7 @@ const RELAYS_PER_ROUND: usize = 3;
 /// The delay between the probes of one round, so that usually only the first is sent.
 const RELAY_STAGGER: Duration = Duration::from_millis(100);
 /// The time without an inbound frame after which a node probes its own port.
-const INBOUND_SILENCE: Duration = Duration::from_secs(1);
+const INBOUND_SILENCE: Duration = Duration::from_millis(600);
 
 /// The peer addresses of a cluster whose nodes all support relays.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -287,7 +287,7 @@ impl Peers {
         let mut heard_at = Instant::now();
         loop {
             self.paths.inbound.expect();
-            sleep(INBOUND_SILENCE / 2).await;
+            sleep(TICK).await;
             let own = self.topology().own.clone();
             let Some(own) = own.filter(|_| self.paths.inbound.tick() > 0) else {
                 (heard_at, *self.unreachable()) = (Instant::now(), None);
@@ -300,6 +300,8 @@ impl Peers {
                 Probed::NoTarget if self.paths.inbound.tick() > 0 => {
                     *self.unreachable() = Some(heard_at)
                 }
+                // Busy relays are no evidence that a closed port has opened.
+                Probed::NoRelay if self.unreachable_since().is_some() => {}
                 _ => (heard_at, *self.unreachable()) = (Instant::now(), None),
             }
         }

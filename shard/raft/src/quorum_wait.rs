@@ -82,20 +82,21 @@ impl QuorumWait {
             });
         }
         self.followers.retain(|voter, _| waits.contains_key(voter));
-        self.silence = of_quorum(configs, |voter| waits[voter][0]);
-        of_quorum(configs, |voter| waits[voter][0].max(waits[voter][1]))
+        self.silence = of_quorum(configs, |voter| Some(waits[&voter][0])).unwrap_or_default();
+        of_quorum(configs, |voter| waits[&voter].into_iter().max()).unwrap_or_default()
     }
 }
 
-/// Returns the shortest wait that covers a majority of each configuration.
-fn of_quorum(configs: &[BTreeSet<u64>], wait: impl Fn(&u64) -> Duration) -> Duration {
-    let of_majority = |voters: &BTreeSet<u64>| {
-        let mut waits = Vec::from_iter(voters.iter().map(&wait));
-        waits.sort_unstable();
-        waits.get(voters.len() / 2).copied()
-    };
-    let waits = configs.iter().filter_map(of_majority);
-    waits.max().unwrap_or_default()
+/// Returns the lowest value that covers a majority of each configuration; `None` if too few voters have a value.
+pub(crate) fn of_quorum<T: Copy + Default + Ord>(
+    configs: &[BTreeSet<u64>],
+    value: impl Fn(u64) -> Option<T>,
+) -> Option<T> {
+    configs.iter().try_fold(T::default(), |worst, voters| {
+        let mut values = Vec::from_iter(voters.iter().filter_map(|id| value(*id)));
+        values.sort_unstable();
+        Some(worst.max(*values.get(voters.len() / 2)?))
+    })
 }
 
 #[cfg(test)]

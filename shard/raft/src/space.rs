@@ -5,7 +5,8 @@
 //!
 //! - **Writes** are admitted by the quorum state. A group that kept writing without a majority with room would use up the
 //!   reserves, and then lose its quorum for reads and deletes too.
-//! - **A leader** with less room than the quorum transfers its leadership. It also campaigns late: see [`crate::campaign`].
+//! - **A leader** with less room than the quorum transfers its leadership ([`crate::stall`]), and campaigns late
+//!   ([`crate::campaign`]).
 //! - **Replication to a follower** that is `Full` pauses while the quorum has room. The follower keeps the rest of its
 //!   reserve and its process, and catches up later. If the quorum is short too, the follower gets every entry, because
 //!   deletes and compaction need it.
@@ -22,12 +23,11 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::campaign::SLOW_DISK_TIMEOUT;
-use crate::{Group, TransferError, wire};
+use crate::quorum_wait::of_quorum;
+use crate::{Group, wire};
 
 /// A follower that has not responded for this long does not count towards the quorum.
 const REPORT_LIFETIME: Duration = SLOW_DISK_TIMEOUT;
-/// The time limit for the election that completes a transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The disk space of a group, as its leader knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -117,18 +117,6 @@ impl TermReports {
     }
 }
 
-/// The best state that a majority of each configuration has; `None` if too few voters have a known state.
-fn quorum_state(
-    configs: &[BTreeSet<u64>],
-    state: impl Fn(u64) -> Option<SpaceState>,
-) -> Option<SpaceState> {
-    configs.iter().try_fold(SpaceState::Ok, |worst, voters| {
-        let mut states: Vec<_> = voters.iter().filter_map(|id| state(*id)).collect();
-        states.sort_unstable();
-        Some(worst.max(*states.get(voters.len() / 2)?))
-    })
-}
-
 impl Group {
     /// The disk space of the group. Only the leader's view includes the other replicas.
     pub fn space(&self) -> GroupSpace {
@@ -153,32 +141,26 @@ impl Group {
         GroupSpace {
             leader,
             // A group without a quorum fails for that reason, not for lack of space.
-            quorum: quorum_state(stored.membership().get_joint_config(), state).unwrap_or(leader),
+            quorum: of_quorum(stored.membership().get_joint_config(), state).unwrap_or(leader),
             short_nodes: short.into_iter().collect(),
         }
     }
 
-    /// Pauses or resumes replication, and starts a leadership transfer if one is needed. A leader calls this with every
-    /// heartbeat.
+    /// Pauses or resumes replication. A leader calls this with every heartbeat.
     pub(crate) fn review_space(&self) {
-        let space = self.space();
-        if self.space_reports.any_short.load(Ordering::Relaxed) {
-            self.choose_paused(space.leader);
+        if !self.space_reports.any_short.load(Ordering::Relaxed) {
+            return;
         }
-        if space.quorum < space.leader {
-            tokio::spawn(self.clone().transfer_for_space(space));
-        }
-    }
-
-    fn choose_paused(&self, leader: SpaceState) {
+        let (leader, term) = (self.log.space(), self.leadership().term);
         let metrics = self.raft().server_metrics();
         let stored = metrics.borrow_watched().membership_config.clone();
         let mut reports = self.space_reports.lock();
+        reports.enter(term);
         let state = |id| match id == self.replica() {
             true => Some(leader),
             false => reports.recent(id),
         };
-        let quorum = quorum_state(stored.membership().get_joint_config(), state);
+        let quorum = of_quorum(stored.membership().get_joint_config(), state);
         let pauses = |id: &u64| {
             quorum == Some(SpaceState::Ok) && reports.recent(*id) == Some(SpaceState::Full)
         };
@@ -192,34 +174,6 @@ impl Group {
             );
         }
         reports.paused = paused;
-    }
-
-    /// Tries each voter with enough room once. The next heartbeat repeats a failed attempt.
-    async fn transfer_for_space(self, space: GroupSpace) {
-        for transfer_target in self.transfer_targets() {
-            if transfer_target.space > space.quorum || !self.keeps_up(transfer_target.replica) {
-                continue;
-            }
-            let (group, to) = (self.id(), transfer_target.node);
-            match self
-                .transfer_lead(transfer_target.replica, TRANSFER_TIMEOUT)
-                .await
-            {
-                Ok(_) => {
-                    tracing::warn!(
-                        group,
-                        to,
-                        "transferred leadership: this node is short of disk space"
-                    );
-                    return;
-                }
-                Err(TransferError::Behind) => {}
-                Err(error) => {
-                    tracing::debug!(group, to, %error, "leadership transfer failed");
-                    return;
-                }
-            }
-        }
     }
 }
 
@@ -265,14 +219,11 @@ mod tests {
         ];
         for (states, expected) in cases {
             let voters = [(0..states.len() as u64).collect()];
-            let found = quorum_state(&voters, |id| states[id as usize]);
+            let found = of_quorum(&voters, |id| states[id as usize]);
             assert_eq!(found, expected, "{states:?}");
         }
         let joint = [BTreeSet::from([0, 1, 2]), BTreeSet::from([1, 2, 3])];
-        assert_eq!(
-            quorum_state(&joint, |id| [OK, OK, LOW, LOW][id as usize]),
-            LOW
-        );
+        assert_eq!(of_quorum(&joint, |id| [OK, OK, LOW, LOW][id as usize]), LOW);
     }
 
     #[tokio::test(start_paused = true)]

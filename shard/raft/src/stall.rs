@@ -5,6 +5,9 @@
 //! steps aside if its current stall has reached the limit, and a quorum of the other voters reports much shorter ones. A
 //! cluster that is slow everywhere therefore keeps its leaders.
 //!
+//! The same comparison applies to disk space. A leader that is only short of space still works, so it transfers its leadership
+//! without failing a request.
+//!
 //! Stepping aside needs neither the disk nor openraft's core, which may be waiting for the disk. The replica stops acting as
 //! the leader and sends no more heartbeats, so the others elect a successor. A transfer only shortens that election. The
 //! step is final for the term, because the layers above abandon their proposals when the leadership ends.
@@ -13,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use caucus_engine::SpaceState;
 use caucus_peer::Peers;
 use caucus_planted as planted;
 use openraft::async_runtime::WatchReceiver;
@@ -21,18 +25,18 @@ use tokio::time::Instant;
 
 use crate::net::majorities;
 use crate::quorum_wait::QuorumWait;
-use crate::{Group, Options, metrics};
+use crate::{Group, Options, TransferTarget, metrics};
 
 /// A replica remembers a stall for one to two of these periods.
 const MEMORY: Duration = Duration::from_secs(5);
-/// The factor by which the leader's stall must exceed those of a quorum.
-const MARGIN: u32 = 4;
 /// The part of an outage of the oracle that does not count. It covers an election, or the switch to a relay.
 const ORACLE_GRACE: Duration = Duration::from_secs(2);
 /// The interval at which openraft's core must respond to a request.
 const PING_INTERVAL: Duration = Duration::from_secs(4);
 /// A core that hangs for this long without waiting for storage needs a new process.
 const CORE_HANG_MAX: Duration = Duration::from_secs(60);
+/// The time limit for the election that completes a transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a replica is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +62,19 @@ impl StallCause {
             self,
             StallCause::Disk | StallCause::Apply | StallCause::Core
         )
+    }
+
+    /// The factor by which a leader's stall must exceed those of a quorum.
+    fn margin(self) -> u32 {
+        match self {
+            // A follower that responds has an open port. If the closed port is the oracle's, it stalls the followers too.
+            StallCause::Port => 1,
+            StallCause::Disk
+            | StallCause::Apply
+            | StallCause::Core
+            | StallCause::Oracle
+            | StallCause::Quorum => 4,
+        }
     }
 
     /// The name in logs and metrics.
@@ -157,7 +174,9 @@ impl Stalls {
     /// Ends the replica's leadership of all terms up to this one. Returns whether that is news.
     pub(crate) fn abandon(&self, term: u64) -> bool {
         let raise = |last: &mut u64| std::mem::replace(last, term.max(*last)) < term;
-        self.abandoned_term.send_if_modified(raise)
+        // Every append calls this, and the read lock is cheaper.
+        let is_new = *self.abandoned_term.borrow() < term;
+        is_new && self.abandoned_term.send_if_modified(raise)
     }
 
     /// Returns the longest recent stall.
@@ -225,15 +244,17 @@ impl Group {
         let is_stalled = lasted >= limit;
         let change = |was: &mut bool| std::mem::replace(was, is_stalled) != is_stalled;
         stalls.is_stalled.send_if_modified(change);
-        let Some(stall) = longest.filter(|_| is_stalled) else {
+        let stall = longest.filter(|_| is_stalled);
+        if let Some(stall) = stall {
+            stalls.lock().last = Some((stall, Instant::now()));
+        }
+        if !leadership.here || planted::is(planted::STALLED_LEADER_STAYS) {
             return;
-        };
-        stalls.lock().last = Some((stall, Instant::now()));
-        if leadership.here
-            && !planted::is(planted::STALLED_LEADER_STAYS)
-            && let Some(successor) = self.successor(stall, limit)
-        {
-            self.step_aside(leadership.term, successor, stall);
+        }
+        match (self.successor(stall, limit), stall) {
+            (None, _) => {}
+            (Some(to), Some(stall)) => self.step_aside(leadership.term, to.replica, stall),
+            (Some(to), None) => _ = tokio::spawn(self.clone().transfer_for_space(to)),
         }
     }
 
@@ -282,19 +303,40 @@ impl Group {
         stall(StallCause::Apply, samples.applying.map(|(_, since)| since))
     }
 
-    /// Returns the best transfer target, if the other voters that work much better form a quorum.
-    fn successor(&self, own: Stall, report_age_max: Duration) -> Option<u64> {
-        let works = |replica: &u64| {
-            let reported = self.acked.stall(*replica, report_age_max);
-            reported.is_some_and(|reported| reported * MARGIN < own.lasted)
-        };
-        let targets = self.transfer_targets().into_iter().map(|it| it.replica);
-        let working: Vec<u64> = targets.filter(works).collect();
+    /// Returns the best transfer target, if the other voters that are fitter than this leader form a quorum. `own` is the
+    /// leader's stall if it has reached the limit.
+    fn successor(&self, own: Option<Stall>, limit: Duration) -> Option<TransferTarget> {
+        let space = self.log.space();
+        if own.is_none() && space == SpaceState::Ok {
+            return None;
+        }
+        let mut fitter = self.transfer_targets();
+        fitter.retain(|it| match (self.acked.stall(it.replica, limit), own) {
+            (None, _) => false,
+            (Some(reported), Some(own)) => reported * own.cause.margin() < own.lasted,
+            (Some(reported), None) => reported < limit && it.space < space,
+        });
         let metrics = self.raft().server_metrics();
         let stored = metrics.borrow_watched().membership_config.clone();
-        let voters = BTreeSet::from_iter(working.iter().copied());
+        let voters = BTreeSet::from_iter(fitter.iter().map(|it| it.replica));
         let is_quorum = majorities(stored.membership().get_joint_config(), &voters);
-        working.first().copied().filter(|_| is_quorum)
+        fitter.first().copied().filter(|_| is_quorum)
+    }
+
+    /// The next heartbeat repeats a failed attempt.
+    async fn transfer_for_space(self, target: TransferTarget) {
+        if !self.keeps_up(target.replica) {
+            return;
+        }
+        let (group, to) = (self.id(), target.node);
+        match self.transfer_lead(target.replica, TRANSFER_TIMEOUT).await {
+            Ok(_) => tracing::warn!(
+                group,
+                to,
+                "transferred leadership: this node is short of disk space"
+            ),
+            Err(error) => tracing::debug!(group, to, %error, "leadership transfer failed"),
+        }
     }
 
     fn step_aside(&self, term: u64, successor: u64, stall: Stall) {
