@@ -5,7 +5,7 @@
 //
 // "record" sends traffic until its standard input is closed, and saves the clients' histories unchanged in the
 // directory REPORT. It prints the key of every event, so that its caller can aim faults at keys in use. "validate"
-// checks such a directory. docs/internals/testing.md lists every difference from etcd's own test.
+// checks such a directory. README.md lists every difference from etcd's own test.
 package main
 
 import (

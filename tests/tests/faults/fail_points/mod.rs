@@ -38,8 +38,8 @@ fn trigger_line(point: &Point, action: &str) -> String {
 
 #[test]
 fn docs_list_every_fail_point() {
-    let path = sources::root().join("docs/internals/testing.md");
-    let page = std::fs::read_to_string(path).expect("failed to read docs/internals/testing.md");
+    let path = sources::root().join("tests/planted/README.md");
+    let page = std::fs::read_to_string(path).expect("failed to read tests/planted/README.md");
     let mut missing = Vec::new();
     for point in POINTS {
         let row = format!("| `{}` |", point.name());
@@ -53,6 +53,6 @@ fn docs_list_every_fail_point() {
     }
     assert!(
         missing.is_empty(),
-        "not in docs/internals/testing.md: {missing:?}"
+        "not in tests/planted/README.md: {missing:?}"
     );
 }
