@@ -1,4 +1,4 @@
-//! Runs the rolling restart of `docs/operate/operations.md`, as written, while clients write.
+//! Runs the rolling restart of `docs/operate/upgrades.md`, as written, while clients write.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -21,8 +21,7 @@ while [ -e \"$dir/restart-$1\" ]; do sleep 0.05; done
 
 /// Returns the first shell block of the section.
 fn documented_commands() -> String {
-    let page =
-        fs::read_to_string(repository("docs/operate/operations.md")).expect("the page exists");
+    let page = fs::read_to_string(repository("docs/operate/upgrades.md")).expect("the page exists");
     let (_, section) = page
         .split_once("\n## Rolling restart\n")
         .expect("the section exists");

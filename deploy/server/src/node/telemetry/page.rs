@@ -63,10 +63,7 @@ const LABELS: [(&str, &str); 23] = [
         "the gRPC service, such as `etcdserverpb.KV`",
     ),
     ("grpc_type", "`unary`"),
-    (
-        "kind",
-        "the [kind of problem](../operate/operations.md#health)",
-    ),
+    ("kind", "the [kind of problem](../operate/health.md#health)"),
     (
         "limit",
         "the exceeded limit: `requests`, `watches`, `leases`, `keys`, `bytes`",
