@@ -7,6 +7,7 @@ use caucus_tests::sources::{self, SourceFile};
 use crate::assert_none;
 
 const README_LINES_MAX: usize = 80;
+const MANUAL_WORDS_MAX: usize = 50_000;
 /// The top-level folders. A word that starts with one is treated as a path.
 const TOP_FOLDERS: [&str; 6] = [
     "deploy/",
@@ -184,6 +185,20 @@ fn readme_is_short_and_links_every_page() {
     let unnamed: Vec<String> = unnamed.map(str::to_owned).collect();
     assert_none("not in the README's table of pages", &unnamed);
     assert!(named.len() > 5, "the README's table has only {named:?}");
+}
+
+/// Counts the words of the README and `docs/` as `wc -w` does, without the generated list of metrics.
+#[test]
+fn manual_is_short() {
+    let mut words = 0;
+    for page in Site::of_the_repository().pages {
+        let is_manual = page.path == "README.md" || page.path.starts_with("docs/");
+        if is_manual && page.path != "docs/reference/metrics.md" {
+            words += page.text.split_whitespace().count();
+        }
+    }
+    assert!(words > 0, "the manual was not found");
+    assert!(words <= MANUAL_WORDS_MAX, "the manual has {words} words");
 }
 
 #[test]
