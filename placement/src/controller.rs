@@ -17,22 +17,18 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::catalog::{
-    Catalog, ClusterSettings, Command, InitCluster, RulesStep, ScaleGroups, SplitCommand,
-};
+use crate::catalog::{Catalog, ClusterSettings, Command, InitCluster, RulesStep, ScaleGroups};
 use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};
-use crate::reports::{Health, Reports};
+use crate::reports::Reports;
+use crate::scheduler::{self, Action, Decision, Health, Policy};
 use crate::view::CatalogView;
 
 /// The polling interval. Nodes can stop reporting without a catalog change, and failed steps need a retry.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After running a new release for this long, a cluster is not expected to be downgraded.
 const RAISE_LEVEL_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// A new leader stays this long before it moves to the preferred zone, so that it has every node's report. The delay also
-/// limits the disruption if nodes disagree on the zone.
-const ZONE_TRANSFER_AFTER: Duration = Duration::from_secs(5);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Controller {
@@ -117,8 +113,10 @@ impl Controller {
         // Check locally first, because confirming leadership costs a quorum round.
         let (catalog, term) = (self.view.catalog(), self.group.leadership().term);
         let health = self.reports.health(term, &catalog);
-        if decide(&catalog, &health, &self.beginning, self.limits).is_none() {
-            self.move_to_preferred_zone(&health).await;
+        let (command, decisions) = decide(&catalog, &health, &self.beginning, self.limits);
+        self.reports.record(term, &catalog, &decisions);
+        if command.is_none() {
+            self.transfer_oracle(&decisions).await;
             return ControllerStepResult::Idle;
         }
         let Confirmed { term, .. } = match self.group.confirm().await {
@@ -128,7 +126,10 @@ impl Controller {
                 return ControllerStepResult::Idle;
             }
         };
-        let Some(command) = self.next(term) else {
+        let catalog = self.view.catalog();
+        let health = self.reports.health(term, &catalog);
+        let (Some(command), decisions) = decide(&catalog, &health, &self.beginning, self.limits)
+        else {
             return ControllerStepResult::Idle;
         };
         // Checked after reading the catalog, so that no event after a pause can trigger a step.
@@ -139,8 +140,10 @@ impl Controller {
             Ok(answer) => {
                 tracing::info!(?answer, "controller step applied");
                 rebuild::record(&command);
-                log_scaling(&command);
-                record_colocation(&command, &health);
+                decisions
+                    .iter()
+                    .filter(|it| it.command() == Some(&command))
+                    .for_each(log_admitted);
                 ControllerStepResult::Done
             }
             Err(ProposalError::Refused(refusal)) => {
@@ -154,55 +157,75 @@ impl Controller {
         }
     }
 
-    /// Transfers the leadership of the placement group if another voter is in the preferred zone and this one is not.
-    async fn move_to_preferred_zone(&self, health: &Health) {
-        let is_preferred = |node: NodeId| health.preferred_leaders.contains(&node);
-        if health.led_for < ZONE_TRANSFER_AFTER || health.oracle.is_none_or(is_preferred) {
+    /// Performs an admitted transfer of the placement group's leadership. The other transfers go to their nodes.
+    async fn transfer_oracle(&self, decisions: &[Decision]) {
+        let is_due = |it: &&Decision| it.hold.is_none() && it.proposal.policy == Policy::OracleZone;
+        let Some(&Action::Transfer { to, .. }) =
+            decisions.iter().find(is_due).map(|it| &it.proposal.action)
+        else {
             return;
-        }
+        };
         let mut targets = self.group.transfer_targets().into_iter();
-        if let Some(target) = targets.find(|it| it.is_responsive && is_preferred(NodeId(it.node))) {
+        if let Some(target) = targets.find(|it| it.is_responsive && it.node == to.0) {
             let result = self.group.transfer_lead(target.replica, TRANSFER_TIMEOUT);
             let (result, to) = (result.await, target.node);
             tracing::info!(to, ?result, "moving the oracle to the preferred zone");
         }
     }
-
-    fn next(&self, term: u64) -> Option<Command> {
-        let catalog = self.view.catalog();
-        let health = self.reports.health(term, &catalog);
-        decide(&catalog, &health, &self.beginning, self.limits)
-    }
 }
 
-fn record_colocation(command: &Command, health: &Health) {
-    if let Command::BeginMove(begun) = command
-        && health.colocation.as_ref() == Some(begun)
-    {
-        let (from, to, vnodes) = (begun.from.0, begun.to.0, &begun.vnodes);
-        tracing::info!(from, to, ?vnodes, "colocating contended vnodes");
-        crate::metrics::count_colocation();
-    }
-}
-
-fn log_scaling(command: &Command) {
-    match command {
-        Command::ScaleGroups(ScaleGroups::Add(groups)) => {
+fn log_admitted(decision: &Decision) {
+    match (decision.proposal.policy, decision.command()) {
+        (Policy::Colocation, Some(Command::BeginMove(begun))) => {
+            let (from, to, vnodes) = (begun.from.0, begun.to.0, &begun.vnodes);
+            tracing::info!(from, to, ?vnodes, "colocating contended vnodes");
+            crate::metrics::count_colocation();
+        }
+        (_, Some(Command::ScaleGroups(ScaleGroups::Add(groups)))) => {
             tracing::info!(count = groups.len(), "adding groups for new nodes");
         }
-        Command::ScaleGroups(ScaleGroups::Remove(group)) => {
+        (_, Some(Command::ScaleGroups(ScaleGroups::Remove(group)))) => {
             tracing::info!(%group, "removing a group because nodes were removed");
         }
         _ => {}
     }
 }
 
-/// Returns the next command to propose, if any.
+/// Returns the next command to propose, if any, and the scheduler's decisions. Repairs come before its command.
 pub(crate) fn decide(
     catalog: &Catalog,
     health: &Health,
     beginning: &ClusterInitSettings,
     limits: PlannerLimits,
+) -> (Option<Command>, Vec<Decision>) {
+    let command = administer(catalog, health, beginning);
+    if catalog.groups().next().is_none() {
+        return (command, Vec::new());
+    }
+    let adjusted = adjust(catalog, health);
+    let decisions = scheduler::schedule(catalog, &adjusted, limits);
+    let command = command
+        .or_else(|| takeover::next(catalog, health))
+        .or_else(|| planner::repair(catalog, &adjusted.usable, &adjusted.dead, limits))
+        .or_else(|| rebuild::next(catalog, health, limits))
+        .or_else(|| lost::next(catalog))
+        .or_else(|| decisions.iter().find_map(Decision::command).cloned());
+    (command, decisions)
+}
+
+/// Returns the node health for the placement of replicas, in which replaced and lost nodes are dead.
+pub(crate) fn adjust(catalog: &Catalog, health: &Health) -> Health {
+    // Only an operator may replace a node that has the last copy of lost writes.
+    let mut spared = health.clone();
+    spared.dead = &health.dead - &health.contradicted;
+    lost::adjust(catalog, takeover::adjust(catalog, &spared))
+}
+
+/// Returns the next command that creates the cluster, raises its format level or ends an expired change.
+fn administer(
+    catalog: &Catalog,
+    health: &Health,
+    beginning: &ClusterInitSettings,
 ) -> Option<Command> {
     let usable = &health.usable;
     if !catalog.is_initialized() {
@@ -230,50 +253,15 @@ pub(crate) fn decide(
     if let Some(number) = health.expired_stop {
         return Some(Command::ReleaseStop(number));
     }
-    if has_groups {
-        return maintain(catalog, health, limits);
-    }
     // A node is registered before it reports its format level. Wait for the reports, because once groups exist the
     // cluster keeps its level for a day.
     let are_known = usable.iter().all(|node| health.levels.contains_key(node));
-    if !enough || !are_known {
+    if has_groups || !enough || !are_known {
         return None;
     }
     // Planning fails only if there is no node. The next registration changes the catalog and triggers a retry.
     let plan = planner::initial(catalog, usable).ok()?;
     plan.steps.first().map(planner::PlacementStep::command)
-}
-
-/// Returns the next repair, or else the next step of balancing.
-fn maintain(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {
-    // Only an operator may replace a node that has the last copy of lost writes.
-    let mut spared = health.clone();
-    spared.dead = &health.dead - &health.contradicted;
-    let adjusted = lost::adjust(catalog, takeover::adjust(catalog, &spared));
-    let live = adjusted.live();
-    let Health { usable, dead, .. } = adjusted;
-    let even = || limits.is_auto.then(|| planner::even(catalog, &live))?;
-    // The moves to or from a group could not finish while another group lacks a quorum or disk space.
-    let target = health
-        .group_target
-        .filter(|_| limits.is_auto && health.unready.is_empty());
-    let split = health.split.clone().filter(|_| limits.is_auto);
-    let repair = takeover::next(catalog, health)
-        .or_else(|| planner::repair(catalog, &usable, &dead, limits))
-        .or_else(|| rebuild::next(catalog, health, limits))
-        .or_else(|| lost::next(catalog));
-    if !health.contradicted.is_empty() {
-        // Balancing could move the contradicted replica, or the keys of its group.
-        return repair;
-    }
-    repair
-        .or_else(|| planner::shrink(catalog, &health.reporting, limits))
-        .or_else(|| planner::scale_groups(catalog, &live, health.oracle, target?))
-        .or_else(even)
-        .or_else(|| planner::split_move(catalog, &health.unready, &health.move_bytes, limits))
-        .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due))
-        .or_else(|| health.colocation.clone().map(Command::BeginMove))
-        .or_else(|| Some(Command::Split(SplitCommand::SetTarget(split?))))
 }
 
 fn init(beginning: &ClusterInitSettings) -> Command {

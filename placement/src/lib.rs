@@ -6,7 +6,7 @@
 //!                            ├── reports     node liveness, in the leader's memory
 //!                            ├── proposals ──▶ Group (Raft) ──▶ machine ──▶ catalog
 //!                            └── map waits ◀──────────────────── CatalogView
-//!   controller (leader only): CatalogView ──▶ decide ──▶ one command ──▶ Group
+//!   controller (leader only): CatalogView ──▶ repair or schedule ──▶ one command ──▶ Group
 //! ```
 //!
 //! ```
@@ -18,7 +18,7 @@
 //! assert!(outcome.answer.is_ok() && outcome.changed.ceiling);
 //! ```
 //!
-//! `catalog`, `planner`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the
+//! `catalog`, `planner`, `scheduler`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the
 //! cluster map that it has applied. The leader serves all other requests.
 
 pub mod catalog;
@@ -37,6 +37,7 @@ mod propose;
 mod recovery;
 mod reports;
 mod requests;
+mod scheduler;
 mod service;
 mod split_tracker;
 mod times;

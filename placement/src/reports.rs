@@ -1,6 +1,5 @@
 //! The node reports that this replica received as leader. They are kept only in memory, so a new leader starts empty.
 
-mod leader_zone;
 mod repairs;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,14 +8,14 @@ use std::time::Duration;
 
 use caucus_api::health::View;
 use caucus_api::placement::{HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported};
-use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, ReplicaId, ReplicaRole, Vnode};
+use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
 use tokio::sync::Notify;
 
-use crate::catalog::{Catalog, SplitTarget};
+use crate::catalog::Catalog;
 use crate::liveness::{self, NodeLiveness, NodeState, ReportedLeader};
 use crate::parts::PlacementClock;
-use crate::planner::{self, Blocker, GroupTarget, PlannerLimits, Weights};
-use crate::split_tracker::SplitConditions;
+use crate::planner::{self, Blocker, PlannerLimits};
+use crate::scheduler::{Decision, Health};
 use crate::view::CatalogView;
 use crate::work::LoadTracker;
 
@@ -45,59 +44,6 @@ pub(crate) struct Reports {
     /// The last evaluation of the health model, and its time.
     summary: Mutex<Option<(Duration, HealthSummary)>>,
     revived: Notify,
-}
-
-/// Node health, as seen by the leader of a term.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Health {
-    /// The nodes on which replicas may be placed.
-    pub(crate) usable: BTreeSet<NodeId>,
-    /// The nodes whose replicas must be rebuilt elsewhere.
-    pub(crate) dead: BTreeSet<NodeId>,
-    /// The nodes that missed their latest reports but may still be usable.
-    pub(crate) silent: BTreeSet<NodeId>,
-    /// The nodes with a current report; none until all have had the time to report to this leader.
-    pub(crate) reporting: BTreeSet<NodeId>,
-    /// The corrupt replicas that can be rebuilt safely and automatically.
-    pub(crate) to_rebuild: Vec<(GroupId, ReplicaId)>,
-    /// The nodes with committed writes that the other replicas have lost.
-    pub(crate) contradicted: BTreeSet<NodeId>,
-    /// The highest format level of each node that has reported one to this leader.
-    pub(crate) levels: BTreeMap<NodeId, u32>,
-    /// The time for which this leader has been collecting reports.
-    pub(crate) led_for: Duration,
-    /// The load of each vnode.
-    pub(crate) weights: Weights,
-    /// Whether groups have been imbalanced long enough to rebalance.
-    pub(crate) is_due: bool,
-    /// The next automatic split or merge.
-    pub(crate) split: Option<SplitTarget>,
-    /// The next move that colocates contended vnodes.
-    pub(crate) colocation: Option<PlannedMove>,
-    /// The contended vnodes that cannot be colocated.
-    pub(crate) contention: Vec<Blocker>,
-    /// Whether a routing rule change has timed out.
-    pub(crate) are_rules_late: bool,
-    /// The number of the reservation to stop a node, if its time is up.
-    pub(crate) expired_stop: Option<u64>,
-    /// The groups that cannot take keys, because they lack a quorum or disk space.
-    pub(crate) unready: BTreeSet<GroupId>,
-    /// The estimated size of each remaining move of a split or merge.
-    pub(crate) move_bytes: planner::RangeMoveBytes,
-    /// The node of the placement leader.
-    pub(crate) oracle: Option<NodeId>,
-    /// The nodes in the preferred zone of leaders that can lead now.
-    pub(crate) preferred_leaders: BTreeSet<NodeId>,
-    /// The number of groups that the cluster should now change to.
-    pub(crate) group_target: Option<GroupTarget>,
-}
-
-impl Health {
-    /// Returns the nodes that optional changes may use. A change on a node that has just failed would block all
-    /// balancing until the node is declared dead.
-    pub(crate) fn live(&self) -> BTreeSet<NodeId> {
-        &self.usable - &self.silent
-    }
 }
 
 impl Reports {
@@ -173,7 +119,7 @@ impl Reports {
             // The request handler fills in the accounts version. A report without `about` is only a query, whose sender
             // would not act on a leadership transfer.
             accounts: 0,
-            hand_over: report.about.as_ref().and_then(|_| work.advice(node, now)),
+            hand_over: report.about.as_ref().and_then(|_| work.advice(node)),
             health: self.summary(&catalog, liveness, now),
             rejoin: self.should_rejoin(report, &catalog, liveness, now),
             is_removed: catalog.has_removed(node),
@@ -303,59 +249,26 @@ impl Reports {
         let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
         let able: BTreeSet<NodeId> = health.live().into_iter().filter(has_room).collect();
         health.unready = planner::unready_groups(catalog, &able);
+        health.without_quorum = planner::unready_groups(catalog, &health.live());
         let was_stalled = |id: &NodeId| known.get(id).is_some_and(|about| about.was_stalled);
-        let able = able.into_iter().filter(|id| !was_stalled(id)).collect();
-        if self.limits.is_auto && !catalog.pending().is_paused {
-            let zone = &self.leader_zone;
-            health.preferred_leaders = leader_zone::preferred_nodes(catalog, zone, &able, &known);
+        health.can_lead = able.into_iter().filter(|id| !was_stalled(id)).collect();
+        // Without `balance.auto`, the zone must not restrict the balancing of leaders either.
+        if self.limits.is_auto {
+            let (zone, able) = (&self.leader_zone, &health.can_lead);
+            health.preferred_leaders = planner::preferred_nodes(catalog, zone, able, &known);
         }
-        self.plan_balance(catalog, &mut health, &able, (liveness, work), now);
+        health.leaders = liveness.leaders().map(|(id, it)| (id, it.node)).collect();
+        if let Some(map) = self.view.map() {
+            work.add_load(&mut health, (catalog, &map), self.limits, now);
+        }
         health
     }
 
-    /// Adds the balancing decisions that depend on load and time. `able` holds the nodes that can take more leaderships.
-    fn plan_balance(
-        &self,
-        catalog: &Catalog,
-        health: &mut Health,
-        able: &BTreeSet<NodeId>,
-        (liveness, work): (&NodeLiveness, &mut LoadTracker),
-        now: Duration,
-    ) {
-        let Some(map) = self.view.map() else { return };
-        health.group_target = work.due_target(planner::group_target(catalog, &health.live()), now);
-        health.colocation = work.next_colocation(catalog, self.limits, &health.unready, now);
-        health.contention = work.colocation.blockers().to_vec();
-        health.weights = work.weights(catalog, map.ring());
-        health.is_due = work.is_due(catalog, &health.weights, now);
-        let conditions = SplitConditions {
-            is_balancing: self.limits.is_auto,
-            unready: &health.unready,
-        };
-        health.split = work.splits.next(catalog, &map, conditions, now);
-        health.move_bytes = work.splits.move_bytes(&map);
-        let leaders = liveness.leaders();
-        let leaders = leaders
-            .map(|(group, leader)| (group, leader.node))
-            .collect();
-        let voters = |group| {
-            let replicas = catalog.group(group).into_iter().flat_map(|it| &it.replicas);
-            let voters = replicas.filter(|replica| replica.role == ReplicaRole::Voter);
-            voters.map(|replica| replica.node).collect()
-        };
-        let preferred = &health.preferred_leaders;
-        work.zone_transfers = leader_zone::transfers(&leaders, voters, preferred);
-        work.check_leader_balance(
-            catalog,
-            &leaders,
-            if preferred.is_empty() {
-                able
-            } else {
-                preferred
-            },
-            (health.oracle, &health.weights),
-            now,
-        );
+    /// Records a round of the scheduler.
+    pub(crate) fn record(&self, term: u64, catalog: &Catalog, decisions: &[Decision]) {
+        let mut current = self.lock();
+        let (_, work) = self.of(&mut current, term, (self.clock)());
+        work.record(catalog, decisions);
     }
 
     /// Returns a vnode's most requested directory, as reported to the leader of `term`.
@@ -365,11 +278,11 @@ impl Reports {
         work.busiest(vnode).map(<[u8]>::to_vec)
     }
 
-    /// Returns the directories that overload their groups and are not split, as seen by the leader of `term`.
-    pub(crate) fn split_blockers(&self, term: u64) -> Vec<Blocker> {
+    /// Returns the contention and the skew for which the leader of `term` proposes nothing.
+    pub(crate) fn blockers(&self, term: u64) -> [Vec<Blocker>; 2] {
         let mut current = self.lock();
         let (_, work) = self.of(&mut current, term, (self.clock)());
-        work.splits.blockers().to_vec()
+        [work.colocation.blockers(), work.splits.blockers()].map(<[_]>::to_vec)
     }
 
     /// Completes when a node registers, or reports again after being suspect or dead.

@@ -7,13 +7,14 @@ use std::time::Duration;
 use caucus_api::placement::{DirectorySamples, GroupSamples, KeySample};
 use caucus_ring::{
     ALL_SPLIT_RANGES_MAX, ClusterMap, GroupId, SPLIT_DIRECTORIES_MAX, SplitDirectory, SplitMode,
-    SplitRange, check_split,
+    SplitRange, VnodeSet, check_split,
 };
 
-use crate::catalog::{Catalog, SplitTarget};
+use crate::catalog::{Catalog, Command, SplitCommand, SplitTarget};
 use crate::planner::{
-    self, Blocker, DirectoryLoad, RangeMoveBytes, SplitVerdict, WRITE_COST, WeightedKey,
+    self, Blocker, CROSSING_MAX, DirectoryLoad, SplitVerdict, WRITE_COST, WeightedKey,
 };
+use crate::scheduler::{Policy, Proposal, RangeMoveBytes};
 
 /// The number of load reports of each group that one decision uses. A node sends one every ten seconds.
 const REPORTS: usize = 4;
@@ -39,18 +40,27 @@ pub(crate) struct SplitTracker {
     moved_at: BTreeMap<GroupId, Duration>,
     cold_since: BTreeMap<Vec<u8>, Duration>,
     decided_at: Option<Duration>,
-    /// The targets that the catalog does not have yet.
-    targets: Vec<SplitTarget>,
+    /// The targets that the catalog does not have yet, each with the word for its directory: hot, large or cold.
+    targets: Vec<(&'static str, SplitTarget)>,
+    pub(crate) links: Links,
     blockers: Vec<Blocker>,
 }
 
-/// The circumstances that restrict automatic splits.
+/// The vnodes that transactions connect within one group. Those cause no lock conflicts until the vnodes are separated.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    pub(crate) all: VnodeSet,
+    /// Those whose transactions are a large part of a directory's load.
+    pub(crate) strong: VnodeSet,
+}
+
+/// The state of the cluster on which a decision depends.
 #[derive(Clone, Copy)]
 pub(crate) struct SplitConditions<'a> {
-    /// The value of `balance.auto`.
-    pub(crate) is_balancing: bool,
     /// The groups that cannot take keys now.
     pub(crate) unready: &'a BTreeSet<GroupId>,
+    /// The vnodes that colocation keeps together.
+    pub(crate) colocated: &'a VnodeSet,
 }
 
 /// The load of groups and directories in one unit.
@@ -72,15 +82,14 @@ impl SplitTracker {
         }
     }
 
-    /// Returns the next target to set, if any. Must be called periodically.
-    pub(crate) fn next(
+    /// Returns the splits and merges that are wanted. Must be called periodically.
+    pub(crate) fn propose(
         &mut self,
         catalog: &Catalog,
         map: &ClusterMap,
         conditions: SplitConditions<'_>,
         now: Duration,
-    ) -> Option<SplitTarget> {
-        let (splits, pending) = (catalog.splits(), catalog.pending());
+    ) -> Vec<Proposal> {
         for group in self.changing_groups(map, conditions.unready) {
             self.moved_at.insert(group, now);
         }
@@ -88,17 +97,20 @@ impl SplitTracker {
             self.decided_at = Some(now);
             self.decide(catalog, map, conditions, now);
         }
-        self.targets.retain(|target| {
-            let known = splits.directory(&target.prefix);
-            let is_open = known.is_none_or(|it| it.mode == SplitMode::Auto);
+        self.targets.retain(|(_, target)| {
+            let known = catalog.splits().directory(&target.prefix);
             let is_set = planned_layout(map, &target.prefix) == target.ranges
                 || known.is_some_and(|it| it.target.as_ref() == Some(&target.ranges));
             let is_needed = known.is_some() || !target.ranges.is_empty();
             let receives = |id| planner::receiving_groups(catalog).any(|group| group == id);
             let is_possible = target.ranges.iter().all(|range| receives(range.group));
-            is_open && is_possible && !is_set && is_needed && splits.is_auto && !pending.is_paused
+            is_possible && !is_set && is_needed
         });
-        self.targets.first().cloned()
+        let proposals = self.targets.iter().map(|(word, target)| {
+            let command = Command::Split(SplitCommand::SetTarget(target.clone()));
+            Proposal::new(Policy::Splits, subject(word, &target.prefix), command)
+        });
+        proposals.collect()
     }
 
     /// Returns the hot or large directories that stay as they are, with the reasons.
@@ -176,6 +188,7 @@ impl SplitTracker {
             }
         }
         requests.assign_to_groups(map);
+        self.links = requests.take_links(map);
         let hot = requests.directories.iter_mut();
         for (prefix, load) in hot.filter(|(_, load)| load.total() >= HOT_COST) {
             load.stored = self.last_sizes(map, prefix);
@@ -200,7 +213,7 @@ impl SplitTracker {
             layout.len() == 1 || verdict == SplitVerdict::Concentrated
         });
         self.split_heavy(map, requests, (HOT_COST, "hot"), conditions);
-        for planned in &self.targets {
+        for (_, planned) in &self.targets {
             sizes.directories.remove(&planned.prefix);
         }
         self.split_heavy(map, sizes, (LARGE_BYTES, "large"), conditions);
@@ -229,7 +242,7 @@ impl SplitTracker {
             .iter()
             .filter(|(_, since)| now >= **since + COLD_FOR);
         self.targets
-            .extend(due.map(|(prefix, _)| automatic(prefix, Vec::new())));
+            .extend(due.map(|(prefix, _)| ("cold", SplitTarget::automatic(prefix, Vec::new()))));
     }
 
     /// Plans the directories whose load reaches `threshold`, heaviest first.
@@ -237,7 +250,7 @@ impl SplitTracker {
         &mut self,
         map: &ClusterMap,
         mut measured: Measurement,
-        (threshold, word): (f64, &str),
+        (threshold, word): (f64, &'static str),
         conditions: SplitConditions<'_>,
     ) {
         let mut heavy = Vec::from_iter(std::mem::take(&mut measured.directories));
@@ -256,14 +269,21 @@ impl SplitTracker {
             groups.retain(|id, _| has_range(id) || !conditions.unready.contains(id));
             let verdict = planner::choose_split(&layout, &load, &mut groups, SMALL * threshold);
             let obstacle = obstacle(map, &prefix, &verdict, &self.targets);
-            match (obstacle.or_else(|| suspension(map, conditions)), verdict) {
+            match (obstacle, verdict) {
                 (_, SplitVerdict::Balanced) => {}
                 (None, SplitVerdict::Split(ranges)) => {
-                    measured.groups.extend(groups);
-                    self.targets.push(automatic(&prefix, ranges));
+                    // The other directories must not count on a split that a pin holds back.
+                    let (known, vnode) = (map.splits().directory(&prefix), map.vnode(&prefix));
+                    let is_colocated =
+                        conditions.colocated.contains(vnode) || self.links.strong.contains(vnode);
+                    if known.is_none_or(|it| it.mode == SplitMode::Auto) && !is_colocated {
+                        measured.groups.extend(groups);
+                    }
+                    self.targets
+                        .push((word, SplitTarget::automatic(&prefix, ranges)));
                 }
                 (obstacle, _) => self.blockers.extend(obstacle.map(|(why, remedy)| Blocker {
-                    what: format!("the {word} directory `{}`", prefix.escape_ascii()),
+                    what: subject(word, &prefix),
                     why: why.to_owned(),
                     remedy: remedy.to_owned(),
                 })),
@@ -272,15 +292,18 @@ impl SplitTracker {
     }
 }
 
+fn subject(word: &str, prefix: &[u8]) -> String {
+    format!("the {word} directory `{}`", prefix.escape_ascii())
+}
+
 /// Returns the reason why a directory that overloads its groups is not split, and the remedy.
 fn obstacle(
     map: &ClusterMap,
     prefix: &[u8],
     verdict: &SplitVerdict,
-    planned: &[SplitTarget],
+    planned: &[(&str, SplitTarget)],
 ) -> Option<(&'static str, &'static str)> {
     let splits = map.splits();
-    let mode = splits.directory(prefix).map(|known| known.mode);
     let mut others = splits
         .in_vnode(map.vnode(prefix))
         .iter()
@@ -291,55 +314,29 @@ fn obstacle(
         SplitVerdict::Split(ranges) => &ranges[..],
         SplitVerdict::Balanced | SplitVerdict::Concentrated | SplitVerdict::Transactional => &[],
     };
-    let added: usize = planned.iter().map(|target| target.ranges.len()).sum();
+    let added: usize = planned.iter().map(|(_, it)| it.ranges.len()).sum();
     let is_full = splits.range_count() + added + ranges.len() > ALL_SPLIT_RANGES_MAX
-        || mode.is_none() && splits.directories.len() + planned.len() >= SPLIT_DIRECTORIES_MAX;
-    Some(match (mode, verdict) {
+        || splits.directory(prefix).is_none()
+            && splits.directories.len() + planned.len() >= SPLIT_DIRECTORIES_MAX;
+    Some(match verdict {
         _ if check_split(map.rules(), prefix, ranges).is_err() => (
             "recipes, ZooKeeper trees, top-level keys and keys with one tag always stay in one group",
             "spread the load over several names",
         ),
-        (Some(SplitMode::Pinned), _) => ("an operator has pinned it", "caucus pin PREFIX --undo"),
-        (_, SplitVerdict::Concentrated) => (
+        SplitVerdict::Concentrated => (
             "its load is on a few keys, or on the newest keys only, so a split would gain nothing",
             "spread the load over more keys, and do not begin key names with a time or a counter",
         ),
-        (_, SplitVerdict::Transactional) => (
+        SplitVerdict::Transactional => (
             "after a split, many of its transactions would span groups",
             "give the keys of one transaction a common prefix",
-        ),
-        (Some(SplitMode::Manual), _) => (
-            "an operator has chosen its ranges",
-            "caucus split PREFIX --release",
         ),
         _ if overlaps || is_full => (
             "it overlaps another split directory, or the split directories or their ranges are at their limit",
             "merge or unpin another directory",
         ),
-        _ if !splits.is_auto => ("automatic splits are disabled", "caucus split --auto on"),
-        _ => return None,
+        SplitVerdict::Balanced | SplitVerdict::Split(_) => return None,
     })
-}
-
-/// Returns the reason why the cluster moves nothing by itself, and the remedy.
-fn suspension(
-    map: &ClusterMap,
-    conditions: SplitConditions<'_>,
-) -> Option<(&'static str, &'static str)> {
-    match (conditions.is_balancing, map.pending().is_paused) {
-        (false, _) => Some(("`balance.auto` is off", "caucus split PREFIX")),
-        (true, true) => Some(("rebalancing is paused", "caucus rebalance resume")),
-        (true, false) => None,
-    }
-}
-
-fn automatic(prefix: &[u8], ranges: Vec<SplitRange>) -> SplitTarget {
-    SplitTarget {
-        prefix: prefix.to_vec(),
-        mode: SplitMode::Auto,
-        ranges,
-        is_automatic: true,
-    }
 }
 
 /// Returns the current ranges of a directory, beginning at its prefix.
@@ -406,6 +403,30 @@ impl Measurement {
                 self.groups.entry(group).and_modify(|all| *all += part);
             }
         }
+    }
+
+    /// Removes the transactions that reach into other vnodes, and returns the links among them.
+    fn take_links(&mut self, map: &ClusterMap) -> Links {
+        let mut links = Links::default();
+        for (prefix, load) in &mut self.directories {
+            let (vnode, total) = (map.vnode(prefix), load.total());
+            let (mut linked, mut weight) = (VnodeSet::new(), 0.0);
+            for txn in load
+                .transactions
+                .extract_if(.., |it| map.vnode(&it.last) != vnode)
+            {
+                let (other, group) = map.locate(&txn.last);
+                if group == map.locate(&txn.key).1 {
+                    linked.union_with(&[vnode, other].into_iter().collect());
+                    weight += txn.weight;
+                }
+            }
+            links.all.union_with(&linked);
+            if total >= SMALL * HOT_COST && weight > CROSSING_MAX * total {
+                links.strong.union_with(&linked);
+            }
+        }
+        links
     }
 
     fn add_sizes(&mut self, group: GroupId, report: &GroupSamples) {

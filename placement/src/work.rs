@@ -1,28 +1,22 @@
-//! Tracks the reported load of vnodes and leaders, and how long it has been imbalanced. The state lives in the
-//! placement leader's memory, so a new leader starts empty and does no load-based rebalancing in its first minutes.
+//! Tracks the reported load, and the scheduler's timers. The state lives in the placement leader's memory, so a new leader
+//! starts empty and does no load-based rebalancing in its first minutes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_api::placement::{HandOver, KeyLoad, Load, VnodeLoad as LoadReport};
-use caucus_ring::{GroupId, NodeId, PlannedMove, Vnode};
+use caucus_ring::{ClusterMap, GroupId, NodeId, Vnode};
 
 use crate::catalog::Catalog;
 use crate::colocation::{ColocationInputs, ColocationTracker};
-use crate::planner::{self, GroupTarget, PlannerLimits, VnodeLoad, Weights};
-use crate::split_tracker::SplitTracker;
+use crate::planner::{GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
+use crate::scheduler::{Action, Decision, Health, Policy, Timers};
+use crate::split_tracker::{SplitConditions, SplitTracker};
 
 /// The time constant of the moving average of request rates.
 const MEAN_OVER: Duration = Duration::from_secs(600);
-/// The time for which groups must be imbalanced before vnodes move because of load.
-const UNEVEN_FOR: Duration = Duration::from_secs(600);
-/// The cooldown between the last vnode move and a load-based rebalance.
-const MOVE_COOLDOWN: Duration = Duration::from_secs(3600);
-/// The time for which leaders must be imbalanced before a transfer. Leaders settle by themselves after a restart, and
-/// an operator may want a temporary imbalance.
-const LEADS_UNEVEN_FOR: Duration = Duration::from_secs(300);
-/// The cooldown between leadership transfers for balancing.
-const TRANSFER_COOLDOWN: Duration = Duration::from_secs(60);
+/// The load is steady while no group's request cost drifts by more than `1 / STEADY_PART` of the mean.
+const STEADY_PART: u64 = 10;
 /// The maximum time for which a routing rule change may freeze vnodes.
 const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of hot keys tracked per node.
@@ -36,19 +30,15 @@ pub(crate) struct LoadTracker {
     /// By vnode and group. The group is 0 unless the vnode is split.
     vnodes: BTreeMap<(Vnode, u32), VnodeLoadRecord>,
     keys: BTreeMap<NodeId, Vec<KeyLoad>>,
-    uneven_since: Option<Duration>,
-    moved_at: Option<Duration>,
-    leads_uneven_since: Option<Duration>,
-    /// The number of groups that the cluster should have, and the time since which that has been so.
-    target_since: Option<(GroupTarget, Duration)>,
+    timers: Timers,
+    /// The request cost of each group at the start of the current period of steady load.
+    steady: (Duration, BTreeMap<GroupId, u64>),
     /// The version of the pending routing rules, and the time at which their timeout started.
     rules_since: Option<(u64, Duration)>,
     /// The number of the reservation to stop a node, and the time at which this leader first saw it.
     stop_since: Option<(u64, Duration)>,
-    /// The pending leadership transfer, with the node that is currently the leader.
-    pending_transfer: Option<(NodeId, HandOver)>,
-    /// The transfers into the preferred zone, by the current leader. They have no delay and no cooldown.
-    pub(crate) zone_transfers: BTreeMap<NodeId, HandOver>,
+    /// The admitted leadership transfers, by the current leader.
+    transfers: BTreeMap<NodeId, (Policy, HandOver)>,
 }
 
 /// A vnode's load, as last reported by the leader of its group.
@@ -132,8 +122,34 @@ impl LoadTracker {
         Some(&most.key[..=end])
     }
 
-    /// Returns the weights of all vnodes in the catalog.
-    pub(crate) fn weights(&self, catalog: &Catalog, ring: &caucus_ring::Ring) -> Weights {
+    /// Adds the weights, the timers and the trackers' proposals to `health`. Must be called periodically.
+    pub(crate) fn add_load(
+        &mut self,
+        health: &mut Health,
+        (catalog, map): (&Catalog, &ClusterMap),
+        limits: PlannerLimits,
+        now: Duration,
+    ) {
+        let load = |vnode| {
+            let parts = self.vnodes.range((vnode, 0)..=(vnode, u32::MAX));
+            parts.map(|(_, known)| known.now).sum()
+        };
+        let inputs = ColocationInputs {
+            catalog,
+            waiters_min: limits.colocate_waiters,
+            linked: &self.splits.links.all,
+            costs: self.costs(map, |it| it.now),
+            load: &load,
+        };
+        health.from_samples = self.colocation.propose(&inputs, now);
+        let mut colocated = self.colocation.colocated();
+        let conditions = SplitConditions {
+            unready: &health.unready,
+            colocated: &colocated,
+        };
+        let splits = self.splits.propose(catalog, map, conditions, now);
+        health.from_samples.extend(splits);
+        health.move_bytes = self.splits.move_bytes(map);
         let (mut whole, mut ranges) = (BTreeMap::new(), Vec::new());
         for ((vnode, group), known) in &self.vnodes {
             match group {
@@ -141,55 +157,66 @@ impl LoadTracker {
                 _ => ranges.push((GroupId(*group), known.mean)),
             }
         }
-        Weights::with_ranges(ring, &whole, &ranges, catalog.groups().count())
-            .with_colocated(self.colocation.colocated())
+        health.weights =
+            Weights::with_ranges(map.ring(), &whole, &ranges, catalog.groups().count());
+        colocated.union_with(&self.splits.links.strong);
+        health.weights.colocated = colocated;
+        health.steady_since = self.steady_since(map, now);
+        self.timers.now = now;
+        health.timers = self.timers.clone();
     }
 
-    /// Returns the next move that colocates contended vnodes. Must be called periodically.
-    pub(crate) fn next_colocation(
-        &mut self,
-        catalog: &Catalog,
-        limits: PlannerLimits,
-        unready: &BTreeSet<GroupId>,
-        now: Duration,
-    ) -> Option<PlannedMove> {
-        let load = |vnode| {
-            self.vnodes
-                .get(&(vnode, 0))
-                .map(|known| known.now)
-                .unwrap_or_default()
-        };
-        let inputs = ColocationInputs {
-            catalog,
-            limits,
-            unready,
-            load: &load,
-        };
-        self.colocation.next(&inputs, now)
-    }
-
-    /// Whether vnodes should move because groups are imbalanced. Must be called periodically.
-    pub(crate) fn is_due(&mut self, catalog: &Catalog, weights: &Weights, now: Duration) -> bool {
-        let pending = catalog.pending();
-        if !pending.moves.is_empty() || !pending.planned.is_empty() {
-            self.moved_at = Some(now);
+    /// Returns the request cost of each group.
+    fn costs(
+        &self,
+        map: &ClusterMap,
+        load: fn(&VnodeLoadRecord) -> VnodeLoad,
+    ) -> BTreeMap<GroupId, u64> {
+        let mut costs = BTreeMap::from_iter(map.groups().iter().map(|group| (group.id, 0)));
+        for ((vnode, group), known) in &self.vnodes {
+            let owner = if *group == 0 {
+                map.owner(*vnode)
+            } else {
+                GroupId(*group)
+            };
+            costs
+                .entry(owner)
+                .and_modify(|cost| *cost += load(known).cost());
         }
-        let is_uneven = planner::is_uneven(catalog, weights);
-        let since = lasts(&mut self.uneven_since, is_uneven, now);
-        let rests = |moved: Duration| now.saturating_sub(moved) < MOVE_COOLDOWN;
-        since >= UNEVEN_FOR && !self.moved_at.is_some_and(rests)
+        costs
     }
 
-    /// Returns the target once it has been stable for its delay. Must be called periodically.
-    pub(crate) fn due_target(
-        &mut self,
-        target: Option<GroupTarget>,
-        now: Duration,
-    ) -> Option<GroupTarget> {
-        let known = self.target_since.filter(|(it, _)| Some(*it) == target);
-        self.target_since = known.or_else(|| Some((target?, now)));
-        let (target, since) = self.target_since?;
-        (now.saturating_sub(since) >= target.delay).then_some(target)
+    /// Returns the time since which the average request cost of every group has hardly changed. The average lags behind a
+    /// shift of the load, so a plan that is made before it has settled would be reversed by the next one.
+    fn steady_since(&mut self, map: &ClusterMap, now: Duration) -> Duration {
+        let costs = self.costs(map, |it| it.mean);
+        let mean = costs.values().sum::<u64>() / costs.len().max(1) as u64;
+        let drift_max = mean.max(GROUP_COST_MIN as u64) / STEADY_PART;
+        let is_near = |(id, cost): (_, &u64)| {
+            self.steady
+                .1
+                .get(id)
+                .is_some_and(|it| it.abs_diff(*cost) <= drift_max)
+        };
+        if !costs.iter().all(is_near) {
+            self.steady = (now, costs);
+        }
+        self.steady.0
+    }
+
+    /// Records a round of the scheduler, and replaces the transfers that wait for the nodes' next reports.
+    pub(crate) fn record(&mut self, catalog: &Catalog, decisions: &[Decision]) {
+        self.timers.record(catalog, decisions);
+        self.transfers.clear();
+        for Decision { proposal, hold } in decisions {
+            if let (&Action::Transfer { group, from, to }, None) = (&proposal.action, hold)
+                && group != GroupId::PLACEMENT
+            {
+                let (group, to) = (group.0, to.0);
+                self.transfers
+                    .insert(from, (proposal.policy, HandOver { group, to }));
+            }
+        }
     }
 
     /// Whether a routing rule change has timed out. Must be called periodically.
@@ -215,48 +242,11 @@ impl LoadTracker {
         (now.saturating_sub(since).as_secs() >= stop.seconds.into()).then_some(number)
     }
 
-    /// Checks whether a leadership transfer would improve the balance. Must be called periodically.
-    pub(crate) fn check_leader_balance(
-        &mut self,
-        catalog: &Catalog,
-        leaders: &BTreeMap<GroupId, NodeId>,
-        usable: &BTreeSet<NodeId>,
-        (oracle, weights): (Option<NodeId>, &Weights),
-        now: Duration,
-    ) {
-        let wanted = planner::lead(catalog, leaders, usable, oracle, weights);
-        let since = lasts(&mut self.leads_uneven_since, wanted.is_some(), now);
-        let wanted = wanted.filter(|_| since >= LEADS_UNEVEN_FOR);
-        self.pending_transfer = wanted.and_then(|(group, to)| {
-            let pending_transfer = HandOver {
-                group: group.0,
-                to: to.0,
-            };
-            Some((*leaders.get(&group)?, pending_transfer))
-        });
-    }
-
     /// Returns the leadership transfer that a node should perform. Each transfer is returned once.
-    pub(crate) fn advice(&mut self, node: NodeId, now: Duration) -> Option<HandOver> {
-        if let Some(transfer) = self.zone_transfers.remove(&node) {
-            return Some(transfer);
-        }
-        let (_, pending_transfer) = self
-            .pending_transfer
-            .take_if(|(leader, _)| *leader == node)?;
-        self.leads_uneven_since = Some((now + TRANSFER_COOLDOWN).saturating_sub(LEADS_UNEVEN_FOR));
-        Some(pending_transfer)
-    }
-}
-
-/// Tracks when a condition became true, and returns how long it has held.
-fn lasts(since: &mut Option<Duration>, is_so: bool, now: Duration) -> Duration {
-    match is_so {
-        true => now.saturating_sub(*since.get_or_insert(now)),
-        false => {
-            *since = None;
-            Duration::ZERO
-        }
+    pub(crate) fn advice(&mut self, node: NodeId) -> Option<HandOver> {
+        let (policy, transfer) = self.transfers.remove(&node)?;
+        self.timers.start_cooldown(policy);
+        Some(transfer)
     }
 }
 
@@ -303,22 +293,6 @@ mod tests {
         work.vnodes
             .get(&(Vnode(7), 0))
             .map(|known| known.mean.reads)
-    }
-
-    #[test]
-    fn group_target_takes_effect_once_it_is_stable() {
-        let (mut work, second) = (LoadTracker::default(), Duration::from_secs(1));
-        let mut due = |nodes: usize, at: u32| {
-            let target = GroupTarget {
-                nodes,
-                groups: nodes,
-                delay: 60 * second,
-            };
-            work.due_target(Some(target), at * second).is_some()
-        };
-        let samples = [(4, 0), (4, 59), (5, 60), (5, 119), (5, 120)];
-        let results = samples.map(|(nodes, at)| due(nodes, at));
-        assert_eq!(results, [false, false, false, false, true]);
     }
 
     #[test]

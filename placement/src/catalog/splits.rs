@@ -46,6 +46,18 @@ pub struct SplitTarget {
     pub is_automatic: bool,
 }
 
+impl SplitTarget {
+    /// Returns a target of the scheduler.
+    pub(crate) fn automatic(prefix: &[u8], ranges: Vec<SplitRange>) -> SplitTarget {
+        SplitTarget {
+            prefix: prefix.to_vec(),
+            mode: SplitMode::Auto,
+            ranges,
+            is_automatic: true,
+        }
+    }
+}
+
 pub(super) fn apply(cluster: &mut CatalogCluster, command: SplitCommand) -> HandlerResult {
     level::needs(cluster, FormatLevel::Splits)?;
     let before = cluster.splits.clone();

@@ -10,6 +10,8 @@ use super::{ColocationInputs, ColocationTracker};
 use crate::catalog::{Catalog, Command};
 use crate::planner::tests::{complete_move, serving};
 use crate::planner::{PlannerLimits, VnodeLoad, Weights, balance};
+use crate::scheduler::tests::healthy;
+use crate::scheduler::{Constraints, Decision, Hold, admit};
 
 const VNODES: u32 = 256;
 
@@ -20,6 +22,7 @@ struct ColocationFixture {
     unready: BTreeSet<GroupId>,
     loads: BTreeMap<Vnode, VnodeLoad>,
     now: Duration,
+    decisions: Vec<Decision>,
 }
 
 impl ColocationFixture {
@@ -35,6 +38,7 @@ impl ColocationFixture {
             unready: BTreeSet::new(),
             loads: BTreeMap::new(),
             now: Duration::ZERO,
+            decisions: Vec::new(),
         };
         (fixture, vnodes)
     }
@@ -47,13 +51,23 @@ impl ColocationFixture {
             self.tracker.record(report, self.now);
             let inputs = ColocationInputs {
                 catalog: &self.catalog,
-                limits: self.limits,
-                unready: &self.unready,
+                linked: &self.loads.keys().copied().collect(),
+                costs: BTreeMap::new(),
+                waiters_min: self.limits.colocate_waiters,
                 load: &|vnode| self.loads.get(&vnode).copied().unwrap_or_default(),
             };
-            if let Some(planned) = self.tracker.next(&inputs, self.now) {
+            let proposals = self.tracker.propose(&inputs, self.now);
+            let mut health = healthy(&self.catalog, &Weights::default());
+            health.without_quorum = self.unready.clone();
+            self.decisions = admit(
+                proposals,
+                &Constraints::new(&self.catalog, &health, self.limits),
+            );
+            if let Some(command @ Command::BeginMove(planned)) =
+                self.decisions.iter().find_map(Decision::command)
+            {
                 moved += planned.vnodes.len();
-                complete_move(&mut self.catalog, Command::BeginMove(planned));
+                complete_move(&mut self.catalog, command.clone());
             }
         }
         moved
@@ -142,7 +156,8 @@ fn obstacles_are_explained() {
     fixture.assert_blocked(&[hot([a, b])], "other writes");
     fixture.loads.clear();
     fixture.limits.is_auto = false;
-    fixture.assert_blocked(&[hot([a, b])], "disabled");
+    assert_eq!(fixture.run(10, &[hot([a, b])]), 0);
+    assert_eq!(fixture.decisions[0].hold, Some(Hold::AutoDisabled));
 }
 
 #[test]
@@ -178,7 +193,8 @@ fn rebalancing_keeps_a_set_together_until_it_is_idle() {
     fixture.set_load(&all, 0, 2000.0);
     let weights = Weights::new(&Ring::new(VNODES).unwrap(), &fixture.loads, 4);
     let separates = |fixture: &ColocationFixture| {
-        let weights = weights.clone().with_colocated(fixture.tracker.colocated());
+        let mut weights = weights.clone();
+        weights.colocated = fixture.tracker.colocated();
         let moves = balance(&fixture.catalog, &weights);
         moves
             .iter()

@@ -1,29 +1,35 @@
 //! Chooses the moves that colocate contended vnodes, and remembers which vnodes must stay together.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_api::placement::Contention;
-use caucus_ring::{FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{GroupId, PlannedMove, SplitDirectory, Vnode, VnodeSet};
 
 use super::window::{ConflictWindow, ContendedSet};
-use crate::catalog::Catalog;
-use crate::planner::{Blocker, PlannerLimits, VnodeLoad, receiving_groups};
+use crate::catalog::{Catalog, Command, SplitCommand, SplitTarget};
+use crate::planner::{Blocker, CROSSING_MAX, VnodeLoad, receiving_groups};
+use crate::scheduler::{Policy, Proposal};
 
 /// The maximum size of a colocated set. Contention on more vnodes does not justify the loss of parallelism.
 const SET_VNODES_MAX: usize = 64;
 /// The maximum number of bytes that are copied for one set.
 const MOVED_BYTES_MAX: u64 = 1 << 30;
-/// Smaller differences in size do not affect the choice of the target group.
+/// Smaller differences in size, or in request cost, do not affect the choice of the target group.
 const SIGNIFICANT_BYTES: u64 = 64 << 20;
+const SIGNIFICANT_COST: u64 = 500_000;
 /// Vnodes with more writes per conflict mostly serve other requests, which could overload the target group.
 const WRITES_PER_CONFLICT_MAX: f64 = 20.0;
 /// Moves that could not start are abandoned this long after the contention has ended.
 const PENDING_FOR: Duration = Duration::from_secs(60);
-/// A set is released to the rebalancer after this time below [`ACTIVE_WRITES_PER_S`].
+/// A set is released after this time below [`ACTIVE_WRITES_PER_S`], or without transactions between its vnodes.
 const RELEASE_AFTER: Duration = Duration::from_secs(600);
 const ACTIVE_WRITES_PER_S: f64 = 10.0;
+/// Below this rate, the samples may miss the transactions of a set.
+const SAMPLED_WRITES_PER_S: f64 = 200.0;
+const REMEDY: &str =
+    "keep the keys of a transaction in one directory; `caucus top --by key` lists the hot keys";
 /// The minimum interval between evaluations of the window.
 const EVALUATE_EVERY: Duration = Duration::from_millis(500);
 
@@ -49,9 +55,12 @@ struct ColocatedSet {
 /// The state of the cluster on which a decision depends.
 pub(crate) struct ColocationInputs<'a> {
     pub(crate) catalog: &'a Catalog,
-    pub(crate) limits: PlannerLimits,
-    /// The groups that lack a quorum or disk space.
-    pub(crate) unready: &'a BTreeSet<GroupId>,
+    /// The value of `balance.colocate_waiters`.
+    pub(crate) waiters_min: u32,
+    /// The vnodes that sampled transactions connect within one group.
+    pub(crate) linked: &'a VnodeSet,
+    /// The last reported request cost of each group.
+    pub(crate) costs: BTreeMap<GroupId, u64>,
     /// Returns the last reported load of a vnode.
     pub(crate) load: &'a dyn Fn(Vnode) -> VnodeLoad,
 }
@@ -62,22 +71,26 @@ impl ColocationTracker {
         self.window.record(reported, now);
     }
 
-    /// Returns the next move that can start. Must be called periodically.
-    pub(crate) fn next(
+    /// Returns the next step of each set that is not in one group yet. Must be called periodically.
+    pub(crate) fn propose(
         &mut self,
         inputs: &ColocationInputs<'_>,
         now: Duration,
-    ) -> Option<PlannedMove> {
-        if inputs.limits.colocate_waiters == 0 {
-            return None;
+    ) -> Vec<Proposal> {
+        if inputs.waiters_min == 0 {
+            return Vec::new();
         }
         if now >= self.next_evaluation {
             self.next_evaluation = now + EVALUATE_EVERY;
             self.evaluate(inputs, now);
         }
         self.sets.retain_mut(|set| set.refresh(inputs, now));
-        let mut pending = self.sets.iter().filter(|set| set.pending_since.is_some());
-        pending.find_map(|set| inputs.startable_move(&set.vnodes))
+        let pending = self.sets.iter().filter(|set| set.pending_since.is_some());
+        let steps =
+            pending.filter_map(|set| Some((subject(&set.vnodes), inputs.step(&set.vnodes)?)));
+        steps
+            .map(|(what, step)| Proposal::new(Policy::Colocation, what, step))
+            .collect()
     }
 
     /// Returns the vnodes that rebalancing must not separate.
@@ -93,10 +106,7 @@ impl ColocationTracker {
     fn evaluate(&mut self, inputs: &ColocationInputs<'_>, now: Duration) {
         self.blockers.clear();
         let ring_size = inputs.catalog.owners().len();
-        for mut found in self
-            .window
-            .contended_sets(ring_size, inputs.limits.colocate_waiters)
-        {
+        for mut found in self.window.contended_sets(ring_size, inputs.waiters_min) {
             // Two sets that share a vnode would move it back and forth, so they become one.
             for known in &self.sets {
                 if !known.vnodes.intersection(&found.vnodes).is_empty() {
@@ -104,7 +114,11 @@ impl ColocationTracker {
                 }
             }
             if let Some(why) = inputs.obstacle(&found) {
-                self.blockers.push(blocker(&found.vnodes, why));
+                self.blockers.push(Blocker {
+                    what: subject(&found.vnodes),
+                    why,
+                    remedy: REMEDY.to_owned(),
+                });
                 continue;
             }
             self.sets
@@ -121,10 +135,12 @@ impl ColocationTracker {
 impl ColocatedSet {
     /// Updates the timers, and returns whether the set is still needed.
     fn refresh(&mut self, inputs: &ColocationInputs<'_>, now: Duration) -> bool {
-        if inputs.total_load(self.vnodes.iter()).writes >= ACTIVE_WRITES_PER_S {
+        let writes = inputs.total_load(self.vnodes.iter()).writes;
+        let is_linked = !self.vnodes.intersection(inputs.linked).is_empty();
+        if writes >= ACTIVE_WRITES_PER_S && (is_linked || writes < SAMPLED_WRITES_PER_S) {
             self.active_at = now;
         }
-        if inputs.by_owner(&self.vnodes).len() > 1 {
+        if inputs.by_owner(&self.vnodes).len() > 1 || inputs.split(&self.vnodes).next().is_some() {
             return self.pending_since.is_some_and(|at| now < at + PENDING_FOR);
         }
         self.pending_since = None;
@@ -136,14 +152,15 @@ impl ColocationInputs<'_> {
     /// Returns the reason why a contended set must stay where it is, if any.
     fn obstacle(&self, found: &ContendedSet) -> Option<String> {
         let moves = self.moves(&found.vnodes);
-        let moved = self.total_load(moves.iter().flat_map(|it| it.vnodes.iter()));
-        let is_split = |vnode| self.catalog.splits().is_split(vnode);
-        if !self.limits.is_auto || self.catalog.pending().is_paused {
-            Some("automatic rebalancing is disabled or paused".to_owned())
-        } else if found.vnodes.len() > SET_VNODES_MAX {
+        let split = VnodeSet::from_iter(self.split(&found.vnodes).map(|it| it.vnode));
+        let mut moved = split.clone();
+        moves.iter().for_each(|it| moved.union_with(&it.vnodes));
+        let moved = self.total_load(moved.iter());
+        if found.vnodes.len() > SET_VNODES_MAX {
             Some(format!("at most {SET_VNODES_MAX} vnodes are colocated"))
-        } else if found.vnodes.iter().any(is_split) {
-            Some("a split directory is not colocated".to_owned())
+        } else if CROSSING_MAX * self.total_load(split.iter()).writes > found.conflicts_per_s {
+            // Such a directory would be split again as soon as it is released.
+            Some("a split directory mostly serves other writes".to_owned())
         } else if moved.bytes > MOVED_BYTES_MAX {
             Some(format!("colocation would copy {} MiB", moved.bytes >> 20))
         } else if moved.writes > WRITES_PER_CONFLICT_MAX * found.conflicts_per_s {
@@ -153,30 +170,45 @@ impl ColocationInputs<'_> {
         }
     }
 
-    /// Returns a move of the set, unless other changes of the cluster must finish first.
-    fn startable_move(&self, vnodes: &VnodeSet) -> Option<PlannedMove> {
-        let pending = self.catalog.pending();
-        let is_available =
-            |group: &GroupId| pending.move_of(*group).is_none() && !self.unready.contains(group);
-        let can_start = pending.supports(FormatLevel::Moves)
-            && !pending.is_paused
-            && pending.planned.is_empty()
-            && pending.replicas.is_empty()
-            && pending.rules.change.is_none()
-            && pending.moves.len() < self.limits.moves
-            && self.by_owner(vnodes).keys().all(is_available);
-        self.moves(vnodes).pop().filter(|_| can_start)
+    /// Returns the directories of the vnodes that are split, or about to be.
+    fn split(&self, vnodes: &VnodeSet) -> impl Iterator<Item = &SplitDirectory> {
+        let directories = vnodes
+            .iter()
+            .flat_map(|it| self.catalog.splits().in_vnode(it));
+        directories.filter(|it| !it.ranges.is_empty() || it.target.is_some())
     }
 
-    /// Returns the moves to the group that has most of the set. Each move makes that group a better target, so no vnode
+    /// Returns the next command for a set: the merges of its directories come before the moves of its vnodes.
+    fn step(&self, vnodes: &VnodeSet) -> Option<Command> {
+        if self.split(vnodes).next().is_none() {
+            return self.moves(vnodes).pop().map(Command::BeginMove);
+        }
+        let directory = self
+            .split(vnodes)
+            .find(|it| it.target != Some(Vec::new()))?;
+        let merge = SplitTarget::automatic(&directory.prefix, Vec::new());
+        Some(Command::Split(SplitCommand::SetTarget(merge)))
+    }
+
+    /// Returns the moves to the group that has most of the set, or else the least other load. Each move makes that group a better target, so no vnode
     /// moves twice.
     fn moves(&self, vnodes: &VnodeSet) -> Vec<PlannedMove> {
         let mut parts = self.by_owner(vnodes);
         let candidates = receiving_groups(self.catalog).filter_map(|group| {
             let part = parts.get(&group)?;
-            let size = self.total_load(part.iter()).bytes / SIGNIFICANT_BYTES;
+            let load = self.total_load(part.iter());
+            let others = self
+                .costs
+                .get(&group)
+                .map_or(0, |all| all.saturating_sub(load.cost()));
+            let (size, others) = (load.bytes / SIGNIFICANT_BYTES, others / SIGNIFICANT_COST);
             // A tie is broken by the vnode, because the group ID would attract all sets to one group.
-            Some((size, part.len(), Reverse(part.iter().next()), group))
+            Some((
+                size,
+                part.len(),
+                Reverse((others, part.iter().next())),
+                group,
+            ))
         });
         let Some((.., to)) = candidates.max() else {
             return Vec::new();
@@ -198,26 +230,16 @@ impl ColocationInputs<'_> {
     }
 
     fn total_load(&self, vnodes: impl Iterator<Item = Vnode>) -> VnodeLoad {
-        vnodes
-            .map(self.load)
-            .fold(VnodeLoad::default(), |sum, load| VnodeLoad {
-                bytes: sum.bytes.saturating_add(load.bytes),
-                reads: sum.reads + load.reads,
-                writes: sum.writes + load.writes,
-            })
+        vnodes.map(self.load).sum()
     }
 }
 
-fn blocker(vnodes: &VnodeSet, why: String) -> Blocker {
+fn subject(vnodes: &VnodeSet) -> String {
     const NAMED_MAX: usize = 8;
     let named = Vec::from_iter(vnodes.iter().take(NAMED_MAX).map(|it| it.0.to_string()));
     let others = match vnodes.len() - named.len() {
         0 => String::new(),
         count => format!(" and {count} others"),
     };
-    Blocker {
-        what: format!("lock contention on vnodes {}{others}", named.join(", ")),
-        why,
-        remedy: "keep the keys of a transaction in one directory; `caucus top --by key` lists the hot keys".to_owned(),
-    }
+    format!("lock contention on vnodes {}{others}", named.join(", "))
 }

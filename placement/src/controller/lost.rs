@@ -4,7 +4,7 @@ use caucus_ring::{Group, GroupState, NodeId};
 
 use super::takeover::has_replicas;
 use crate::catalog::{Catalog, ChangeReplicas, Command, NodeChange};
-use crate::reports::Health;
+use crate::scheduler::Health;
 
 fn lost(catalog: &Catalog) -> impl Iterator<Item = NodeId> {
     let nodes = catalog.nodes().map(|record| record.node.id);

@@ -3,7 +3,7 @@
 use crate::catalog::{Catalog, Command, Rebuild};
 use crate::metrics;
 use crate::planner::PlannerLimits;
-use crate::reports::Health;
+use crate::scheduler::Health;
 
 /// Returns the command that starts the next rebuild.
 pub(super) fn next(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use caucus_ring::{Node, NodeId};
 
 use crate::catalog::{Catalog, Command, NodeChange};
-use crate::reports::Health;
+use crate::scheduler::Health;
 
 /// Two nodes with the same peer address.
 struct Takeover {
@@ -77,17 +77,15 @@ pub(crate) fn successor(catalog: &Catalog, health: &Health, old: NodeId) -> Opti
 
 /// Returns the node health to use for replica placement: a node that is being replaced counts as dead, and its
 /// successor gets no replicas until the replacement is decided.
-pub(super) fn adjust(catalog: &Catalog, health: &Health) -> Health {
+pub(crate) fn adjust(catalog: &Catalog, health: &Health) -> Health {
     let mut adjusted = health.clone();
-    for Takeover { old, new, stage } in takeovers(catalog, health) {
-        match stage {
-            Stage::Undecided => _ = adjusted.usable.remove(&new),
-            Stage::Due | Stage::Returned => {}
-            Stage::Replacing => {
-                adjusted.usable.remove(&old);
-                adjusted.dead.insert(old);
-            }
-        }
+    for new in reserved(catalog, health).keys() {
+        adjusted.usable.remove(new);
+    }
+    for Takeover { old, .. } in takeovers(catalog, health).filter(|it| it.stage == Stage::Replacing)
+    {
+        adjusted.usable.remove(&old);
+        adjusted.dead.insert(old);
     }
     adjusted
 }

@@ -26,6 +26,7 @@ use crate::catalog::{
 use crate::controller::takeover;
 use crate::planner;
 use crate::requests::{invalid, response_of, unavailable};
+use crate::scheduler::{Constraints, Hold, Policy, Proposal};
 use crate::service::Placement;
 
 /// The timeout for the election in a leadership transfer.
@@ -76,7 +77,7 @@ impl Placement {
             }
             Operation::ReleaseStop(number) => self.at_level_12(Command::ReleaseStop(*number)),
         };
-        let command = match command {
+        let command = match command.and_then(|command| self.admit(command, term)) {
             Ok(command) => command,
             Err(refused) => return self.refused(refused),
         };
@@ -97,6 +98,22 @@ impl Placement {
             Ok(()) => response,
             Err(failed) => failed,
         }
+    }
+
+    /// Applies the scheduler's constraints to an operator's command.
+    fn admit(&self, command: Command, term: u64) -> Result<Command, OperatorRejection> {
+        let catalog = self.view.catalog();
+        let health = self.reports.health(term, &catalog);
+        let proposal = Proposal::new(Policy::Operator, String::new(), command.clone());
+        let detail = match Constraints::new(&catalog, &health, self.limits).hold(&proposal) {
+            None => return Ok(command),
+            Some(Hold::Pinned) => {
+                "the directory is pinned: run `caucus pin PREFIX --undo` first".to_owned()
+            }
+            Some(hold @ Hold::UnfitNode(_)) => format!("{}: check that it is running", hold.why()),
+            Some(hold) => hold.why(),
+        };
+        Err(("bad_target", detail))
     }
 
     /// Keeps a command of level 12 out of the log until then, because a replica of an earlier release would stop at it.
@@ -210,25 +227,13 @@ impl Placement {
             );
             return Err(("in_progress", detail));
         }
-        let silent = to.filter(|to| catalog.node(*to).is_some() && !health.usable.contains(to));
-        match silent {
-            None => Ok(Command::ChangeReplicas(ChangeReplicas {
-                group: GroupId(request.group),
-                to,
-                from,
-            })),
-            Some(to) => Err((
-                "bad_target",
-                format!("node {to} is not sending heartbeats: check that it is running"),
-            )),
-        }
+        let group = GroupId(request.group);
+        Ok(Command::ChangeReplicas(ChangeReplicas { group, to, from }))
     }
 
     fn add_groups(&self, count: u32, term: u64) -> Result<Command, OperatorRejection> {
         let catalog = self.view.catalog();
-        let mut health = self.reports.health(term, &catalog);
-        let reserved = takeover::reserved(&catalog, &health);
-        health.usable.retain(|node| !reserved.contains_key(node));
+        let health = takeover::adjust(&catalog, &self.reports.health(term, &catalog));
         let groups = planner::more_groups(&catalog, &health.usable, health.oracle, count as usize);
         groups
             .map(Command::CreateGroups)

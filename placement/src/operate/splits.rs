@@ -34,10 +34,6 @@ fn command(
         Action::Unspecified => return Err(("invalid_request", "unknown split action".to_owned())),
         Action::EnableAuto => return Ok(SplitCommand::SetAuto(true)),
         Action::DisableAuto => return Ok(SplitCommand::SetAuto(false)),
-        Action::Add | Action::Replace if is_pinned => {
-            let why = "the directory is pinned: run `caucus pin PREFIX --undo` first";
-            return Err(("bad_target", why.to_owned()));
-        }
         Action::Add => {
             let ranges = add_points(catalog, weights, request, planned.unwrap_or_default())?;
             (SplitMode::Manual, ranges)

@@ -8,8 +8,9 @@ use caucus_ring::{Epoch, FormatLevel, GroupId, NodeId, PlannedMove, Vnode, Vnode
 
 use super::{OperatorRejection, to_response, word};
 use crate::catalog::{Catalog, Command, MoveStep, Plan, Refusal, SplitCommand};
-use crate::planner;
+use crate::controller::adjust;
 use crate::service::Placement;
+use crate::{planner, scheduler};
 
 /// The maximum number of planning attempts when each plan is stale by the time it is applied.
 const PLANS_MAX: usize = 20;
@@ -18,19 +19,22 @@ impl Placement {
     pub(super) fn explain(&self, term: u64) -> Response {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
-        let held = planner::explain(&catalog, &health.usable, &health.weights).into_iter();
-        let held = held.chain(planner::explain_scaling(
-            &catalog,
-            &health.live(),
-            self.limits.is_auto,
-        ));
-        let held = held.chain(planner::explain_unready(&catalog, &health.unready));
-        let held = held.chain(health.contention);
-        let skew = self.reports.split_blockers(term);
+        let decisions = scheduler::schedule(&catalog, &adjust(&catalog, &health), self.limits);
+        let [contention, mut skew] = self.reports.blockers(term);
+        let mut held = planner::explain(&catalog, &health.usable);
+        for decision in decisions {
+            let list = if decision.is_skew() {
+                &mut skew
+            } else {
+                &mut held
+            };
+            list.push(decision.explain());
+        }
+        held.extend(contention);
         let hot = planner::heaviest(&catalog, &health.weights).filter(|_| skew.is_empty());
-        let held = held.chain(hot.map(|vnode| self.of_hot_spot(vnode, term)));
+        held.extend(hot.map(|vnode| self.of_hot_spot(vnode, term)));
         let skew = skew.into_iter().map(|held| (held, true));
-        let held = held.map(|held| (held, false)).chain(skew);
+        let held = held.into_iter().map(|held| (held, false)).chain(skew);
         let held = held.map(|(held, is_skew)| Blocker {
             what: held.what,
             why: held.why,
@@ -61,7 +65,7 @@ impl Placement {
     pub(super) fn forecast(&self, term: u64) -> Response {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
-        let forecast = planner::forecast(&catalog, &health.usable, &health.weights, self.limits);
+        let forecast = scheduler::forecast(&catalog, &health, self.limits);
         let number = |node: Option<NodeId>| node.map_or(0, |node| node.0);
         let replicas = forecast.replicas.into_iter().map(|change| MoveReplica {
             group: change.group.0,
@@ -73,7 +77,7 @@ impl Placement {
             epoch: catalog.epoch().0,
             planned: forecast.moves.iter().map(encode_move).collect(),
             planned_replicas: replicas.collect(),
-            detail: forecast.waits_for.unwrap_or_default().to_owned(),
+            detail: forecast.waits_for.unwrap_or_default(),
             ..OperationResult::default()
         })
     }

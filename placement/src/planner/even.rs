@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_api::health::spread_gain;
-use caucus_ring::{FormatLevel, Group, GroupState, Node, NodeId};
+use caucus_ring::{Group, GroupState, Node, NodeId};
 
-use crate::catalog::{Catalog, ChangeReplicas, Command, REPLICAS_PER_GROUP_MAX};
+use crate::catalog::{Catalog, ChangeReplicas, REPLICAS_PER_GROUP_MAX};
 
 /// The minimum difference in replica counts that triggers a move. Smaller differences are tolerated, so that an
 /// operator's manual move is not undone.
@@ -20,24 +20,12 @@ type ReplicaCounts = BTreeMap<NodeId, usize>;
 ///
 /// Each step reduces the sum of the squared counts of a group's replicas per zone, or keeps that sum and reduces the one per
 /// node. The process therefore converges.
-pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Command> {
-    next(catalog, usable).map(Command::ChangeReplicas)
-}
-
-pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplicas> {
+pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplicas> {
     let pending = catalog.pending();
-    let is_free = pending.replicas.is_empty() && pending.moves.is_empty();
-    if !pending.supports(FormatLevel::Moves) || pending.is_paused || !is_free {
-        return None;
-    }
     let is_well = |group: &Group| {
         let mut nodes = group.replicas.iter().map(|replica| replica.node);
         group.state == GroupState::Active && nodes.all(|node| usable.contains(&node))
     };
-    // Repairs take priority, and an unavailable node may still return.
-    if !catalog.groups().all(is_well) {
-        return None;
-    }
     let staying = usable.difference(&pending.draining);
     let mut counts: ReplicaCounts = staying.map(|node| (*node, 0)).collect();
     for replica in catalog.groups().flat_map(|group| &group.replicas) {

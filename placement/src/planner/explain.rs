@@ -1,10 +1,10 @@
-//! Explains to an operator which changes are pending and what blocks them.
+//! Explains to an operator which changes are in progress, and what blocks repairs. The scheduler explains its proposals itself.
 
 use std::collections::BTreeSet;
 
 use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Vnode};
 
-use super::{Weights, balance};
+use super::Weights;
 use crate::catalog::Catalog;
 
 /// A pending or blocked change.
@@ -18,8 +18,8 @@ pub struct Blocker {
     pub remedy: String,
 }
 
-/// Returns all pending changes with their reasons. `usable` holds the live nodes.
-pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) -> Vec<Blocker> {
+/// Returns the changes in progress and the blocked repairs. `usable` holds the live nodes.
+pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Vec<Blocker> {
     let pending = catalog.pending();
     let mut found = Vec::new();
     let mut add_finding = |what: String, why: String, remedy: &str| {
@@ -60,27 +60,18 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
             }
             None => "a replica is being removed".to_owned(),
         };
-        add_finding(format!("the replicas of {}", name(*id)), why, "");
+        add_finding(format!("the replicas of {}", group_name(*id)), why, "");
     }
     let placement = catalog.placement();
     for group in placement.iter().chain(catalog.groups()) {
         if !pending.replicas.contains_key(&group.id)
             && let Some((why, remedy)) = stuck(catalog, group, usable)
         {
-            let what = format!("the replicas of {}", name(group.id));
+            let what = format!("the replicas of {}", group_name(group.id));
             add_finding(what, why.to_owned(), remedy);
         }
     }
     found.extend(of_vnodes(catalog));
-    let is_resting = pending.moves.is_empty() && pending.planned.is_empty();
-    if is_resting && !balance(catalog, weights).is_empty() {
-        found.push(Blocker {
-            what: "vnodes of overloaded groups".to_owned(),
-            why: "rebalancing starts when a group has been 10% off its share for ten minutes, at least an \
-             hour after the last move".to_owned(),
-            remedy: "caucus rebalance apply".to_owned(),
-        });
-    }
     found
 }
 
@@ -94,7 +85,7 @@ pub fn heaviest(catalog: &Catalog, weights: &Weights) -> Option<Vnode> {
     (groups > 1 && weight > total / groups).then_some(vnode)
 }
 
-/// Explains the running and planned vnode moves, and the groups being emptied.
+/// Explains the running moves, and the groups being emptied.
 fn of_vnodes(catalog: &Catalog) -> Vec<Blocker> {
     let pending = catalog.pending();
     let moves = pending.moves.values().map(|known| {
@@ -111,21 +102,6 @@ fn of_vnodes(catalog: &Catalog) -> Vec<Blocker> {
         };
         (what, why)
     });
-    let planned = pending.planned.iter().map(|planned| {
-        let why = match pending.is_paused {
-            true => format!("will move to group {} when rebalancing resumes", planned.to),
-            false => format!(
-                "will move to group {} when neither group has another move",
-                planned.to
-            ),
-        };
-        let what = format!(
-            "{} more vnodes of group {}",
-            planned.vnodes.len(),
-            planned.from
-        );
-        (what, why)
-    });
     let emptying = pending.emptying.iter().map(|group| {
         let vnodes = catalog.owners().iter().filter(|owner| *owner == group);
         let why = match vnodes.count() {
@@ -138,32 +114,16 @@ fn of_vnodes(catalog: &Catalog) -> Vec<Blocker> {
         };
         (format!("group {group}, which is being removed"), why)
     });
-    let splits = catalog.splits().directories.iter().filter_map(|directory| {
-        let step = if directory.target.as_ref()?.is_empty() {
-            "merge"
-        } else {
-            "split"
-        };
-        let why = match pending.is_paused {
-            true => "its ranges will move when rebalancing resumes",
-            false => "its ranges are moving, one at a time for each group",
-        };
-        let prefix = directory.prefix.escape_ascii();
-        Some((format!("the {step} of `{prefix}`"), why.to_owned()))
+    let held = moves.chain(emptying).map(|(what, why)| Blocker {
+        what,
+        why,
+        remedy: String::new(),
     });
-    let held = moves
-        .chain(splits)
-        .chain(planned)
-        .chain(emptying)
-        .map(|(what, why)| Blocker {
-            what,
-            why,
-            remedy: String::new(),
-        });
     held.collect()
 }
 
-fn name(group: GroupId) -> String {
+/// Returns the name of a group in messages.
+pub fn group_name(group: GroupId) -> String {
     match group {
         GroupId::PLACEMENT => "the placement group".to_owned(),
         group => format!("group {group}"),

@@ -38,10 +38,6 @@ pub fn lead(
     weights: &Weights,
 ) -> Option<(GroupId, NodeId)> {
     let pending = catalog.pending();
-    let is_quiet = pending.replicas.is_empty() && pending.moves.is_empty();
-    if pending.is_paused || !is_quiet {
-        return None;
-    }
     let groups = group_weights(catalog, weights);
     let total: u64 = groups.values().sum();
     let may_lead = |node: &NodeId| usable.contains(node) && !pending.draining.contains(node);

@@ -3,47 +3,44 @@
 //! The planner is a pure, deterministic function from the catalog and the usable nodes to a [`PlacementPlan`]. A plan is a
 //! value: it can be printed, costed, rejected, or executed later by the controller, one step at a time.
 //!
-//! Each kind of plan has its own file: [`initial`], [`repair()`], [`shrink()`], [`even()`] and [`rebalance()`], which uses
-//! [`Weights`]. [`forecast()`] predicts future moves, and [`explain()`] reports what blocks them. The initial plan
+//! Each kind of plan has its own file: [`initial`], [`repair()`], [`shrink()`], [`even()`] and [`balance`], which uses
+//! [`Weights`]. The scheduler decides when a plan may run. [`explain()`] reports the changes in progress. The initial plan
 //! builds on two algorithms: [`spread`](spread::by_weight) distributes weights among bins, and
 //! [`assign`](assign::assign) places replicas on nodes.
 //!
-//! [`choose_split`] decides where a directory is split, and [`split_move`] moves its ranges. [`group_target`] derives
-//! the number of groups from the number of nodes.
+//! [`choose_split`] decides where a directory is split, and [`group_target`] derives the number of groups from the number of nodes.
 //!
 //! The planner executes nothing and reads no clock.
 
 pub mod assign;
 mod even;
 mod explain;
-mod forecast;
 mod initial;
+mod leader_zone;
 mod leads;
 mod plan;
+mod readiness;
 mod rebalance;
 mod repair;
 mod scaling;
 mod shrink;
-mod split_moves;
 mod split_points;
 pub mod spread;
 mod weights;
 
 pub use even::even;
-pub use explain::{Blocker, explain, heaviest};
-pub use forecast::{Forecast, forecast};
+pub use explain::{Blocker, explain, group_name, heaviest};
 pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
+pub use leader_zone::{preferred_nodes, zone_transfers};
 pub use leads::lead;
 pub use plan::{Cost, PlacementPlan, PlacementStep, PlannedGroup};
-pub use rebalance::{balance, is_uneven, rebalance};
+pub use readiness::{receiving_groups, unready_groups};
+pub use rebalance::{balance, empty_groups, is_uneven};
 pub use repair::repair;
-pub use scaling::{GroupTarget, explain_scaling, group_target, scale_groups};
+pub use scaling::{GroupTarget, group_target, scale_groups};
 pub use shrink::shrink;
-pub use split_moves::{
-    RangeMoveBytes, explain_unready, receiving_groups, split_move, unready_groups,
-};
-pub use split_points::{DirectoryLoad, SplitVerdict, WeightedKey, choose_split};
-pub use weights::{VnodeLoad, WRITE_COST, Weights, group_weights};
+pub use split_points::{CROSSING_MAX, DirectoryLoad, SplitVerdict, WeightedKey, choose_split};
+pub use weights::{GROUP_COST_MIN, VnodeLoad, WRITE_COST, Weights, group_weights};
 
 /// The limits on concurrent rebalancing work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +73,6 @@ impl Default for PlannerLimits {
 #[cfg(test)]
 mod redundancy_tests;
 #[cfg(test)]
-mod scaling_tests;
+pub(crate) mod scaling_tests;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -1,11 +1,11 @@
 //! Plans vnode moves that balance load across groups and empty the groups that are being removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{FormatLevel, GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
 
-use super::{PlannerLimits, Weights};
-use crate::catalog::{Catalog, Command, Plan};
+use super::Weights;
+use crate::catalog::Catalog;
 
 /// Groups are balanced when each is within `1 / EVEN` of the mean.
 const EVEN: u64 = 20;
@@ -132,81 +132,30 @@ pub fn is_uneven(catalog: &Catalog, weights: &Weights) -> bool {
     GroupShares::of(catalog, weights).is_some_and(|shares| shares.is_off(UNEVEN))
 }
 
-/// Returns the next rebalancing command, if any: a planned move, a move out of a group that is being emptied, or a new
-/// plan when one is due or a group has no vnodes yet.
-pub fn rebalance(
+/// Returns the next move out of each group that is being emptied. It goes to the least loaded group, preferably one that has
+/// no other move and is not `unready`.
+pub fn empty_groups(
     catalog: &Catalog,
-    limits: PlannerLimits,
     weights: &Weights,
-    is_due: bool,
-) -> Option<Command> {
+    unready: &BTreeSet<GroupId>,
+) -> Vec<PlannedMove> {
     let pending = catalog.pending();
-    // No vnode move starts during a routing rule change.
-    if !pending.supports(FormatLevel::Moves)
-        || !pending.replicas.is_empty()
-        || pending.rules.change.is_some()
-    {
-        return None;
-    }
-    // Operator requests proceed even without automatic rebalancing.
-    let is_auto = limits.is_auto && !pending.is_paused;
-    let comes = |group: GroupId| {
-        let mut moves = pending.moves.values();
-        let mut planned = pending.planned.iter();
-        moves.any(|known| known.to == group) || planned.any(|planned| planned.to == group)
+    let shares = (!pending.emptying.is_empty()).then(|| GroupShares::of(catalog, weights));
+    let Some(GroupShares { stay, leave, mean }) = shares.flatten() else {
+        return Vec::new();
     };
-    let is_new = |group: &GroupId| !catalog.owners().contains(group) && !comes(*group);
-    let mut groups = catalog.groups().map(|group| group.id);
-    if is_auto && groups.any(|group| is_new(&group)) {
-        // Replace any plan that predates the new groups, so that no vnode moves twice.
-        let moves = balance(catalog, weights);
-        if moves.iter().any(|planned| is_new(&planned.to)) {
-            let epoch = catalog.epoch();
-            return Some(Command::Plan(Plan { epoch, moves }));
-        }
-    }
-    if pending.moves.len() < limits.moves
-        && let Some(begin) = next(catalog, weights)
-    {
-        return Some(Command::BeginMove(begin));
-    }
-    let is_idle = pending.planned.is_empty() && pending.moves.is_empty();
-    let moves = match is_auto && is_due && is_idle {
-        true => balance(catalog, weights),
-        false => Vec::new(),
-    };
-    let epoch = catalog.epoch();
-    (!moves.is_empty()).then_some(Command::Plan(Plan { epoch, moves }))
-}
-
-/// Returns the next move that can start.
-fn next(catalog: &Catalog, weights: &Weights) -> Option<PlannedMove> {
-    let pending = catalog.pending();
-    let is_idle = |group: &GroupId| pending.move_of(*group).is_none();
-    if !pending.emptying.is_empty() {
-        let shares = GroupShares::of(catalog, weights)?;
-        let mut emptied = shares.leave.iter();
-        let emptied = emptied.find(|(group, share)| is_idle(group) && !share.vnodes.is_empty());
-        let to = shares.stay.iter().filter(|(group, _)| is_idle(group));
-        let to = to.min_by_key(|(group, share)| (share.sum, **group));
-        if let (Some((from, share)), Some((to, least))) = (emptied, to) {
-            return Some(PlannedMove {
-                from: *from,
-                to: *to,
-                vnodes: some(
-                    &share.vnodes,
-                    shares.mean.saturating_sub(least.sum),
-                    weights,
-                ),
-            });
-        }
-    }
-    let mut planned = pending.planned.iter().filter(|_| !pending.is_paused);
-    let planned = planned.find(|planned| is_idle(&planned.from) && is_idle(&planned.to))?;
-    Some(PlannedMove {
-        vnodes: weights.first(planned.vnodes.iter()),
-        ..planned.clone()
-    })
+    let is_busy = |group: &GroupId| pending.move_of(*group).is_some();
+    let least = stay
+        .iter()
+        .min_by_key(|(id, it)| (unready.contains(id), is_busy(id), it.sum));
+    let emptied = leave.iter().filter(|(_, share)| !share.vnodes.is_empty());
+    let moves = emptied.zip(least.into_iter().cycle());
+    let moves = moves.map(|((from, share), (to, least))| PlannedMove {
+        from: *from,
+        to: *to,
+        vnodes: some(&share.vnodes, mean.saturating_sub(least.sum), weights),
+    });
+    moves.collect()
 }
 
 /// Returns the heaviest vnodes that fit into `room`, or the lightest vnode if none fits.

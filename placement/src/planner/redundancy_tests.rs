@@ -24,9 +24,11 @@ fn converge(catalog: &mut Catalog, dead: &[u32]) {
     let dead = BTreeSet::from_iter(dead.iter().copied().map(NodeId));
     let (live, limits) = (&all(catalog) - &dead, PlannerLimits::default());
     for _ in 0..100 {
-        let next = repair(catalog, &live, &dead, limits)
-            .or_else(|| shrink(catalog, &live, limits))
-            .or_else(|| even(catalog, &live));
+        let next = repair(catalog, &live, &dead, limits).or_else(|| {
+            shrink(catalog, &live)
+                .or_else(|| even(catalog, &live))
+                .map(Command::ChangeReplicas)
+        });
         let Some(command) = next else { return };
         apply(catalog, command);
     }

@@ -9,6 +9,8 @@ use super::*;
 use crate::catalog::{
     Catalog, Command, GroupRatio, NodeChange, RegisterNode, ScaleGroups, StorageUuid,
 };
+use crate::scheduler::tests::{healthy, next_of};
+use crate::scheduler::{Health, Policy, schedule};
 
 fn apply(catalog: &mut Catalog, command: Command) {
     let decoded = Command::decode(&command.encode()).unwrap();
@@ -35,7 +37,12 @@ fn join(catalog: &mut Catalog, id: u32, address: u32) {
 }
 
 fn cluster(nodes: u32, groups: u32, level: FormatLevel) -> Catalog {
-    let mut catalog = catalog(1024, groups, &[]);
+    cluster_of(1024, nodes, groups, level)
+}
+
+/// Returns a cluster whose nodes have different addresses.
+pub(crate) fn cluster_of(vnodes: u32, nodes: u32, groups: u32, level: FormatLevel) -> Catalog {
+    let mut catalog = catalog(vnodes, groups, &[]);
     (1..=nodes).for_each(|id| join(&mut catalog, id, id));
     apply(&mut catalog, Command::RaiseLevel(level.number()));
     let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
@@ -48,8 +55,12 @@ fn wanted(catalog: &Catalog) -> Option<usize> {
 }
 
 fn next(catalog: &Catalog) -> Option<Command> {
-    let target = group_target(catalog, &all(catalog))?;
-    scale_groups(catalog, &all(catalog), Some(NodeId(1)), target)
+    let health = Health {
+        oracle: Some(NodeId(1)),
+        ..healthy(catalog, &Weights::default())
+    };
+    let policies = [Policy::AddGroups, Policy::RemoveGroup];
+    next_of(&policies, catalog, &health, PlannerLimits::default())
 }
 
 #[test]
@@ -58,8 +69,12 @@ fn new_nodes_get_groups_and_their_leaders() {
     assert_eq!(wanted(&catalog), None);
     (4..=6).for_each(|id| join(&mut catalog, id, id));
     assert_eq!(wanted(&catalog), Some(6));
-    let blocker = explain_scaling(&catalog, &all(&catalog), false).unwrap();
-    assert_eq!(blocker.remedy, "caucus group add --count 3");
+    let manual = PlannerLimits {
+        is_auto: false,
+        ..PlannerLimits::default()
+    };
+    let decisions = schedule(&catalog, &healthy(&catalog, &Weights::default()), manual);
+    assert_eq!(decisions[0].explain().remedy, "caucus group add --count 3");
     apply(&mut catalog, Command::Pause(true));
     assert_eq!(next(&catalog), None);
     apply(&mut catalog, Command::Pause(false));

@@ -4,21 +4,13 @@ use std::collections::BTreeSet;
 
 use caucus_ring::{Group, GroupState, Node, NodeId};
 
-use super::PlannerLimits;
 use super::even::members;
-use crate::catalog::{Catalog, ChangeReplicas, Command};
+use crate::catalog::{Catalog, ChangeReplicas};
 
 /// Returns the next removal of a surplus replica. `live` holds the nodes with a current report: a removal cannot be
 /// undone, and waits for a quorum of the remaining voters.
-pub fn shrink(
-    catalog: &Catalog,
-    live: &BTreeSet<NodeId>,
-    limits: PlannerLimits,
-) -> Option<Command> {
+pub fn shrink(catalog: &Catalog, live: &BTreeSet<NodeId>) -> Option<ChangeReplicas> {
     let (pending, placement) = (catalog.pending(), catalog.placement());
-    if pending.replicas.len() >= limits.replica_changes {
-        return None;
-    }
     let is_due = |group: &&Group| {
         let live_count = group
             .replicas
@@ -47,9 +39,9 @@ pub fn shrink(
             load.count(),
         )
     })?;
-    Some(Command::ChangeReplicas(ChangeReplicas {
+    Some(ChangeReplicas {
         group: group.id,
         to: None,
         from: Some(from.id),
-    }))
+    })
 }

@@ -12,7 +12,7 @@ use caucus_ring::{GroupId, SPLIT_RANGES_MAX, SplitRange};
 const GAIN: f64 = 0.75;
 /// The largest fraction of a directory's load that may become cross-group transactions, which cost about three times as
 /// much as other writes.
-const CROSSING_MAX: f64 = 0.25;
+pub const CROSSING_MAX: f64 = 0.25;
 
 /// A key that stands for a part of a directory's load.
 #[derive(Clone, Debug, PartialEq)]

@@ -9,6 +9,47 @@ use crate::catalog::{
     Catalog, ChangeId, ClusterSettings, Command, CommandOutput, InitCluster, MoveStep,
     RegisterNode, StorageUuid,
 };
+use crate::scheduler::tests::{healthy, next_of};
+use crate::scheduler::{self, Policy, Timers};
+
+/// Returns the scheduler's next command on vnodes.
+fn rebalance(
+    catalog: &Catalog,
+    limits: PlannerLimits,
+    weights: &Weights,
+    is_due: bool,
+) -> Option<Command> {
+    let mut health = healthy(catalog, weights);
+    if !is_due {
+        health.timers = Timers::default();
+    }
+    let policies = [
+        Policy::FillGroups,
+        Policy::EmptyGroup,
+        Policy::PlannedMoves,
+        Policy::Balance,
+    ];
+    next_of(&policies, catalog, &health, limits)
+}
+
+/// Returns the scheduler's next move of a replica.
+fn move_replica(catalog: &Catalog) -> Option<Command> {
+    let health = healthy(catalog, &Weights::default());
+    next_of(
+        &[Policy::Replicas],
+        catalog,
+        &health,
+        PlannerLimits::default(),
+    )
+}
+
+fn forecast(catalog: &Catalog, weights: &Weights) -> scheduler::Forecast {
+    scheduler::forecast(
+        catalog,
+        &healthy(catalog, weights),
+        PlannerLimits::default(),
+    )
+}
 
 pub(super) fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) -> Catalog {
     let mut catalog = Catalog::new();
@@ -49,7 +90,7 @@ fn registered(id: u32, roles: Roles, zone: &str) -> Command {
     })
 }
 
-pub(super) fn all(catalog: &Catalog) -> BTreeSet<NodeId> {
+pub(crate) fn all(catalog: &Catalog) -> BTreeSet<NodeId> {
     catalog.nodes().map(|record| record.node.id).collect()
 }
 
@@ -247,12 +288,7 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
         let command =
             Command::CreateGroups(more_groups(&catalog, &all(&catalog), None, count).unwrap());
         more(&mut catalog, command);
-        let planned = forecast(
-            &catalog,
-            &all(&catalog),
-            &arcs_alone(),
-            PlannerLimits::default(),
-        );
+        let planned = forecast(&catalog, &arcs_alone());
         assert_eq!(planned.waits_for, None);
         let planned = planned.moves.iter().flat_map(|moved| moved.vnodes.iter());
         let planned: u128 = planned.map(|vnode| length(&ring, vnode)).sum();
@@ -301,16 +337,11 @@ fn only_by_itself(catalog: &mut Catalog) {
         None,
         "a pause stops automatic moves"
     );
-    let waits_for = forecast(catalog, &all(catalog), &weights, PlannerLimits::default())
-        .waits_for
-        .unwrap();
+    let waits_for = forecast(catalog, &weights).waits_for.unwrap();
     assert!(waits_for.contains("caucus rebalance resume"), "{waits_for}");
     let emptied = Command::EmptyGroup(GroupId(5), true);
     assert!(catalog.apply(emptied).answer.is_ok());
-    assert_eq!(
-        forecast(catalog, &all(catalog), &weights, PlannerLimits::default()).waits_for,
-        None
-    );
+    assert_eq!(forecast(catalog, &weights).waits_for, None);
     assert!(rebalance(catalog, PlannerLimits::default(), &weights, false).is_some());
     let none = PlannerLimits {
         moves: 0,
@@ -407,21 +438,16 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
         assert!(catalog.apply(begun).answer.is_ok());
     }
     assert!(catalog.apply(Command::RaiseLevel(2)).answer.is_ok());
-    assert_eq!(even(&catalog, &all(&catalog)), None);
+    assert_eq!(move_replica(&catalog), None);
     for (id, (roles, zone)) in (4..).zip(&zones[3..]) {
         let node = registered(id, *roles, zone);
         assert!(catalog.apply(node).answer.is_ok());
     }
     let nodes = all(&catalog);
-    let planned = forecast(
-        &catalog,
-        &nodes,
-        &Weights::default(),
-        PlannerLimits::default(),
-    );
+    let planned = forecast(&catalog, &Weights::default());
     let planned = planned.replicas.len();
     let mut moved = 0;
-    while let Some(command) = even(&catalog, &nodes) {
+    while let Some(command) = move_replica(&catalog) {
         let Command::ChangeReplicas(change) = command else {
             panic!("{command:?}");
         };
@@ -429,7 +455,7 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
         let Ok(CommandOutput::Changing(number)) = answer else {
             panic!("{answer:?}");
         };
-        assert_eq!(even(&catalog, &nodes), None, "one at a time");
+        assert_eq!(move_replica(&catalog), None, "one at a time");
         let end = Command::EndReplicas(ChangeId {
             group: change.group,
             number,
@@ -470,7 +496,7 @@ fn blocked_changes_have_a_reason_and_a_remedy() {
     ] {
         assert!(catalog.apply(command).answer.is_ok());
     }
-    let held = explain(&catalog, &all(&catalog), &Weights::default());
+    let held = explain(&catalog, &all(&catalog));
     assert_eq!(held[0].remedy, "caucus cluster upgrade");
     for command in [
         Command::RaiseLevel(2),
@@ -481,7 +507,7 @@ fn blocked_changes_have_a_reason_and_a_remedy() {
         assert!(catalog.apply(command).answer.is_ok());
     }
     let nodes = BTreeSet::from([1, 2, 3].map(NodeId));
-    let held = explain(&catalog, &nodes, &Weights::default());
+    let held = explain(&catalog, &nodes);
     let about = |what: &str| held.iter().find(|held| held.what.contains(what));
     assert!(about("automatic rebalancing").is_some_and(|held| held.remedy.contains("resume")));
     assert!(about("node 4").is_some_and(|held| held.why.contains("silent")));

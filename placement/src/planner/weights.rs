@@ -13,7 +13,7 @@ pub const WRITE_COST: f64 = 4.0;
 /// Below this average size per group, bytes are ignored because they do not justify a move.
 const GROUP_BYTES_MIN: u128 = 64 << 20;
 /// Below this average request cost per group, in thousandths of a read per second, requests are ignored.
-const GROUP_COST_MIN: u128 = 1_000_000;
+pub const GROUP_COST_MIN: u128 = 1_000_000;
 
 /// The maximum number of vnodes per move, because they are frozen together.
 const MOVE_VNODES_MAX: usize = 128;
@@ -33,8 +33,18 @@ pub struct VnodeLoad {
 
 impl VnodeLoad {
     /// Returns the request cost per second, in thousandths of a read.
-    fn cost(&self) -> u64 {
+    pub fn cost(&self) -> u64 {
         (1000.0 * (self.reads + WRITE_COST * self.writes)) as u64
+    }
+}
+
+impl std::iter::Sum for VnodeLoad {
+    fn sum<I: Iterator<Item = VnodeLoad>>(loads: I) -> VnodeLoad {
+        loads.fold(VnodeLoad::default(), |sum, load| VnodeLoad {
+            bytes: sum.bytes.saturating_add(load.bytes),
+            reads: sum.reads + load.reads,
+            writes: sum.writes + load.writes,
+        })
     }
 }
 
@@ -47,8 +57,8 @@ pub struct Weights {
     bytes: Vec<u64>,
     /// The weight of each group's parts of split vnodes, which vnode moves cannot balance.
     ranges: BTreeMap<GroupId, u64>,
-    /// The vnodes that stay in their groups, because transactions would otherwise contend for their locks.
-    pub(super) colocated: VnodeSet,
+    /// The vnodes that stay in their groups, and are not split, because their transactions would otherwise span groups.
+    pub(crate) colocated: VnodeSet,
 }
 
 /// Returns the weight of everything that each group owns.
@@ -107,12 +117,6 @@ impl Weights {
         }
     }
 
-    /// Excludes colocated vnodes from balancing.
-    #[must_use]
-    pub(crate) fn with_colocated(self, colocated: VnodeSet) -> Weights {
-        Weights { colocated, ..self }
-    }
-
     /// Returns the weight of a group's parts of split vnodes.
     pub(super) fn of_ranges(&self, group: GroupId) -> u64 {
         self.ranges.get(&group).copied().unwrap_or(0)
@@ -125,7 +129,7 @@ impl Weights {
     }
 
     /// Returns as many of the leading vnodes as fit into one move.
-    pub(super) fn first(&self, vnodes: impl Iterator<Item = Vnode>) -> VnodeSet {
+    pub(crate) fn first(&self, vnodes: impl Iterator<Item = Vnode>) -> VnodeSet {
         let mut room = MOVE_BYTES_MAX;
         let vnodes = vnodes.take(MOVE_VNODES_MAX).enumerate();
         let fits = vnodes.take_while(|(number, vnode)| {

@@ -7,11 +7,11 @@ use caucus_ring::{ClusterId, FormatLevel, GroupId, NodeId, Roles};
 use crate::catalog::{Catalog, ChangeId, Command, NodeChange, RegisterNode, StorageUuid};
 use crate::controller::{self, ClusterInitSettings};
 use crate::planner::PlannerLimits;
-use crate::reports::Health;
+use crate::scheduler::Health;
 use crate::{Bootstrap, Voter};
 
 fn decide(catalog: &Catalog, health: &Health, beginning: &ClusterInitSettings) -> Option<Command> {
-    controller::decide(catalog, health, beginning, PlannerLimits::default())
+    controller::decide(catalog, health, beginning, PlannerLimits::default()).0
 }
 
 fn beginning() -> ClusterInitSettings {
@@ -420,7 +420,7 @@ fn balancing_skips_silent_nodes_and_possible_replacements() {
             ..PlannerLimits::default()
         };
         let health = silent(&catalog, silent_nodes);
-        let command = controller::decide(&catalog, &health, &beginning(), limits);
+        let command = controller::decide(&catalog, &health, &beginning(), limits).0;
         matches!(command, Some(Command::ChangeReplicas(_)))
     };
     assert!(gets_a_replica(5, &[]));
@@ -444,7 +444,7 @@ fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
         let mut health = silent(&catalog, dead);
         health.dead = health.silent.clone();
         health.usable = health.live();
-        let next = |health: &Health| controller::decide(&catalog, health, &beginning(), limits);
+        let next = |health: &Health| controller::decide(&catalog, health, &beginning(), limits).0;
         assert!(matches!(next(&health), Some(Command::ChangeReplicas(_))));
         health.contradicted.insert(NodeId(2));
         assert_eq!(next(&health), None);

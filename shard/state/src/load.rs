@@ -70,23 +70,36 @@ impl RequestCounters {
         self.count(&self.counts(vnode).writes, SampleKind::Write, key);
     }
 
-    /// Counts a transaction that has written keys. A sample records how far it reaches in the directory of the first one.
+    /// Counts a transaction that has written keys. A sample of each written directory ends at a key of another directory
+    /// that the transaction accesses, or else at its last key in this one.
     pub(crate) fn transacted(
         &self,
         routing: &Routing,
         tree: &Txn,
         written: &BTreeMap<Bytes, Option<Record>>,
     ) {
-        if let Some(key) = written.keys().next()
-            && is_sampled(&self.transactions)
-            && let prefix = routing.rules.routing_key(key).as_bytes()
-            && let Some((first, last)) = txn::read_write_set(tree).extent(prefix)
-            && first != last
-        {
-            let keys = written.keys().filter(|key| key.starts_with(prefix)).count() as u32;
-            let kind = SampleKind::Transaction(truncated(&last));
-            self.samples()
-                .offer(kind, &first, keys.saturating_mul(SAMPLE));
+        if written.is_empty() || !is_sampled(&self.transactions) {
+            return;
+        }
+        let mut directories = BTreeMap::<&[u8], u32>::new();
+        for key in written.keys() {
+            *directories
+                .entry(routing.rules.routing_key(key).as_bytes())
+                .or_default() += 1;
+        }
+        let accessed = txn::read_write_set(tree);
+        for (prefix, keys) in directories {
+            let Some((first, last)) = accessed.extent(prefix) else {
+                continue;
+            };
+            let others = accessed.keys().map(|key| &key[..]);
+            let others = others.filter(|key| routing.rules.routing_key(key).as_bytes() != prefix);
+            let last = others.min().unwrap_or(&last);
+            if first != last {
+                let kind = SampleKind::Transaction(truncated(last));
+                self.samples()
+                    .offer(kind, &first, keys.saturating_mul(SAMPLE));
+            }
         }
     }
 

@@ -23,7 +23,8 @@ pub enum SampleKind {
     Read,
     /// A write of the key.
     Write,
-    /// A transaction that accesses its directory from the key up to this last key.
+    /// A transaction that accesses its directory from the key up to this last key, or that also accesses this key of
+    /// another directory.
     Transaction(Bytes),
 }
 

@@ -6,9 +6,11 @@ use std::time::Duration;
 use caucus_api::placement::{DirectorySamples, GroupSamples, KeySample};
 use caucus_ring::{GroupId, SplitMode};
 
-use super::splits::{PREFIX, cluster, done, finish, owners, set, target};
+use super::splits::{PREFIX, cluster, done, finish, owners, set, split_move, target};
 use super::*;
-use crate::planner;
+use crate::planner::{PlannerLimits, Weights};
+use crate::scheduler::tests::healthy;
+use crate::scheduler::{Constraints, Decision, Health, Hold, Policy, admit, schedule};
 use crate::split_tracker::{SplitConditions, SplitTracker};
 
 /// A cluster whose only load is spread evenly over the keys `a` to `z` of one directory.
@@ -68,6 +70,29 @@ impl LoadedCluster {
         }
     }
 
+    fn health(&self) -> Health {
+        Health {
+            unready: self.unready.clone(),
+            ..healthy(&self.catalog, &Weights::default())
+        }
+    }
+
+    fn decide(&mut self) -> Vec<Decision> {
+        let (map, now) = (
+            self.catalog.cluster_map().unwrap(),
+            Duration::from_secs(self.seconds),
+        );
+        let conditions = SplitConditions {
+            unready: &self.unready,
+            colocated: &Default::default(),
+        };
+        let proposals = self.tracker.propose(&self.catalog, &map, conditions, now);
+        admit(
+            proposals,
+            &Constraints::new(&self.catalog, &self.health(), PlannerLimits::default()),
+        )
+    }
+
     /// Runs for some time, and returns the number of targets that were set.
     fn run(&mut self, seconds: u64) -> usize {
         let mut targets = 0;
@@ -80,17 +105,8 @@ impl LoadedCluster {
                 .map(|group| self.report(*group))
                 .collect();
             self.tracker.take(&self.catalog, &reports, now);
-            let conditions = SplitConditions {
-                is_balancing: true,
-                unready: &self.unready,
-            };
-            while let Some(next) = self.tracker.next(
-                &self.catalog,
-                &self.catalog.cluster_map().unwrap(),
-                conditions,
-                now,
-            ) {
-                done(&mut self.catalog, set(next));
+            while let Some(command) = self.decide().iter().find_map(Decision::command) {
+                done(&mut self.catalog, command.clone());
                 targets += 1;
             }
             if self.is_moving {
@@ -163,20 +179,17 @@ fn group_without_disk_space_gets_no_range_and_delays_no_other() {
         &mut catalog,
         set(target(PREFIX, SplitMode::Manual, &ranges)),
     );
-    let next = planner::split_move(
-        &catalog,
-        &cluster.unready,
-        &Default::default(),
-        Default::default(),
-    );
+    let next = split_move(&catalog, &cluster.health());
     let Some(Command::Split(SplitCommand::BeginMove { to, .. })) = next else {
         panic!("{next:?}");
     };
     assert_eq!(to, GroupId(4));
-    assert_eq!(
-        planner::explain_unready(&catalog, &cluster.unready).len(),
-        1
-    );
+    let decisions = schedule(&catalog, &cluster.health(), PlannerLimits::default());
+    let held = decisions
+        .iter()
+        .filter(|it| it.proposal.policy == Policy::Ranges)
+        .filter_map(|it| it.hold);
+    assert_eq!(Vec::from_iter(held), [Hold::NoSpace(GroupId(2))]);
 }
 
 #[test]
@@ -204,7 +217,7 @@ fn slow_split_keeps_its_target_and_starts_with_the_smallest_move() {
     let mut cluster = LoadedCluster::new(1000.0, 2e9);
     cluster.is_moving = false;
     assert_eq!((cluster.run(40), cluster.run(600)), (1, 0));
-    let (catalog, unready) = (&cluster.catalog, &cluster.unready);
+    let catalog = &cluster.catalog;
     let mut bytes = cluster.tracker.move_bytes(&catalog.cluster_map().unwrap());
     assert!(
         bytes
@@ -213,7 +226,13 @@ fn slow_split_keeps_its_target_and_starts_with_the_smallest_move() {
     );
     let (&(_, (_, last)), smallest) = bytes.iter_mut().next_back().unwrap();
     *smallest = 1;
-    let next = planner::split_move(catalog, unready, &bytes, Default::default());
+    let next = split_move(
+        catalog,
+        &Health {
+            move_bytes: bytes,
+            ..cluster.health()
+        },
+    );
     assert!(matches!(next, Some(Command::Split(SplitCommand::BeginMove { to, .. })) if to == last));
 }
 
@@ -242,9 +261,12 @@ fn skew_that_remains_is_explained() {
         let mut cluster = LoadedCluster::new(1000.0, 0.0);
         done(&mut cluster.catalog, command);
         assert_eq!(cluster.run(100), 0);
-        let [blocker] = cluster.tracker.blockers() else {
-            panic!("{:?}", cluster.tracker.blockers());
-        };
+        let decisions = cluster.decide();
+        assert!(
+            matches!(&decisions[..], [only] if only.is_skew()),
+            "{decisions:?}"
+        );
+        let blocker = decisions[0].explain();
         assert_eq!(
             (&*blocker.what, &*blocker.remedy),
             ("the hot directory `/a/b/`", remedy)

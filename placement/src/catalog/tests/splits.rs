@@ -3,7 +3,9 @@
 use caucus_ring::{FormatLevel, GroupId, PlannedMove, SplitError, SplitMode, SplitRange};
 
 use super::*;
-use crate::planner::{PlannerLimits, split_move};
+use crate::planner::{PlannerLimits, Weights};
+use crate::scheduler::tests::healthy;
+use crate::scheduler::{Action, Health, Hold, schedule};
 
 pub(super) const PREFIX: &str = "/a/b/";
 
@@ -54,13 +56,20 @@ fn split(catalog: &mut Catalog, ranges: &[(&str, u32)]) {
     done(catalog, set(target(PREFIX, SplitMode::Manual, ranges)));
 }
 
+/// Returns the scheduler's next move of a key range.
+pub(super) fn split_move(catalog: &Catalog, health: &Health) -> Option<Command> {
+    let decisions = schedule(catalog, health, PlannerLimits::default());
+    let mut startable = decisions
+        .into_iter()
+        .filter(|it| it.hold.is_none_or(|hold| hold == Hold::Priority));
+    startable.find_map(|it| match it.proposal.action {
+        Action::Command(command @ Command::Split(SplitCommand::BeginMove { .. })) => Some(command),
+        Action::Command(_) | Action::Transfer { .. } => None,
+    })
+}
+
 fn start_move(catalog: &mut Catalog) -> bool {
-    let next = split_move(
-        catalog,
-        &Default::default(),
-        &Default::default(),
-        PlannerLimits::default(),
-    );
+    let next = split_move(catalog, &healthy(catalog, &Weights::default()));
     next.map(|command| done(catalog, command)).is_some()
 }
 

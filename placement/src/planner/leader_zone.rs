@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_api::placement::{HandOver, NodeStatus};
+use caucus_api::placement::NodeStatus;
 use caucus_ring::{GroupId, NodeId};
 
 use crate::catalog::Catalog;
 
 /// Returns the nodes of `able` that are in the zone and are neither starting, stopping nor draining.
-pub(super) fn preferred_nodes(
+pub fn preferred_nodes(
     catalog: &Catalog,
     zone: &str,
     able: &BTreeSet<NodeId>,
@@ -24,13 +24,13 @@ pub(super) fn preferred_nodes(
         .collect()
 }
 
-/// Returns the next leadership transfer of each node that leads outside the zone. Each transfer goes to the preferred
-/// voter that leads the fewest groups. `voters` lists the nodes of a group's voters.
-pub(super) fn transfers(
+/// Returns the next transfer of each node that leads outside the zone: the group, that node, and the preferred voter that
+/// leads the fewest groups. `voters` lists the nodes of a group's voters.
+pub fn zone_transfers(
     leaders: &BTreeMap<GroupId, NodeId>,
     voters: impl Fn(GroupId) -> Vec<NodeId>,
     preferred: &BTreeSet<NodeId>,
-) -> BTreeMap<NodeId, HandOver> {
+) -> Vec<(GroupId, NodeId, NodeId)> {
     let mut led = BTreeMap::from_iter(preferred.iter().map(|node| (*node, 0_usize)));
     for leader in leaders.values() {
         led.entry(*leader).and_modify(|count| *count += 1);
@@ -44,11 +44,10 @@ pub(super) fn transfers(
         let candidates = voters.filter_map(|node| Some((*led.get(&node)?, node)));
         if let Some((count, to)) = candidates.min() {
             led.insert(to, count + 1);
-            let (group, to) = (group.0, to.0);
-            transfers.insert(*leader, HandOver { group, to });
+            transfers.insert(*leader, (*group, *leader, to));
         }
     }
-    transfers
+    transfers.into_values().collect()
 }
 
 #[cfg(test)]
@@ -63,8 +62,10 @@ mod tests {
             _ => [1, 2, 3, 4, 5].map(NodeId).to_vec(),
         };
         let preferred = preferred.iter().copied().map(NodeId).collect();
-        let transfers = transfers(&leaders.collect(), voters, &preferred).into_iter();
-        transfers.map(|(by, it)| (by.0, it.group, it.to)).collect()
+        let transfers = zone_transfers(&leaders.collect(), voters, &preferred).into_iter();
+        transfers
+            .map(|(group, by, to)| (by.0, group.0, to.0))
+            .collect()
     }
 
     #[test]

@@ -1,0 +1,185 @@
+//! Admission: the constraints that all policies share.
+
+use std::collections::BTreeSet;
+
+use caucus_ring::{FormatLevel, GroupId, GroupState, NodeId, PendingChanges, SplitMode};
+
+use super::policy::{Condition, StoppedBy};
+use super::{Action, Health, Hold, Policy, Proposal};
+use crate::catalog::{Catalog, Command, SplitCommand};
+use crate::planner::PlannerLimits;
+
+/// A proposal, and the reason why it is not admitted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Decision {
+    pub(crate) proposal: Proposal,
+    pub(crate) hold: Option<Hold>,
+}
+
+impl Decision {
+    /// Returns the command of an admitted proposal.
+    pub(crate) fn command(&self) -> Option<&Command> {
+        match (&self.proposal.action, self.hold) {
+            (Action::Command(command), None) => Some(command),
+            (Action::Command(_) | Action::Transfer { .. }, _) => None,
+        }
+    }
+}
+
+/// Decides on proposals in the order of their priority. A round admits one command, because that command changes the
+/// catalog on which the other proposals are based, and one leadership transfer per node.
+pub(crate) fn admit(mut proposals: Vec<Proposal>, constraints: &Constraints<'_>) -> Vec<Decision> {
+    proposals.sort_by_key(|proposal| proposal.policy);
+    let mut taken = BTreeSet::new();
+    let decide = |proposal: Proposal| {
+        let slot = match proposal.action {
+            Action::Transfer { group, from, .. } if group != GroupId::PLACEMENT => Some(from),
+            Action::Transfer { .. } | Action::Command(_) => None,
+        };
+        let hold = constraints.hold(&proposal);
+        let hold = hold.or_else(|| (!taken.insert(slot)).then_some(Hold::Priority));
+        Decision { proposal, hold }
+    };
+    proposals.into_iter().map(decide).collect()
+}
+
+/// The state of the cluster that admission depends on.
+pub(crate) struct Constraints<'a> {
+    catalog: &'a Catalog,
+    pending: PendingChanges,
+    health: &'a Health,
+    live: BTreeSet<NodeId>,
+    limits: PlannerLimits,
+}
+
+impl<'a> Constraints<'a> {
+    pub(crate) fn new(catalog: &'a Catalog, health: &'a Health, limits: PlannerLimits) -> Self {
+        Constraints {
+            catalog,
+            pending: catalog.pending(),
+            health,
+            live: health.live(),
+            limits,
+        }
+    }
+
+    /// Returns the first constraint that a proposal violates. Those that need an operator come first.
+    pub(crate) fn hold(&self, proposal: &Proposal) -> Option<Hold> {
+        let (action, rules) = (&proposal.action, proposal.policy.rules());
+        if proposal.policy == Policy::Operator {
+            // The catalog itself rejects a command that the format level or a running move forbids.
+            return self.pin(proposal).or_else(|| self.fitness(action));
+        }
+        let mut conditions = rules.waits_for.iter().copied();
+        self.safety(action)
+            .or_else(|| self.pin(proposal))
+            .or_else(|| self.switch(rules.stopped_by))
+            .or_else(|| self.fitness(action))
+            .or_else(|| conditions.find(|it| self.is_in(*it)).map(Hold::Waits))
+            .or_else(|| self.concurrency(action))
+            .or_else(|| self.health.timers.hold(proposal))
+    }
+
+    fn safety(&self, action: &Action) -> Option<Hold> {
+        match action {
+            Action::Transfer { .. } => None,
+            Action::Command(_) if !self.pending.supports(FormatLevel::Moves) => {
+                Some(Hold::FormatLevel)
+            }
+            Action::Command(_) => {
+                (!self.health.contradicted.is_empty()).then_some(Hold::LostWrites)
+            }
+        }
+    }
+
+    /// Protects the layout of a directory that an operator has chosen, or that its transactions need.
+    fn pin(&self, proposal: &Proposal) -> Option<Hold> {
+        let Action::Command(Command::Split(SplitCommand::SetTarget(target))) = &proposal.action
+        else {
+            return None;
+        };
+        let splits = self.catalog.splits();
+        let is_split = !target.ranges.is_empty();
+        match splits.directory(&target.prefix).map(|known| known.mode) {
+            Some(SplitMode::Pinned) if is_split => Some(Hold::Pinned),
+            _ if !target.is_automatic => None,
+            Some(SplitMode::Pinned) => Some(Hold::Pinned),
+            Some(SplitMode::Manual) => Some(Hold::ManualRanges),
+            Some(SplitMode::Auto) | None if !splits.is_auto => Some(Hold::SplitsDisabled),
+            Some(SplitMode::Auto) | None => {
+                let vnode = self.catalog.cluster_map()?.vnode(&target.prefix);
+                (is_split && self.health.weights.colocated.contains(vnode))
+                    .then_some(Hold::Colocated)
+            }
+        }
+    }
+
+    fn switch(&self, stopped_by: StoppedBy) -> Option<Hold> {
+        if stopped_by == StoppedBy::PauseOrSetting && !self.limits.is_auto {
+            return Some(Hold::AutoDisabled);
+        }
+        (stopped_by >= StoppedBy::Pause && self.pending.is_paused).then_some(Hold::Paused)
+    }
+
+    /// A change that cannot finish would hold up the other changes of its groups.
+    fn fitness(&self, action: &Action) -> Option<Hold> {
+        if let Some((from, to)) = moved_between(action) {
+            let mut groups = [from, to].into_iter();
+            let lacking = groups.find(|group| self.health.without_quorum.contains(group));
+            let is_full = self.health.unready.contains(&to);
+            return lacking
+                .map(Hold::NoQuorum)
+                .or(is_full.then_some(Hold::NoSpace(to)));
+        }
+        let to = match action {
+            Action::Transfer { to, .. } => *to,
+            Action::Command(Command::ChangeReplicas(change)) => change.to?,
+            Action::Command(_) => return None,
+        };
+        (self.catalog.node(to).is_some() && !self.live.contains(&to)).then_some(Hold::UnfitNode(to))
+    }
+
+    fn is_in(&self, condition: Condition) -> bool {
+        let (pending, mut groups) = (&self.pending, self.catalog.groups());
+        match condition {
+            Condition::ReplicaChange => !pending.replicas.is_empty(),
+            Condition::Move => !pending.moves.is_empty(),
+            Condition::Plan => !pending.planned.is_empty(),
+            Condition::RuleChange => pending.rules.change.is_some(),
+            Condition::GroupStart => groups.any(|group| group.state != GroupState::Active),
+            Condition::GroupRemoval => !pending.emptying.is_empty(),
+            Condition::NodeDown => {
+                let mut replicas = groups.flat_map(|group| &group.replicas);
+                replicas.any(|replica| !self.live.contains(&replica.node))
+            }
+            Condition::GroupUnready => !self.health.unready.is_empty(),
+        }
+    }
+
+    fn concurrency(&self, action: &Action) -> Option<Hold> {
+        let (pending, limits) = (&self.pending, self.limits);
+        if let Some((from, to)) = moved_between(action) {
+            let busy = [from, to]
+                .into_iter()
+                .find(|it| pending.move_of(*it).is_some());
+            let is_full = pending.moves.len() >= limits.moves;
+            return busy
+                .map(Hold::BusyGroup)
+                .or(is_full.then_some(Hold::Limit("balance.moves")));
+        }
+        let is_change = matches!(action, Action::Command(Command::ChangeReplicas(_)));
+        (is_change && pending.replicas.len() >= limits.replica_changes)
+            .then_some(Hold::Limit("balance.replica_changes"))
+    }
+}
+
+/// Returns the source and the destination of an action that starts a move.
+fn moved_between(action: &Action) -> Option<(GroupId, GroupId)> {
+    match action {
+        Action::Command(Command::BeginMove(begun)) => Some((begun.from, begun.to)),
+        Action::Command(Command::Split(SplitCommand::BeginMove { from, to, .. })) => {
+            Some((*from, *to))
+        }
+        Action::Command(_) | Action::Transfer { .. } => None,
+    }
+}

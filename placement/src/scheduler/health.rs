@@ -1,0 +1,66 @@
+//! The placement leader's view of the nodes and their load, on which repairs and the scheduler are based.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use caucus_ring::{GroupId, NodeId, ReplicaId};
+
+use super::{Proposal, Timers};
+use crate::planner::Weights;
+
+/// The estimated bytes of moves, by directory, source and destination.
+pub(crate) type RangeMoveBytes = BTreeMap<(Vec<u8>, (GroupId, GroupId)), u64>;
+
+/// Node health, as seen by the leader of a term.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Health {
+    /// The nodes on which replicas may be placed.
+    pub(crate) usable: BTreeSet<NodeId>,
+    /// The nodes whose replicas must be rebuilt elsewhere.
+    pub(crate) dead: BTreeSet<NodeId>,
+    /// The nodes that missed their latest reports but may still be usable.
+    pub(crate) silent: BTreeSet<NodeId>,
+    /// The nodes with a current report; none until all have had the time to report to this leader.
+    pub(crate) reporting: BTreeSet<NodeId>,
+    /// The corrupt replicas that can be rebuilt safely and automatically.
+    pub(crate) to_rebuild: Vec<(GroupId, ReplicaId)>,
+    /// The nodes with committed writes that the other replicas have lost.
+    pub(crate) contradicted: BTreeSet<NodeId>,
+    /// The highest format level of each node that has reported one to this leader.
+    pub(crate) levels: BTreeMap<NodeId, u32>,
+    /// The time for which this leader has been collecting reports.
+    pub(crate) led_for: Duration,
+    /// The load of each vnode.
+    pub(crate) weights: Weights,
+    /// The proposals that follow from sampled keys and lock conflicts.
+    pub(crate) from_samples: Vec<Proposal>,
+    /// The time since which the load has been steady.
+    pub(crate) steady_since: Duration,
+    pub(crate) timers: Timers,
+    /// Whether a routing rule change has timed out.
+    pub(crate) are_rules_late: bool,
+    /// The number of the reservation to stop a node, if its time is up.
+    pub(crate) expired_stop: Option<u64>,
+    /// The groups that cannot take keys, because they lack a quorum or disk space.
+    pub(crate) unready: BTreeSet<GroupId>,
+    /// Those of them that lack a quorum.
+    pub(crate) without_quorum: BTreeSet<GroupId>,
+    /// The estimated size of each remaining move of a split or merge.
+    pub(crate) move_bytes: RangeMoveBytes,
+    /// The node of the placement leader.
+    pub(crate) oracle: Option<NodeId>,
+    /// The nodes in the preferred zone of leaders that can lead now.
+    pub(crate) preferred_leaders: BTreeSet<NodeId>,
+    /// The nodes that can take more leaderships.
+    pub(crate) can_lead: BTreeSet<NodeId>,
+    /// The node that leads each data group.
+    pub(crate) leaders: BTreeMap<GroupId, NodeId>,
+}
+
+impl Health {
+    /// Returns the nodes that optional changes may use. A change on a node that has just failed would block all
+    /// balancing until the node is declared dead.
+    pub(crate) fn live(&self) -> BTreeSet<NodeId> {
+        &self.usable - &self.silent
+    }
+}

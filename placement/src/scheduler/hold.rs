@@ -1,0 +1,138 @@
+//! The reasons for which a proposal is not admitted, with their texts for operators.
+
+use std::time::Duration;
+
+use caucus_ring::{GroupId, NodeId};
+
+use super::policy::Condition;
+use super::{Action, Decision, Policy};
+use crate::catalog::{Command, ScaleGroups, SplitCommand};
+use crate::planner::Blocker;
+
+/// The reason why a proposal is not admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hold {
+    FormatLevel,
+    /// A replica has the last copy of lost writes, and a move could destroy it.
+    LostWrites,
+    Pinned,
+    ManualRanges,
+    Colocated,
+    SplitsDisabled,
+    AutoDisabled,
+    Paused,
+    UnfitNode(NodeId),
+    NoQuorum(GroupId),
+    NoSpace(GroupId),
+    Waits(Condition),
+    BusyGroup(GroupId),
+    /// The setting that limits the concurrency.
+    Limit(&'static str),
+    Delay(Duration),
+    Cooldown(Duration),
+    Priority,
+}
+
+impl Hold {
+    /// Whether the proposal only waits for its turn among the moves.
+    pub(crate) fn is_queued(self) -> bool {
+        matches!(
+            self,
+            Hold::BusyGroup(_) | Hold::Limit(_) | Hold::Priority | Hold::Waits(Condition::Move)
+        )
+    }
+
+    pub(crate) fn why(self) -> String {
+        let text = match self {
+            Hold::FormatLevel => "the cluster's format level does not support moves",
+            Hold::LostWrites => "a node has the last copy of lost writes",
+            Hold::Pinned => "an operator has pinned the directory",
+            Hold::ManualRanges => "an operator has chosen the directory's ranges",
+            Hold::Colocated => "its transactions with other directories would then span groups",
+            Hold::SplitsDisabled => "automatic splits are disabled",
+            Hold::AutoDisabled => "`balance.auto` is off",
+            Hold::Paused => "rebalancing is paused",
+            Hold::UnfitNode(node) => return format!("node {node} is not sending heartbeats"),
+            Hold::NoQuorum(group) => return format!("group {group} lacks a quorum"),
+            Hold::NoSpace(group) => return format!("group {group} is short of disk space"),
+            Hold::Waits(Condition::ReplicaChange) => "replicas are moving to other nodes",
+            Hold::Waits(Condition::Move) => "vnodes or key ranges are moving",
+            Hold::Waits(Condition::Plan) => "a plan is in progress",
+            Hold::Waits(Condition::RuleChange) => "a routing rule is changing",
+            Hold::Waits(Condition::GroupStart) => "new groups are starting",
+            Hold::Waits(Condition::GroupRemoval) => "a group is being removed",
+            Hold::Waits(Condition::NodeDown) => "a node with replicas is down",
+            Hold::Waits(Condition::GroupUnready) => "a group lacks a quorum or disk space",
+            Hold::BusyGroup(group) => return format!("group {group} has another move"),
+            Hold::Limit(setting) => return format!("the limit {setting} is reached"),
+            Hold::Delay(time) => return format!("the need must last for {} s", time.as_secs()),
+            Hold::Cooldown(time) => {
+                return format!(
+                    "the last such change was less than {} s ago",
+                    time.as_secs()
+                );
+            }
+            Hold::Priority => "another change goes first",
+        };
+        text.to_owned()
+    }
+}
+
+impl Decision {
+    /// Returns the proposal with the reason for the decision, and the action that lifts a hold.
+    pub(crate) fn explain(&self) -> Blocker {
+        let (what, policy) = (self.proposal.what.clone(), self.proposal.policy);
+        let why = match (self.hold, policy) {
+            (None, _) => "admitted: the change starts now".to_owned(),
+            (Some(Hold::Delay(_)), Policy::Balance) => {
+                "rebalancing starts when a group has been 10% off its share for ten minutes of steady load".to_owned()
+            }
+            (Some(hold), _) => hold.why(),
+        };
+        let remedy = self.hold.map(|hold| self.remedy(hold)).unwrap_or_default();
+        Blocker { what, why, remedy }
+    }
+
+    /// Whether a directory overloads its groups, and its split is held back.
+    pub(crate) fn is_skew(&self) -> bool {
+        let is_split = matches!(&self.proposal.action, Action::Command(Command::Split(SplitCommand::SetTarget(target))) if !target.ranges.is_empty());
+        is_split && self.hold.is_some_and(|hold| !hold.is_queued())
+    }
+
+    fn remedy(&self, hold: Hold) -> String {
+        let text = match (hold, self.proposal.policy) {
+            (Hold::FormatLevel, _) => "caucus cluster upgrade",
+            (Hold::LostWrites, _) => "caucus cluster status",
+            (Hold::Pinned, _) => "caucus pin PREFIX --undo",
+            (Hold::ManualRanges, _) => "caucus split PREFIX --release",
+            (Hold::Colocated, _) => "keep the keys of a transaction in one directory",
+            (Hold::SplitsDisabled, _) => "caucus split --auto on",
+            (Hold::Paused, _) => "caucus rebalance resume",
+            (Hold::NoQuorum(_) | Hold::NoSpace(_), _) => {
+                "repair the group's nodes, or run `caucus rebalance abort`"
+            }
+            (
+                Hold::AutoDisabled | Hold::Delay(_) | Hold::Cooldown(_),
+                Policy::Balance | Policy::FillGroups,
+            ) => "caucus rebalance apply",
+            (Hold::AutoDisabled, Policy::Splits) => "caucus split PREFIX",
+            (Hold::AutoDisabled, _) => match &self.proposal.action {
+                Action::Command(Command::ScaleGroups(ScaleGroups::Add(groups))) => {
+                    return format!("caucus group add --count {}", groups.len());
+                }
+                Action::Command(_) | Action::Transfer { .. } => "",
+            },
+            (
+                Hold::UnfitNode(_)
+                | Hold::Waits(_)
+                | Hold::BusyGroup(_)
+                | Hold::Limit(_)
+                | Hold::Delay(_)
+                | Hold::Cooldown(_)
+                | Hold::Priority,
+                _,
+            ) => "",
+        };
+        text.to_owned()
+    }
+}

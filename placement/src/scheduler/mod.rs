@@ -1,0 +1,41 @@
+//! The scheduler, which decides on all changes that are not repairs.
+//!
+//! ```text
+//!   catalog, health ──▶ propose ──▶ proposals ──▶ admit ──▶ decisions ──▶ controller, `rebalance explain`
+//! ```
+//!
+//! A *policy* proposes changes without regard to pauses, limits or other policies. [`admit`] applies those constraints, and
+//! `policy` has the table that says which of them apply to each policy. All functions are pure.
+
+mod admission;
+mod forecast;
+mod health;
+mod hold;
+mod policy;
+mod proposals;
+mod timers;
+
+pub(crate) use admission::{Constraints, Decision, admit};
+#[cfg(test)]
+pub(crate) use forecast::Forecast;
+pub(crate) use forecast::forecast;
+pub(crate) use health::{Health, RangeMoveBytes};
+pub(crate) use hold::Hold;
+pub(crate) use policy::{Action, Policy, Proposal};
+pub(crate) use timers::Timers;
+
+use crate::catalog::Catalog;
+use crate::planner::PlannerLimits;
+
+/// Returns the decisions on the proposals of all policies, highest priority first.
+pub(crate) fn schedule(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Vec<Decision> {
+    let constraints = Constraints::new(catalog, health, limits);
+    admit(proposals::propose(catalog, health), &constraints)
+}
+
+#[cfg(test)]
+mod convergence_tests;
+#[cfg(test)]
+mod modelled_cluster;
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,242 @@
+//! A model of a cluster under load. The catalog, the trackers and the scheduler are real; the reports are computed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use caucus_api::placement::{
+    Contention, DirectorySamples, GroupSamples, KeySample, Load, VnodeLoad,
+};
+use caucus_ring::{ClusterMap, FormatLevel, GroupId, NodeId};
+
+use super::{Decision, Health, schedule};
+use crate::catalog::{Catalog, ChangeId, Command, MoveStep};
+use crate::planner::{self, PlannerLimits, scaling_tests};
+use crate::work::LoadTracker;
+
+pub(super) const STEP: Duration = Duration::from_secs(15);
+pub(super) const NODES: u32 = 5;
+const KEYS: u32 = 16;
+/// The cost of a write in a contended cross-group transaction, relative to another write (`tests/bench/run contention`).
+const CROSSING_COST: f32 = 10.0;
+
+/// A steady load, spread evenly over the keys of its directories.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Workload {
+    /// Writes of single keys.
+    Hot { directory: u32, per_s: u32 },
+    /// Transactions that write a key in each of two directories, and contend if they span groups.
+    Pair { directories: [u32; 2], per_s: u32 },
+}
+
+pub(super) fn key(directory: u32, number: u32) -> String {
+    format!("/d/{directory}/{number:02}")
+}
+
+impl Workload {
+    /// Returns the keys of each kind of request, with its rate.
+    pub(super) fn requests(self) -> impl Iterator<Item = (Vec<String>, f32)> {
+        (0..KEYS).map(move |number| {
+            let (keys, per_s) = match self {
+                Workload::Hot { directory, per_s } => (vec![key(directory, number)], per_s),
+                Workload::Pair {
+                    directories: [a, b],
+                    per_s,
+                } => (vec![key(a, number), key(b, (7 * number + 3) % KEYS)], per_s),
+            };
+            (keys, per_s as f32 / KEYS as f32)
+        })
+    }
+}
+
+pub(super) struct ModelledCluster {
+    pub(super) catalog: Catalog,
+    pub(super) workloads: Vec<Workload>,
+    pub(super) dead: BTreeSet<NodeId>,
+    pub(super) decisions: Vec<Decision>,
+    leaders: BTreeMap<GroupId, NodeId>,
+    tracker: LoadTracker,
+    now: Duration,
+}
+
+impl ModelledCluster {
+    pub(super) fn new() -> ModelledCluster {
+        ModelledCluster {
+            catalog: scaling_tests::cluster_of(128, NODES, 4, FormatLevel::LATEST),
+            workloads: Vec::new(),
+            dead: BTreeSet::new(),
+            decisions: Vec::new(),
+            leaders: BTreeMap::new(),
+            tracker: LoadTracker::default(),
+            now: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn map(&self) -> ClusterMap {
+        self.catalog.cluster_map().unwrap()
+    }
+
+    /// Elects another placement leader, which knows nothing but the catalog.
+    pub(super) fn forget(&mut self) {
+        self.tracker = LoadTracker::default();
+    }
+
+    /// Changes the load, and holds the scheduler until the samples of the earlier load have expired.
+    pub(super) fn shift(&mut self, workloads: Vec<Workload>) {
+        self.workloads = workloads;
+        self.catalog.apply(Command::Pause(true)).answer.unwrap();
+        (0..4).for_each(|_| _ = self.step());
+        self.catalog.apply(Command::Pause(false)).answer.unwrap();
+    }
+
+    /// Returns the cost of the busiest group, and the rate of cross-group transactions.
+    pub(super) fn cost(&self) -> (f32, f32) {
+        let (map, mut costs, mut crossing) = (self.map(), BTreeMap::new(), 0.0);
+        for (keys, per_s) in self.workloads.iter().flat_map(|it| it.requests()) {
+            let groups = Vec::from_iter(keys.iter().map(|key| map.locate(key.as_bytes()).1));
+            let crosses = groups.first() != groups.last();
+            crossing += if crosses { per_s } else { 0.0 };
+            for group in groups {
+                *costs.entry(group).or_insert(0.0) += if crosses {
+                    CROSSING_COST * per_s
+                } else {
+                    per_s
+                };
+            }
+        }
+        (costs.into_values().fold(0.0, f32::max), crossing)
+    }
+
+    /// Completes the running changes, and runs one round of the controller. Returns whether it has changed anything.
+    pub(super) fn step(&mut self) -> bool {
+        self.now += STEP;
+        self.complete_changes();
+        let (live, map) = (&planner::tests::all(&self.catalog) - &self.dead, self.map());
+        for group in self.catalog.groups() {
+            let mut voters = group.replicas.iter().map(|it| it.node);
+            if self
+                .leaders
+                .get(&group.id)
+                .is_none_or(|it| !live.contains(it) || group.replica_on(*it).is_none())
+            {
+                self.leaders
+                    .insert(group.id, voters.find(|it| live.contains(it)).unwrap());
+            }
+        }
+        self.report(&map);
+        let mut health = Health {
+            usable: live.clone(),
+            can_lead: live.clone(),
+            leaders: self.leaders.clone(),
+            ..Health::default()
+        };
+        let limits = PlannerLimits::default();
+        self.tracker
+            .add_load(&mut health, (&self.catalog, &map), limits, self.now);
+        self.decisions = schedule(&self.catalog, &health, limits);
+        let repair = planner::repair(&self.catalog, &live, &self.dead, limits);
+        let command = repair.or_else(|| self.decisions.iter().find_map(Decision::command).cloned());
+        let applied = command.map(|command| self.catalog.apply(command).answer.unwrap());
+        self.tracker.record(&self.catalog, &self.decisions);
+        let transfers = Vec::from_iter(live.iter().filter_map(|node| self.tracker.advice(*node)));
+        self.leaders.extend(
+            transfers
+                .iter()
+                .map(|it| (GroupId(it.group), NodeId(it.to))),
+        );
+        applied.is_some() || !transfers.is_empty()
+    }
+
+    fn complete_changes(&mut self) {
+        let pending = self.catalog.pending();
+        let replicas = pending.replicas.into_iter();
+        let replicas = replicas.map(|(group, it)| {
+            Command::EndReplicas(ChangeId {
+                group,
+                number: it.number,
+            })
+        });
+        let steps =
+            |number| [MoveStep::Flip, MoveStep::End].map(|step| Command::StepMove(number, step));
+        for command in replicas.chain(pending.moves.into_keys().flat_map(steps)) {
+            self.catalog.apply(command).answer.unwrap();
+        }
+    }
+
+    fn report(&mut self, map: &ClusterMap) {
+        let mut directories = BTreeMap::<(GroupId, &[u8]), DirectorySamples>::new();
+        let mut contention = Vec::new();
+        let requests = Vec::from_iter(self.workloads.iter().flat_map(|it| it.requests()));
+        for (keys, weight) in &requests {
+            let places = Vec::from_iter(keys.iter().map(|key| map.locate(key.as_bytes())));
+            let crosses = places[0].1 != places[places.len() - 1].1;
+            if crosses {
+                let vnodes = places.iter().map(|(vnode, _)| vnode.0.into()).collect();
+                // Each of the two reports covers half of the window.
+                let (conflicts, wait_ms) = ((1.5 * weight) as u32, 5000);
+                contention.push(Contention {
+                    vnodes,
+                    conflicts,
+                    wait_ms,
+                });
+            }
+            for ((key, other), (_, group)) in keys.iter().zip(keys.iter().rev()).zip(places) {
+                let sample = |last: &str| KeySample {
+                    key: key.clone().into(),
+                    last: last.to_owned().into(),
+                    weight: *weight,
+                };
+                let samples = directories
+                    .entry((group, &key.as_bytes()[..key.len() - 2]))
+                    .or_default();
+                samples.writes.push(sample(""));
+                samples
+                    .transactions
+                    .extend((key != other).then(|| sample(other)));
+            }
+        }
+        for at in [self.now - Duration::from_secs(2), self.now] {
+            self.tracker.colocation.record(&contention, at);
+        }
+        let mut loads = BTreeMap::<NodeId, Load>::from_iter(
+            (1..=NODES).map(|node| (NodeId(node), Load::default())),
+        );
+        for (group, leader) in &self.leaders {
+            let load = loads.get_mut(leader).unwrap();
+            let (mut samples, mut vnodes) = (
+                GroupSamples {
+                    group: group.0,
+                    bytes: Some(0),
+                    ..GroupSamples::default()
+                },
+                BTreeMap::new(),
+            );
+            for ((_, prefix), sampled) in directories.iter().filter(|((of, _), _)| of == group) {
+                let writes: f32 = sampled.writes.iter().map(|it| it.weight).sum();
+                *vnodes.entry(map.vnode(prefix)).or_insert(0.0) += writes;
+                samples.writes += writes;
+                samples.directories.push(DirectorySamples {
+                    prefix: prefix.to_vec().into(),
+                    ..sampled.clone()
+                });
+            }
+            load.vnodes
+                .extend(vnodes.into_iter().map(|(vnode, writes)| VnodeLoad {
+                    vnode: vnode.0.into(),
+                    group: if map.splits().is_split(vnode) {
+                        group.0
+                    } else {
+                        0
+                    },
+                    writes,
+                    ..VnodeLoad::default()
+                }));
+            load.samples.push(samples);
+        }
+        for (node, load) in loads.iter().filter(|(node, _)| !self.dead.contains(node)) {
+            self.tracker.take(*node, load, self.now);
+            self.tracker
+                .splits
+                .take(&self.catalog, &load.samples, self.now);
+        }
+    }
+}

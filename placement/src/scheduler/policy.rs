@@ -1,0 +1,158 @@
+//! The policies, their proposals, and the constraints that apply to each policy.
+
+use std::time::Duration;
+
+use caucus_ring::{GroupId, NodeId};
+
+use crate::catalog::Command;
+
+/// The origin of a proposal, highest priority first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Policy {
+    /// A single command of an operator.
+    Operator,
+    /// Removes replicas after the replication factor was lowered.
+    Shrink,
+    AddGroups,
+    RemoveGroup,
+    /// Spreads replicas over zones and nodes.
+    Replicas,
+    /// Moves the key ranges of a split or a merge.
+    Ranges,
+    /// Plans the share of groups that have no vnodes.
+    FillGroups,
+    /// Moves the keys out of a group that is being removed.
+    EmptyGroup,
+    /// Starts the moves of the committed plan.
+    PlannedMoves,
+    /// Plans the moves that even out the load of the groups.
+    Balance,
+    Colocation,
+    /// Splits hot or large directories, and merges cold ones.
+    Splits,
+    /// Moves the oracle to the preferred zone.
+    OracleZone,
+    /// Moves the leaders of data groups to the preferred zone.
+    LeaderZone,
+    /// Evens out the load that the nodes lead.
+    Leaders,
+}
+
+/// A change that a policy wants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Proposal {
+    pub(crate) policy: Policy,
+    pub(crate) action: Action,
+    /// The subject of the change, for operators.
+    pub(crate) what: String,
+    /// The policy's delay passes while it keeps proposing with the same key. Without a key, the delay does not pass.
+    pub(crate) delay_key: Option<u64>,
+}
+
+/// The way in which a proposal takes effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Command(Command),
+    /// A leadership transfer.
+    Transfer {
+        group: GroupId,
+        from: NodeId,
+        to: NodeId,
+    },
+}
+
+impl Proposal {
+    pub(crate) fn new(policy: Policy, what: String, command: Command) -> Proposal {
+        Proposal {
+            policy,
+            action: Action::Command(command),
+            what,
+            delay_key: Some(0),
+        }
+    }
+}
+
+/// A condition of the cluster that a policy waits out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    ReplicaChange,
+    Move,
+    Plan,
+    RuleChange,
+    GroupStart,
+    GroupRemoval,
+    /// A node with a replica is down. Repairs have priority, and the node may still return.
+    NodeDown,
+    /// A group lacks a quorum or disk space, so the moves to it or from it could not finish.
+    GroupUnready,
+}
+
+/// The switches that stop a policy.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StoppedBy {
+    Nothing,
+    Pause,
+    /// A pause, or `balance.auto = false`.
+    PauseOrSetting,
+}
+
+/// The constraints of one policy.
+pub(super) struct PolicyRules {
+    pub(super) stopped_by: StoppedBy,
+    pub(super) waits_for: &'static [Condition],
+    /// The time for which a change must have been wanted.
+    pub(super) delay: Duration,
+    /// The minimum time since the last change of this kind.
+    pub(super) cooldown: Duration,
+}
+
+impl Policy {
+    pub(super) fn rules(self) -> PolicyRules {
+        use Condition::{
+            GroupRemoval, GroupStart, GroupUnready, Move, NodeDown, Plan, ReplicaChange, RuleChange,
+        };
+        use StoppedBy::{Nothing, Pause, PauseOrSetting};
+        const MOVING: &[Condition] = &[ReplicaChange, RuleChange];
+        const SCALING: &[Condition] = &[
+            ReplicaChange,
+            RuleChange,
+            GroupStart,
+            GroupRemoval,
+            GroupUnready,
+        ];
+        let (stopped_by, waits_for, delay_s, cooldown_s): (_, &[Condition], _, _) = match self {
+            Policy::Operator | Policy::Shrink => (Nothing, &[], 0, 0),
+            // Nodes that join together get their groups together.
+            Policy::AddGroups => (PauseOrSetting, SCALING, 60, 0),
+            // A removed node is often replaced.
+            Policy::RemoveGroup => (PauseOrSetting, SCALING, 600, 0),
+            Policy::Replicas => (
+                PauseOrSetting,
+                &[ReplicaChange, Move, GroupStart, NodeDown],
+                0,
+                0,
+            ),
+            Policy::Ranges | Policy::PlannedMoves => (Pause, MOVING, 0, 0),
+            Policy::FillGroups => (PauseOrSetting, MOVING, 0, 0),
+            Policy::EmptyGroup => (Nothing, MOVING, 0, 0),
+            Policy::Balance => (
+                PauseOrSetting,
+                &[ReplicaChange, RuleChange, Move, Plan],
+                600,
+                3600,
+            ),
+            Policy::Colocation => (PauseOrSetting, &[ReplicaChange, RuleChange, Plan], 0, 0),
+            Policy::Splits | Policy::LeaderZone => (PauseOrSetting, &[], 0, 0),
+            // A new leader first needs every node's report. The delay also limits the disruption if nodes disagree on the zone.
+            Policy::OracleZone => (PauseOrSetting, &[], 5, 0),
+            // Leaders settle by themselves after a restart, and an operator may want a temporary imbalance.
+            Policy::Leaders => (Pause, &[ReplicaChange, Move], 300, 60),
+        };
+        PolicyRules {
+            stopped_by,
+            waits_for,
+            delay: Duration::from_secs(delay_s),
+            cooldown: Duration::from_secs(cooldown_s),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The proposals of the policies. The planner computes them, and the trackers supply those that depend on samples.
+
+use caucus_ring::{GroupId, NodeId, PlannedMove, ReplicaRole};
+
+use super::{Action, Health, Policy, Proposal};
+use crate::catalog::{Catalog, ChangeReplicas, Command, Plan, SplitCommand};
+use crate::planner::{self, group_name};
+
+pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+    let replicas = [
+        (Policy::Shrink, planner::shrink(catalog, &health.reporting)),
+        (Policy::Replicas, planner::even(catalog, &health.live())),
+    ];
+    let replicas = replicas.into_iter();
+    let mut all =
+        Vec::from_iter(replicas.filter_map(|(policy, it)| Some(of_replicas(policy, it?))));
+    all.extend(of_groups(catalog, health));
+    all.extend(of_ranges(catalog, health));
+    all.extend(of_vnodes(catalog, health));
+    all.extend(health.from_samples.iter().cloned());
+    all.extend(of_leaders(catalog, health));
+    all
+}
+
+fn of_replicas(policy: Policy, change: ChangeReplicas) -> Proposal {
+    let group = group_name(change.group);
+    let what = match change.to {
+        Some(to) => format!("the move of a replica of {group} to node {to}"),
+        None => format!("the removal of a replica of {group}"),
+    };
+    Proposal::new(policy, what, Command::ChangeReplicas(change))
+}
+
+fn of_groups(catalog: &Catalog, health: &Health) -> Option<Proposal> {
+    let (live, current) = (health.live(), catalog.remaining_groups());
+    let target @ planner::GroupTarget { nodes, groups } = planner::group_target(catalog, &live)?;
+    let command = planner::scale_groups(catalog, &live, health.oracle, target)?;
+    let policy = match groups > current {
+        true => Policy::AddGroups,
+        false => Policy::RemoveGroup,
+    };
+    let what = format!(
+        "the number of groups: {nodes} shard nodes should have {groups} groups instead of {current}"
+    );
+    Some(Proposal {
+        delay_key: Some(nodes as u64),
+        ..Proposal::new(policy, what, command)
+    })
+}
+
+/// The smallest move goes first, because it relieves its group soonest.
+fn of_ranges(catalog: &Catalog, health: &Health) -> impl Iterator<Item = Proposal> {
+    let mut moves = Vec::new();
+    for directory in &catalog.splits().directories {
+        let owner = catalog.owners()[usize::from(directory.vnode.0)];
+        let pairs = directory.remaining_moves(owner).into_keys();
+        moves.extend(pairs.map(|groups| (directory.prefix.clone(), groups)));
+    }
+    moves.sort_by_key(|it| health.move_bytes.get(it).copied().unwrap_or(0));
+    let emptying = catalog.pending().emptying;
+    moves.into_iter().map(move |(prefix, (from, to))| {
+        let policy = match emptying.contains(&from) {
+            true => Policy::EmptyGroup,
+            false => Policy::Ranges,
+        };
+        let directory = prefix.escape_ascii();
+        let what = format!("the move of a range of `{directory}` from group {from} to group {to}");
+        let command = Command::Split(SplitCommand::BeginMove { prefix, from, to });
+        Proposal::new(policy, what, command)
+    })
+}
+
+fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+    let (pending, weights) = (catalog.pending(), &health.weights);
+    let begin = |policy, count: usize, begun: PlannedMove| {
+        let (from, to) = (begun.from, begun.to);
+        let what = format!("the move of {count} vnodes from group {from} to group {to}");
+        Proposal::new(policy, what, Command::BeginMove(begun))
+    };
+    let emptied = planner::empty_groups(catalog, weights, &health.unready).into_iter();
+    let mut all = Vec::from_iter(emptied.map(|it| begin(Policy::EmptyGroup, it.vnodes.len(), it)));
+    all.extend(pending.planned.iter().map(|planned| {
+        let (vnodes, count) = (weights.first(planned.vnodes.iter()), planned.vnodes.len());
+        begin(
+            Policy::PlannedMoves,
+            count,
+            PlannedMove { vnodes, ..*planned },
+        )
+    }));
+    let (epoch, moves) = (catalog.epoch(), planner::balance(catalog, weights));
+    let is_new = |group: GroupId| {
+        let targets = pending.moves.values().map(|it| it.to);
+        let mut targets = targets.chain(pending.planned.iter().map(|it| it.to));
+        !catalog.owners().contains(&group) && !targets.any(|to| to == group)
+    };
+    // The plan for new groups replaces any earlier one, so that no vnode moves twice.
+    let (policy, what) = match moves.iter().any(|planned| is_new(planned.to)) {
+        true => (Policy::FillGroups, "the vnodes of new groups"),
+        false if moves.is_empty() || !pending.planned.is_empty() => return all,
+        false => (Policy::Balance, "vnodes of overloaded groups"),
+    };
+    all.push(Proposal {
+        delay_key: planner::is_uneven(catalog, weights).then_some(health.steady_since.as_secs()),
+        ..Proposal::new(
+            policy,
+            what.to_owned(),
+            Command::Plan(Plan { epoch, moves }),
+        )
+    });
+    all
+}
+
+fn of_leaders(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+    let (leaders, preferred, placement) = (
+        &health.leaders,
+        &health.preferred_leaders,
+        catalog.placement(),
+    );
+    let voters = |id: GroupId| -> Vec<NodeId> {
+        let group = catalog
+            .group(id)
+            .or(placement.as_ref().filter(|it| it.id == id));
+        let replicas = group.into_iter().flat_map(|it| &it.replicas);
+        let voters = replicas.filter(|replica| replica.role == ReplicaRole::Voter);
+        voters.map(|replica| replica.node).collect()
+    };
+    let transfer = |policy, (group, from, to)| Proposal {
+        policy,
+        action: Action::Transfer { group, from, to },
+        what: format!(
+            "the transfer of the leadership of {} to node {to}",
+            group_name(group)
+        ),
+        delay_key: Some(0),
+    };
+    let oracle = health.oracle.map(|node| (GroupId::PLACEMENT, node));
+    let mut all = Vec::new();
+    for (policy, leaders) in [
+        (Policy::OracleZone, &oracle.into_iter().collect()),
+        (Policy::LeaderZone, leaders),
+    ] {
+        let transfers = planner::zone_transfers(leaders, voters, preferred).into_iter();
+        all.extend(transfers.map(|it| transfer(policy, it)));
+    }
+    let nodes = if preferred.is_empty() {
+        &health.can_lead
+    } else {
+        preferred
+    };
+    let wanted = planner::lead(catalog, leaders, nodes, health.oracle, &health.weights);
+    all.extend(wanted.map(|(group, to)| transfer(Policy::Leaders, (group, leaders[&group], to))));
+    all
+}

@@ -1,0 +1,192 @@
+//! Tests of admission, and the helpers with which other tests run the scheduler.
+
+use std::time::Duration;
+
+use caucus_ring::{GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
+
+use super::policy::Condition;
+use super::*;
+use crate::catalog::{ChangeReplicas, Command};
+use crate::planner::Weights;
+use crate::planner::tests::serving;
+
+/// Returns the health of a cluster whose nodes are all live, and whose delays have passed.
+pub(crate) fn healthy(catalog: &Catalog, weights: &Weights) -> Health {
+    Health {
+        usable: catalog.nodes().map(|record| record.node.id).collect(),
+        weights: weights.clone(),
+        timers: Timers::ignored(),
+        ..Health::default()
+    }
+}
+
+/// Returns the admitted command, if only the given policies propose.
+pub(crate) fn next_of(
+    policies: &[Policy],
+    catalog: &Catalog,
+    health: &Health,
+    limits: PlannerLimits,
+) -> Option<Command> {
+    let mut proposals = proposals::propose(catalog, health);
+    proposals.retain(|proposal| policies.contains(&proposal.policy));
+    let decisions = admit(proposals, &Constraints::new(catalog, health, limits));
+    decisions.iter().find_map(Decision::command).cloned()
+}
+
+fn vnode_move(catalog: &Catalog, from: u32, to: u32) -> Command {
+    let (from, to) = (GroupId(from), GroupId(to));
+    let first = catalog.owners().iter().position(|owner| *owner == from);
+    let vnodes = VnodeSet::single(Vnode(first.unwrap() as u16));
+    Command::BeginMove(PlannedMove { from, to, vnodes })
+}
+
+fn holds<const N: usize>(
+    policies: [Policy; N],
+    command: &Command,
+    constraints: &Constraints<'_>,
+) -> [Option<Hold>; N] {
+    policies.map(|policy| constraints.hold(&Proposal::new(policy, String::new(), command.clone())))
+}
+
+const MOVERS: [Policy; 4] = [
+    Policy::Operator,
+    Policy::EmptyGroup,
+    Policy::PlannedMoves,
+    Policy::Colocation,
+];
+
+#[test]
+fn switches_stop_only_their_policies() {
+    let mut catalog = serving(64, 4);
+    let (health, command) = (
+        healthy(&catalog, &Weights::default()),
+        vnode_move(&catalog, 1, 2),
+    );
+    let with = |catalog: &Catalog, is_auto| {
+        let limits = PlannerLimits {
+            is_auto,
+            ..PlannerLimits::default()
+        };
+        holds(
+            MOVERS,
+            &command,
+            &Constraints::new(catalog, &health, limits),
+        )
+    };
+    assert_eq!(with(&catalog, true), [None; 4]);
+    assert_eq!(
+        with(&catalog, false),
+        [None, None, None, Some(Hold::AutoDisabled)]
+    );
+    catalog.apply(Command::Pause(true)).answer.unwrap();
+    let paused = Some(Hold::Paused);
+    assert_eq!(with(&catalog, true), [None, None, paused, paused]);
+}
+
+#[test]
+fn unfit_groups_and_nodes_hold_back_operators_too() {
+    let catalog = serving(64, 4);
+    let mut health = healthy(&catalog, &Weights::default());
+    health.unready = [GroupId(3), GroupId(4)].into();
+    health.without_quorum = [GroupId(4)].into();
+    health.silent = [NodeId(2)].into();
+    let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
+    let (group, to, from) = (GroupId(1), Some(NodeId(2)), None);
+    for (command, expected) in [
+        (vnode_move(&catalog, 3, 1), None),
+        (vnode_move(&catalog, 1, 3), Some(Hold::NoSpace(GroupId(3)))),
+        (vnode_move(&catalog, 4, 1), Some(Hold::NoQuorum(GroupId(4)))),
+        (
+            Command::ChangeReplicas(ChangeReplicas { group, to, from }),
+            Some(Hold::UnfitNode(NodeId(2))),
+        ),
+    ] {
+        assert_eq!(holds(MOVERS, &command, &constraints), [expected; 4]);
+    }
+}
+
+#[test]
+fn a_running_move_holds_back_its_groups_and_counts_towards_the_limit() {
+    let mut catalog = serving(64, 4);
+    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    let health = healthy(&catalog, &Weights::default());
+    let hold = |policy, (from, to), moves| {
+        let limits = PlannerLimits {
+            moves,
+            ..PlannerLimits::default()
+        };
+        let constraints = Constraints::new(&catalog, &health, limits);
+        holds([policy], &vnode_move(&catalog, from, to), &constraints)[0]
+    };
+    assert_eq!(hold(Policy::Colocation, (3, 4), 2), None);
+    assert_eq!(
+        hold(Policy::Colocation, (3, 2), 2),
+        Some(Hold::BusyGroup(GroupId(2)))
+    );
+    assert_eq!(
+        hold(Policy::Colocation, (3, 4), 1),
+        Some(Hold::Limit("balance.moves"))
+    );
+    assert_eq!(
+        hold(Policy::Balance, (3, 4), 2),
+        Some(Hold::Waits(Condition::Move))
+    );
+}
+
+#[test]
+fn a_round_admits_one_command_and_one_transfer_per_node() {
+    let catalog = serving(64, 4);
+    let health = healthy(&catalog, &Weights::default());
+    let command = |policy| Proposal::new(policy, String::new(), vnode_move(&catalog, 1, 2));
+    let transfer = |policy, from| Proposal {
+        action: Action::Transfer {
+            group: GroupId(1),
+            from: NodeId(from),
+            to: NodeId(3),
+        },
+        ..command(policy)
+    };
+    let proposals = vec![
+        transfer(Policy::Leaders, 1),
+        command(Policy::Colocation),
+        transfer(Policy::LeaderZone, 1),
+        transfer(Policy::LeaderZone, 2),
+        command(Policy::EmptyGroup),
+    ];
+    let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
+    let admitted = admit(proposals, &constraints)
+        .into_iter()
+        .filter(|it| it.hold.is_none());
+    let admitted = Vec::from_iter(admitted.map(|it| it.proposal.policy));
+    assert_eq!(
+        admitted,
+        [Policy::EmptyGroup, Policy::LeaderZone, Policy::LeaderZone]
+    );
+}
+
+#[test]
+fn a_delay_restarts_with_another_proposal_and_a_cooldown_follows_a_change() {
+    let (catalog, mut timers) = (serving(64, 4), Timers::default());
+    let mut is_due = |policy, delay_key, seconds| {
+        timers.now = Duration::from_secs(seconds);
+        let proposal = Proposal {
+            delay_key,
+            ..Proposal::new(policy, String::new(), Command::Pause(false))
+        };
+        let hold = timers.hold(&proposal);
+        timers.record(&catalog, &[Decision { proposal, hold }]);
+        if hold.is_none() {
+            timers.start_cooldown(policy);
+        }
+        hold.is_none()
+    };
+    let samples = [(4, 0), (4, 59), (5, 60), (5, 119), (5, 120)];
+    let results = samples.map(|(nodes, at)| is_due(Policy::AddGroups, Some(nodes), at));
+    assert_eq!(results, [false, false, false, false, true]);
+    let results = [200, 499, 500, 559, 560].map(|at| is_due(Policy::Leaders, Some(0), at));
+    assert_eq!(results, [false, false, true, false, true]);
+    assert_eq!(
+        [600, 9000].map(|at| is_due(Policy::Balance, None, at)),
+        [false; 2]
+    );
+}
