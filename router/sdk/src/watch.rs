@@ -18,7 +18,8 @@ const PROGRESS_S: u64 = 60;
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    path: String,
+    /// The watched prefix, percent-encoded.
+    prefix: String,
     /// The revision up to which all changes have been delivered.
     last: Option<u64>,
     lines: Option<Lines>,
@@ -30,8 +31,7 @@ impl Watch {
     pub(crate) fn new(client: Client, prefix: &str, from: Option<u64>) -> Watch {
         Watch {
             client,
-            // Without progress notifications, a long-idle watch would resume from a revision that has been compacted.
-            path: format!("/v1/watch?prefix={}&progress={PROGRESS_S}", encoded(prefix)),
+            prefix: encoded(prefix),
             last: from.map(|from| from.saturating_sub(1)),
             lines: None,
             endpoint: 0,
@@ -77,8 +77,9 @@ impl Watch {
                 }
                 let endpoints = self.client.endpoints();
                 self.endpoint = endpoints.in_use();
-                let opened =
-                    Lines::open_at(endpoints, self.endpoint, &self.path, self.last).await?;
+                // Without progress notifications, a long-idle watch would resume from a revision that has been compacted.
+                let path = format!("/v1/watch?prefix={}&progress={PROGRESS_S}", self.prefix);
+                let opened = Lines::open_at(endpoints, self.endpoint, &path, self.last).await?;
                 self.lines.insert(opened)
             }
         };
@@ -110,7 +111,9 @@ impl Watch {
 
     /// Returns a revision at or above every revision granted before this call.
     async fn now(&self) -> Result<u64, Error> {
-        let path = "/v1/kv?limit=1&keys_only=true&consistency=global".to_owned();
+        // The user may lack read permission outside the prefix.
+        let prefix = &self.prefix;
+        let path = format!("/v1/kv?prefix={prefix}&limit=1&keys_only=true&consistency=global");
         let request = Ask::new(Method::GET, path);
         let listed = self.client.endpoints().send_for_json(&request).await?;
         self.client.endpoints().field(&listed, "revision")

@@ -145,3 +145,31 @@ fn watch_ends_when_its_permission_is_revoked() {
     assert!(!rest.contains("hidden"), "{rest}");
     _ = stream.read(&mut [0]);
 }
+
+/// A watch without a start revision first reads the current revision.
+#[test]
+fn sdk_watch_needs_permission_only_on_its_prefix() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let endpoints = cluster.endpoints();
+    enable_auth(&endpoints);
+    let as_root = |args: &str| run_at(&endpoints, &format!("{args} --user root:secret")[..]);
+    as_root("role set app --readwrite /app/").succeeds();
+    as_root("user set ann --roles app --new-password pw").succeeds();
+
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    runtime.block_on(async {
+        let endpoints = caucus_sdk::Endpoints::new(&[endpoints], LIMIT).expect("an address");
+        let client = caucus_sdk::Client::of(endpoints.signed_in("ann", "pw"));
+        let mut watch = client.watch("/app/", None);
+        let writes = async {
+            for value in 0..300 {
+                client.put("/app/a", &json!(value)).await.expect("a write");
+                tokio::time::sleep(LIMIT / 300).await;
+            }
+        };
+        tokio::select! {
+            next = watch.next() => assert_eq!(next.expect("a change")["changes"][0]["key"], "/app/a"),
+            () = writes => panic!("the watch delivered no change"),
+        }
+    });
+}
