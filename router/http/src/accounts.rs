@@ -186,7 +186,9 @@ pub(super) async fn handle(
 
 async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
     let known = frontend.enforced_accounts(deadline).await?;
-    let name = frontend.user_name();
+    // A token keeps its signature after its user is deleted or changes the password.
+    let is_valid = matches!(frontend.judge(&AuthAction::SignedIn), Some(Ok(())));
+    let name = frontend.user_name().filter(|_| is_valid);
     let effective = name.and_then(|name| known.permissions_of(name));
     let duty = highest_privilege(|duty| {
         effective

@@ -104,11 +104,9 @@ export async function followSession() {
 }
 
 async function refresh() {
-  const { enabled, duty, version, user: named } = await read('/v1/auth');
-  const isStale = enabled && named && (named !== loaded.user || version !== loaded.version);
-  const granted = isStale ? await read('/v1/auth/permissions').catch((error) => ({ status: error.cause })) : {};
-  // The first route also names the user of a revoked session.
-  const user = granted.status === 401 ? undefined : named;
+  const { enabled, duty, version, user } = await read('/v1/auth');
+  const isStale = enabled && user && (user !== loaded.user || version !== loaded.version);
+  const granted = isStale ? await read('/v1/auth/permissions').catch(() => ({})) : {};
   const before = JSON.stringify([permissions, needsSignIn]);
   if (enabled && !user) {
     void signedIn();
@@ -132,7 +130,7 @@ async function read(path) {
     cache: 'no-store',
     signal: AbortSignal.timeout(5_000 * TIMEOUT_S),
   });
-  if (!response.ok) throw new Error(`${path}: HTTP ${response.status}`, { cause: response.status });
+  if (!response.ok) throw new Error(`${path}: HTTP ${response.status}`);
   return response.json();
 }
 

@@ -173,3 +173,26 @@ fn sdk_watch_needs_permission_only_on_its_prefix() {
         }
     });
 }
+
+#[test]
+fn revoked_token_identifies_no_user() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let endpoints = cluster.endpoints();
+    enable_auth(&endpoints);
+    let as_root = |args: &str| run_at(&endpoints, &format!("{args} --user root:secret")[..]);
+    let node = &mut cluster.client(1);
+    for revocation in ["user set ann --new-password other", "user delete ann"] {
+        as_root("user set ann --roles root --new-password pw").succeeds();
+        let credentials = json!({ "user": "ann", "password": "pw" });
+        let issued = request_as(node, "", ("POST", "/v1/auth/token"), &credentials).json();
+        let bearer = format!("Bearer {}", issued["token"].as_str().expect("a token"));
+        let mut identity = || {
+            let answer = node.request("GET", "/v1/auth", &[("authorization", &bearer)], b"");
+            let state = answer.expect("the node responds").json();
+            json!([state["user"], state["duty"]])
+        };
+        assert_eq!(identity(), json!(["ann", "admin"]));
+        as_root(revocation).succeeds();
+        assert_eq!(identity(), json!([null, "none"]), "{revocation}");
+    }
+}
