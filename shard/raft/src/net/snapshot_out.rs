@@ -48,6 +48,13 @@ impl NetSnapshot<TypeConfig> for Dialer {
                 "a staged snapshot cannot be sent",
             )));
         };
+        // A node refuses the snapshot of a replica that is not running, but only after a window of chunks has been sent.
+        let silence = self.factory.acked.silence(self.to.replica);
+        if silence.is_none_or(|silence| silence > self.factory.heartbeat_timeout) {
+            return Err(StreamingError::Unreachable(Unreachable::from_string(
+                "the replica is not responding to heartbeats",
+            )));
+        }
         let last = source.applied.last.map_or(0, |last| last.index);
         let sending = self.factory.needed.behind(last);
         let response = tokio::select! {

@@ -169,3 +169,25 @@ async fn lagging_replica_receives_a_snapshot() {
     cluster.agree(555).await;
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_replica_on_a_running_node_gets_no_snapshot_until_it_responds() {
+    let (mut cluster, leader) = RaftTestCluster::three().await;
+    cluster.propose(leader, commands("a", 50, 10)).await;
+    cluster.agree(50).await;
+    let away = leader % 3 + 1;
+    cluster.nodes[&away].host.stop(GROUP, replica(away)).await;
+    cluster.propose(leader, commands("b", 500, 1000)).await;
+    trim(&cluster, leader).await;
+    let second = std::time::Duration::from_secs(1);
+    tokio::time::sleep(cluster.options.contact_timeout() + second).await;
+    let refused = cluster.nodes[&away].snapshot_chunks();
+    tokio::time::sleep(second).await;
+    assert_eq!(cluster.nodes[&away].snapshot_chunks(), refused);
+
+    let engine = cluster.stop(away).await;
+    cluster.start(away, engine).await.unwrap();
+    cluster.agree(550).await;
+    assert!(cluster.nodes[&away].snapshot_chunks() > 0);
+    cluster.end().await;
+}

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -36,15 +36,16 @@ impl Directory for Addrs {
 struct LossyInbox {
     inbox: Arc<Inbox>,
     drops_appends: AtomicBool,
+    snapshot_chunks: AtomicU64,
 }
 
 impl Handler for LossyInbox {
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
-        let is_append = matches!(
-            Service::from_number(frame.service),
-            Some(Service::RaftAppend)
-        );
-        match is_append && self.drops_appends.load(Ordering::Relaxed) {
+        let service = Service::from_number(frame.service);
+        if service == Some(Service::RaftSnapshot) {
+            self.snapshot_chunks.fetch_add(1, Ordering::Relaxed);
+        }
+        match service == Some(Service::RaftAppend) && self.drops_appends.load(Ordering::Relaxed) {
             true => _ = link.send_now(frame.reply(Bytes::new())),
             false => self.inbox.frame(link, frame),
         }
@@ -65,6 +66,11 @@ pub(super) struct RaftTestNode {
 impl RaftTestNode {
     pub(super) fn drop_appends(&self, drops: bool) {
         self.inbox.drops_appends.store(drops, Ordering::Relaxed);
+    }
+
+    /// The number of snapshot chunks that have arrived, including refused ones.
+    pub(super) fn snapshot_chunks(&self) -> u64 {
+        self.inbox.snapshot_chunks.load(Ordering::Relaxed)
     }
 }
 
@@ -162,6 +168,7 @@ impl RaftTestCluster {
         let inbox = Arc::new(LossyInbox {
             inbox: host.inbox(),
             drops_appends: AtomicBool::new(false),
+            snapshot_chunks: AtomicU64::new(0),
         });
         let serving = serve(listener, options, inbox.clone(), shutdown.clone());
         self.addrs.0.lock().unwrap().insert(node, addr);
