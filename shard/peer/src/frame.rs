@@ -101,7 +101,8 @@ impl Frame {
         self.service & REPLY != 0
     }
 
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
+    /// Appends the frame to `out`.
+    pub fn encode(&self, out: &mut BytesMut) {
         out.reserve(HEADER_BYTES + self.body.len());
         out.put_u32_le((1 + 8 + self.body.len()) as u32);
         out.put_u8(self.service);
@@ -121,10 +122,7 @@ impl Frame {
 
     /// Takes one frame from the front of `buffer`. Returns `None` while the frame is incomplete, and `Err` with the
     /// declared length if that length is invalid or the body exceeds `body_bytes_max`.
-    pub(crate) fn decode(
-        buffer: &mut BytesMut,
-        body_bytes_max: usize,
-    ) -> Result<Option<Frame>, usize> {
+    pub fn decode(buffer: &mut BytesMut, body_bytes_max: usize) -> Result<Option<Frame>, usize> {
         if buffer.len() < HEADER_BYTES {
             return Ok(None);
         }

@@ -5,13 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use caucus_api::shard::{Request, Requests, Write};
 use caucus_api::{RequestBody, WriteAction};
-use caucus_peer::Service;
+use caucus_peer::{FRAME_BYTES_MAX, Frame, Service};
 use prost::Message;
-
-use crate::wire::{HEADER_BYTES, LENGTH_BYTES};
 
 /// A call ID whose reply the sender ignores.
 const NO_CALL: u64 = u64::MAX;
@@ -37,8 +35,8 @@ impl StepDuplicator {
     pub(crate) fn packet(&mut self, pipe: u64, now: u64, data: &[u8]) -> Option<Bytes> {
         let stream = self.streams.entry(pipe).or_default();
         stream.partial.extend_from_slice(data);
-        while let Some(frame) = take_frame(&mut stream.partial) {
-            let copy = self.delay.and_then(|ms| Some((now + ms, copy(&frame)?)));
+        while let Ok(Some(frame)) = Frame::decode(&mut stream.partial, FRAME_BYTES_MAX) {
+            let copy = self.delay.and_then(|ms| Some((now + ms, copy(frame)?)));
             stream.copies.extend(copy);
         }
         let is_between_frames = stream.partial.is_empty();
@@ -47,17 +45,12 @@ impl StepDuplicator {
     }
 }
 
-fn take_frame(bytes: &mut BytesMut) -> Option<BytesMut> {
-    let size = LENGTH_BYTES + u32::from_le_bytes(*bytes.first_chunk()?) as usize;
-    (bytes.len() >= size).then(|| bytes.split_to(size))
-}
-
 /// Returns a frame with the steps in `frame`, if it has any.
-fn copy(frame: &[u8]) -> Option<Bytes> {
-    if frame[LENGTH_BYTES] != Service::Shard as u8 {
+fn copy(mut frame: Frame) -> Option<Bytes> {
+    if frame.service != Service::Shard as u8 {
         return None;
     }
-    let sent = Requests::decode(&frame[HEADER_BYTES..]).expect("a node sends valid requests");
+    let sent = Requests::decode(&frame.body[..]).expect("a node sends valid requests");
     let steps = sent.requests.into_iter().filter(is_participant_step);
     let requests = steps.map(|step| Request {
         call: NO_CALL,
@@ -70,11 +63,9 @@ fn copy(frame: &[u8]) -> Option<Bytes> {
     if copied.requests.is_empty() {
         return None;
     }
-    let body = copied.encode_to_vec();
+    frame.body = copied.encode_to_vec().into();
     let mut out = BytesMut::new();
-    out.put_u32_le((HEADER_BYTES - LENGTH_BYTES + body.len()) as u32);
-    out.put_slice(&frame[LENGTH_BYTES..HEADER_BYTES]);
-    out.put_slice(&body);
+    frame.encode(&mut out);
     Some(out.freeze())
 }
 
