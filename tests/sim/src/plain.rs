@@ -110,8 +110,9 @@ pub(crate) async fn get_global(scene: &Scene, router: &Router, key: Bytes) -> Re
     Ok(read)
 }
 
-/// Writes or deletes one key, and returns the revision if that is known to have succeeded.
-pub(crate) async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) -> Option<u64> {
+/// Writes or deletes one key. Its revision must exceed any that a client has received.
+pub(crate) async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
+    let received = scene.highest_received.load(Relaxed);
     let by = Process::Client(scene.recorder.process());
     let value = scene.recorder.value();
     let (step, action) = match removes {
@@ -134,9 +135,13 @@ pub(crate) async fn write(scene: &Scene, router: &Router, key: &str, removes: bo
             (Type::Fail, None, None, None)
         }
         Ok(written) => {
-            let at = place(written.position);
-            (scene.highest_received).fetch_max(written.outcome.revision, Relaxed);
-            (Type::Ok, Some(written.outcome.revision), at, None)
+            let revision = written.outcome.revision;
+            assert!(
+                revision > received,
+                "a write at revision {revision} followed a response at revision {received}"
+            );
+            scene.highest_received.fetch_max(revision, Relaxed);
+            (Type::Ok, Some(revision), place(written.position), None)
         }
         Err(error) if error.outcome == Outcome::NotApplied => {
             (Type::Fail, None, None, Some(error.to_string()))
@@ -153,7 +158,6 @@ pub(crate) async fn write(scene: &Scene, router: &Router, key: &str, removes: bo
         mods: held.map(|_| 0).into_iter().collect(),
         ..begin
     });
-    rev
 }
 
 /// Lists all keys at the latest granted revision. If `seen` is given, the listing needs no quorum, but must not be

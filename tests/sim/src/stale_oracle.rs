@@ -47,16 +47,11 @@ pub(crate) async fn write_after_succession(scene: Arc<Scene>, router: Router, no
         let before = scene.highest_received.load(Relaxed);
         for _ in 0..POLLS_MAX {
             sleep(POLL_INTERVAL).await;
-            let received = scene.highest_received.load(Relaxed);
-            if received > before + NEW_ORACLE_GAP {
+            if scene.highest_received.load(Relaxed) > before + NEW_ORACLE_GAP {
                 let (scene, router) = (&scene, &router);
                 let writes = DIRECTORIES.map(|directory| async move {
                     sleep(SPACING * (directory - DIRECTORIES.start)).await;
-                    let revision = write(scene, router, &key(directory), false).await;
-                    assert!(
-                        revision.is_none_or(|revision| revision > received),
-                        "a write at revision {revision:?} followed a response at revision {received}"
-                    );
+                    write(scene, router, &key(directory), false).await;
                 });
                 join_all(writes).await;
                 break;
