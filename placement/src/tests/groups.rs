@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use caucus_api::placement::error::Code;
-use caucus_api::placement::{Activate, Activated, FollowMap, Leads, Report, Request};
+use caucus_api::placement::operate::Operation;
+use caucus_api::placement::{
+    Activate, Activated, FollowMap, Leads, MoveReplica, Operate, Report, Request,
+};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, PlacementError};
 use caucus_engine::memory::MemoryEngine;
@@ -177,4 +180,27 @@ async fn register_is_refused(client: &PlacementClient, members: &BTreeMap<u32, P
     let deadline = tokio::time::Instant::now() + LIMIT;
     let refused = client.call(other, deadline).await.unwrap_err();
     assert!(matches!(refused, PlacementError::Refused(_)), "{refused}");
+}
+
+/// A replica on the new node would prevent it from replacing the old one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_is_not_moved_to_a_new_node_at_the_address_of_another() {
+    let members = start(&[MemoryEngine::new()], 1).await;
+    let (client, member) = (client(&members), &members[&1]);
+    register(&client, &members, 1).await;
+    map_at(&client, &member.addr, |map| map.has_owners()).await;
+    member.placement.pause(true);
+    // Both nodes get the same peer address.
+    for node in [4, 5] {
+        register(&client, &members, node).await;
+    }
+    let (group, from, to) = (1, 0, 5);
+    let operation = Some(Operation::MoveReplica(MoveReplica { group, from, to }));
+    match member.placement.operate(Operate { operation }).await.body {
+        Some(PlacementResponseBody::OperationResult(result)) => {
+            assert_eq!(result.refusal, "in_progress");
+            assert!(result.detail.contains("replace node 4"), "{result:?}");
+        }
+        other => panic!("{other:?}"),
+    }
 }
