@@ -80,18 +80,14 @@ caucus_install_java() {
 
 # Downloads the dependencies of a directory's pom.xml once per machine, and prints their location.
 caucus_jars() {
-    local made place
+    local place
     place=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/jars-$(cksum <"$1/pom.xml" | cut -d' ' -f1)
-    if [ ! -e "$place/done" ]; then
-        mkdir -p "${place%/*}"
-        made=$place-$$
-        (cd "$1" && mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies \
-            "-DoutputDirectory=$made") >&2 || return
-        touch "$made/done"
-        # A concurrent run may have finished first.
-        mv -T "$made" "$place" 2>/dev/null || rm -rf "$made"
-    fi
+    [ -e "$place" ] || caucus_fetch "$place" caucus_fetch_jars "$(realpath "$1/pom.xml")" || return
     echo "$place"
+}
+
+caucus_fetch_jars() {
+    mvn -q -B -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies "-DoutputDirectory=$PWD/files" >&2
 }
 
 # The deployment tests install the Debian package into a temporary root.
