@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::placement::KeyLoad;
+use caucus_api::placement::{KeyLoad, NodeReport};
 use caucus_ring::{ClusterMap, NodeId};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -48,6 +48,8 @@ pub trait ActivitySources: Send + Sync {
     fn map(&self) -> Option<Arc<ClusterMap>>;
     /// Reads the node's request metrics.
     fn counters(&self) -> RequestCounters;
+    /// Returns the placement leader's record of each node, or no records if no leader responds in time.
+    fn node_reports(&self, timeout: Duration) -> BoxFuture<'_, Vec<NodeReport>>;
     /// Returns the hot keys of the groups that the node leads.
     fn hot_keys(&self) -> Vec<KeyLoad>;
     /// Passes a request to [`Activity::respond`] on another node.

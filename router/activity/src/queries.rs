@@ -14,7 +14,7 @@ use crate::wire::{ActivityRequest, ActivityResponse};
 use crate::{Activity, MissingReason, lock};
 
 /// The time after which a query continues without a node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of a query, which may be partial.
 #[derive(Debug)]

@@ -48,6 +48,7 @@ impl ActivityRecorder {
             unix_ms,
         };
         let sources = ProcessSources {
+            router: roles.router.clone(),
             maps: roles.maps(),
             metrics: telemetry.recorder(),
             channel: running.activity_channel(),

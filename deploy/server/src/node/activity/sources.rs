@@ -6,15 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_activity::traffic::RequestCounters;
 use caucus_activity::{ActivitySources, MissingReason};
-use caucus_api::placement::KeyLoad;
+use caucus_api::placement::{KeyLoad, NodeReport};
 use caucus_node::ActivityChannel;
 use caucus_peer::CallError;
 use caucus_ring::{ClusterMap, NodeId};
+use caucus_router::Router;
 use futures::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 pub(super) struct ProcessSources {
+    pub(super) router: Router,
     pub(super) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     pub(super) metrics: PrometheusHandle,
     pub(super) channel: ActivityChannel,
@@ -27,6 +30,13 @@ impl ActivitySources for ProcessSources {
 
     fn counters(&self) -> RequestCounters {
         super::counters::parse(&self.metrics.render())
+    }
+
+    fn node_reports(&self, timeout: Duration) -> BoxFuture<'_, Vec<NodeReport>> {
+        Box::pin(async move {
+            let reported = self.router.placement_report(Instant::now() + timeout).await;
+            reported.unwrap_or_default().nodes
+        })
     }
 
     fn hot_keys(&self) -> Vec<KeyLoad> {
