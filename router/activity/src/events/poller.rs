@@ -62,7 +62,10 @@ async fn collect(activity: &Activity, nodes: &[NodeId], outages: &mut Outages) {
     let reports = activity.sources.node_reports(NODE_TIMEOUT).await;
     let mut log = lock(&activity.events);
     for (node, is_down) in changed {
-        let liveness = reports.iter().find(|it| it.node == node.0).map(Liveness::of);
+        let liveness = reports
+            .iter()
+            .find(|it| it.node == node.0)
+            .map(Liveness::of);
         let observed = (observer, activity.now_ms());
         outages.record((node, is_down), liveness, observed, &mut log);
     }

@@ -54,7 +54,7 @@ pub(super) fn operation() -> Operation {
 }
 
 pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, parts, PARAMS).await?;
+    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
     let params = &query.params;
     let limit = params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(100);
     let since = params.number("since_ms", TIMES)?.unwrap_or(0) as u64;

@@ -1,8 +1,11 @@
 //! The busiest keys, collected from the group leaders.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use caucus_access::Frontend;
+use caucus_activity::MissingReason;
+use caucus_api::placement::KeyLoad;
+use caucus_ring::NodeId;
 use http::request::Parts;
 use serde_json::{Value, json};
 
@@ -33,25 +36,10 @@ pub(super) fn operation() -> Operation {
 }
 
 pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, parts, PARAMS).await?;
+    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
     let limit = query.params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(20);
-    let collected = query
-        .activity
-        .hot_keys(&query.selected_nodes()?, limit as u32)
-        .await;
-    // Two nodes report the same key just after a leader change. The higher rate covers more of its interval.
-    let mut keys = BTreeMap::new();
-    for (node, loads) in &collected.nodes {
-        for load in loads {
-            let known = keys.entry(&load.key).or_insert((node, load));
-            if load.requests > known.1.requests {
-                *known = (node, load);
-            }
-        }
-    }
-    let mut keys: Vec<_> = keys.into_values().collect();
-    keys.sort_by(|(_, one), (_, other)| other.requests.total_cmp(&one.requests));
-    let rows = keys.into_iter().take(limit).map(|(node, load)| {
+    let (keys, missing) = query.hot_keys(limit).await?;
+    let rows = keys.into_iter().map(|(node, load)| {
         let mut row = json!({
             "requests_per_s": rounded(load.requests.into()),
             "group": query.map.locate(&load.key).1.0,
@@ -61,7 +49,31 @@ pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Pro
         add_key(frontend, &mut row, &load.key);
         row
     });
-    let mut response = query.response(&collected.missing);
+    let mut response = query.response(&missing);
     response["keys"] = rows.collect();
     Ok(response)
+}
+
+/// The busiest keys with the nodes that serve them, busiest first, and the nodes that did not respond.
+type HotKeys = (Vec<(NodeId, KeyLoad)>, Vec<(NodeId, MissingReason)>);
+
+impl ActivityQuery<'_> {
+    /// Collects up to `limit` keys from the selected nodes. The caller must filter their names with `KeyNames`.
+    pub(crate) async fn hot_keys(&self, limit: usize) -> Result<HotKeys, Problem> {
+        let (nodes, per_node) = (self.selected_nodes()?, limit.min(LIMIT_MAX) as u32);
+        let collected = self.activity.hot_keys(&nodes, per_node).await;
+        let mut keys = Vec::new();
+        for (node, loads) in collected.nodes {
+            keys.extend(loads.into_iter().map(|load| (node, load)));
+        }
+        keys.sort_by(|(_, one), (_, other)| {
+            let by_requests = other.requests.total_cmp(&one.requests);
+            by_requests.then_with(|| one.key.cmp(&other.key))
+        });
+        // Two nodes report the same key just after a leader change. The higher rate covers more of its interval.
+        let mut seen = BTreeSet::new();
+        keys.retain(|(_, load)| seen.insert(load.key.clone()));
+        keys.truncate(limit);
+        Ok((keys, collected.missing))
+    }
 }

@@ -19,6 +19,7 @@ use caucus_access::Frontend;
 use http::Method;
 use http::request::Parts;
 
+pub(crate) use self::query::ActivityQuery;
 use crate::accounts::json_of;
 use crate::openapi::Operation;
 use crate::problem::Problem;

@@ -20,7 +20,7 @@ pub(super) fn operation() -> Operation {
 }
 
 pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, parts, &[]).await?;
+    let query = ActivityQuery::begin(frontend, &parts.uri, &[]).await?;
     let nodes = query.all_nodes();
     query.activity.learn_names(&nodes).await;
     let nodes: Value = nodes.into_iter().map(|node| query.node(node)).collect();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use caucus_access::Frontend;
 use caucus_activity::{Activity, MissingReason};
 use caucus_ring::{ClusterMap, NodeId};
-use http::request::Parts;
+use http::Uri;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -30,17 +30,17 @@ impl Default for QueryPermits {
 }
 
 /// An authorized request.
-pub(super) struct ActivityQuery<'a> {
+pub(crate) struct ActivityQuery<'a> {
     pub(super) activity: &'a Activity,
-    pub(super) params: Params<'a>,
-    pub(super) map: Arc<ClusterMap>,
+    pub(crate) params: Params<'a>,
+    pub(crate) map: Arc<ClusterMap>,
     _permit: SemaphorePermit<'a>,
 }
 
 impl<'a> ActivityQuery<'a> {
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         frontend: &'a Frontend,
-        parts: &'a Parts,
+        uri: &'a Uri,
         allowed: &[&'static str],
     ) -> Result<ActivityQuery<'a>, Problem> {
         let busy = |_| {
@@ -52,7 +52,7 @@ impl<'a> ActivityQuery<'a> {
             activity: frontend
                 .activity(Instant::now() + frontend.options().timeout)
                 .await?,
-            params: Params::parse(parts.uri.query(), allowed)?,
+            params: Params::parse(uri.query(), allowed)?,
             map: frontend.map().ok_or_else(no_map)?,
             _permit: frontend
                 .extension::<QueryPermits>()

@@ -44,7 +44,7 @@ pub(super) fn operation() -> Operation {
 }
 
 pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, parts, PARAMS).await?;
+    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
     let limit = query.params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(100);
     let collected = query
         .activity

@@ -71,7 +71,7 @@ pub(super) fn operation() -> Operation {
 }
 
 pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, parts, PARAMS).await?;
+    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
     let window_s = query
         .params
         .number("window", 0..=WINDOW_S_MAX)?

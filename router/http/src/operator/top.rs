@@ -1,8 +1,9 @@
-//! Hot spots, based on the load that nodes reported in the last ten seconds.
+//! Hot spots of the last ten seconds. The placement leader has the load of vnodes, and the nodes have the busiest keys.
 
 use std::collections::BTreeMap;
 
 use axum::extract::{Extension, State};
+use caucus_access::Frontend;
 use caucus_api::placement::{Load, VnodeLoad};
 use caucus_ring::ClusterMap;
 use http::Uri;
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{KeyNames, answer, ring, seen};
+use crate::activity::ActivityQuery;
 use crate::dispatcher::ColdState;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
@@ -31,27 +33,31 @@ pub(crate) async fn top(
     answer(async {
         let params = Params::parse(uri.query(), PARAMS)?;
         let rows = params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
-        let by: fn(&ClusterMap, &Load, usize, &KeyNames) -> Vec<Value> = match params.text("by")? {
-            None | Some("group") => |map, load, rows, _| groups(map, load, rows),
-            Some("vnode") => |map, load, rows, _| vnodes(map, load, rows),
-            Some("directory") => directories,
-            Some("key") => keys,
+        let frontend = &cold.frontend;
+        let query = || ActivityQuery::begin(frontend, &uri, PARAMS);
+        let rows = match params.text("by")? {
+            None | Some("group") => by_load(frontend, rows, groups).await?,
+            Some("vnode") => by_load(frontend, rows, vnodes).await?,
+            Some("directory") => directories(&query().await?, rows, &names).await?,
+            Some("key") => keys(&query().await?, rows, &names).await?,
             Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
         };
-        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
-        let load = cold
-            .frontend
-            .load(Instant::now() + seen::REPORT_TIMEOUT)
-            .await;
-        let load = load.ok_or_else(|| {
-            Problem::new(
-                Code::Unavailable,
-                "the placement leader is not responding or runs an older release",
-            )
-        })?;
-        Ok(by(&map, &load, rows, &names).into())
+        Ok(rows.into())
     })
     .await
+}
+
+/// Ranks the load that the placement leader has recorded.
+async fn by_load(
+    frontend: &Frontend,
+    rows: usize,
+    rank: fn(&ClusterMap, &Load, usize) -> Vec<Value>,
+) -> Result<Vec<Value>, Problem> {
+    let map = frontend.map().ok_or_else(seen::no_map)?;
+    let load = frontend.load(Instant::now() + seen::REPORT_TIMEOUT).await;
+    let why = "the placement leader is not responding or runs an older release";
+    let load = load.ok_or_else(|| Problem::new(Code::Unavailable, why))?;
+    Ok(rank(&map, &load, rows))
 }
 
 /// Ranks groups by load, busiest first.
@@ -88,9 +94,14 @@ fn vnodes(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
 }
 
 /// Ranks directories, counting only the busiest keys.
-fn directories(_map: &ClusterMap, load: &Load, rows: usize, names: &KeyNames) -> Vec<Value> {
+async fn directories(
+    query: &ActivityQuery<'_>,
+    rows: usize,
+    names: &KeyNames,
+) -> Result<Vec<Value>, Problem> {
+    let (keys, _) = query.hot_keys(usize::MAX).await?;
     let mut directories = BTreeMap::<&[u8], f32>::new();
-    for reported in &load.keys {
+    for (_, reported) in &keys {
         let end = reported.key.iter().rposition(|byte| *byte == b'/');
         let directory = &reported.key[..end.map_or(0, |end| end + 1)];
         *directories.entry(directory).or_default() += reported.requests;
@@ -105,14 +116,17 @@ fn directories(_map: &ClusterMap, load: &Load, rows: usize, names: &KeyNames) ->
             names.write(&mut row, "directory", directory);
             row
         });
-    rows.collect()
+    Ok(rows.collect())
 }
 
-fn keys(map: &ClusterMap, load: &Load, rows: usize, names: &KeyNames) -> Vec<Value> {
-    let mut keys: Vec<_> = load.keys.iter().collect();
-    keys.sort_by(|one, other| other.requests.total_cmp(&one.requests));
-    let rows = keys.into_iter().take(rows).map(|reported| {
-        let (_, group) = map.locate(&reported.key);
+async fn keys(
+    query: &ActivityQuery<'_>,
+    rows: usize,
+    names: &KeyNames,
+) -> Result<Vec<Value>, Problem> {
+    let (keys, _) = query.hot_keys(rows).await?;
+    let rows = keys.iter().map(|(_, reported)| {
+        let (_, group) = query.map.locate(&reported.key);
         let mut row = json!({
             "vnode": reported.vnode,
             "group": group.0,
@@ -121,7 +135,7 @@ fn keys(map: &ClusterMap, load: &Load, rows: usize, names: &KeyNames) -> Vec<Val
         names.write(&mut row, "key", &reported.key);
         row
     });
-    rows.collect()
+    Ok(rows.collect())
 }
 
 fn cost(reported: &VnodeLoad) -> f32 {
