@@ -1,7 +1,7 @@
 //! The recent activity of a cluster: traffic, hot keys, slow requests and events.
 //!
 //! ```text
-//!   request metrics ─▶ traffic ─┐
+//!   protocol servers ─▶ traffic ┐
 //!   protocol servers ─▶ slow ───┼─▶ Activity ◀── peer port ──▶ Activity of every other node
 //!   maps, Raft, backups ─▶ events ┘
 //! ```

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::events::{ClusterEvent, EventLog};
 use crate::slow::{SLOW_REQUESTS, SlowLog, SlowRequest};
-use crate::traffic::{RequestCounters, TrafficHistory};
+use crate::traffic::{REQUEST_COUNTERS, TrafficHistory};
 use crate::wire::{ActivityRequest, ActivityResponse, EventCursor};
 use crate::{ClientProtocol, lock};
 
@@ -46,8 +46,6 @@ impl MissingReason {
 pub trait ActivitySources: Send + Sync {
     /// Returns the current cluster map.
     fn map(&self) -> Option<Arc<ClusterMap>>;
-    /// Reads the node's request metrics.
-    fn counters(&self) -> RequestCounters;
     /// Returns the placement leader's record of each node, or no records if no leader responds in time.
     fn node_reports(&self, timeout: Duration) -> BoxFuture<'_, Vec<NodeReport>>;
     /// Returns the hot keys of the groups that the node leads.
@@ -135,7 +133,7 @@ impl Activity {
 
     /// Adds a sample to the traffic history.
     pub fn sample_traffic(&self) {
-        lock(&self.traffic).push(self.uptime_ms(), self.sources.counters());
+        lock(&self.traffic).push(self.uptime_ms(), REQUEST_COUNTERS.read());
     }
 
     /// Whether a request with this latency is slow.
@@ -189,7 +187,7 @@ impl Activity {
 
     pub(crate) fn response(&self, request: &ActivityRequest) -> ActivityResponse {
         let traffic =
-            |steps| lock(&self.traffic).query(self.uptime_ms(), steps, || self.sources.counters());
+            |steps| lock(&self.traffic).query(self.uptime_ms(), steps, REQUEST_COUNTERS.read());
         let (events, cursor) = request
             .events_after
             .map(|cursor| self.events_after(cursor))

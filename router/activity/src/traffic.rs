@@ -3,6 +3,7 @@
 //! Samples use the monotonic clock, and queries name ages instead of times, so clock skew does not shift a node's history.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prost::Message;
@@ -23,30 +24,53 @@ pub const LATENCY_BOUNDS: [f64; 16] = [
 
 /// The extra five minutes cover a history that ends at the last complete step.
 const SAMPLES_MAX: usize = (WINDOW_S_MAX + 300) / SAMPLE_INTERVAL.as_secs() as usize;
-/// Queries share a reading of the counters for this long.
-const READING_TTL_MS: u64 = 500;
 /// The columns of a protocol: requests, errors, and the cumulative latency buckets, of which the last is unbounded.
 const REQUESTS: usize = 0;
 const ERRORS: usize = 1;
 const BUCKETS: usize = 2;
 const COLUMNS: usize = BUCKETS + LATENCY_BOUNDS.len() + 1;
 
-/// The requests that a node has served since its start.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct RequestCounters([[u64; COLUMNS]; ClientProtocol::ALL.len()]);
+/// The counts of all protocols since the start of the process.
+type RequestCounts = [[u64; COLUMNS]; ClientProtocol::ALL.len()];
+
+/// The requests of this process. Like the Prometheus metrics, they are global.
+pub static REQUEST_COUNTERS: RequestCounters = RequestCounters::new();
+
+/// Counts requests. Errors and latencies have the same definitions as in `deploy/prometheus/rules.yml`.
+///
+/// A request increments only one bucket, and a reading makes the buckets cumulative.
+pub struct RequestCounters([[AtomicU64; COLUMNS]; ClientProtocol::ALL.len()]);
 
 impl RequestCounters {
-    /// Adds completed requests.
-    pub fn add_requests(&mut self, protocol: ClientProtocol, count: u64, failed: bool) {
-        let columns = &mut self.0[protocol as usize];
-        columns[REQUESTS] += count;
-        columns[ERRORS] += if failed { count } else { 0 };
+    const fn new() -> RequestCounters {
+        RequestCounters(
+            [const { [const { AtomicU64::new(0) }; COLUMNS] }; ClientProtocol::ALL.len()],
+        )
     }
 
-    /// Adds a cumulative histogram bucket, whose bound is infinite or one of [`LATENCY_BOUNDS`].
-    pub fn add_bucket(&mut self, protocol: ClientProtocol, bound: f64, count: u64) {
-        let bucket = LATENCY_BOUNDS.partition_point(|known| *known < bound);
-        self.0[protocol as usize][BUCKETS + bucket] += count;
+    /// Counts a completed request. `failed` marks a server-side failure, and `took` is `None` if the request may wait by
+    /// design.
+    pub fn count(&self, protocol: ClientProtocol, failed: bool, took: Option<Duration>) {
+        let add = |column: usize| self.0[protocol as usize][column].fetch_add(1, Ordering::Relaxed);
+        add(REQUESTS);
+        if failed {
+            add(ERRORS);
+        }
+        if let Some(seconds) = took.map(|took| took.as_secs_f64()) {
+            add(BUCKETS + LATENCY_BOUNDS.partition_point(|bound| *bound < seconds));
+        }
+    }
+
+    pub(crate) fn read(&self) -> RequestCounts {
+        self.0.each_ref().map(|columns| {
+            let mut counts = columns
+                .each_ref()
+                .map(|count| count.load(Ordering::Relaxed));
+            for bucket in BUCKETS + 1..COLUMNS {
+                counts[bucket] += counts[bucket - 1];
+            }
+            counts
+        })
     }
 }
 
@@ -98,12 +122,12 @@ pub struct NodeTraffic {
 #[derive(Default)]
 struct CounterSample {
     uptime_ms: u64,
-    counters: RequestCounters,
+    counters: RequestCounts,
 }
 
 impl CounterSample {
     fn since(&self, earlier: &CounterSample) -> TrafficInterval {
-        let (now, before) = (&self.counters.0, &earlier.counters.0);
+        let (now, before) = (&self.counters, &earlier.counters);
         let pairs = now.as_flattened().iter().zip(before.as_flattened());
         let mut counts: Vec<u64> = pairs
             .map(|(now, before)| now.saturating_sub(*before))
@@ -120,19 +144,16 @@ impl CounterSample {
 pub(crate) struct TrafficHistory {
     /// Never empty, and sorted by time.
     samples: VecDeque<CounterSample>,
-    /// The reading of the last query.
-    latest: CounterSample,
 }
 
 impl TrafficHistory {
     pub(crate) fn new() -> TrafficHistory {
         TrafficHistory {
             samples: [CounterSample::default()].into(),
-            latest: CounterSample::default(),
         }
     }
 
-    pub(crate) fn push(&mut self, uptime_ms: u64, counters: RequestCounters) {
+    pub(crate) fn push(&mut self, uptime_ms: u64, counters: RequestCounts) {
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
@@ -143,17 +164,15 @@ impl TrafficHistory {
     }
 
     pub(crate) fn query(
-        &mut self,
+        &self,
         uptime_ms: u64,
         steps: HistorySteps,
-        read: impl FnOnce() -> RequestCounters,
+        counters: RequestCounts,
     ) -> NodeTraffic {
-        if uptime_ms >= self.latest.uptime_ms + READING_TTL_MS {
-            self.latest = CounterSample {
-                uptime_ms,
-                counters: read(),
-            };
-        }
+        let latest = CounterSample {
+            uptime_ms,
+            counters,
+        };
         let boundary = |steps_back: u32| {
             let age_ms = u64::from(steps.age_ms) + u64::from(steps_back) * u64::from(steps.step_ms);
             self.nearest(uptime_ms.saturating_sub(age_ms))
@@ -165,7 +184,7 @@ impl TrafficHistory {
         let start_ms = uptime_ms.saturating_sub(SAMPLE_INTERVAL.as_millis() as u64);
         NodeTraffic {
             uptime_ms,
-            current: self.latest.since(&self.samples[self.index_at(start_ms)]),
+            current: latest.since(&self.samples[self.index_at(start_ms)]),
             history: history.collect(),
         }
     }
@@ -242,21 +261,26 @@ mod tests {
 
     /// Returns the traffic of a node that has served a constant rate with a constant latency.
     fn steady(protocol: ClientProtocol, per_s: u64, latency: f64, uptime_s: u64) -> NodeTraffic {
-        let counters = |second: u64| {
-            let mut counters = RequestCounters::default();
-            counters.add_requests(protocol, second * per_s, protocol == Etcd);
-            let bounds = LATENCY_BOUNDS.into_iter().chain([f64::INFINITY]);
-            for bound in bounds.filter(|bound| *bound >= latency) {
-                counters.add_bucket(protocol, bound, second * per_s);
+        let (counters, mut history) = (RequestCounters::new(), TrafficHistory::new());
+        let took = Some(Duration::from_secs_f64(latency));
+        for second in 1..=uptime_s {
+            (0..per_s).for_each(|_| counters.count(protocol, protocol == Etcd, took));
+            if second.is_multiple_of(5) {
+                history.push(second * 1000, counters.read());
             }
-            counters
-        };
-        let mut history = TrafficHistory::new();
-        for second in (5..=uptime_s).step_by(5) {
-            history.push(second * 1000, counters(second));
         }
         assert!(history.samples.len() <= SAMPLES_MAX);
-        history.query(uptime_s * 1000, HOUR, || counters(uptime_s))
+        history.query(uptime_s * 1000, HOUR, counters.read())
+    }
+
+    #[test]
+    fn intentional_waits_count_without_a_latency() {
+        let counters = RequestCounters::new();
+        counters.count(Http, true, None);
+        let traffic = TrafficHistory::new().query(1000, HOUR, counters.read());
+        let rates = TrafficRates::sum(&[&traffic.current], &[Http]);
+        assert_eq!((rates.requests(), rates.errors()), (1.0, 1.0));
+        assert_eq!(rates.quantile(0.5), None);
     }
 
     #[test]

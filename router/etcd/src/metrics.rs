@@ -8,6 +8,7 @@ use bytes::Bytes;
 use caucus_access::{Frontend, RequestTiming};
 use caucus_activity::ClientProtocol;
 use caucus_activity::slow::SlowRequest;
+use caucus_activity::traffic::REQUEST_COUNTERS;
 use caucus_router::Trace;
 use futures::FutureExt as _;
 use metrics::{Counter, Histogram, counter, histogram};
@@ -64,20 +65,22 @@ etcd_calls! {
         Campaign "Campaign" Proclaim "Proclaim" Leader "Leader" Resign "Resign",
 }
 
-/// Whether a call may take long by design. `call` is the value of the metric label.
-pub fn may_block(call: &str) -> bool {
-    matches!(
-        call,
-        "Lock" | "Campaign" | "Compact" | "Defragment" | "Hash" | "HashKV"
-    )
-}
+impl EtcdCall {
+    /// Whether the call may take long by design.
+    fn may_block(self) -> bool {
+        use EtcdCall::{Campaign, Compact, Defragment, Hash, HashKv, Lock};
+        matches!(self, Lock | Campaign | Compact | Defragment | Hash | HashKv)
+    }
 
-/// Whether a call failed through no fault of the client. The arguments are the values of the metric labels.
-pub fn is_server_error(call: &str, code: &str) -> bool {
-    match code {
-        "Unavailable" | "Internal" | "DataLoss" | "ResourceExhausted" => true,
-        "Cancelled" | "DeadlineExceeded" => !matches!(call, "Lock" | "Campaign"),
-        _ => false,
+    /// Whether the call failed through no fault of the client.
+    fn is_server_error(self, code: Code) -> bool {
+        match code {
+            Code::Unavailable | Code::Internal | Code::DataLoss | Code::ResourceExhausted => true,
+            Code::Cancelled | Code::DeadlineExceeded => {
+                !matches!(self, EtcdCall::Lock | EtcdCall::Campaign)
+            }
+            _ => false,
+        }
     }
 }
 
@@ -156,22 +159,20 @@ impl Measured<'_> {
 
     #[cold]
     fn record_slow(&self, took: Duration) {
-        let (call, trace) = (self.call.name(), Trace::current());
+        let trace = Trace::current();
         let timing = RequestTiming {
             took,
-            may_block: may_block(call),
+            may_block: self.call.may_block(),
             trace: trace.as_deref(),
         };
-        self.frontend.record_slow(ClientProtocol::Etcd, timing, || {
-            let result = format!("{:?}", self.code);
-            SlowRequest {
-                operation: call.to_owned(),
-                failed: is_server_error(call, &result),
-                result,
+        self.frontend
+            .record_slow(ClientProtocol::Etcd, timing, || SlowRequest {
+                operation: self.call.name().to_owned(),
+                failed: self.call.is_server_error(self.code),
+                result: format!("{:?}", self.code),
                 key: self.key.to_vec(),
                 ..SlowRequest::default()
-            }
-        });
+            });
     }
 }
 
@@ -188,8 +189,26 @@ impl Drop for Measured<'_> {
             .get_or_init(|| histogram!(ETCD_REQUEST_DURATION_SECONDS, "call" => call));
         let took = self.begun.elapsed();
         duration.record(took.as_secs_f64());
+        let latency = (!self.call.may_block()).then_some(took);
+        REQUEST_COUNTERS.count(
+            ClientProtocol::Etcd,
+            self.call.is_server_error(code),
+            latency,
+        );
         if self.frontend.is_slow(took) {
             self.record_slow(took);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_errors_and_abandoned_waits_are_not_server_errors() {
+        assert!(EtcdCall::Put.is_server_error(Code::Cancelled) && !EtcdCall::Put.may_block());
+        assert!(!EtcdCall::Put.is_server_error(Code::InvalidArgument));
+        assert!(!EtcdCall::Lock.is_server_error(Code::Cancelled) && EtcdCall::Lock.may_block());
     }
 }

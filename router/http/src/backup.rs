@@ -66,8 +66,6 @@ struct Begin {
 
 pub(super) fn operations() -> Vec<Operation> {
     let entries = "Streams all keys at a revision, or all changes after a revision";
-    let begin = "Prepares an empty store for a restore";
-    let restore = "Applies the puts and deletes of a backup";
     let saved = fields()
         .texts("backup time kind cluster?")
         .numbers("revision entries bytes stored_bytes")
@@ -91,6 +89,13 @@ pub(super) fn operations() -> Vec<Operation> {
             )
             .answers_with(200, MEDIA_TYPE, text())
             .fails(&[Code::Compacted, Code::FutureRevision, Code::InProgress]),
+    ]
+}
+
+pub(super) fn restore_operations() -> Vec<Operation> {
+    let begin = "Prepares an empty store for a restore";
+    let restore = "Applies the puts and deletes of a backup";
+    vec![
         openapi::post("begin_restore", "/v1/restore/begin", begin)
             .query(TIMEOUT)
             .takes::<Begin>()

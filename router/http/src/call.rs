@@ -26,12 +26,12 @@ pub(crate) const TIMEOUT: &[&str] = &["timeout"];
 /// The maximum wait of one request, in seconds.
 pub(crate) const WAIT_S_MAX: f64 = 3600.0;
 
-/// A request to a recipe.
+/// A request to a recipe or another service.
 pub(crate) struct RecipeCall<'a> {
     pub(crate) frontend: &'a Frontend,
     pub(crate) parts: &'a Parts,
     pub(crate) payload: &'a mut Payload,
-    /// The rest of the path after the recipe's name, still percent-encoded.
+    /// The rest of the path after the route's name, still percent-encoded.
     pub(crate) rest: &'a str,
     pub(crate) shutdown: &'a CancellationToken,
 }

@@ -13,7 +13,7 @@ use http::header::ORIGIN;
 use http::request::Parts;
 use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper::service::Service;
+use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -25,13 +25,10 @@ use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{Answer, Body, streamed, whole};
 use super::traces::RequestTracer;
-use super::{
-    Backups, Hooks, MetricsText, Mounts, ServerOptions, administration, backup, batch, kv, listing,
-    openapi, operator, stream, txn, watch,
-};
+use super::{Backups, Hooks, MetricsText, Mounts, ServerOptions, openapi, operator};
 use crate::metrics::HttpMetrics;
-use crate::recipes::Recipe;
-use crate::route::{KEY_PREFIX, Route, route};
+use crate::route::{AUTH, Route, route};
+use crate::services::{Administer, Service, administer};
 use crate::slow::SlowRequestGuard;
 
 /// The size of a header field beyond its name and value, as HTTP/2 counts it.
@@ -42,7 +39,7 @@ pub(super) struct Dispatcher {
     frontend: Frontend,
     mounts: Box<dyn Mounts>,
     cold: TowerToHyperService<axum::Router>,
-    administer: administration::Handler,
+    administer: Administer,
     metrics: HttpMetrics,
     tracer: RequestTracer,
     sites: AllowedOrigins,
@@ -75,7 +72,7 @@ impl Dispatcher {
             mounts: here.mounts,
             frontend,
             cold: TowerToHyperService::new(cold_routes(cold)),
-            administer: administration::handle,
+            administer,
             metrics: HttpMetrics::default(),
             tracer: RequestTracer::new(here.traces),
             sites: AllowedOrigins::new(options.origins.clone()),
@@ -99,7 +96,7 @@ impl Dispatcher {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
         let route = route(&parts, |parts| self.mounts.select(parts));
-        if route == Route::Auth && peer.is_encrypted {
+        if peer.is_encrypted && route.name == AUTH {
             parts.extensions.insert(Encrypted);
         }
         let charge = match budget.map(|budget| (budget, self.charge(budget, &mut parts))) {
@@ -133,7 +130,7 @@ impl Dispatcher {
             return (answering.await, charge);
         };
         let answer = request_trace.trace.watch(answering).await;
-        let (name, took) = ((&method, context.route.name()), started.elapsed());
+        let (name, took) = ((&method, context.route.name), started.elapsed());
         self.tracer.end(request_trace, name, answer.status(), took);
         (answer, charge)
     }
@@ -156,12 +153,12 @@ impl Dispatcher {
 
     fn over_budget(
         &self,
-        route: Route,
+        route: &Route,
         parts: &Parts,
         error: caucus_router::Error,
     ) -> Response<Body> {
-        let answer = match route {
-            Route::Grpc | Route::Gateway => streamed(self.mounts.refusal(parts, error)),
+        let answer = match route.service {
+            Service::Grpc | Service::Gateway => streamed(self.mounts.refusal(parts, error)),
             _ => whole(Problem::from(error).into_response()),
         };
         self.metrics
@@ -176,9 +173,9 @@ impl Dispatcher {
         parts: Parts,
         body: Incoming,
     ) -> BoxFuture<'a, Response<Body>> {
-        match context.route {
+        match context.route.service {
             // No origin check is needed: a web page cannot send gRPC without a CORS preflight.
-            Route::Grpc => {
+            Service::Grpc => {
                 let method = parts.method.clone();
                 let called = self
                     .mounts
@@ -190,7 +187,7 @@ impl Dispatcher {
             _ if parts.headers.contains_key(ORIGIN) => {
                 Box::pin(self.answer_browser(context, parts, body))
             }
-            Route::Gateway => Box::pin(self.answer_gateway(context, parts, body)),
+            Service::Gateway => Box::pin(self.answer_gateway(context, parts, body)),
             _ => Box::pin(self.answer_own(context, parts, body)),
         }
     }
@@ -212,9 +209,9 @@ impl Dispatcher {
         let permitted = cross_origin
             .as_ref()
             .and_then(|cross_origin| cross_origin.permit(&parts));
-        let mut answer = match (permitted, context.route) {
+        let mut answer = match (permitted, context.route.service) {
             (Some(permitted), _) => whole(permitted),
-            (None, Route::Gateway) => self.answer_gateway(context, parts, body).await,
+            (None, Service::Gateway) => self.answer_gateway(context, parts, body).await,
             (None, _) => self.answer_own(context, parts, body).await,
         };
         if let Some(cross_origin) = cross_origin {
@@ -234,6 +231,10 @@ impl Dispatcher {
         if let Err(problem) = self.allow(context, AuthAction::SignedIn).await {
             return self.refuse(context, &parts.method, payload, problem).await;
         }
+        if context.route.is_view(&parts) {
+            let usable = payload.drain().await;
+            return self.answer_cold(context, parts, usable).await;
+        }
         let guard = SlowRequestGuard {
             frontend: self.frontend(context),
             parts: &parts,
@@ -242,17 +243,16 @@ impl Dispatcher {
             trace: context.trace,
             response: None,
         };
-        let answered = if let Route::Recipe(recipe) = context.route {
-            self.answer_recipe(context, recipe, &parts, &mut payload)
-                .await
-        } else if is_stream(context.route, &parts) {
-            self.answer_stream(context, &parts).await
-        } else if let Some(answered) = self.answer_direct(context, &parts, &mut payload).await {
-            answered.map(whole)
-        } else {
-            drop(guard);
-            let usable = payload.drain().await;
-            return self.answer_cold(context, parts, usable).await;
+        let call = RecipeCall {
+            frontend: self.frontend(context),
+            parts: &parts,
+            payload: &mut payload,
+            rest: context.route.rest(parts.uri.path()),
+            shutdown: &self.shutdown,
+        };
+        let answered = match context.route.service {
+            Service::Console => self.mounts.console(&parts).map(whole),
+            service => service.handle(call, self.administer).await,
         };
         let usable = payload.drain().await;
         let answer = answered.unwrap_or_else(|mut problem| {
@@ -264,26 +264,6 @@ impl Dispatcher {
             .record(context.route, &parts.method, status, took);
         guard.finish(status, took);
         answer
-    }
-
-    /// Calls the handler of a route. Returns `None` for the routes that axum serves.
-    async fn answer_direct(
-        &self,
-        context: HttpRequestContext<'_>,
-        parts: &Parts,
-        payload: &mut Payload,
-    ) -> Option<Result<Answer, Problem>> {
-        let frontend = self.frontend(context);
-        let path_key = parts.uri.path().strip_prefix(KEY_PREFIX);
-        Some(match context.route {
-            Route::Key => kv::handle(frontend, parts, path_key, payload).await,
-            Route::Listing => listing::handle(frontend, parts).await,
-            Route::Batch => batch::handle(frontend, parts, payload).await,
-            Route::Txn => txn::handle(frontend, parts, payload).await,
-            Route::Discovery => Box::pin(crate::discovery::handle(frontend, parts)).await,
-            Route::Console => self.mounts.console(parts),
-            route => return (self.administer)(route, frontend, parts, payload).await,
-        })
     }
 
     async fn answer_gateway(
@@ -300,37 +280,6 @@ impl Dispatcher {
             .json(request, context.client_frontend, limit)
             .await;
         self.answered(context, &method, streamed(answer))
-    }
-
-    async fn answer_recipe(
-        &self,
-        context: HttpRequestContext<'_>,
-        recipe: Recipe,
-        parts: &Parts,
-        payload: &mut Payload,
-    ) -> Result<Response<Body>, Problem> {
-        let call = RecipeCall {
-            frontend: self.frontend(context),
-            parts,
-            payload,
-            rest: recipe.rest(parts.uri.path()),
-            shutdown: &self.shutdown,
-        };
-        recipe.handle(call).await
-    }
-
-    async fn answer_stream(
-        &self,
-        context: HttpRequestContext<'_>,
-        parts: &Parts,
-    ) -> Result<Response<Body>, Problem> {
-        let frontend = self.frontend(context);
-        let begun = match context.route {
-            Route::Watch => watch::begin(frontend, parts, &self.shutdown).await,
-            Route::Backup => backup::begin(frontend, parts).await,
-            _ => stream::begin(frontend, parts).await,
-        };
-        begun.map(streamed)
     }
 
     async fn answer_cold(
@@ -372,7 +321,7 @@ impl Dispatcher {
         context: HttpRequestContext<'_>,
         auth_action: AuthAction<'_>,
     ) -> Result<(), Problem> {
-        if context.is_public() {
+        if context.route.is_public {
             return Ok(());
         }
         let deadline = context.started + self.frontend.options().timeout;
@@ -411,36 +360,11 @@ impl Dispatcher {
 /// The context of a request in flight.
 #[derive(Clone, Copy)]
 struct HttpRequestContext<'a> {
-    route: Route,
+    route: &'static Route,
     started: Instant,
     /// The client's frontend, if authentication or the audit log is enabled.
     client_frontend: Option<&'a Frontend>,
     trace: Option<&'a Trace>,
-}
-
-impl HttpRequestContext<'_> {
-    /// Whether the route needs no permission: it reveals nothing sensitive, or it is used to log in.
-    fn is_public(&self) -> bool {
-        matches!(
-            self.route,
-            Route::Healthz
-                | Route::Readyz
-                | Route::Metrics
-                | Route::Openapi
-                | Route::Console
-                | Route::Auth
-                | Route::Other
-        )
-    }
-}
-
-/// Whether the response is streamed.
-fn is_stream(route: Route, parts: &Parts) -> bool {
-    match route {
-        Route::Watch | Route::Backup => true,
-        Route::Listing => parts.method == http::Method::GET && stream::is_requested(&parts.headers),
-        _ => false,
-    }
 }
 
 /// Returns the router of the read-only routes, which register their handlers with `Operation::served_by`.
@@ -457,31 +381,4 @@ async fn method_not_allowed() -> Answer {
 
 async fn not_found(uri: http::Uri) -> Answer {
     Problem::no_route(uri.path()).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    /// Every route under `/v1/` is in the OpenAPI document, and every documented path has a route.
-    #[test]
-    fn every_route_is_described() {
-        let mut described = BTreeSet::new();
-        for (method, path) in openapi::places() {
-            let uri = path.replace(['{', '}'], "");
-            let request = Request::builder().method(method).uri(uri).body(());
-            let (parts, ()) = request.expect("a request").into_parts();
-            let route = route(&parts, |_| None);
-            assert!(route != Route::Other, "{path}");
-            described.insert(route.name());
-        }
-        let own = crate::route::OWN_ROUTES.iter().copied();
-        let recipes = Recipe::ALL.iter().copied().map(Route::Recipe);
-        for name in own.chain(recipes).map(Route::name) {
-            let is_api = name.starts_with("/v1/");
-            assert!(!is_api || described.contains(name), "{name}");
-        }
-    }
 }

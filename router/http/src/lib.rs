@@ -12,7 +12,6 @@
 
 mod accounts;
 mod activity;
-mod administration;
 mod backup;
 mod batch;
 mod body;
@@ -49,6 +48,7 @@ mod recipes;
 pub mod reply;
 mod route;
 mod serializable;
+mod services;
 mod slow;
 mod stream;
 mod times;

@@ -3,10 +3,13 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use caucus_activity::ClientProtocol;
+use caucus_activity::traffic::REQUEST_COUNTERS;
 use http::{Method, StatusCode};
 use metrics::{Counter, Histogram, counter, histogram};
 
-use crate::route::{ROUTES, Route};
+use crate::route::{self, Route};
+use crate::services::Traffic;
 
 caucus_metrics::table! {
     /// HTTP requests completed, by route, method and status code
@@ -24,13 +27,13 @@ const CODES: [u16; 25] = [
 
 /// Handles of the HTTP server's metrics.
 pub(crate) struct HttpMetrics {
-    routes: [[PerMethod; METHODS.len()]; ROUTES],
+    routes: Vec<[PerMethod; METHODS.len()]>,
 }
 
 impl Default for HttpMetrics {
     fn default() -> HttpMetrics {
         HttpMetrics {
-            routes: std::array::from_fn(|_| Default::default()),
+            routes: (0..route::count()).map(|_| Default::default()).collect(),
         }
     }
 }
@@ -42,9 +45,9 @@ struct PerMethod {
 }
 
 impl HttpMetrics {
-    pub(crate) fn record(&self, route: Route, method: &Method, code: StatusCode, took: Duration) {
+    pub(crate) fn record(&self, route: &Route, method: &Method, code: StatusCode, took: Duration) {
         let method = method_index(method);
-        let handles = &self.routes[route.index()][method];
+        let handles = &self.routes[route.index][method];
         let code_index = CODES
             .iter()
             .position(|known| *known == code.as_u16())
@@ -53,7 +56,7 @@ impl HttpMetrics {
             .get_or_init(|| {
                 counter!(
                     HTTP_REQUESTS_TOTAL,
-                    "route" => route.name(),
+                    "route" => route.name,
                     "method" => METHODS[method],
                     "code" => CODES[code_index].to_string(),
                 )
@@ -64,11 +67,17 @@ impl HttpMetrics {
             .get_or_init(|| {
                 histogram!(
                     HTTP_REQUEST_DURATION_SECONDS,
-                    "route" => route.name(),
+                    "route" => route.name,
                     "method" => METHODS[method],
                 )
             })
             .record(took.as_secs_f64());
+        let latency = match route.service.traffic() {
+            Traffic::Timed => Some(took),
+            Traffic::Blocking => None,
+            Traffic::Uncounted | Traffic::Admin => return,
+        };
+        REQUEST_COUNTERS.count(ClientProtocol::Http, CODES[code_index] >= 500, latency);
     }
 }
 

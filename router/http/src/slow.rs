@@ -13,12 +13,13 @@ use tokio::time::Instant;
 use crate::key;
 use crate::params::form_decode;
 use crate::route::{KEY_PREFIX, Route};
+use crate::services::Service;
 
 /// A request in flight. It is checked on drop, so a request that its client has abandoned is recorded too.
 pub(crate) struct SlowRequestGuard<'a> {
     pub(crate) frontend: &'a Frontend,
     pub(crate) parts: &'a Parts,
-    pub(crate) route: Route,
+    pub(crate) route: &'static Route,
     pub(crate) started: Instant,
     pub(crate) trace: Option<&'a Trace>,
     /// The status and the latency of the response.
@@ -44,8 +45,8 @@ impl SlowRequestGuard<'_> {
     #[cold]
     fn record(&self, status: Option<StatusCode>, took: Duration) {
         let may_block = !matches!(
-            self.route,
-            Route::Key | Route::Listing | Route::Batch | Route::Txn
+            self.route.service,
+            Service::Key | Service::Listing | Service::Batch | Service::Txn
         );
         let timing = RequestTiming {
             took,
@@ -54,7 +55,7 @@ impl SlowRequestGuard<'_> {
         };
         self.frontend
             .record_slow(ClientProtocol::Http, timing, || SlowRequest {
-                operation: format!("{:.16} {}", self.parts.method.as_str(), self.route.name()),
+                operation: format!("{:.16} {}", self.parts.method.as_str(), self.route.name),
                 result: status
                     .as_ref()
                     .map_or("Cancelled", StatusCode::as_str)
@@ -67,7 +68,7 @@ impl SlowRequestGuard<'_> {
 
     /// Returns the key or the prefix in the URL.
     fn key(&self) -> Option<Vec<u8>> {
-        if !matches!(self.route, Route::Key | Route::Listing) {
+        if !matches!(self.route.service, Service::Key | Service::Listing) {
             return None;
         }
         if let Some(key) = self.parts.uri.path().strip_prefix(KEY_PREFIX) {

@@ -38,7 +38,7 @@ impl From<Error> for ZkFailure {
             Reason::Alarm(AlarmKind::Corrupt) => ZkFailure::Code(Code::NotReadOnly),
             Reason::Invalid(_) => ZkFailure::Code(Code::BadArguments),
             _ => {
-                metrics::counter!(super::metrics::SERVER_ERRORS_TOTAL).increment(1);
+                super::metrics::count_server_error();
                 ZkFailure::Disconnect(error.to_string())
             }
         }

@@ -3,6 +3,8 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use caucus_activity::ClientProtocol;
+use caucus_activity::traffic::REQUEST_COUNTERS;
 use caucus_zookeeper::Code;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
@@ -68,7 +70,14 @@ impl Meters {
             .duration
             .get_or_init(time)
             .record(took.as_secs_f64());
+        REQUEST_COUNTERS.count(ClientProtocol::ZooKeeper, false, Some(took));
     }
+}
+
+/// Counts a request or a handshake that the store failed to serve. It gets no response.
+pub(super) fn count_server_error() {
+    counter!(SERVER_ERRORS_TOTAL).increment(1);
+    REQUEST_COUNTERS.count(ClientProtocol::ZooKeeper, true, None);
 }
 
 /// Returns ZooKeeper's name for an operation code.

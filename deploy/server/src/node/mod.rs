@@ -179,7 +179,7 @@ pub(crate) async fn run(
         caucus_planted::node_started(number.0).map_err(NodeError::System)?;
         let roles = node.start_serving(number).await?;
         let identity = (number, &cluster_id[..], is_new);
-        let recorder = ActivityRecorder::start(&config, identity, (&node, &roles), &telemetry);
+        let recorder = ActivityRecorder::start(&config, identity, (&node, &roles));
         let watched = MetricSources::new(node.host().clone(), engine, roles.router.clone());
         let here = here(&config, number, &telemetry, (watched, &schedule));
         probes.started(&roles.router, &here.metrics_text);

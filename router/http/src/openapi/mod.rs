@@ -1,14 +1,12 @@
 //! The OpenAPI document at `/v1/openapi.json`, and an interactive documentation page at `/v1/docs`.
 //!
 //! The operations are also the server's list of paths and methods. Each operation is declared next to its handler, with
-//! the handler's body types, parameter list and error codes. A path that is not described never reaches a recipe
-//! ([`is_described`]), the axum router is built from the operations ([`axum_routes`]), and the operator endpoints accept
-//! the described methods ([`endpoint`]).
+//! the handler's body types, parameter list and error codes. The routing table and the axum router ([`axum_routes`]) are
+//! built from the operations.
 
 mod descriptions;
 mod operation;
 mod page;
-mod paths;
 mod schema;
 
 use std::sync::OnceLock;
@@ -22,18 +20,14 @@ use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::operation::{Operation, delete, get, post, put};
-pub(crate) use self::paths::{endpoint, is_described};
 pub(crate) use self::schema::{
     ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer,
     text, word,
 };
 use super::reply::{self, Answer};
-use super::{
-    accounts, backup, batch, change, compact, history, kv, listing, operator, probes, problem,
-    quotas, txn, watch,
-};
 use crate::dispatcher::ColdState;
-use crate::recipes::Recipe;
+use crate::problem;
+use crate::services::operations;
 
 const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
  `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \
@@ -90,39 +84,10 @@ fn tagged(
     answer
 }
 
-/// Returns all operations, grouped by tag.
-fn operations() -> Vec<(&'static str, Vec<Operation>)> {
-    let mut keys = kv::operations();
-    keys.extend(change::operations());
-    keys.extend(history::operations());
-    keys.extend(listing::operations());
-    keys.extend(crate::times::operations());
-    keys.extend(crate::undo::operations());
-    let together = [batch::operations(), txn::operations()];
-    let mut all = vec![
-        ("keys", keys),
-        ("transactions", together.into_iter().flatten().collect()),
-        ("watches", watch::operations()),
-        ("compaction", compact::operations()),
-    ];
-    let recipes = Recipe::ALL.iter();
-    all.extend(recipes.map(|recipe| (recipe.name(), recipe.operations())));
-    all.push(("discovery", crate::discovery::operations()));
-    let mut access = accounts::operations();
-    access.extend(quotas::operations());
-    all.push(("access", access));
-    all.push(("backup", backup::operations()));
-    all.push(("cluster", operator::operations()));
-    all.push(("activity", crate::activity::operations()));
-    all.push(("probes", probes::operations()));
-    all.push(("description", own_operations()));
-    all
-}
-
 /// Returns a router for the operations that have an axum handler.
 pub(super) fn axum_routes() -> axum::Router<ColdState> {
     let mut router = axum::Router::new();
-    for operation in operations().into_iter().flat_map(|(_, all)| all) {
+    for (_, _, operation) in operations() {
         if let Some(handler) = operation.handler {
             router = router.route(operation.path, handler);
         }
@@ -130,15 +95,7 @@ pub(super) fn axum_routes() -> axum::Router<ColdState> {
     router
 }
 
-/// Returns the method and path of each operation.
-#[cfg(test)]
-pub(super) fn places() -> Vec<(&'static str, &'static str)> {
-    let all = operations().into_iter().flat_map(|(_, all)| all);
-    all.map(|operation| (operation.method, operation.path))
-        .collect()
-}
-
-fn own_operations() -> Vec<Operation> {
+pub(crate) fn own_operations() -> Vec<Operation> {
     let html = "text/html; charset=utf-8";
     vec![
         get(
@@ -178,15 +135,14 @@ fn describe() -> Value {
     let mut generator = SchemaGenerator::new(settings);
     let (mut tags, mut paths) = (Vec::new(), Map::new());
     let mut common = vec![problem::described().named("Problem"), alive(), end()];
-    for (tag, operations) in operations() {
+    for (_, tag, mut operation) in operations() {
         tags.push(json!({ "name": tag }));
-        for mut operation in operations {
-            common.append(&mut operation.named);
-            let (method, path) = (operation.method, operation.path);
-            let methods = paths.entry(path).or_insert_with(|| json!({}));
-            methods[method] = operation.write(tag, &mut generator);
-        }
+        common.append(&mut operation.named);
+        let (method, path) = (operation.method, operation.path);
+        let methods = paths.entry(path).or_insert_with(|| json!({}));
+        methods[method] = operation.write(tag, &mut generator);
     }
+    tags.dedup();
     let mut paths = Value::Object(paths);
     let mut schemas = generator.take_definitions(true);
     lift(&mut Value::Array(common), &mut schemas);

@@ -43,9 +43,9 @@ enum BodySchema {
 
 /// An OpenAPI operation: a method and a path, with its parameters, request body and responses.
 pub(crate) struct Operation {
-    pub(super) method: &'static str,
-    pub(super) path: &'static str,
-    pub(super) id: &'static str,
+    pub(crate) method: &'static str,
+    pub(crate) path: &'static str,
+    pub(crate) id: &'static str,
     summary: &'static str,
     more: &'static str,
     params: Vec<Value>,
@@ -54,8 +54,8 @@ pub(crate) struct Operation {
     answers: BTreeMap<String, Value>,
     codes: Vec<Code>,
     pub(super) named: Vec<Value>,
-    /// The axum handler, or `None` if the dispatcher calls a handler directly.
-    pub(super) handler: Option<MethodRouter<ColdState>>,
+    /// The axum handler, or `None` if the handler of the service serves the operation.
+    pub(crate) handler: Option<MethodRouter<ColdState>>,
 }
 
 /// Starts a `GET` operation. `id` is its name in generated clients.

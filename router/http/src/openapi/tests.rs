@@ -35,23 +35,21 @@ fn all_references_resolve_and_all_schemas_are_used() {
 fn operations_are_unique_and_parameters_are_described() {
     let mut ids = BTreeSet::new();
     let mut paths = BTreeSet::new();
-    for (tag, operations) in operations() {
-        for operation in operations {
-            assert!(
-                ids.insert(operation.id),
-                "duplicate operation id {}",
-                operation.id
-            );
-            let place = (operation.method, operation.path);
-            assert!(paths.insert(place), "duplicate operation {place:?}");
-            let mut generator = SchemaGenerator::default();
-            let written = operation.write(tag, &mut generator);
-            for param in written["parameters"].as_array().expect("a list") {
-                assert_ne!(param["description"], "", "{place:?}: {param}");
-            }
-            let answers = written["responses"].as_object().expect("an object");
-            assert!(answers.keys().any(|status| status < &"300".to_owned()));
+    for (_, tag, operation) in operations() {
+        assert!(
+            ids.insert(operation.id),
+            "duplicate operation id {}",
+            operation.id
+        );
+        let place = (operation.method, operation.path);
+        assert!(paths.insert(place), "duplicate operation {place:?}");
+        let mut generator = SchemaGenerator::default();
+        let written = operation.write(tag, &mut generator);
+        for param in written["parameters"].as_array().expect("a list") {
+            assert_ne!(param["description"], "", "{place:?}: {param}");
         }
+        let answers = written["responses"].as_object().expect("an object");
+        assert!(answers.keys().any(|status| status < &"300".to_owned()));
     }
 }
 
@@ -60,58 +58,21 @@ fn operations_are_unique_and_parameters_are_described() {
 fn schema_names_are_unique() {
     let mut named: BTreeMap<String, Value> = BTreeMap::new();
     let mut generator = SchemaGenerator::default();
-    for (tag, operations) in operations() {
-        for operation in operations {
-            each(&operation.write(tag, &mut generator), &mut |fields| {
-                let Some(Value::String(name)) = fields.get(schema::NAMED) else {
-                    return;
-                };
-                let mut schema = fields.clone();
-                schema.remove("description");
-                let schema = Value::Object(schema);
-                let before = named.insert(name.clone(), schema.clone());
-                assert!(before.is_none_or(|before| before == schema), "{name}");
-            });
-        }
+    for (_, tag, operation) in operations() {
+        each(&operation.write(tag, &mut generator), &mut |fields| {
+            let Some(Value::String(name)) = fields.get(schema::NAMED) else {
+                return;
+            };
+            let mut schema = fields.clone();
+            schema.remove("description");
+            let schema = Value::Object(schema);
+            let before = named.insert(name.clone(), schema.clone());
+            assert!(before.is_none_or(|before| before == schema), "{name}");
+        });
     }
     let types = generator.definitions();
     let both = named.keys().filter(|name| types.contains_key(*name));
     assert_eq!(both.collect::<Vec<_>>(), Vec::<&String>::new());
     let renamed = types.keys().filter(|name| name.ends_with('2'));
     assert_eq!(renamed.collect::<Vec<_>>(), Vec::<&String>::new());
-}
-
-#[test]
-fn only_described_paths_match() {
-    for (path, known) in [
-        ("/v1/locks", true),
-        ("/v1/locks/", true),
-        ("/v1/locks/a", true),
-        ("/v1/locks/a/acquire", true),
-        ("/v1/locks/a/steal", false),
-        ("/v1/locks/a/acquire/b", false),
-        ("/v1/config/a/b/c/d", true),
-        ("/v1/nodes/1/drain", true),
-        ("/v1/nodes/1/explode", false),
-        ("/v1/", false),
-        ("/", false),
-    ] {
-        assert_eq!(is_described(path), known, "{path}");
-    }
-}
-
-#[test]
-fn an_endpoint_has_the_methods_of_its_most_specific_path() {
-    for (path, allow) in [
-        ("/v1/groups", Some("GET, POST")),
-        ("/v1/nodes/1", Some("GET, DELETE")),
-        ("/v1/routes", Some("GET, PUT, DELETE")),
-        ("/v1/splits", Some("GET, POST")),
-        ("/v1/vnodes/1", Some("GET")),
-        ("/v1/vnodes/move", Some("POST")),
-        ("/v1/nodes/1/drain/", None),
-        ("/v1/nodes/1/explode", None),
-    ] {
-        assert_eq!(endpoint(path).map(|found| found.allow()), allow, "{path}");
-    }
 }

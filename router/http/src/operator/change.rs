@@ -39,13 +39,13 @@ use tokio::time::Instant;
 use super::{
     any_group, lead, missing, number_of, rebuild, recover, ring, routes, seen, splits, stop,
 };
-use crate::body;
 use crate::call::TIMEOUT;
 use crate::openapi::{self, decimal, fields, list, number};
 use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
+use crate::{body, route};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -275,17 +275,11 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
     ]
 }
 
-/// Whether this module handles the request: it is not a read, or it is a read of a path without a `GET` operation.
-pub(crate) fn is_requested(parts: &Parts) -> bool {
-    let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
-    !is_read || openapi::endpoint(parts.uri.path()).is_some_and(|it| !it.accepts(&Method::GET))
-}
-
 /// Rejects a method that the path's OpenAPI operations do not include.
 fn check_method(parts: &Parts) -> Result<(), Problem> {
-    match openapi::endpoint(parts.uri.path()) {
+    match route::endpoint(parts.uri.path()) {
         Some(endpoint) if endpoint.accepts(&parts.method) => Ok(()),
-        Some(endpoint) => Err(Problem::method_not_allowed(endpoint.allow())),
+        Some(endpoint) => Err(Problem::method_not_allowed(&endpoint.allow)),
         None => Err(Problem::method_not_allowed("GET")),
     }
 }

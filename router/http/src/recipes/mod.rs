@@ -1,15 +1,12 @@
 //! The routes of the recipes, `/v1/{recipe}/…`. The rules are in [`caucus_recipes`].
 
-mod barriers;
-mod config;
-mod counters;
-mod elections;
-mod leases;
+pub(crate) mod barriers;
+pub(crate) mod config;
+pub(crate) mod counters;
+pub(crate) mod elections;
+pub(crate) mod leases;
 mod listing;
-mod locks;
-mod members;
-mod recipe;
-mod services;
-mod topics;
-
-pub(crate) use recipe::Recipe;
+pub(crate) mod locks;
+pub(crate) mod members;
+pub(crate) mod services;
+pub(crate) mod topics;

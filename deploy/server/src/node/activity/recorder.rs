@@ -18,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 use super::event_file::EventFile;
 use super::sources::ProcessSources;
 use crate::config::ValidatedConfig;
-use crate::node::telemetry::Telemetry;
 
 /// The interval between checks for new leaderships. A shorter leadership may go unrecorded.
 const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,7 +37,6 @@ impl ActivityRecorder {
         config: &ValidatedConfig,
         (node, cluster_id, is_new): (NodeId, &[u8], bool),
         (running, roles): (&RunningNode, &Serving),
-        telemetry: &Telemetry,
     ) -> ActivityRecorder {
         let settings = ActivitySettings {
             cluster: data_encoding::HEXLOWER.encode(cluster_id),
@@ -50,7 +48,6 @@ impl ActivityRecorder {
         let sources = ProcessSources {
             router: roles.router.clone(),
             maps: roles.maps(),
-            metrics: telemetry.recorder(),
             channel: running.activity_channel(),
         };
         let file = EventFile::new(&config.node.data_dir, &settings.cluster);

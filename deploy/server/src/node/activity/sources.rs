@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_activity::traffic::RequestCounters;
 use caucus_activity::{ActivitySources, MissingReason};
 use caucus_api::placement::{KeyLoad, NodeReport};
 use caucus_node::ActivityChannel;
@@ -12,24 +11,18 @@ use caucus_peer::CallError;
 use caucus_ring::{ClusterMap, NodeId};
 use caucus_router::Router;
 use futures::future::BoxFuture;
-use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub(super) struct ProcessSources {
     pub(super) router: Router,
     pub(super) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
-    pub(super) metrics: PrometheusHandle,
     pub(super) channel: ActivityChannel,
 }
 
 impl ActivitySources for ProcessSources {
     fn map(&self) -> Option<Arc<ClusterMap>> {
         self.maps.borrow().clone()
-    }
-
-    fn counters(&self) -> RequestCounters {
-        super::counters::parse(&self.metrics.render())
     }
 
     fn node_reports(&self, timeout: Duration) -> BoxFuture<'_, Vec<NodeReport>> {

@@ -98,10 +98,6 @@ pub(super) struct Telemetry {
 }
 
 impl Telemetry {
-    pub(super) fn recorder(&self) -> PrometheusHandle {
-        self.recorder.clone()
-    }
-
     /// Returns the renderer of `/metrics`. `watched` is set once the node has opened its storage.
     pub(super) fn text(&self, watched: Option<MetricSources>) -> MetricsText {
         let (recorder, started_at) = (self.recorder.clone(), self.started_at);
