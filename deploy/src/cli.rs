@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use caucus_cli::{access, backup, cluster, compact, context, endpoints, kv, recipes, txn, watch};
-use caucus_server::{cert, dev, doctor, rejoin, server};
+use caucus_server::{cert, dev, rejoin, server};
 use clap::{Parser, Subcommand};
 
 /// Caucus: a sharded coordination service.
@@ -60,7 +60,7 @@ pub(crate) enum Command {
     #[command(after_help = "Example:\n  until caucus ready; do sleep 1; done")]
     Ready(endpoints::Cluster),
     /// Diagnose a cluster, and this machine if it runs a node, and suggest fixes.
-    Doctor(doctor::Args),
+    Doctor(caucus_doctor::Args),
     /// Show and manage nodes: their state, replicas and leaders.
     #[command(subcommand)]
     Node(cluster::NodeCommand),

@@ -10,8 +10,9 @@
 //!   version, completions, man           the build, shell completions and man pages
 //! ```
 //!
-//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-import`,
-//! `caucus-recover` and `caucus-bench`, behind blocking functions, so that their code is compiled in those crates.
+//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-doctor`,
+//! `caucus-import`, `caucus-recover` and `caucus-bench`, behind blocking functions, so that their code is compiled in those
+//! crates.
 //!
 //! Data goes to standard output and diagnostics go to standard error. Exit code 2 means that the command line, the
 //! configuration or the machine must be fixed first. Exit code 1 means that the operation failed.
@@ -89,7 +90,7 @@ fn execute(command: Command) -> Result<(), Fatal> {
         Command::Recover(args) => caucus_recover::run(args),
         Command::Import(command) => caucus_import::run(command),
         Command::Ready(cluster) => run::ready(cluster),
-        Command::Doctor(args) => caucus_server::run_doctor(args),
+        Command::Doctor(args) => caucus_doctor::run(args),
         Command::Cluster(args) => run::cluster(args),
         Command::Node(command) => run::node(command),
         Command::Group(command) => run::group(command),

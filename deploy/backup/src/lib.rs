@@ -41,6 +41,7 @@ mod dry_run;
 mod folder;
 mod gaps;
 mod inventory;
+pub mod listing;
 mod manifest;
 mod name;
 mod part;

@@ -5,6 +5,7 @@ mod sign_in;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use caucus_process::listed;
 pub use caucus_sdk::{Ask, Endpoints, Error, Problem};
 use caucus_sdk::{ClientFiles, Identity};
 use clap::error::ErrorKind;
@@ -14,8 +15,6 @@ pub use self::sign_in::SignIn;
 use crate::context::ContextSelection;
 use crate::fatal::Fatal;
 use crate::terminal::escape_line;
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The environment variable of an option, unless it is set and empty: an empty variable counts as unset.
 pub fn variable(name: &'static str) -> Option<&'static str> {
@@ -166,13 +165,6 @@ impl Cluster {
     }
 }
 
-/// Normalizes a list of endpoints: trims spaces and drops empty items, as left by a trailing comma.
-pub fn listed(endpoints: &[String]) -> Vec<String> {
-    let endpoints = endpoints.iter().map(|endpoint| endpoint.trim());
-    let endpoints = endpoints.filter(|endpoint| !endpoint.is_empty());
-    endpoints.map(str::to_owned).collect()
-}
-
 pub(crate) fn connect(
     bases: &[String],
     timeout: Duration,
@@ -184,21 +176,4 @@ pub(crate) fn connect(
         true => Fatal::setup(bad.to_string()),
         false => Fatal::setup(format!("--endpoints: {bad}")),
     })
-}
-
-/// Returns the endpoints of a development cluster.
-pub fn of_dev(urls: impl Iterator<Item = String>, files: &ClientFiles) -> Result<Endpoints, Fatal> {
-    connect(&urls.collect::<Vec<_>>(), PROBE_TIMEOUT, files)
-}
-
-impl From<Error> for Fatal {
-    fn from(error: Error) -> Self {
-        Fatal::failed(error)
-    }
-}
-
-impl From<caucus_sdk::BadHeader> for Fatal {
-    fn from(bad: caucus_sdk::BadHeader) -> Self {
-        Fatal::setup(bad.to_string())
-    }
 }

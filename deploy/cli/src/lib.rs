@@ -1,4 +1,4 @@
-//! The client commands of `caucus`, and what all commands share: endpoint options, output formats and exit codes.
+//! The client commands of `caucus`, and what the tools share: endpoint options and output formats.
 //!
 //! This crate depends on no server crate. [`run`] has the entry points.
 #![allow(
@@ -9,23 +9,22 @@
 pub mod access;
 pub mod backup;
 mod client_args;
-pub mod clock;
 pub mod cluster;
 pub mod compact;
 pub mod context;
 pub mod endpoints;
-pub mod fatal;
 pub mod json;
 pub mod kv;
 pub mod output;
 mod ready;
 pub mod recipes;
 pub mod run;
-pub mod secrets;
 mod signals;
 mod stream;
 pub mod terminal;
-pub mod text;
 pub mod txn;
 pub mod views;
 pub mod watch;
+
+pub use caucus_process::{clock, fatal};
+use caucus_process::{secrets, text};

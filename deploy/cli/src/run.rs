@@ -3,8 +3,7 @@
 //! An `async fn` is compiled in the crate that polls it. These functions keep that code out of the binary's crate, which is
 //! rebuilt after every change.
 
-use std::future::Future;
-use std::pin::Pin;
+pub use caucus_process::block_on_main_thread;
 
 use crate::fatal::Fatal;
 use crate::{access, backup, cluster, compact, endpoints, kv, ready, recipes, txn, watch};
@@ -141,17 +140,4 @@ fn exit_code(code: u8) -> Result<(), Fatal> {
         0 => Ok(()),
         code => Err(Fatal { code, message }),
     }
-}
-
-/// Runs a future on the main thread only. `dev` relies on this: the kernel kills its children when the *thread* that
-/// started them exits.
-pub fn block_on_main_thread<T>(future: impl Future<Output = T>) -> T {
-    // The future is boxed, because `block_on` would otherwise instantiate its code at each place where it polls.
-    let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime
-        .expect("failed to create the async runtime")
-        .block_on(future)
 }

@@ -1,6 +1,6 @@
 //! The exit codes of the server's errors.
 
-use caucus_cli::fatal::Fatal;
+use caucus_process::fatal::Fatal;
 
 use crate::node::NodeError;
 use crate::{config, identity};

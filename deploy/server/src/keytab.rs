@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use caucus_cli::fatal::Fatal;
+use caucus_process::fatal::Fatal;
 
 use crate::config::{NodeRole, ValidatedConfig};
 

@@ -1,5 +1,4 @@
-//! The commands of `caucus` that run or configure a node: `server`, `join`, `rejoin`, `dev`, `doctor`, `cert` and
-//! `config check`.
+//! The commands of `caucus` that run or configure a node: `server`, `join`, `rejoin`, `dev`, `cert` and `config check`.
 //!
 //! The entry points are blocking functions, so that their code is compiled in this crate.
 #![allow(
@@ -11,7 +10,6 @@ mod assertions;
 pub mod cert;
 mod config;
 pub mod dev;
-pub mod doctor;
 mod fatal;
 mod identity;
 mod keytab;
@@ -21,8 +19,8 @@ mod node;
 pub mod rejoin;
 pub mod server;
 
-use caucus_cli::fatal::Fatal;
-use caucus_cli::run::block_on_main_thread;
+use caucus_process::block_on_main_thread;
+use caucus_process::fatal::Fatal;
 
 /// The highest format level that a node supports.
 pub const FORMAT_LEVEL: u32 = caucus_ring::FormatLevel::LATEST.number();
@@ -30,11 +28,6 @@ pub const FORMAT_LEVEL: u32 = caucus_ring::FormatLevel::LATEST.number();
 /// Runs `caucus dev`.
 pub fn run_dev(args: dev::Args) -> Result<(), Fatal> {
     block_on_main_thread(dev::run(args))
-}
-
-/// Runs `caucus doctor`.
-pub fn run_doctor(args: doctor::Args) -> Result<(), Fatal> {
-    block_on_main_thread(doctor::run(args))
 }
 
 /// Allows or disables transparent huge pages. The allocator requests 2 MiB pages and uses little of most of them, which

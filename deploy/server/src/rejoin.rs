@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use caucus_cli::endpoints::listed;
-use caucus_cli::fatal::Fatal;
-use caucus_cli::output::print_bytes;
 use caucus_engine::{Direction, Engine, Space, Stats, keys};
 use caucus_node::{AutoRejoin, Error as RunError};
+use caucus_process::fatal::Fatal;
+use caucus_process::listed;
+use caucus_process::stdout::print_bytes;
 use caucus_raft::HostError;
 
 use crate::identity::{self, set_aside};

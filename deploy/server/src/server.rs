@@ -1,12 +1,13 @@
 //! `caucus server`, `caucus join` and `caucus config`: build a validated configuration from the command line and run
 //! the node.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use caucus_cli::endpoints::listed;
-use caucus_cli::fatal::Fatal;
-use caucus_cli::output::print_bytes;
+use caucus_process::fatal::Fatal;
+use caucus_process::listed;
+use caucus_process::stdout::print_bytes;
 use futures::future::BoxFuture;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
@@ -50,15 +51,35 @@ pub struct ConfigArgs {
     set: Vec<String>,
 }
 
-impl ConfigArgs {
-    /// Whether the options identify a local node by its configuration file or data directory.
-    pub(crate) fn names_a_node(&self) -> bool {
-        self.config.is_some() || self.data_dir.is_some()
-    }
+/// The settings that `caucus doctor` checks against a node's machine.
+#[derive(Debug)]
+pub struct MachineSettings {
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// The listen address for clients.
+    pub client: SocketAddr,
+    /// Whether the client port uses TLS.
+    pub has_tls: bool,
+    /// The free space below which writes are rejected.
+    pub reserve_bytes: u64,
+    /// The open file limit that the connection limits need.
+    pub files_wanted: u64,
+}
 
-    /// Returns the configuration without validating it.
-    pub(crate) fn read(self) -> Result<Config, config::Error> {
-        layers(self)?.read()
+impl ConfigArgs {
+    /// Returns the unvalidated settings of the local node, if the options name its configuration file or data directory.
+    pub fn machine_settings(self) -> Result<Option<MachineSettings>, Fatal> {
+        if self.config.is_none() && self.data_dir.is_none() {
+            return Ok(None);
+        }
+        let config = layers(self)?.read()?;
+        Ok(Some(MachineSettings {
+            client: config.listen.client,
+            has_tls: config.tls.is_for_clients(),
+            reserve_bytes: config.storage.free_space_reserve_bytes,
+            files_wanted: config.files_wanted(),
+            data_dir: config.node.data_dir,
+        }))
     }
 }
 

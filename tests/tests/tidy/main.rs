@@ -86,8 +86,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-sim",
         "access api backup engine history node peer placement planted raft recipes recover ring router shard",
     ),
-    // The tools do not depend on the server, so a change in the server does not rebuild them.
-    ("caucus-cli", "api backup sdk"),
+    ("caucus-process", "backup sdk"),
+    // The server and the client commands do not depend on each other. Only `doctor` needs both.
+    ("caucus-cli", "api backup process sdk"),
+    ("caucus-doctor", "cli server"),
     ("caucus-bench", "cli etcd sdk tls zookeeper"),
     (
         "caucus-import",
@@ -99,13 +101,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-server",
-        "activity api backup cli dns engine frontend node metrics peer placement planted raft ring router sdk shard state tls",
+        "activity api backup dns engine frontend node metrics peer placement planted process raft ring router sdk shard state tls",
     ),
     (
         "caucus-fuzz",
         "api backup engine etcd placement raft recipes ring state zookeeper",
     ),
-    ("caucus", "bench cli import planted recover server"),
+    ("caucus", "bench cli doctor import planted recover server"),
     (
         "caucus-tests",
         "api client engine etcd history peer placement power planted raft ring router sdk shard tls zookeeper",

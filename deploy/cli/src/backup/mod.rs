@@ -11,13 +11,13 @@ mod restore;
 
 use std::path::PathBuf;
 
+use caucus_backup::listing::{columns, shown};
 use caucus_backup::{BackupOptions, Destination, Error, Manifest};
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::existing::{ExistingDestination, warn_of_unreadable};
 use self::keys::KeyringArgs;
-pub use self::keys::read_key;
 pub use self::metadata::MetadataRestore;
 pub use self::record::{RecordedRestore, RestoreProgress};
 pub use self::remote::Remote;
@@ -30,6 +30,7 @@ use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::{OutputFormat, print_bytes};
 use crate::terminal::{self, progress, units};
+pub use caucus_process::key_file::read_key;
 
 /// `caucus backup`.
 #[derive(Debug, Subcommand)]
@@ -274,32 +275,4 @@ fn print(form: OutputFormat, backups: &[Manifest]) -> Result<(), Fatal> {
     let lines = table.lines().zip(["cluster"].into_iter().chain(clusters));
     let lines = lines.map(|(line, cluster)| format!("{line:width$}  {}\n", cluster.escape_debug()));
     print_bytes(lines.collect::<String>().as_bytes())
-}
-
-/// Returns the listing of backups as JSON.
-pub fn shown(backups: &[Manifest]) -> Value {
-    let one = |backup: &Manifest| {
-        let mut row = columns(backup);
-        row["cluster"] = backup.cluster.clone().into();
-        row["has_users"] = backup
-            .metadata
-            .is_some_and(|saved| !saved.users_omitted)
-            .into();
-        row
-    };
-    backups.iter().map(one).collect()
-}
-
-fn columns(backup: &Manifest) -> Value {
-    let stored = backup.parts.iter().map(|part| part.bytes);
-    json!({
-        "backup": backup.id,
-        "time": backup.time(),
-        "kind": backup.kind.as_str(),
-        "revision": backup.revision,
-        "entries": backup.entries,
-        "bytes": backup.bytes,
-        "stored_bytes": stored.fold(0, u64::saturating_add),
-        "encrypted": backup.key.is_some(),
-    })
 }

@@ -3,8 +3,8 @@
 mod table;
 mod yaml;
 
-use std::io::{self, Write as _};
-
+pub use caucus_process::stdout::print_bytes;
+pub(crate) use caucus_process::stdout::print_verbatim;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -83,27 +83,6 @@ pub(crate) fn print_preview(preview: &impl Serialize, plain: &str) -> Result<(),
         None => eprint!("{plain}"),
     }
     Ok(())
-}
-
-/// Writes to standard output, and escapes control characters on a terminal.
-pub fn print_bytes(bytes: &[u8]) -> Result<(), Fatal> {
-    match terminal::is_active() {
-        true => print_verbatim(terminal::escape_bytes(bytes).as_bytes()),
-        false => print_verbatim(bytes),
-    }
-}
-
-/// Writes to standard output. A closed pipe (`| head`) ends the process without a message.
-pub(crate) fn print_verbatim(bytes: &[u8]) -> Result<(), Fatal> {
-    let mut out = io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Fatal {
-            code: 1,
-            message: String::new(),
-        }),
-        Err(error) => Err(Fatal::failed(format!("standard output: {error}"))),
-    }
 }
 
 #[cfg(test)]

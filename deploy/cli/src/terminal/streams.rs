@@ -1,7 +1,8 @@
 //! Detects the terminal and its capabilities, and prints single messages.
 
-use std::io::{IsTerminal as _, stderr, stdout};
+use std::io::{IsTerminal as _, stderr};
 
+use caucus_process::stdout::{is_active, is_set};
 use console::Term;
 
 use super::{Screen, Tone, escape_bytes};
@@ -9,15 +10,6 @@ use crate::fatal::Fatal;
 
 /// The rows and columns of a terminal that does not report its size.
 const DEFAULT_SIZE: (u16, u16) = (24, 80);
-
-fn is_set(variable: &str) -> bool {
-    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
-}
-
-/// Whether standard output is formatted for a terminal.
-pub fn is_active() -> bool {
-    stdout().is_terminal() && !is_set("CAUCUS_PLAIN")
-}
 
 /// Whether standard error is formatted for a terminal.
 pub(crate) fn stderr_is_active() -> bool {

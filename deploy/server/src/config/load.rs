@@ -4,7 +4,7 @@ mod environment;
 
 use std::path::Path;
 
-use caucus_cli::text;
+use caucus_process::text;
 use toml::{Table, Value};
 
 use self::environment::Meaning;

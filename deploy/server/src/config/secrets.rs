@@ -1,6 +1,6 @@
 //! Removes secrets from a configuration that is printed.
 
-use caucus_cli::secrets::{REDACTED, redact};
+use caucus_process::secrets::{REDACTED, redact};
 
 use super::Config;
 

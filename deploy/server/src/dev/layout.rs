@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use caucus_cli::fatal::Fatal;
+use caucus_process::fatal::Fatal;
 
 use super::Args;
 use crate::cert;

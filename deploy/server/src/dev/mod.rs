@@ -17,9 +17,8 @@ mod layout;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use caucus_cli::endpoints::{self, Endpoints};
-use caucus_cli::fatal::Fatal;
-use caucus_sdk::{ClientFiles, Identity};
+use caucus_process::fatal::Fatal;
+use caucus_sdk::{ClientFiles, Endpoints, Identity};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
@@ -31,6 +30,7 @@ use layout::DevNode;
 
 /// The interval between readiness probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The validity of the certificates, which are regenerated at every start.
 const CERTS_VALID: time::Duration = time::Duration::days(365);
 /// The time that nodes get for a graceful shutdown.
@@ -123,7 +123,8 @@ async fn supervise(
             key: args.data_dir.join("client.key"),
         }),
     };
-    let endpoints = endpoints::of_dev(places.iter().map(DevNode::url), &files)?;
+    let urls = Vec::from_iter(places.iter().map(DevNode::url));
+    let endpoints = Endpoints::with_tls(&urls, PROBE_TIMEOUT, &files).map_err(Fatal::setup)?;
     let mut ready = false;
     let mut left = places.len();
     while left > 0 {

@@ -13,15 +13,16 @@ use bytes::Bytes;
 use caucus_activity::Activity;
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_api::placement::{TimeMark, TimesQuery};
+use caucus_backup::listing::shown;
 use caucus_backup::{
     BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind, SourceError,
     SourceRequest,
 };
-use caucus_cli::backup::{read_key, shown};
-use caucus_cli::clock::unix_ms;
 use caucus_frontend::Frontend;
 use caucus_frontend::access::ContentsError;
 use caucus_frontend::http::{BackupSelection, Backups};
+use caucus_process::clock::unix_ms;
+use caucus_process::key_file::read_key;
 use caucus_ring::{NodeId, Revision};
 use caucus_router::Router;
 use futures::future::BoxFuture;

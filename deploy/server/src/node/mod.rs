@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_activity::Activity;
-use caucus_cli::clock::unix_ms;
 use caucus_engine::Engine;
 use caucus_frontend::Frontend;
 use caucus_frontend::access::AuthCache;
@@ -35,6 +34,7 @@ use caucus_frontend::recipes::services;
 use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
+use caucus_process::clock::unix_ms;
 use caucus_ring::NodeId;
 use caucus_router::{Retention, RouterOptions};
 use caucus_tls::{Acceptor, ClientAcceptor};

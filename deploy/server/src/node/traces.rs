@@ -140,7 +140,7 @@ impl Collector {
         if !self.complained.is_some_and(recent) {
             self.complained = Some(Instant::now());
             tracing::warn!(
-                url = caucus_cli::secrets::redact(&self.url),
+                url = caucus_process::secrets::redact(&self.url),
                 why,
                 "failed to export traces to the collector; dropping them"
             );

@@ -3,9 +3,9 @@
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
-use caucus_cli::clock::unix_ms;
 use caucus_engine::keys::{kind_range, state_kind};
 use caucus_engine::{Engine, Space, Stats};
+use caucus_process::clock::unix_ms;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId};
 use caucus_router::Router;

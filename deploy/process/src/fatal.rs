@@ -28,3 +28,15 @@ impl Fatal {
         }
     }
 }
+
+impl From<caucus_sdk::Error> for Fatal {
+    fn from(error: caucus_sdk::Error) -> Self {
+        Fatal::failed(error)
+    }
+}
+
+impl From<caucus_sdk::BadHeader> for Fatal {
+    fn from(bad: caucus_sdk::BadHeader) -> Self {
+        Fatal::setup(bad.to_string())
+    }
+}

@@ -5,6 +5,10 @@
 //!   GET /metrics, twice ─▶ watchdog ─┼─▶ findings
 //!   the data directory ──▶ machine  ─┘
 //! ```
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the disk test uses the real clock"
+)]
 
 mod cluster;
 mod conversion;
@@ -23,11 +27,12 @@ use caucus_cli::context::ContextSelection;
 use caucus_cli::endpoints::{Cluster, SignIn, TlsArgs};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::output::{OutputFormat, print_bytes};
+use caucus_cli::run::block_on_main_thread;
 use caucus_cli::terminal::progress;
+use caucus_server::server::ConfigArgs;
 
 use self::finding::{Severity, to_json, to_text, worst};
 use self::machine::LocalMachine;
-use crate::server::ConfigArgs;
 
 const ENDPOINT: &str = "http://127.0.0.1:7400";
 
@@ -75,11 +80,13 @@ pub struct Args {
 }
 
 /// Runs all checks and prints the findings. The exit code is 1 if there is a problem.
-pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
-    let machine = match args.config.names_a_node() {
-        true => Some(LocalMachine::of(args.config.read()?)?),
-        false => None,
-    };
+pub fn run(args: Args) -> Result<(), Fatal> {
+    block_on_main_thread(examine(args))
+}
+
+async fn examine(args: Args) -> Result<(), Fatal> {
+    let settings = args.config.machine_settings()?;
+    let machine = settings.map(LocalMachine::of).transpose()?;
     let endpoints = match (&args.endpoints[..], &machine) {
         ([], Some(machine)) => vec![machine.endpoint()],
         ([], None) => vec![ENDPOINT.to_owned()],

@@ -88,7 +88,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, (usize, NotText)> {
 }
 
 /// Reads the text of a file, or of standard input for `-`.
-pub(crate) fn read(file: &Path) -> Result<String, Fatal> {
+pub fn read(file: &Path) -> Result<String, Fatal> {
     let bytes = read_bytes(file)?;
     let text = decode(&bytes)
         .map_err(|(line, wrong)| Fatal::setup(format!("{}: line {line}: {wrong}", name(file))));
@@ -96,7 +96,7 @@ pub(crate) fn read(file: &Path) -> Result<String, Fatal> {
 }
 
 /// Reads the raw bytes of a file, or of standard input for `-`.
-pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Fatal> {
+pub fn read_bytes(file: &Path) -> Result<Vec<u8>, Fatal> {
     let read = match is_stdin(file) {
         true => {
             let mut bytes = Vec::new();
@@ -108,12 +108,12 @@ pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Fatal> {
 }
 
 /// Whether the path denotes standard input.
-pub(crate) fn is_stdin(file: &Path) -> bool {
+pub fn is_stdin(file: &Path) -> bool {
     file.as_os_str() == "-"
 }
 
 /// Returns the name of a file for use in messages.
-pub(crate) fn name(file: &Path) -> String {
+pub fn name(file: &Path) -> String {
     match is_stdin(file) {
         true => "standard input".to_owned(),
         false => file.display().to_string(),
@@ -121,7 +121,7 @@ pub(crate) fn name(file: &Path) -> String {
 }
 
 /// Whether values of a media type are stored as UTF-8: JSON, and `text/…` without a different charset.
-pub(crate) fn is_kept_as_text(content_type: &str) -> bool {
+pub fn is_kept_as_text(content_type: &str) -> bool {
     let lower = content_type.to_ascii_lowercase();
     let (essence, parameters) = lower.split_once(';').unwrap_or((&lower, ""));
     let essence = essence.trim();
@@ -132,7 +132,7 @@ pub(crate) fn is_kept_as_text(content_type: &str) -> bool {
 
 /// Reads the lines of a file that may be larger than memory.
 #[derive(Debug)]
-pub(crate) struct LineReader<R> {
+pub struct LineReader<R> {
     source: R,
     encoding: Option<Encoding>,
     line: Vec<u8>,
@@ -140,15 +140,16 @@ pub(crate) struct LineReader<R> {
 
 /// One line, including its terminator.
 #[derive(Debug)]
-pub(crate) struct TextLine<'a> {
+pub struct TextLine<'a> {
     /// The length of the line in the file, in bytes.
-    pub(crate) length: usize,
+    pub length: usize,
     /// The decoded text, or the decoding error.
-    pub(crate) text: Result<Cow<'a, str>, NotText>,
+    pub text: Result<Cow<'a, str>, NotText>,
 }
 
 impl<R: AsyncBufRead + Unpin> LineReader<R> {
-    pub(crate) fn new(source: R) -> LineReader<R> {
+    /// Reads from a source whose first bytes determine the encoding.
+    pub fn new(source: R) -> LineReader<R> {
         LineReader {
             source,
             encoding: None,
@@ -157,7 +158,7 @@ impl<R: AsyncBufRead + Unpin> LineReader<R> {
     }
 
     /// Returns the next line, or `None` at the end of the input.
-    pub(crate) async fn next(&mut self) -> io::Result<Option<TextLine<'_>>> {
+    pub async fn next(&mut self) -> io::Result<Option<TextLine<'_>>> {
         self.line.clear();
         let (mut encoding, mut mark) = (self.encoding, 0);
         loop {

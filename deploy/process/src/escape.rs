@@ -20,14 +20,14 @@ fn push(out: &mut String, character: char) {
 }
 
 /// Escapes text that must stay on one line.
-pub(crate) fn escape_line(text: &str) -> String {
+pub fn escape_line(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     text.chars().for_each(|character| push(&mut out, character));
     out
 }
 
 /// Escapes a document, and keeps its tabs and line breaks. An invalid UTF-8 byte becomes `\xNN`.
-pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
+pub fn escape_bytes(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().replace("\r\n", "\n").chars() {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use caucus_cli::endpoints::{Ask, Cluster, SignIn, TlsArgs};
 use caucus_cli::fatal::Fatal;
+use caucus_server::server::MachineSettings;
 use hyper::Method;
 use rustix::fs::statvfs;
 use rustix::process::{Resource, getrlimit};
@@ -15,7 +16,6 @@ use rustix::process::{Resource, getrlimit};
 use super::finding::{Finding, Severity};
 use super::samples::Samples;
 use super::watchdog::room;
-use crate::config::Config;
 
 const DISK: &str = "disk here";
 const SPACE: &str = "disk space here";
@@ -35,13 +35,13 @@ const SCRAPE_TIMEOUT_S: u64 = 2;
 
 /// The machine of a node.
 pub(super) struct LocalMachine {
-    config: Config,
+    config: MachineSettings,
 }
 
 impl LocalMachine {
     /// Returns an error if the data directory does not exist.
-    pub(super) fn of(config: Config) -> Result<LocalMachine, Fatal> {
-        let dir = &config.node.data_dir;
+    pub(super) fn of(config: MachineSettings) -> Result<LocalMachine, Fatal> {
+        let dir = &config.data_dir;
         match std::fs::metadata(dir) {
             Ok(found) if found.is_dir() => Ok(LocalMachine { config }),
             Ok(_) => Err(Fatal::setup(format!("{}: not a directory", dir.display()))),
@@ -51,19 +51,19 @@ impl LocalMachine {
 
     /// Returns the client URL of the local node.
     pub(super) fn endpoint(&self) -> String {
-        let listens = self.config.listen.client;
+        let listens = self.config.client;
         let ip = match listens.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
             IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
             ip => ip,
         };
-        let scheme = self.config.tls.scheme();
+        let scheme = if self.config.has_tls { "https" } else { "http" };
         format!("{scheme}://{}", SocketAddr::new(ip, listens.port()))
     }
 
     /// Checks the disk and the limits. `tls` is used to connect to the local node.
     pub(super) async fn examine(&self, tls: TlsArgs) -> Vec<Finding> {
-        let dir = &self.config.node.data_dir;
+        let dir = &self.config.data_dir;
         let disk = match sync_times(dir) {
             Ok(times) => speed(times),
             Err(error) => unmeasured(DISK, dir, &error),
@@ -74,8 +74,8 @@ impl LocalMachine {
     /// Reports the exposure of the client port. A port without TLS is not a fault in itself, because the network may be
     /// private.
     fn port(&self) -> Finding {
-        let listens = self.config.listen.client;
-        let finding_text = match (self.config.tls.is_for_clients(), listens.ip().is_loopback()) {
+        let listens = self.config.client;
+        let finding_text = match (self.config.has_tls, listens.ip().is_loopback()) {
             (true, _) => "TLS is enabled".to_owned(),
             (false, true) => "reachable only from this machine".to_owned(),
             (false, false) => {
@@ -88,7 +88,7 @@ impl LocalMachine {
     }
 
     fn space(&self) -> Finding {
-        let dir = &self.config.node.data_dir;
+        let dir = &self.config.data_dir;
         let found = match statvfs(dir) {
             Ok(found) => found,
             Err(error) => return unmeasured(SPACE, dir, &error.into()),
@@ -96,7 +96,7 @@ impl LocalMachine {
         let bytes = |blocks: u64| blocks as f64 * found.f_frsize as f64;
         let (free, all) = (bytes(found.f_bavail), bytes(found.f_blocks));
         // The reserve is capped in the same way as in the storage engine.
-        let reserve = self.config.storage.free_space_reserve_bytes as f64;
+        let reserve = self.config.reserve_bytes as f64;
         match room(free - reserve.min(all / 4.0), 0.0) {
             Some((severity, why, remedy)) => Finding {
                 severity,
@@ -116,7 +116,7 @@ impl LocalMachine {
             Some(limit) => limit,
             None => getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
         };
-        let wanted = self.config.files_wanted();
+        let wanted = self.config.files_wanted;
         match limit < wanted {
             true => Finding::warning(
                 FILES,
@@ -235,8 +235,13 @@ mod tests {
             ("[::]:1", "http://[::1]:1"),
             ("10.0.0.1:1", "http://10.0.0.1:1"),
         ] {
-            let mut config = Config::default();
-            config.listen.client = listens.parse().expect("the address is valid");
+            let config = MachineSettings {
+                data_dir: "data".into(),
+                client: listens.parse().expect("the address is valid"),
+                has_tls: false,
+                reserve_bytes: 0,
+                files_wanted: 0,
+            };
             assert_eq!(LocalMachine { config }.endpoint(), probed);
         }
     }
