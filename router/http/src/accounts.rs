@@ -477,7 +477,7 @@ fn word_of(duty: ClusterPrivilege) -> &'static str {
 
 /// Returns a JSON response that must not be cached, because it is specific to the caller.
 pub(crate) fn json_of(body: &Value) -> Answer {
-    let mut answer = reply::json(StatusCode::OK, body.to_string().into_bytes());
+    let mut answer = reply::value(StatusCode::OK, body);
     let headers = answer.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     answer

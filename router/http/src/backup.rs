@@ -15,7 +15,6 @@ mod trees;
 
 use std::sync::Arc;
 
-use axum::extract::State;
 use bytes::BytesMut;
 use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::{Access, ClusterPrivilege};
@@ -27,19 +26,19 @@ use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Error, Op, Reason};
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{Method, StatusCode, Uri};
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub(super) use self::contents::begin;
 use super::call::TIMEOUT;
-use super::dispatcher::ColdState;
 use super::openapi::{self, Operation, fields, text};
 use super::operator::no_map;
 use super::params::Params;
 use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
+use super::view::{ViewRequest, Viewed};
 use super::{body, key};
 
 /// Returns the status of the cluster's scheduled backups, as the body of `GET /v1/backups`.
@@ -77,7 +76,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let list = "Lists the cluster's scheduled backups";
     vec![
         openapi::get("list_backups", "/v1/backups", list)
-            .served_by(self::list)
+            .shows(self::list)
             .gives(200, saved)
             .fails(&[Code::Unavailable]),
         openapi::get("backup", "/v1/backup", entries)
@@ -128,19 +127,13 @@ pub(super) fn restore_operations() -> Vec<Operation> {
 }
 
 /// Handles `GET /v1/backups`.
-pub(super) async fn list(State(cold): State<ColdState>, uri: Uri) -> Answer {
-    let answer = async {
-        Params::parse(uri.query(), &[])?;
-        match &cold.backups {
-            None => Ok(json!({ "backups": [] })),
-            Some(status) => status()
-                .await
-                .map_err(|why| Problem::new(Code::Unavailable, why)),
-        }
-    };
-    match answer.await {
-        Ok(status) => reply::json(StatusCode::OK, status.to_string().into_bytes()),
-        Err(problem) => problem.into_response(),
+async fn list(view: ViewRequest) -> Viewed {
+    view.params(&[])?;
+    match &view.backups {
+        None => Ok(json!({ "backups": [] })),
+        Some(status) => status()
+            .await
+            .map_err(|why| Problem::new(Code::Unavailable, why)),
     }
 }
 

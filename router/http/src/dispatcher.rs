@@ -25,11 +25,12 @@ use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{Answer, Body, streamed, whole};
 use super::traces::RequestTracer;
-use super::{Backups, Hooks, MetricsText, Mounts, ServerOptions, openapi, operator};
+use super::{Hooks, Mounts, ServerOptions, openapi, operator};
 use crate::metrics::HttpMetrics;
 use crate::route::{AUTH, Route, route};
 use crate::services::{Administer, Service, administer};
 use crate::slow::SlowRequestGuard;
+use crate::view::ColdState;
 
 /// The size of a header field beyond its name and value, as HTTP/2 counts it.
 const FIELD_BYTES: usize = 32;
@@ -45,14 +46,6 @@ pub(super) struct Dispatcher {
     sites: AllowedOrigins,
     body_timeout: Duration,
     shutdown: CancellationToken,
-}
-
-/// The shared state of the axum handlers.
-#[derive(Clone)]
-pub(super) struct ColdState {
-    pub(super) frontend: Frontend,
-    pub(super) metrics_text: MetricsText,
-    pub(super) backups: Option<Backups>,
 }
 
 impl Dispatcher {
@@ -367,7 +360,7 @@ struct HttpRequestContext<'a> {
     trace: Option<&'a Trace>,
 }
 
-/// Returns the router of the read-only routes, which register their handlers with `Operation::served_by`.
+/// Returns the router of the read-only routes, which register their handlers with `Operation::shows` or `served_by`.
 fn cold_routes(cold: ColdState) -> axum::Router {
     openapi::axum_routes()
         .method_not_allowed_fallback(method_not_allowed)

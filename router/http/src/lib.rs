@@ -56,6 +56,7 @@ pub mod traces;
 mod txn;
 mod undo;
 mod value;
+mod view;
 mod watch;
 mod wire;
 

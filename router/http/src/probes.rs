@@ -7,10 +7,10 @@ use caucus_router::Readiness;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 
-use super::dispatcher::ColdState;
 use super::json;
 use super::openapi::{Operation, fields, get, number, text};
 use super::reply::{self, Answer};
+use super::view::ColdState;
 
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The timeout of a readiness probe.

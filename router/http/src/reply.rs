@@ -23,6 +23,10 @@ pub(crate) fn json(status: StatusCode, body: Vec<u8>) -> Answer {
     typed(status, HeaderValue::from_static("application/json"), body)
 }
 
+pub(crate) fn value(status: StatusCode, body: &serde_json::Value) -> Answer {
+    json(status, body.to_string().into_bytes())
+}
+
 /// Returns a JSON object response, with `write` producing its fields.
 pub(crate) fn object(status: StatusCode, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
     let mut body = Vec::new();

@@ -89,8 +89,8 @@ macro_rules! services {
     };
 }
 
-// The columns are the service, its OpenAPI tag, its traffic, its operations and its handler. An operation with `served_by` has
-// its own handler.
+// The columns are the service, its OpenAPI tag, its traffic, its operations and its handler. An operation with `shows` or
+// `served_by` has its own handler.
 services! { |c|
     Key "keys" Timed [kv::operations, change::operations, history::operations] => {
         let key = c.parts.uri.path().strip_prefix(KEY_PREFIX);

@@ -81,7 +81,7 @@ pub(super) async fn restore(
     if let Some(token) = restored.token {
         body["token"] = token.into();
     }
-    let mut answer = reply::json(StatusCode::OK, body.to_string().into_bytes());
+    let mut answer = reply::value(StatusCode::OK, &body);
     let no_store = HeaderValue::from_static("no-store");
     answer.headers_mut().insert(CACHE_CONTROL, no_store);
     Ok(answer)

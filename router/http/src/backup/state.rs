@@ -87,5 +87,5 @@ pub(super) async fn record(
             .map(|()| own),
     };
     let body = json!({ "prefixes": prefixes.map_err(refused)? });
-    Ok(reply::json(StatusCode::OK, body.to_string().into_bytes()))
+    Ok(reply::value(StatusCode::OK, &body))
 }

@@ -25,9 +25,9 @@ pub(crate) use self::schema::{
     text, word,
 };
 use super::reply::{self, Answer};
-use crate::dispatcher::ColdState;
 use crate::problem;
 use crate::services::operations;
+use crate::view::ColdState;
 
 const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
  `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \

@@ -9,10 +9,10 @@ use serde_json::{Map, Value, json};
 
 use super::descriptions;
 use super::schema::{either, fields, refer, text};
-use crate::dispatcher::ColdState;
 use crate::media;
 use crate::problem::Code;
 use crate::stream::NDJSON;
+use crate::view::{self, ColdState, ViewRequest, Viewed};
 
 /// The errors of every route that parses query parameters.
 const OF_ALL: &[Code] = &[
@@ -116,8 +116,17 @@ impl Operation {
         operation
     }
 
-    /// Registers the axum handler of a `GET` operation. Unless the route is public, the dispatcher requires the `status`
-    /// privilege before it calls the handler.
+    /// Registers the handler of a `GET` operation that returns a JSON report.
+    pub(crate) fn shows<F: Future<Output = Viewed> + Send + 'static>(
+        mut self,
+        report: fn(ViewRequest) -> F,
+    ) -> Operation {
+        assert_eq!(self.method, "get", "axum serves only reads: {}", self.id);
+        self.handler = Some(view::get(report));
+        self
+    }
+
+    /// Registers the axum handler of any other `GET` operation.
     pub(crate) fn served_by<T: 'static>(
         mut self,
         handler: impl Handler<T, ColdState>,

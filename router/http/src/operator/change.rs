@@ -306,7 +306,8 @@ pub(crate) async fn handle(
     let params = Params::parse(parts.uri.query(), known)?;
     let timeout = params.timeout(parts, frontend.options())?;
     if let ["nodes", node, "safe-to-stop"] = segments[..] {
-        return Ok(super::answer(stop::reserve(frontend, node, payload, timeout)).await);
+        let verdict = stop::reserve(frontend, node, payload, timeout).await?;
+        return Ok(reply::value(StatusCode::OK, &verdict));
     }
     let deadline = Instant::now() + timeout;
     if segments == ["cluster", "recover"] {
@@ -428,7 +429,7 @@ fn taken(map: &ClusterMap, operated: &OperationResult) -> Result<Answer, Problem
     };
     let steps = ring::steps(map, &operated.planned);
     let body = json!({ "level": operated.level, "epoch": operated.epoch, "steps": steps });
-    Ok(reply::json(status, body.to_string().into_bytes()))
+    Ok(reply::value(status, &body))
 }
 
 /// Converts a failed or rejected operation into a problem.

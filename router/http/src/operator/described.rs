@@ -26,38 +26,38 @@ fn views() -> Vec<Operation> {
             "/v1/cluster",
             "Returns the cluster's state and health problems",
         )
-        .served_by(super::cluster)
+        .shows(super::cluster)
         .gives(200, cluster()),
         get("list_nodes", "/v1/nodes", "Lists nodes")
-            .served_by(super::nodes)
+            .shows(super::nodes)
             .gives(200, list(of_node().named("Node"))),
         get(
             "get_node",
             "/v1/nodes/{node}",
             "Returns a node with its replicas",
         )
-        .served_by(super::node)
+        .shows(super::node)
         .gives(200, node_with_groups())
         .fails(node),
         stop::view(),
         get("list_groups", "/v1/groups", "Lists data groups")
-            .served_by(super::groups)
+            .shows(super::groups)
             .gives(200, list(of_group())),
         get(
             "get_group",
             "/v1/groups/{group}",
             "Returns a group; 0 is the placement group",
         )
-        .served_by(super::group)
+        .shows(super::group)
         .gives(200, of_group())
         .fails(group),
         get("list_vnodes", "/v1/vnodes", "Lists vnodes")
-            .served_by(super::vnodes)
+            .shows(super::vnodes)
             .query(VNODES_PARAMS)
             .gives(200, list(of_vnode()))
             .fails(group),
         get("get_vnode", "/v1/vnodes/{vnode}", "Returns a vnode")
-            .served_by(super::vnode)
+            .shows(super::vnode)
             .gives(200, of_vnode())
             .fails(&[Code::VnodeNotFound]),
         get(
@@ -65,7 +65,7 @@ fn views() -> Vec<Operation> {
             "/v1/ring",
             "Returns each group's share of the ring, or the location of a key",
         )
-        .served_by(super::ring)
+        .shows(super::ring)
         .query(RING_PARAMS)
         .gives(200, either([ring(), home()]))
         .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
@@ -216,10 +216,10 @@ fn of_rebalancing() -> Vec<Operation> {
             "/v1/rebalance",
             "Returns the vnode and range moves in progress",
         )
-        .served_by(super::rebalance)
+        .shows(super::rebalance)
         .gives(200, rebalance.named("Rebalance")),
         get("get_plan", plan, "Returns the planned moves")
-            .served_by(super::plan)
+            .shows(super::plan)
             .gives(200, planned.named("RebalancePlan"))
             .fails(codes),
         get(
@@ -227,7 +227,7 @@ fn of_rebalancing() -> Vec<Operation> {
             explain,
             "Explains deviations from the desired placement",
         )
-        .served_by(super::explain)
+        .shows(super::explain)
         .gives(200, list(held.named("Held")))
         .fails(codes),
     ]
@@ -239,7 +239,7 @@ fn top_view() -> Operation {
         "/v1/top",
         "Lists the busiest groups, vnodes, directories or keys",
     )
-    .served_by(top::top)
+    .shows(top::top)
     .query(top::PARAMS)
     .param(
         "by",

@@ -90,5 +90,5 @@ fn described(report: &RecoveryReport, is_recovered: bool) -> Answer {
         "partial_transactions": report.partial_transactions,
         "consistent_revision": report.consistent_revision,
     });
-    reply::json(StatusCode::OK, body.to_string().into_bytes())
+    reply::value(StatusCode::OK, &body)
 }

@@ -8,25 +8,24 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, State};
 use caucus_access::Frontend;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_ring::{ClusterMap, Rule, RuleEntry, Rules, wire};
 use http::request::Parts;
-use http::{Method, StatusCode, Uri};
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::change::done;
-use super::{KeyNames, answer, key, seen};
+use super::{KeyNames, key, seen};
 use crate::body;
-use crate::dispatcher::ColdState;
 use crate::openapi::{self, fields, number, word};
 use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
+use crate::view::{ViewRequest, Viewed};
 
 /// The query parameters of `PUT` and `DELETE`.
 const PARAMS: &[&str] = &["prefix", "prefix64", "if_version", "timeout"];
@@ -54,7 +53,7 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
     let set = "Sets the routing rule for a prefix";
     [
         openapi::get("list_routes", ROUTES, list)
-            .served_by(routes)
+            .shows(routes)
             .gives(200, rules.clone()),
         openapi::put("set_route", ROUTES, set)
             .query(PARAMS)
@@ -107,17 +106,10 @@ impl Wanted {
 }
 
 /// Handles `GET /v1/routes`.
-pub(crate) async fn routes(
-    State(cold): State<ColdState>,
-    Extension(names): Extension<KeyNames>,
-    uri: Uri,
-) -> Answer {
-    answer(async {
-        Params::parse(uri.query(), &[])?;
-        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
-        Ok(described(map.rules(), &names))
-    })
-    .await
+pub(crate) async fn routes(view: ViewRequest) -> Viewed {
+    view.params(&[])?;
+    let map = view.frontend.map().ok_or_else(seen::no_map)?;
+    Ok(described(map.rules(), &view.names))
 }
 
 /// Sets or removes a rule, and responds once the change is in effect.

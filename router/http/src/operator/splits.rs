@@ -7,26 +7,24 @@
 
 use std::collections::BTreeSet;
 
-use axum::extract::{Extension, State};
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::placement::SetSplit;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::set_split::Action;
 use caucus_ring::{ClusterMap, Epoch, GroupId, SplitDirectory, SplitMode, SplitRange, Vnode};
-use http::{StatusCode, Uri};
+use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::change::{REFUSALS, done};
-use super::{KeyNames, answer, seen, split_points};
+use super::{KeyNames, seen, split_points};
 use crate::call::TIMEOUT;
-use crate::dispatcher::ColdState;
 use crate::openapi::{self, fields, word};
-use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
+use crate::view::{ViewRequest, Viewed};
 use crate::{body, key};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
@@ -109,7 +107,7 @@ pub(super) fn operations() -> [openapi::Operation; 2] {
                 the directory's keys, and may need a longer `timeout`.";
     [
         openapi::get("list_splits", SPLITS, list)
-            .served_by(splits)
+            .shows(splits)
             .gives(200, listed.named("Splits")),
         openapi::post("change_split", SPLITS, change)
             .more(more)
@@ -141,21 +139,14 @@ pub(super) fn range_move_schema() -> Value {
 }
 
 /// Handles `GET /v1/splits`.
-async fn splits(
-    State(cold): State<ColdState>,
-    Extension(names): Extension<KeyNames>,
-    uri: Uri,
-) -> Answer {
-    answer(async {
-        Params::parse(uri.query(), &[])?;
-        let map = cold.frontend.map().ok_or_else(seen::no_map)?;
-        Ok(json!({
-            "auto": map.splits().is_auto,
-            "epoch": map.epoch().0,
-            "directories": directories(&map, &names),
-        }))
-    })
-    .await
+async fn splits(view: ViewRequest) -> Viewed {
+    view.params(&[])?;
+    let map = view.frontend.map().ok_or_else(seen::no_map)?;
+    Ok(json!({
+        "auto": map.splits().is_auto,
+        "epoch": map.epoch().0,
+        "directories": directories(&map, &view.names),
+    }))
 }
 
 /// Handles `POST /v1/splits`. The caller has checked the `rebalance` privilege.

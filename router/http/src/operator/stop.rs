@@ -2,25 +2,21 @@
 
 use std::time::Duration;
 
-use axum::extract::{Path, State};
 use caucus_access::Frontend;
 use caucus_api::health::Liveness;
 use caucus_api::limits::STOP_RESERVATION_SECONDS;
 use caucus_api::placement::ReserveStop;
 use caucus_api::placement::operate::Operation;
 use caucus_ring::{ClusterMap, NodeId};
-use http::Uri;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::seen::ObservedCluster;
-use super::{answer, change, missing};
-use crate::dispatcher::ColdState;
+use super::{change, missing};
 use crate::openapi::{self, fields, text};
-use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem};
-use crate::reply::Answer;
+use crate::view::{ViewRequest, Viewed};
 
 const PATH: &str = "/v1/nodes/{node}/safe-to-stop";
 /// The interval at which a check looks for new reports.
@@ -44,7 +40,7 @@ fn schema() -> Value {
 pub(super) fn view() -> openapi::Operation {
     let summary = "Checks whether every group keeps a quorum without a node";
     openapi::get("get_safe_to_stop", PATH, summary)
-        .served_by(check)
+        .shows(check)
         .gives(200, schema())
         .fails(&[Code::NodeNotFound])
 }
@@ -56,13 +52,10 @@ pub(super) fn reservation() -> openapi::Operation {
         .gives(200, schema())
 }
 
-async fn check(State(cold): State<ColdState>, Path(node): Path<String>, uri: Uri) -> Answer {
-    answer(async {
-        Params::parse(uri.query(), &[])?;
-        let (node, reasons) = reasons_not_to_stop(&cold.frontend, &node).await?;
-        Ok(verdict(node, &reasons))
-    })
-    .await
+async fn check(view: ViewRequest) -> Viewed {
+    view.params(&[])?;
+    let (node, reasons) = reasons_not_to_stop(&view.frontend, &view.segment).await?;
+    Ok(verdict(node, &reasons))
 }
 
 /// The reservation precedes the decisive check, so two nodes cannot both pass. The first check keeps a node that cannot stop

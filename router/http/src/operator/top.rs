@@ -2,20 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Extension, State};
 use caucus_access::Frontend;
 use caucus_api::placement::{Load, VnodeLoad};
 use caucus_ring::ClusterMap;
-use http::Uri;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{KeyNames, answer, ring, seen};
+use super::{KeyNames, ring, seen};
 use crate::activity::ActivityQuery;
-use crate::dispatcher::ColdState;
-use crate::params::{Params, impossible};
+use crate::params::impossible;
 use crate::problem::{Code, Problem};
-use crate::reply::Answer;
+use crate::view::{ViewRequest, Viewed};
 
 /// The default number of rows.
 const ROWS: usize = 20;
@@ -25,26 +22,19 @@ pub(super) const PARAMS: &[&str] = &["by", "limit"];
 const WRITE_COST: f32 = 4.0;
 
 /// Handles `GET /v1/top?by=&limit=`.
-pub(crate) async fn top(
-    State(cold): State<ColdState>,
-    Extension(names): Extension<KeyNames>,
-    uri: Uri,
-) -> Answer {
-    answer(async {
-        let params = Params::parse(uri.query(), PARAMS)?;
-        let rows = params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
-        let frontend = &cold.frontend;
-        let query = || ActivityQuery::begin(frontend, &uri, PARAMS);
-        let rows = match params.text("by")? {
-            None | Some("group") => by_load(frontend, rows, groups).await?,
-            Some("vnode") => by_load(frontend, rows, vnodes).await?,
-            Some("directory") => directories(&query().await?, rows, &names).await?,
-            Some("key") => keys(&query().await?, rows, &names).await?,
-            Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
-        };
-        Ok(rows.into())
-    })
-    .await
+pub(crate) async fn top(view: ViewRequest) -> Viewed {
+    let params = view.params(PARAMS)?;
+    let rows = params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
+    let frontend = &view.frontend;
+    let query = || ActivityQuery::begin(frontend, &view.uri, PARAMS);
+    let rows = match params.text("by")? {
+        None | Some("group") => by_load(frontend, rows, groups).await?,
+        Some("vnode") => by_load(frontend, rows, vnodes).await?,
+        Some("directory") => directories(&query().await?, rows, &view.names).await?,
+        Some("key") => keys(&query().await?, rows, &view.names).await?,
+        Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
+    };
+    Ok(rows.into())
 }
 
 /// Ranks the load that the placement leader has recorded.

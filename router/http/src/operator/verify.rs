@@ -1,25 +1,23 @@
 //! Consistency checks: `POST /v1/groups/{g}/verify` starts one, and `GET /v1/groups/{g}/consistency` reports the result.
 
-use axum::extract::{Path, State};
 use caucus_access::Frontend;
 use caucus_api::placement::ConsistencyCheck;
 use caucus_ring::GroupId;
 use caucus_router::PlacementError;
-use http::{StatusCode, Uri};
+use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{answer, any_group, no_map};
-use crate::dispatcher::ColdState;
+use super::{any_group, no_map};
 use crate::openapi::{Operation, fields, get, or_null, word};
-use crate::params::Params;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
+use crate::view::{ViewRequest, Viewed};
 
 pub(super) fn view() -> Operation {
     let summary = "Returns the last consistency check of a group";
     get("get_consistency", "/v1/groups/{group}/consistency", summary)
-        .served_by(consistency)
+        .shows(consistency)
         .gives(200, schema())
         .fails(&[Code::GroupNotFound])
 }
@@ -44,22 +42,16 @@ pub(super) async fn start(
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let body = describe(frontend, group, true, deadline).await?;
-    Ok(reply::json(
-        StatusCode::ACCEPTED,
-        body.to_string().into_bytes(),
-    ))
+    Ok(reply::value(StatusCode::ACCEPTED, &body))
 }
 
 /// Handles `GET /v1/groups/{g}/consistency`.
-async fn consistency(State(cold): State<ColdState>, Path(group): Path<String>, uri: Uri) -> Answer {
-    answer(async {
-        Params::parse(uri.query(), &[])?;
-        let frontend = &cold.frontend;
-        let group = any_group(&*frontend.map().ok_or_else(no_map)?, &group)?;
-        let deadline = Instant::now() + frontend.options().timeout;
-        describe(frontend, group, false, deadline).await
-    })
-    .await
+async fn consistency(view: ViewRequest) -> Viewed {
+    view.params(&[])?;
+    let frontend = &view.frontend;
+    let group = any_group(&*frontend.map().ok_or_else(no_map)?, &view.segment)?;
+    let deadline = Instant::now() + frontend.options().timeout;
+    describe(frontend, group, false, deadline).await
 }
 
 async fn describe(
