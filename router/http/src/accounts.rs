@@ -1,14 +1,4 @@
 //! Users and roles.
-//!
-//! | route | |
-//! |---|---|
-//! | `GET /v1/auth` | shows whether authentication is enabled, and the caller's identity |
-//! | `PUT /v1/auth` | enables or disables authentication |
-//! | `GET /v1/auth/permissions` | shows the caller's roles and effective permissions |
-//! | `POST /v1/auth/token` | exchanges a user name and password for a token |
-//! | `POST`, `DELETE /v1/auth/session` | sets or clears a session cookie, for browsers |
-//! | `GET /v1/users`, `GET`, `PUT`, `DELETE /v1/users/{user}` | users |
-//! | `GET /v1/roles`, `GET`, `PUT`, `DELETE /v1/roles/{role}` | roles |
 
 mod described;
 mod own;

@@ -1,12 +1,4 @@
 //! Exports the store's contents for backups, and restores them. The backup file format belongs to `caucus backup`.
-//!
-//! | route | |
-//! |---|---|
-//! | `GET /v1/backup` | streams all keys at a revision, or all changes after a revision |
-//! | `POST /v1/restore/begin` | checks that the store is empty and advances its revision past the backup's |
-//! | `POST /v1/restore/metadata` | adds the routing rules, directory splits, quotas, roles and users of a backup |
-//! | `POST /v1/restore` | applies the puts and deletes of a backup |
-//! | `POST /v1/restore/state` | records the start or the end of a restore or an import |
 
 mod contents;
 mod metadata;

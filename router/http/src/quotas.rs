@@ -1,9 +1,4 @@
 //! Quotas on key prefixes.
-//!
-//! | route | |
-//! |---|---|
-//! | `GET /v1/quotas` | lists all quotas with their usage |
-//! | `PUT`, `DELETE /v1/quotas?prefix=` | sets or removes the quota on a prefix |
 
 use std::sync::Arc;
 

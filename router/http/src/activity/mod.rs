@@ -1,12 +1,4 @@
 //! The recent activity of the whole cluster. The responses name the nodes whose data is missing.
-//!
-//! | route | |
-//! |---|---|
-//! | `GET /v1/traffic` | request rates, errors and latency, with their last hour |
-//! | `GET /v1/hot-keys` | the busiest keys |
-//! | `GET /v1/slow-requests` | the most recent slow requests |
-//! | `GET /v1/events` | the timeline of cluster events |
-//! | `GET /v1/node-names` | the display names of the nodes |
 
 mod events;
 mod hot_keys;

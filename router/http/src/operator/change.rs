@@ -1,25 +1,4 @@
 //! Operator endpoints that modify the cluster.
-//!
-//! | route | |
-//! |---|---|
-//! | `POST /v1/cluster/upgrade` | raises the format level |
-//! | `POST /v1/cluster/replication` | changes the replication factor |
-//! | `POST /v1/cluster/recover` | see `recover` |
-//! | `POST /v1/groups/{g}/verify` | starts a consistency check |
-//! | `POST /v1/groups/{g}/transfer-leader` | transfers leadership to another node |
-//! | `POST /v1/groups/{g}/move-replica` | moves a replica to another node |
-//! | `POST /v1/groups/{g}/rebuild` | replaces a replica with a new one on the same node |
-//! | `POST /v1/nodes/{n}/drain`, `/add` | moves all replicas off a node; allows replicas on it again |
-//! | `POST /v1/nodes/{n}/replace` | moves all replicas of a node to a given node |
-//! | `POST /v1/nodes/{n}/safe-to-stop` | see `stop` |
-//! | `DELETE /v1/nodes/{n}?dead` | removes a node |
-//! | `POST /v1/vnodes/move` | moves vnodes to another group |
-//! | `POST /v1/groups`, `DELETE /v1/groups/{g}?undo` | adds groups; moves all vnodes off a group |
-//! | `POST /v1/rebalance/pause`, `/resume` | pauses or resumes automatic rebalancing |
-//! | `POST /v1/rebalance/abort` | pauses rebalancing and rolls back moves in progress |
-//! | `PUT`, `DELETE /v1/routes` | see `routes` |
-//! | `POST /v1/splits` | see `splits` |
-//! | `POST /v1/rebalance/apply` | applies a given plan, or a newly computed one |
 
 use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::ClusterPrivilege;

@@ -1,21 +1,5 @@
 //! Read-only operator endpoints. They use the cluster map and the reports that nodes sent to the placement leader
 //! within the last second. Mutating endpoints are in `change`.
-//!
-//! | route | |
-//! |---|---|
-//! | `GET /v1/cluster` | the cluster's state and health problems |
-//! | `GET /v1/nodes`, `/v1/nodes/{n}` | all nodes; one node with its replicas |
-//! | `GET /v1/nodes/{n}/safe-to-stop` | whether every group keeps a quorum without the node |
-//! | `GET /v1/groups`, `/v1/groups/{g}` | groups with their replicas; group 0 is the placement group |
-//! | `GET /v1/groups/{g}/consistency` | the last consistency check of a group |
-//! | `GET /v1/vnodes?group=`, `/v1/vnodes/{v}` | vnodes and their owners |
-//! | `GET /v1/ring`, `?key=` | each group's share of the ring; the location of a key |
-//! | `GET /v1/routes` | the routing rules |
-//! | `GET /v1/splits` | the split and pinned directories |
-//! | `GET /v1/rebalance` | vnode and range moves in progress |
-//! | `GET /v1/rebalance/plan` | the moves that automatic rebalancing would make |
-//! | `GET /v1/rebalance/explain` | deviations from the desired placement, and their causes |
-//! | `GET /v1/top?by=&limit=` | hot spots |
 
 pub(super) mod change;
 mod described;
@@ -73,42 +57,32 @@ pub(super) async fn cluster(view: ViewRequest) -> Viewed {
 /// Handles `GET /v1/nodes`.
 pub(super) async fn nodes(view: ViewRequest) -> Viewed {
     view.params(&[])?;
-    Ok(ObservedCluster::observe(&view.frontend)
-        .await?
-        .nodes()
-        .into())
+    let seen = ObservedCluster::observe(&view.frontend).await?;
+    Ok(seen.nodes().into())
 }
 
 /// Handles `GET /v1/nodes/{n}`.
 pub(super) async fn node(view: ViewRequest) -> Viewed {
     view.params(&[])?;
     let seen = ObservedCluster::observe(&view.frontend).await?;
-    let found = view
-        .segment
-        .parse()
-        .ok()
-        .and_then(|number| seen.node(number));
+    let number = view.segment.parse().ok();
+    let found = number.and_then(|number| seen.node(number));
     found.ok_or_else(|| missing(Code::NodeNotFound, "node", &view.segment))
 }
 
 /// Handles `GET /v1/groups`.
 pub(super) async fn groups(view: ViewRequest) -> Viewed {
     view.params(&[])?;
-    Ok(ObservedCluster::observe(&view.frontend)
-        .await?
-        .groups()
-        .into())
+    let seen = ObservedCluster::observe(&view.frontend).await?;
+    Ok(seen.groups().into())
 }
 
 /// Handles `GET /v1/groups/{g}`.
 pub(super) async fn group(view: ViewRequest) -> Viewed {
     view.params(&[])?;
     let seen = ObservedCluster::observe(&view.frontend).await?;
-    let found = view
-        .segment
-        .parse()
-        .ok()
-        .and_then(|number| seen.group(number));
+    let number = view.segment.parse().ok();
+    let found = number.and_then(|number| seen.group(number));
     found.ok_or_else(|| missing(Code::GroupNotFound, "group", &view.segment))
 }
 

@@ -1,10 +1,4 @@
 //! Routing rules, which select the part of a key that determines its group.
-//!
-//! | route | |
-//! |---|---|
-//! | `GET /v1/routes` | lists the rules |
-//! | `PUT /v1/routes?prefix=` | sets the rule for a prefix |
-//! | `DELETE /v1/routes?prefix=` | removes the rule for a prefix |
 
 use std::sync::Arc;
 

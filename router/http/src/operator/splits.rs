@@ -1,9 +1,4 @@
 //! Split and pinned directories.
-//!
-//! | route | |
-//! |---|---|
-//! | `GET /v1/splits` | lists the directories with their ranges |
-//! | `POST /v1/splits` | splits, merges or pins a directory; enables or disables automatic splits |
 
 use std::collections::BTreeSet;
 

@@ -145,11 +145,6 @@ impl Subscription {
         })
     }
 
-    /// Returns the next offset to deliver.
-    pub fn offset(&self) -> u64 {
-        self.offset
-    }
-
     /// Returns the next available messages. Fails with [`Error::Gone`] if retention removed them before delivery; the
     /// subscription then continues at the first retained message.
     pub async fn next(&mut self) -> Result<Vec<StoredMessage>, Error> {

@@ -15,12 +15,8 @@ pub mod operation {
     pub const CREATE: i32 = 1;
     /// `delete`.
     pub const DELETE: i32 = 2;
-    /// `getData`.
-    pub const GET_DATA: i32 = 4;
     /// `setData`.
     pub const SET_DATA: i32 = 5;
-    /// `getChildren`.
-    pub const GET_CHILDREN: i32 = 8;
     /// `check`.
     pub const CHECK: i32 = 13;
     /// `create2`.
