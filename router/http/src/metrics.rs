@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use metrics::{Counter, Histogram, counter, histogram};
 
 use crate::route::{self, Route};
-use crate::services::Traffic;
+use crate::services::TrafficClass;
 
 caucus_metrics::table! {
     /// HTTP requests completed, by route, method and status code
@@ -73,9 +73,9 @@ impl HttpMetrics {
             })
             .record(took.as_secs_f64());
         let latency = match route.service.traffic() {
-            Traffic::Timed => Some(took),
-            Traffic::Blocking => None,
-            Traffic::Uncounted | Traffic::Admin => return,
+            TrafficClass::Timed => Some(took),
+            TrafficClass::Blocking => None,
+            TrafficClass::Uncounted | TrafficClass::Admin => return,
         };
         REQUEST_COUNTERS.count(ClientProtocol::Http, CODES[code_index] >= 500, latency);
     }

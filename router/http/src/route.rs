@@ -40,7 +40,7 @@ pub(crate) struct Route {
     has_handler: bool,
     is_exact: bool,
     /// Templates with fewer parameters come first.
-    endpoints: Vec<Endpoint>,
+    endpoints: Vec<DescribedPath>,
 }
 
 static KEY: Route = Route::fixed(0, "/v1/kv/{key}", Service::Key);
@@ -101,10 +101,12 @@ impl Route {
                 .or_default()
                 .push(operation.method);
         }
-        let endpoints = methods.into_iter().map(|(template, methods)| Endpoint {
-            template,
-            allow: methods.join(", ").to_uppercase(),
-        });
+        let endpoints = methods
+            .into_iter()
+            .map(|(template, methods)| DescribedPath {
+                template,
+                allow: methods.join(", ").to_uppercase(),
+            });
         let mut endpoints = Vec::from_iter(endpoints);
         endpoints.sort_by_key(|endpoint| endpoint.template.matches('{').count());
         let name = match &endpoints[..] {
@@ -141,7 +143,7 @@ impl Route {
         rest.strip_prefix('/').unwrap_or(rest)
     }
 
-    fn endpoint(&self, path: &str) -> Option<&Endpoint> {
+    fn endpoint(&self, path: &str) -> Option<&DescribedPath> {
         self.endpoints
             .iter()
             .find(|endpoint| endpoint.matches(path))
@@ -149,13 +151,13 @@ impl Route {
 }
 
 /// A path template and its methods.
-pub(crate) struct Endpoint {
+pub(crate) struct DescribedPath {
     template: &'static str,
     /// The methods, as the value of an `Allow` header.
     pub(crate) allow: String,
 }
 
-impl Endpoint {
+impl DescribedPath {
     /// Whether an operation has this method.
     pub(crate) fn accepts(&self, method: &Method) -> bool {
         self.allow.split(", ").any(|name| name == method.as_str())
@@ -176,7 +178,7 @@ impl Endpoint {
 }
 
 /// Returns the template that matches a path. A literal segment takes precedence over a parameter.
-pub(crate) fn endpoint(path: &str) -> Option<&'static Endpoint> {
+pub(crate) fn endpoint(path: &str) -> Option<&'static DescribedPath> {
     ROUTES.get(root(path))?.endpoint(path)
 }
 

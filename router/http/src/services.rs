@@ -21,7 +21,7 @@ use crate::{
 
 /// How the requests of a service count in `GET /v1/traffic`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Traffic {
+pub(crate) enum TrafficClass {
     /// Application requests, with their latency.
     Timed,
     /// Application requests that may wait by design.
@@ -61,10 +61,10 @@ macro_rules! services {
         }
 
         impl Service {
-            pub(crate) fn traffic(self) -> Traffic {
+            pub(crate) fn traffic(self) -> TrafficClass {
                 match self {
-                    $(Service::$service => Traffic::$traffic,)*
-                    Service::Grpc | Service::Gateway | Service::Console | Service::Unknown => Traffic::Uncounted,
+                    $(Service::$service => TrafficClass::$traffic,)*
+                    Service::Grpc | Service::Gateway | Service::Console | Service::Unknown => TrafficClass::Uncounted,
                 }
             }
 

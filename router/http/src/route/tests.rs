@@ -1,5 +1,5 @@
 use super::*;
-use crate::services::Traffic;
+use crate::services::TrafficClass;
 
 fn request(method: &str, uri: &str) -> Parts {
     let request = http::Request::builder().method(method).uri(uri).body(());
@@ -82,12 +82,12 @@ fn an_endpoint_has_the_methods_of_its_most_specific_path() {
 #[test]
 fn probes_and_intentional_waits_are_not_timed() {
     for (path, traffic) in [
-        ("/v1/kv/a", Traffic::Timed),
-        ("/v1/locks", Traffic::Blocking),
-        ("/readyz", Traffic::Uncounted),
-        ("/v1/traffic", Traffic::Admin),
+        ("/v1/kv/a", TrafficClass::Timed),
+        ("/v1/locks", TrafficClass::Blocking),
+        ("/readyz", TrafficClass::Uncounted),
+        ("/v1/traffic", TrafficClass::Admin),
     ] {
         assert_eq!(route_of(path).service.traffic(), traffic, "{path}");
     }
-    assert_eq!(GRPC.service.traffic(), Traffic::Uncounted);
+    assert_eq!(GRPC.service.traffic(), TrafficClass::Uncounted);
 }
