@@ -40,3 +40,26 @@ impl From<caucus_sdk::BadHeader> for Fatal {
         Fatal::setup(bad.to_string())
     }
 }
+
+impl From<caucus_backup::Error> for Fatal {
+    fn from(error: caucus_backup::Error) -> Fatal {
+        use caucus_backup::Error;
+        let cause = match &error {
+            Error::NewestUnreadable { cause, .. } => &**cause,
+            error => error,
+        };
+        match cause {
+            Error::InvalidDestination { .. }
+            | Error::Open { .. }
+            | Error::NoBackup(_)
+            | Error::SeveralClusters(_)
+            | Error::PartOfTree(_)
+            | Error::NeedsKey(_)
+            | Error::WrongKey(_)
+            | Error::Unencrypted(_)
+            | Error::WeakKey
+            | Error::Newer { .. } => Fatal::setup(error),
+            _ => Fatal::failed(error),
+        }
+    }
+}

@@ -14,7 +14,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{self, Config, Layers, ValidatedConfig};
+use crate::config::{self, Layers, ValidatedConfig};
 use crate::node::supervisor;
 use crate::rejoin::Rejoiner;
 use crate::{logging, node};

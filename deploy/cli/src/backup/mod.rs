@@ -104,28 +104,6 @@ pub struct DeleteArgs {
     cluster: Option<String>,
 }
 
-impl From<Error> for Fatal {
-    fn from(error: Error) -> Fatal {
-        let cause = match &error {
-            Error::NewestUnreadable { cause, .. } => &**cause,
-            error => error,
-        };
-        match cause {
-            Error::InvalidDestination { .. }
-            | Error::Open { .. }
-            | Error::NoBackup(_)
-            | Error::SeveralClusters(_)
-            | Error::PartOfTree(_)
-            | Error::NeedsKey(_)
-            | Error::WrongKey(_)
-            | Error::Unencrypted(_)
-            | Error::WeakKey
-            | Error::Newer { .. } => Fatal::setup(error),
-            _ => Fatal::failed(error),
-        }
-    }
-}
-
 /// Runs `caucus backup`.
 pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     match command {

@@ -10,8 +10,8 @@ use caucus_api::placement::{
 };
 use caucus_ring::{ClusterMap, GroupId};
 use caucus_router::PlacementError;
+use http::StatusCode;
 use http::request::Parts;
-use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
