@@ -242,6 +242,17 @@ fn signed(revision: u64) -> i64 {
     i64::try_from(revision).unwrap_or(i64::MAX)
 }
 
+/// Visits the operations in both branches of a tree, and those of a nested transaction in its place.
+pub fn for_each_operation<'t>(txn: &'t mut Txn, visit: &mut dyn FnMut(&'t mut Operation)) {
+    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
+        match &mut operation.operation {
+            Some(Operation::Txn(inner)) => for_each_operation(inner, visit),
+            Some(operation) => visit(operation),
+            None => {}
+        }
+    }
+}
+
 /// Returns whether an operation always modifies state when it succeeds. If it cannot modify state, it fails.
 pub fn always_changes(operation: &shard::Operation) -> bool {
     match &operation.operation {
