@@ -1,8 +1,22 @@
 //! Write batches: ordered operations that are applied atomically.
 
-use crate::Space;
 use bytes::Bytes;
 use std::ops::Range;
+
+/// The two key spaces. One WAL covers both, so a batch may touch both. State changes may bypass the WAL
+/// ([`WriteBatch::unlogged`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Space {
+    /// Raft logs: written sequentially, rarely read and soon purged.
+    Log,
+    /// State machines: random reads and overwrites.
+    State,
+}
+
+impl Space {
+    /// All spaces.
+    pub const ALL: [Space; 2] = [Space::Log, Space::State];
+}
 
 /// One operation of a [`WriteBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]

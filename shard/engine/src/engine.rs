@@ -1,26 +1,11 @@
 //! The traits that define the storage engine contract.
 
-use crate::WriteBatch;
+use crate::batch::{Space, WriteBatch};
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The two key spaces. One WAL covers both, so a batch may touch both. State changes may bypass the WAL
-/// ([`WriteBatch::unlogged`]).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Space {
-    /// Raft logs: written sequentially, rarely read and soon purged.
-    Log,
-    /// State machines: random reads and overwrites.
-    State,
-}
-
-impl Space {
-    /// All spaces.
-    pub const ALL: [Space; 2] = [Space::Log, Space::State];
-}
 
 /// The order of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

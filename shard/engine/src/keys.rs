@@ -420,3 +420,8 @@ pub fn unescape(escaped: &[u8]) -> Option<(Vec<u8>, &[u8])> {
         }
     }
 }
+
+/// Returns the smallest key above `key`.
+pub fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}

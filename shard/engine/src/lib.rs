@@ -58,8 +58,6 @@ pub mod memory;
 pub mod record;
 pub mod rocks;
 
-pub use batch::{Op, WriteBatch};
-pub use engine::{
-    Direction, Engine, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone, Visitor,
-};
+pub use batch::{Op, Space, WriteBatch};
+pub use engine::{Direction, Engine, Reader, Scan, Snapshot, SpaceState, Stats, SyncDone, Visitor};
 pub use error::Error;

@@ -26,7 +26,7 @@ use caucus_ring::Vnode;
 use prost::Message;
 
 use super::record::{self, corrupt};
-use super::replica_view::Routing;
+use super::scope::Routing;
 use super::values::StoredRecord;
 use super::versions::{self, ReadAt};
 use crate::feed::FeedChange;

@@ -27,7 +27,7 @@ use prost::Message;
 use super::ReplicaView;
 use super::changes;
 use super::record::{self, DedupRecord, IdempotentRecord, SessionRecord, corrupt};
-use super::replica_view::Routing;
+use super::scope::Routing;
 use super::values::{self, StoredRecord};
 
 /// The target size of a part.
@@ -196,7 +196,7 @@ impl Departure {
                 self.record(&mut part, &key, value)?;
                 self.read_changes(&mut part)?;
                 if part.is_full() {
-                    self.ranges[0].start = super::range_scan::successor(&key);
+                    self.ranges[0].start = keys::successor(&key);
                     break;
                 }
             }

@@ -1,7 +1,7 @@
 //! Client-supplied idempotency keys, retained for a time window.
 //!
 //! Unlike a router's request id, an idempotency key is never reported as finished. It is retained until a log entry
-//! expires all keys before some time. Time comes from the log (`write/idempotency_clock.rs`), so every replica expires
+//! expires all keys before some time. Time comes from the log (`replica/idempotency_clock.rs`), so every replica expires
 //! a key at the same entry. The leader enforces the size limit on admission: a full table rejects new keys and evicts
 //! none early, because evicting a key within its window would let a retry execute twice.
 //!

@@ -64,7 +64,7 @@ fn select(
         requested => requested.min(PAGE_BYTES_MAX),
     };
     let (mut page, mut bytes) = (PageItems::new(), 0);
-    while let Some((key, stored)) = scan.next()? {
+    while let Some((key, stored)) = scan.next_record()? {
         budget.spend(key.len() + stored.record.value.len())?;
         listed.more = page.len() >= limit || (bytes >= bytes_max && !page.is_empty());
         if listed.more && list.count && !list.hash {

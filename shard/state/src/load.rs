@@ -9,8 +9,8 @@ use bytes::Bytes;
 use caucus_api::shard::{Record, Txn};
 use caucus_ring::Vnode;
 
-use crate::replica_view::Routing;
 use crate::samples::{RequestSample, Reservoir, SampleKind, truncated};
+use crate::scope::Routing;
 use crate::txn;
 
 /// The key of one in this many requests is sampled.

@@ -9,12 +9,14 @@
 
 use bytes::{BufMut, Bytes};
 use caucus_api::limits::ZNODE_BYTES_MAX;
-use caucus_api::shard::{Put, Txn, Write};
+use caucus_api::shard::{Put, Write};
+use caucus_api::txn::for_each_operation;
 use caucus_api::{TxnOp, WriteAction};
 use lz4_flex::block;
 use prost::Message;
 
-use super::values::SEPARATE_BYTES_MIN;
+/// Values of at least this size are packed and stored separately. A smaller one costs less to copy than to look up.
+pub(crate) const SEPARATE_BYTES_MIN: usize = 1024;
 
 const RAW: u8 = 0;
 const LZ4: u8 = 1;
@@ -129,27 +131,17 @@ fn for_each_put(write: &mut Write, visit: &mut dyn FnMut(&mut Put)) {
         )
         | None => None,
     };
-    if let Some(tree) = tree {
-        for_each_put_of(tree, visit);
-    }
-}
-
-fn for_each_put_of(tree: &mut Txn, visit: &mut dyn FnMut(&mut Put)) {
-    for operation in tree.then.iter_mut().chain(&mut tree.otherwise) {
-        match &mut operation.operation {
-            Some(TxnOp::Place(place)) => place.put.iter_mut().for_each(&mut *visit),
-            Some(TxnOp::Sequence(sequence)) => sequence.put.iter_mut().for_each(&mut *visit),
-            Some(TxnOp::Txn(inner)) => for_each_put_of(inner, visit),
-            Some(
-                TxnOp::Range(_)
-                | TxnOp::Remove(_)
-                | TxnOp::Change(_)
-                | TxnOp::Lease(_)
-                | TxnOp::Znodes(_),
-            )
-            | None => {}
-        }
-    }
+    let Some(tree) = tree else { return };
+    for_each_operation(tree, &mut |operation| match operation {
+        TxnOp::Place(place) => place.put.iter_mut().for_each(&mut *visit),
+        TxnOp::Sequence(sequence) => sequence.put.iter_mut().for_each(&mut *visit),
+        TxnOp::Txn(_)
+        | TxnOp::Range(_)
+        | TxnOp::Remove(_)
+        | TxnOp::Change(_)
+        | TxnOp::Lease(_)
+        | TxnOp::Znodes(_) => {}
+    });
 }
 
 #[cfg(test)]

@@ -17,9 +17,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use caucus_api::shard::{List, Listed};
+use caucus_engine::keys::successor;
 
 use super::budget::Interrupted;
-use crate::range_scan::{FirstKeys, successor};
+use crate::range_scan::FirstKeys;
 
 /// The maximum number of cached pages per replica. A listing needs only its latest page.
 const PAGES_MAX: usize = 128;

@@ -21,9 +21,6 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use super::packing;
 use super::record::{self, corrupt};
 
-/// Values of at least this size are stored separately. A smaller one costs less to copy than to look up.
-pub(crate) const SEPARATE_BYTES_MIN: usize = 1024;
-
 const HEAD_MARK: u8 = 0;
 const HEAD_BYTES: usize = 1 + 4 + 4 + 16;
 /// Field numbers of [`Record`].

@@ -18,7 +18,6 @@ use caucus_api::shard::{KeyChange, Record};
 use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_ring::Vnode;
 
-use super::range_scan::successor;
 use super::record::corrupt;
 use super::values::StoredRecord;
 
@@ -153,7 +152,9 @@ pub fn changes(
     // A later page starts at the first record that ends at or above `below`, not at the newest one.
     let from = keys::history(storage, vnode.0, key, below);
     let mut later = reader.scan(Space::State, &from, &range.end, Direction::Forward)?;
-    let end = later.next()?.map_or(range.end, |(at, _)| successor(&at));
+    let end = later
+        .next()?
+        .map_or(range.end, |(at, _)| keys::successor(&at));
     let mut scan = reader.scan(Space::State, &range.start, &end, Direction::Reverse)?;
     while let Some((stored_key, stored)) = scan.next()? {
         let until = until(storage, &stored_key)?;

@@ -15,10 +15,11 @@ use super::ReplicaView;
 use super::leases::LeaseChanges;
 use super::ownership::Ownership;
 use super::packing::PackedValues;
+use super::packing::SEPARATE_BYTES_MIN;
 use super::record;
-use super::replica_view::Routing;
+use super::scope::Routing;
 use super::txn::znode::is_kept;
-use super::values::{self, SEPARATE_BYTES_MIN, StoredRecord};
+use super::values::{self, StoredRecord};
 use super::write_cache::{CachedRecord, RecordHead, WriteCache};
 use crate::feed::FeedChange;
 

@@ -208,7 +208,7 @@ pub(super) fn read_range(
     };
     let mut scan = range.scan(3, &FirstKeys::new()).unwrap();
     let (mut found, mut totals) = (BTreeMap::new(), Totals::default());
-    while let Some((key, stored)) = scan.next().unwrap() {
+    while let Some((key, stored)) = scan.next_record().unwrap() {
         assert!(found.last_key_value().is_none_or(|(last, _)| *last < key));
         let record = stored.load(reader, storage, &key);
         let record = record.map_err(|error| error.to_string())?;

@@ -7,7 +7,7 @@ use caucus_api::{CommandBody, shard::List};
 use caucus_engine::Engine;
 use caucus_engine::keys::state_kind;
 
-use super::super::values::SEPARATE_BYTES_MIN;
+use super::super::packing::SEPARATE_BYTES_MIN;
 use super::harness::StateHarness;
 use super::moves::VNODES;
 use super::pods::{PodStore, VALUE_BYTES, key, page};

@@ -13,7 +13,7 @@ use caucus_api::shard::{
 use caucus_ring::VnodeSet;
 use proptest::prelude::*;
 
-use super::super::values::SEPARATE_BYTES_MIN;
+use super::super::packing::SEPARATE_BYTES_MIN;
 use super::history::KEYS;
 use super::model::GroupModel;
 

@@ -148,7 +148,7 @@ impl SplitGroups {
                 routing: scope.routing.as_ref(),
             };
             let mut scan = range.scan(1, &FirstKeys::new()).unwrap();
-            let found = std::iter::from_fn(|| scan.next().unwrap());
+            let found = std::iter::from_fn(|| scan.next_record().unwrap());
             let found: Vec<_> = found
                 .map(|(key, stored)| (key, stored.record.mod_revision))
                 .collect();

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use caucus_api::TxnOp;
 use caucus_api::shard::{Prepare, Txn};
+use caucus_api::txn::for_each_operation;
 use caucus_ring::VnodeRanges;
 
-use crate::replica_view::Routing;
+use crate::scope::Routing;
 
 /// Returns a transaction's vnodes in a group, or `None` if the group is not a participant.
 pub fn share(prepare: &Prepare, group: u32) -> Option<VnodeRanges> {
@@ -27,30 +28,13 @@ pub fn without_tree(prepare: &Prepare) -> Prepare {
 /// kept, because it determines the locks and the path.
 pub fn for_owner(txn: &Txn, vnodes: &VnodeRanges, routing: &Routing) -> Txn {
     let mut txn = txn.clone();
-    empty_others(&mut txn, vnodes, routing);
-    txn
-}
-
-fn empty_others(txn: &mut Txn, vnodes: &VnodeRanges, routing: &Routing) {
-    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
-        match &mut operation.operation {
-            Some(TxnOp::Place(place)) => {
-                if let Some(put) = &mut place.put
-                    && !vnodes.contains(routing.vnode(&place.key), &place.key)
-                {
-                    put.value = Bytes::new();
-                }
-            }
-            Some(TxnOp::Txn(inner)) => empty_others(inner, vnodes, routing),
-            Some(
-                TxnOp::Range(_)
-                | TxnOp::Remove(_)
-                | TxnOp::Change(_)
-                | TxnOp::Lease(_)
-                | TxnOp::Sequence(_)
-                | TxnOp::Znodes(_),
-            )
-            | None => {}
+    for_each_operation(&mut txn, &mut |operation| {
+        if let TxnOp::Place(place) = operation
+            && let Some(put) = &mut place.put
+            && !vnodes.contains(routing.vnode(&place.key), &place.key)
+        {
+            put.value = Bytes::new();
         }
-    }
+    });
+    txn
 }

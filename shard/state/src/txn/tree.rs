@@ -11,7 +11,7 @@ use caucus_ring::{InvalidVnodeSet, Vnode, VnodeRanges, VnodeSet};
 use super::locks::ReadWriteSet;
 use super::{sequence, znode_keys};
 use crate::leases;
-use crate::replica_view::Routing;
+use crate::scope::Routing;
 
 /// An operation other than a nested transaction, with its number in the whole tree.
 #[derive(Debug, Clone, Copy)]

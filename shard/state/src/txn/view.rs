@@ -14,7 +14,7 @@ use crate::directories;
 use crate::leases::{self, LeaseChanges, LeaseTable};
 use crate::range_scan::{FirstKeys, KeyRange, RangeScan};
 use crate::read_cache::ReadCache;
-use crate::replica_view::Routing;
+use crate::scope::Routing;
 use crate::values::StoredRecord;
 use crate::versions::{self, Needs, ReadAt};
 use crate::write_cache::WriteCache;
@@ -126,7 +126,7 @@ impl RecordSource<'_> {
             RecordSource::Cached(known) => {
                 Ok(known.next().map(|(key, record)| (key, record.into())))
             }
-            RecordSource::Engine(scan) => scan.next(),
+            RecordSource::Engine(scan) => scan.next_record(),
         }
     }
 }

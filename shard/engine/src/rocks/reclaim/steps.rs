@@ -171,15 +171,11 @@ pub(super) fn split_off_step(
         if bytes >= step_bytes
             && let Some(last) = table.end_key.filter(|last| last[..] < span.last[..])
         {
-            let rest = KeySpan::new(&successor(&last).into(), &span.last);
+            let rest = KeySpan::new(&keys::successor(&last), &span.last);
             return Ok((KeySpan::new(&span.first, &last.into()), Some(rest)));
         }
     }
     Ok((span.clone(), None))
-}
-
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }
 
 /// Moves a span down to the last level, starting with a flush if a memtable overlaps it. Returns whether there was room.
@@ -248,7 +244,9 @@ fn survey(store: &RocksStore, from: &[u8]) -> Result<JobOutcome> {
         key.clone_into(&mut position);
         bytes += key.len() + value.len();
         if bytes >= SURVEY_STEP_BYTES {
-            return Ok(JobOutcome::Continue(Job::Survey(successor(key))));
+            return Ok(JobOutcome::Continue(Job::Survey(
+                keys::successor(key).into(),
+            )));
         }
         keys.next();
     }
@@ -257,7 +255,7 @@ fn survey(store: &RocksStore, from: &[u8]) -> Result<JobOutcome> {
     let next = match status {
         Ok(()) => next_storage(store, storage)?,
         Err(error) if error.kind() == ErrorKind::Incomplete => {
-            let end = first_key(store, &successor(&position), &current.end)?;
+            let end = first_key(store, &keys::successor(&position), &current.end)?;
             let run = KeySpan::new(&position.into(), &end.unwrap_or(current.end));
             if !compact(store, Space::State, &run)? {
                 return Ok(JobOutcome::Retry(Some(Job::Survey(run.first.into()))));

@@ -15,9 +15,10 @@ use caucus_raft::{StateView, Txn};
 use caucus_ring::Vnode;
 use prost::Message;
 
-use super::machine::GroupState;
-use super::record::{META_LAYOUT, corrupt};
-use super::values::{self, SEPARATE_BYTES_MIN};
+use super::GroupState;
+use crate::packing::SEPARATE_BYTES_MIN;
+use crate::record::{META_LAYOUT, corrupt};
+use crate::values;
 
 /// Added for each record, so that a step over many small records takes no longer than one over a few large ones.
 const RECORD_OVERHEAD_BYTES: usize = 128;

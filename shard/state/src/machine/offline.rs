@@ -1,12 +1,9 @@
 //! Inspection of a replica's state outside a running node, for offline recovery.
 
-use caucus_engine::Error;
 use caucus_ring::Vnode;
 
-use super::machine::GroupState;
-use super::range_scan::RangeScan;
-use super::record::{ARRIVING, CLOSED, FROZEN, LEFT, OWNED};
-use super::values::StoredRecord;
+use super::GroupState;
+use crate::record::{ARRIVING, CLOSED, FROZEN, LEFT, OWNED};
 
 /// The relation of a group to the data of a vnode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,12 +49,5 @@ impl GroupState {
             }
             _ => VnodeHolding::Nothing,
         }
-    }
-}
-
-impl RangeScan<'_> {
-    /// Returns the next key and its record.
-    pub fn next_record(&mut self) -> Result<Option<(bytes::Bytes, StoredRecord)>, Error> {
-        self.next()
     }
 }

@@ -20,12 +20,12 @@ use caucus_planted as planted;
 use caucus_raft::Txn;
 use caucus_ring::{VnodeRanges, VnodeSet};
 
-use super::leases::LeaseChanges;
-use super::machine::{GroupState, NO_REVISION};
-use super::replica_view::Routing;
-use super::txn::{self, ExecError, LocalStore, ReadWriteSet, View};
-use super::verdict::{WriteRejection, WriteVerdict};
-use super::versions::ReadAt;
+use super::{GroupState, NO_REVISION};
+use crate::leases::LeaseChanges;
+use crate::scope::Routing;
+use crate::txn::{self, ExecError, LocalStore, ReadWriteSet, View};
+use crate::verdict::{WriteRejection, WriteVerdict};
+use crate::versions::ReadAt;
 
 /// The maximum number of cross-group transactions that a group holds at a time.
 const ATTEMPTS_MAX: usize = 4096;

@@ -1,5 +1,7 @@
 //! Scans and counts of a key range in a set of vnodes. Both read only heads, never separately stored values.
 
+mod history;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -9,11 +11,11 @@ use caucus_engine::keys;
 use caucus_engine::{Direction, Error, Reader, Scan, Space};
 use caucus_ring::{Vnode, VnodeRanges};
 
-use super::history_scan::HistoryScan;
-use super::record::corrupt;
-use super::replica_view::Routing;
-use super::values::{self, StoredRecord};
-use super::versions::ReadAt;
+use self::history::HistoryScan;
+use crate::record::corrupt;
+use crate::scope::Routing;
+use crate::values::{self, StoredRecord};
+use crate::versions::ReadAt;
 
 /// The maximum read-ahead per vnode, in records.
 const AHEAD_MAX: usize = 256;
@@ -59,14 +61,14 @@ pub struct Totals {
 
 /// The limits of one read of a vnode.
 #[derive(Clone, Copy)]
-pub(super) struct Portion {
-    pub(super) records: usize,
-    pub(super) bytes: usize,
+struct Portion {
+    records: usize,
+    bytes: usize,
 }
 
 impl Portion {
     /// Charges one stored record. Returns `false` if that exhausts the portion.
-    pub(super) fn take(&mut self, bytes: usize) -> bool {
+    fn take(&mut self, bytes: usize) -> bool {
         self.records = self.records.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
         self.records > 0 && self.bytes > 0
@@ -75,14 +77,9 @@ impl Portion {
 
 /// Records of one vnode in key order, and the key from which to continue if the read ended early.
 #[derive(Default)]
-pub(super) struct VnodeRecords {
-    pub(super) records: Vec<(Bytes, StoredRecord)>,
-    pub(super) resume: Option<Bytes>,
-}
-
-/// Returns the smallest key above `key`.
-pub fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
+struct VnodeRecords {
+    records: Vec<(Bytes, StoredRecord)>,
+    resume: Option<Bytes>,
 }
 
 impl<'a> KeyRange<'a> {
@@ -206,7 +203,7 @@ impl<'a> KeyRange<'a> {
     }
 
     /// Returns the engine keys at which the first part begins and the last part ends.
-    pub(super) fn engine_bounds(
+    fn engine_bounds(
         &self,
         between: fn(keys::StorageId, u16, &[u8], &[u8]) -> Range<Bytes>,
     ) -> (Bytes, Bytes) {
@@ -228,12 +225,12 @@ impl<'a> KeyRange<'a> {
 }
 
 /// Whether a key is before `end`; an empty `end` is unbounded.
-pub(super) fn is_before(key: &[u8], end: &[u8]) -> bool {
+fn is_before(key: &[u8], end: &[u8]) -> bool {
     end.is_empty() || key < end
 }
 
 /// A scan that skips seeks to its current position, such as the start of the next vnode after the end of one.
-pub(super) struct Cursor<'a> {
+struct Cursor<'a> {
     scan: Box<dyn Scan + Send + 'a>,
     /// The scan has passed everything up to this key.
     passed: Bytes,
@@ -242,7 +239,7 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    pub(super) fn new(scan: Box<dyn Scan + Send + 'a>) -> Cursor<'a> {
+    fn new(scan: Box<dyn Scan + Send + 'a>) -> Cursor<'a> {
         Cursor {
             scan,
             passed: Bytes::new(),
@@ -250,7 +247,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    pub(super) fn seek(&mut self, key: Bytes) {
+    fn seek(&mut self, key: Bytes) {
         let precedes = |next: &Option<(Bytes, Bytes)>| next.as_ref().is_none_or(|n| key <= n.0);
         if !(self.passed < key && self.peeked.as_ref().is_some_and(precedes)) {
             self.scan.seek(&key);
@@ -260,7 +257,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the next pair if its key is before `end`.
-    pub(super) fn next_before(&mut self, end: &[u8]) -> Result<Option<(Bytes, Bytes)>, Error> {
+    fn next_before(&mut self, end: &[u8]) -> Result<Option<(Bytes, Bytes)>, Error> {
         let next = match self.peeked.take() {
             Some(peeked) => peeked,
             None => self.scan.next()?,
@@ -305,7 +302,7 @@ struct VnodeCursor<'a> {
 
 impl RangeScan<'_> {
     /// Returns the next key and its record.
-    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
+    pub fn next_record(&mut self) -> Result<Option<(Bytes, StoredRecord)>, Error> {
         while let Some(Reverse((_, part))) = self.heads.pop() {
             let next = self.parts[part].ahead.pop_front();
             if next.is_none() {
@@ -416,7 +413,7 @@ impl RangeScan<'_> {
                 found.records.push((at.slice_ref(key), stored));
             }
             if !has_room {
-                found.resume = Some(successor(key));
+                found.resume = Some(keys::successor(key));
                 break;
             }
         }

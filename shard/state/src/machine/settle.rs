@@ -8,10 +8,10 @@ use caucus_api::shard::{CrossGroupCommit, PreparedTxn, Settle, Write};
 use caucus_engine::Error;
 use caucus_raft::Txn;
 
-use super::machine::GroupState;
+use super::GroupState;
 use super::transact::outcome;
-use super::txn::{self, ExecError};
-use super::verdict::{WriteRejection, WriteVerdict};
+use crate::txn::{self, ExecError};
+use crate::verdict::{WriteRejection, WriteVerdict};
 
 impl GroupState {
     pub(super) fn settle(

@@ -13,9 +13,10 @@ use caucus_raft::Txn;
 use caucus_ring::{Rules, Vnode, VnodeRanges, VnodeSet};
 use prost::Message;
 
-use super::machine::{GroupState, routing};
-use super::record::{CLOSED, GroupRecord, META_GROUP, OWNED, corrupt};
-use super::{MoveStep, replica_view::Routing};
+use super::GroupState;
+use super::moves::MoveStep;
+use crate::record::{CLOSED, GroupRecord, META_GROUP, OWNED, corrupt};
+use crate::scope::Routing;
 
 /// The maximum number of keys to scan, because the vnodes are frozen during the scan.
 const SCANNED_MAX: usize = 100_000;
@@ -39,7 +40,7 @@ impl GroupState {
             return Ok(MoveStep::Refused);
         };
         let record = GroupRecord::decode(stored).map_err(|_| corrupt("the group record"))?;
-        let Some(newer) = routing(record.vnodes, encoded) else {
+        let Some(newer) = Routing::decode(record.vnodes, encoded) else {
             return Ok(MoveStep::Refused);
         };
         let version = newer.rules.version();

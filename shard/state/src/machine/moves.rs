@@ -22,17 +22,17 @@ use caucus_raft::{Position, Txn};
 use caucus_ring::{Vnode, VnodeRanges};
 use prost::Message;
 
-use super::changes;
-use super::dedup::{DedupStatus, Forgotten};
-use super::leases::{self, LeaseChanges};
-use super::machine::GroupState;
-use super::record::{
+use super::GroupState;
+use crate::changes;
+use crate::dedup::{DedupStatus, Forgotten};
+use crate::leases::{self, LeaseChanges};
+use crate::record::{
     self, ARRIVING, Arrival, ArrivalsRecord, DedupItem, DedupRecord, FROZEN, LEFT, META_ARRIVALS,
     OWNED, corrupt,
 };
-use super::replica_view::Routing;
-use super::txn;
-use super::verdict::{WriteRejection, WriteVerdict};
+use crate::scope::Routing;
+use crate::txn;
+use crate::verdict::{WriteRejection, WriteVerdict};
 
 /// The maximum number of records that one entry removes.
 const CLEARED_MAX: usize = 2000;
@@ -67,9 +67,9 @@ impl GroupState {
     }
 
     /// Returns the moves that this group takes part in.
-    pub(super) fn pending(&self) -> super::LocalMoves {
+    pub(super) fn pending(&self) -> crate::LocalMoves {
         let arrivals = self.arrivals.arrivals.iter();
-        super::LocalMoves {
+        crate::LocalMoves {
             arriving: arrivals.map(|arrival| arrival.number).collect(),
             frozen: self.vnodes.frozen(),
             closed: self.vnodes.closed(u64::MAX),

@@ -13,11 +13,11 @@ use caucus_engine::keys::{self, state_kind};
 use caucus_engine::{Direction, Error, Scan, Space};
 use caucus_ring::Vnode;
 
-use super::changes;
-use super::range_scan::{Cursor, KeyRange, Portion, VnodeRecords, is_before, successor};
-use super::record::corrupt;
-use super::values::StoredRecord;
-use super::versions::ReadAt;
+use super::{Cursor, KeyRange, Portion, VnodeRecords, is_before};
+use crate::changes;
+use crate::record::corrupt;
+use crate::values::StoredRecord;
+use crate::versions::ReadAt;
 
 /// The number of walk steps that cost less than opening the index.
 const FREE_STEPS: usize = 32;
@@ -166,7 +166,7 @@ impl<'a> HistoryScan<'a> {
     ) -> Result<bool, Error> {
         let has_room = portion.take(key.len() + stored.as_ref().map_or(0, Bytes::len));
         if !has_room {
-            found.resume = Some(successor(&key));
+            found.resume = Some(keys::successor(&key));
         }
         let stored = stored.map(|stored| StoredRecord::decode(vnode, stored));
         if let Some(stored) = stored.transpose()?

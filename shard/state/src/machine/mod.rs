@@ -1,5 +1,12 @@
 //! The single entry point that applies commands to a group's state.
 
+pub mod layout;
+pub(crate) mod moves;
+pub(crate) mod offline;
+pub mod rules;
+mod settle;
+mod transact;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,27 +16,28 @@ use caucus_api::{CommandBody, ProblemKind, WriteAction};
 use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
-use caucus_ring::{Ring, Rules, Vnode, VnodeRanges, VnodeSet, wire};
+use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 use prost::Message;
 
-use super::changes;
-use super::dedup::{self, Dedup, DedupStatus, Forgotten, ITEMS_MAX};
-use super::idempotency_keys::{IdempotencyStatus, IdempotencyTable};
-use super::leases::LeaseChanges;
-use super::ownership::Ownership;
-use super::packing::PackedValues;
-use super::prepared::TxnTable;
-use super::read_cache::{NodeReadCache, Successors};
-use super::record::{
+use crate::changes;
+use crate::dedup::{self, Dedup, DedupStatus, Forgotten, ITEMS_MAX};
+use crate::feed::FeedChange;
+use crate::idempotency_keys::{IdempotencyStatus, IdempotencyTable};
+use crate::leases::LeaseChanges;
+use crate::ownership::Ownership;
+use crate::packing::PackedValues;
+use crate::prepared::TxnTable;
+use crate::read_cache::{NodeReadCache, Successors};
+use crate::record::{
     self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
     corrupt,
 };
-use super::replica_view::{ReplicaView, Routing, Scope};
-use super::txn::revision_count;
-use super::verdict::{AppliedBatch, WriteRejection, WriteVerdict};
-use super::write::Effects;
-use super::write_cache::WriteCache;
-use crate::feed::FeedChange;
+use crate::replica_view::ReplicaView;
+use crate::scope::{Routing, Scope};
+use crate::txn::revision_count;
+use crate::verdict::{AppliedBatch, WriteRejection, WriteVerdict};
+use crate::write::Effects;
+use crate::write_cache::WriteCache;
 
 /// Once an entry has moved this many bytes into the history, its remaining writes are deferred to another entry. A
 /// small request can replace a lot of data, which all replicas hold in memory at once.
@@ -37,31 +45,31 @@ const REPLACED_MAX: usize = 16 << 20;
 
 /// The state machine of one replica of a data group.
 pub struct GroupState {
-    pub(super) published: Arc<ReplicaView>,
-    pub(super) routing: Option<Routing>,
+    published: Arc<ReplicaView>,
+    routing: Option<Routing>,
     /// The id of this group.
-    pub(super) group: u32,
-    pub(super) vnodes: Ownership,
-    pub(super) cache: WriteCache,
-    pub(super) attempts: TxnTable,
-    pub(super) dedup: Dedup,
-    pub(super) idempotent: IdempotencyTable,
+    group: u32,
+    vnodes: Ownership,
+    cache: WriteCache,
+    attempts: TxnTable,
+    dedup: Dedup,
+    idempotent: IdempotencyTable,
     /// Incoming vnode moves.
-    pub(super) arrivals: ArrivalsRecord,
+    arrivals: ArrivalsRecord,
     /// The keys that a move is clearing, and the engine key below which they are gone, to avoid rescanning tombstones.
-    pub(super) cleared: Option<(VnodeRanges, Bytes)>,
+    cleared: Option<(VnodeRanges, Bytes)>,
     packed: PackedValues,
     /// Whether the group took ownership of vnodes in this round.
-    pub(super) retaken: bool,
+    retaken: bool,
     /// The timestamp of the entry that is being applied, in milliseconds.
     time: u64,
-    pub(super) highest: u64,
+    highest: u64,
     /// The compacted revision. Records replaced up to it are not retained.
-    pub(super) compacted: u64,
+    compacted: u64,
     /// Whether `compacted` has increased since it was last written.
     compacts: bool,
     /// Whether the scope must be published with the next position.
-    pub(super) rescoped: bool,
+    rescoped: bool,
     /// The index of the last command of this round.
     round_end: u64,
     dedup_items_max: usize,
@@ -71,9 +79,9 @@ pub struct GroupState {
     /// The bytes that the current entry has moved into the history.
     replaced: usize,
     /// The maximum bytes that a transaction in the current entry may read and replace.
-    pub(super) room: usize,
+    room: usize,
     /// Whether a local caller is waiting for the entry's result.
-    pub(super) needs_response: bool,
+    needs_response: bool,
 }
 
 /// The first revision of a batch whose writes have none (protocols.md §6).
@@ -137,7 +145,7 @@ impl GroupState {
         let Ok(owned) = VnodeSet::from_packed(&bootstrap.owned) else {
             return;
         };
-        let Some(routing) = routing(bootstrap.vnodes, &bootstrap.rules) else {
+        let Some(routing) = Routing::decode(bootstrap.vnodes, &bootstrap.rules) else {
             return;
         };
         self.routing = Some(routing);
@@ -312,7 +320,7 @@ impl GroupState {
     }
 
     /// Returns the verdict for a duplicate or expired request id, or `None` for a new one.
-    pub(super) fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<WriteVerdict> {
+    fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<WriteVerdict> {
         if fingerprint != 0 {
             return match self.idempotent.look_up(id, fingerprint) {
                 IdempotencyStatus::Fresh => None,
@@ -330,7 +338,7 @@ impl GroupState {
     }
 
     /// Records the outcome of a request under its home vnode.
-    pub(super) fn remember(
+    fn remember(
         &mut self,
         txn: &mut Txn,
         id: &RequestId,
@@ -343,7 +351,7 @@ impl GroupState {
         }
     }
 
-    pub(super) fn effects<'a>(&'a mut self, txn: &'a mut Txn) -> Effects<'a> {
+    fn effects<'a>(&'a mut self, txn: &'a mut Txn) -> Effects<'a> {
         Effects {
             txn,
             vnodes: &mut self.vnodes,
@@ -377,14 +385,6 @@ fn item(id: &RequestId, home: Vnode, outcome: Outcome) -> DedupItem {
     }
 }
 
-pub(super) fn routing(vnodes: u32, rules: &Bytes) -> Option<Routing> {
-    let rules = Rules::try_from(wire::Rules::decode(rules.clone()).ok()?).ok()?;
-    Some(Routing {
-        ring: Ring::shared(vnodes).ok()?,
-        rules: Arc::new(rules),
-    })
-}
-
 impl StateMachine for GroupState {
     fn open(&mut self, state: &StateView) -> Result<(), caucus_engine::Error> {
         let storage = state.storage();
@@ -392,7 +392,7 @@ impl StateMachine for GroupState {
             Some(bytes) => {
                 let record = GroupRecord::decode(bytes).map_err(|_| corrupt("the group record"))?;
                 self.group = record.group;
-                let routing = routing(record.vnodes, &record.rules);
+                let routing = Routing::decode(record.vnodes, &record.rules);
                 Some(routing.ok_or_else(|| corrupt("the routing rules"))?)
             }
             None => None,
@@ -435,7 +435,7 @@ impl StateMachine for GroupState {
         self.round_end = at.index;
         self.needs_response = wanted;
         let command = Command::decode(command).map_err(|error| unknown(at, &error.to_string()))?;
-        if super::moves::skips_unknown(&command, wanted) {
+        if moves::skips_unknown(&command, wanted) {
             return Ok(Reply::none());
         }
         if !matches!(
