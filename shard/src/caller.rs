@@ -121,21 +121,3 @@ fn micros(since: Instant, now: Instant) -> u32 {
     let passed = now.saturating_duration_since(since).as_micros();
     u32::try_from(passed).unwrap_or(u32::MAX).max(1)
 }
-
-/// Returns the failure for a full queue of a group.
-pub(crate) fn queue_is_full(of: &str) -> Failure {
-    Failure::Busy(format!("the group's queue of {of}"))
-}
-
-/// Returns the failure for a request whose deadline has passed while it waited for a lock.
-pub(crate) fn blocked_by_transaction() -> Failure {
-    Failure::Unavailable {
-        reason: "blocked by an undecided cross-group transaction".to_owned(),
-        unknown: false,
-    }
-}
-
-/// Returns the failure for a write that cannot wait for a lock, because too many others do.
-pub(crate) fn too_many_blocked() -> Failure {
-    Failure::Busy("writes blocked by locks".to_owned())
-}

@@ -15,7 +15,7 @@ use metrics::Gauge;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::read::engine_failure;
+use crate::failure::engine_failure;
 use crate::replica::LocalReplica;
 
 /// The size of the records in one step. Replicas apply a step in a few milliseconds.

@@ -1,26 +1,35 @@
 //! The data groups of a node.
 //!
 //! ```text
-//!  Requests ─▶ node ─┬─▶ write ─▶ raft::Group ─▶ state ─▶ engine
-//!                    ├─▶ read ─▶ confirm ─▶ engine   │
-//!                    ├─▶ txn: cross-group commits    │
-//!                    ├─▶ lease: TTLs and expiry      │
-//!                    ├─▶ moves: vnode transfers      │
-//!                    └─▶ watch ◀── feed of changes ◀─┘
+//!  node                    starts replicas and dispatches requests
+//!  sequencer               batches writes into log entries
+//!  lease, moves            TTLs and expiry; vnode transfers
+//!  txn                     cross-group commits
+//!  read                    confirmed, local and historical reads
+//!  compaction, conversion  background work on stored data
+//!  watch                   the feed of changes
+//!  write, scans            queued writes and their revisions; the scan budget
+//!  replica                 the Raft group, its published state and its in-flight writes
 //! ```
 //!
-//! The state machine itself is in `caucus_state`.
+//! A module depends only on those below it. The state machine itself is in `caucus_state`.
 
 mod caller;
 mod compaction;
 mod conversion;
+mod failure;
 mod lease;
+mod live_attempts;
 mod metrics;
 mod moves;
 mod node;
 mod options;
+mod other_groups;
 mod read;
 mod replica;
+mod reporter;
+mod scans;
+mod sequencer;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -31,10 +40,10 @@ pub use caucus_state::digest::StateDigest;
 pub use metrics::describe as describe_metrics;
 pub use node::replicas::follow_changes;
 pub use node::report::LedGroup;
-pub use node::reporter::PlacementReporter;
 pub use node::server::Server;
 pub use node::shard::{Shard, ShardParts};
 pub use options::Options;
-pub use txn::OtherGroups;
-pub use write::idempotency_clock::MonotonicClock;
+pub use other_groups::OtherGroups;
+pub use replica::idempotency_clock::MonotonicClock;
+pub use reporter::PlacementReporter;
 pub use write::revisions::RevisionSource;

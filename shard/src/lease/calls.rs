@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::expiry::KeepAliveResult;
 use super::{Lessor, all, over, step};
 use crate::caller::Caller;
-use crate::read::{self, engine_failure};
+use crate::failure::{confirm_failure, engine_failure};
 
 /// The maximum number of leases per request.
 const IDS_MAX: usize = 10_000;
@@ -124,7 +124,7 @@ impl Lessor {
 
     async fn confirm(&self) -> Result<u64, Failure> {
         let confirmed = self.parts.replica.group.confirm().await;
-        Ok(confirmed.map_err(read::failure)?.term)
+        Ok(confirmed.map_err(confirm_failure)?.term)
     }
 
     /// Renews a lease. Returns `None` if the lease does not exist.

@@ -27,7 +27,7 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::{Lessor, all, over, step};
-use crate::read::engine_failure;
+use crate::failure::engine_failure;
 
 /// The maximum number of keys that one transaction removes.
 const KEYS_MAX: usize = 1000;

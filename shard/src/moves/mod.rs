@@ -32,10 +32,10 @@ use caucus_state::MoveStep;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::receive::{PartOrder, receive};
+pub(crate) use self::receive::MoveReceiver;
 use self::send::Sender;
 use crate::PlacementReporter;
-use crate::read;
+use crate::failure::confirm_failure;
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 
@@ -116,7 +116,7 @@ impl Mover {
             return Ok(());
         }
         let confirmed = self.replica.group.confirm().await;
-        let term = confirmed.map_err(read::failure)?.term;
+        let term = confirmed.map_err(confirm_failure)?.term;
         // All entries of earlier leaders are applied at this point.
         self.caught_up.store(term, Ordering::Relaxed);
         let here = self.replica.published.moves();

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caller::Caller;
-use crate::read;
+use crate::failure::confirm_failure;
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 
@@ -26,17 +26,9 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Orders the parts of a sender. Several parts are in flight at a time and may arrive out of order.
-pub(crate) struct PartOrder {
+struct PartOrder {
     /// The current sender, and the number of its next part that may enter the log.
     next: watch::Sender<(u64, u64)>,
-}
-
-impl Default for PartOrder {
-    fn default() -> Self {
-        PartOrder {
-            next: watch::Sender::new((0, 0)),
-        }
-    }
 }
 
 impl PartOrder {
@@ -70,49 +62,86 @@ impl PartOrder {
     }
 }
 
-/// Handles a request from the source group's leader.
-pub(crate) async fn receive(
+/// Receives the vnodes that other groups send to one replica.
+pub(crate) struct MoveReceiver {
     replica: Arc<LocalReplica>,
     txns: TxnCoordinator,
-    request: MoveCall,
-    deadline: Instant,
-    caller: Caller,
-) {
-    let stepped = timeout_at(deadline, step(&replica, &txns, request, deadline)).await;
-    match stepped.unwrap_or(Err(Failure::Deadline { unknown: true })) {
-        Ok(stepped) => {
-            let result = stepped.into();
-            caller.answer(ReplyBody::MoveStepped(MoveStepped { result }), 0);
-        }
-        Err(failure) => caller.fail(failure),
-    }
+    parts: PartOrder,
 }
 
-async fn step(
-    replica: &LocalReplica,
-    txns: &TxnCoordinator,
-    request: MoveCall,
-    deadline: Instant,
-) -> Result<Stepped, Failure> {
-    match request.call {
-        Some(Call::Adopt(adopt)) => {
-            let confirmed = replica.group.confirm().await;
-            let term = confirmed.map_err(read::failure)?.term;
-            let sender = adopt.sender;
-            let adopted = replica.propose(term, CommandBody::Adopt(adopt)).await?;
-            let stepped = stepped(adopted.take());
-            if stepped == Stepped::Done {
-                replica.parts.begin(sender);
-            }
-            Ok(stepped)
+impl MoveReceiver {
+    pub(crate) fn new(replica: Arc<LocalReplica>, txns: TxnCoordinator) -> MoveReceiver {
+        let next = watch::Sender::new((0, 0));
+        MoveReceiver {
+            replica,
+            txns,
+            parts: PartOrder { next },
         }
-        Some(Call::Content(content)) => propose_content(replica, content).await,
-        Some(Call::Take(number)) => match txns.take_vnodes(number, deadline).await {
-            Ok(()) => Ok(Stepped::Done),
-            Err(Failure::Conflict) => Ok(Stepped::Refused),
-            Err(failure) => Err(failure),
-        },
-        None => Err(Failure::Invalid("unknown move step".to_owned())),
+    }
+
+    /// Handles a request from the source group's leader.
+    pub(crate) async fn receive(
+        self: Arc<Self>,
+        request: MoveCall,
+        deadline: Instant,
+        caller: Caller,
+    ) {
+        let stepped = timeout_at(deadline, self.step(request, deadline)).await;
+        match stepped.unwrap_or(Err(Failure::Deadline { unknown: true })) {
+            Ok(stepped) => {
+                let result = stepped.into();
+                caller.answer(ReplyBody::MoveStepped(MoveStepped { result }), 0);
+            }
+            Err(failure) => caller.fail(failure),
+        }
+    }
+
+    async fn step(&self, request: MoveCall, deadline: Instant) -> Result<Stepped, Failure> {
+        match request.call {
+            Some(Call::Adopt(adopt)) => {
+                let confirmed = self.replica.group.confirm().await;
+                let term = confirmed.map_err(confirm_failure)?.term;
+                let sender = adopt.sender;
+                let adopted = self
+                    .replica
+                    .propose(term, CommandBody::Adopt(adopt))
+                    .await?;
+                let stepped = stepped(adopted.take());
+                if stepped == Stepped::Done {
+                    self.parts.begin(sender);
+                }
+                Ok(stepped)
+            }
+            Some(Call::Content(content)) => self.propose_content(content).await,
+            Some(Call::Take(number)) => match self.txns.take_vnodes(number, deadline).await {
+                Ok(()) => Ok(Stepped::Done),
+                Err(Failure::Conflict) => Ok(Stepped::Refused),
+                Err(failure) => Err(failure),
+            },
+            None => Err(Failure::Invalid("unknown move step".to_owned())),
+        }
+    }
+
+    /// Proposes a part. No leadership confirmation is needed, because only the leader can commit the entry.
+    async fn propose_content(&self, mut content: Content) -> Result<Stepped, Failure> {
+        let space = self.replica.group.space();
+        if space.quorum.max(space.leader) != SpaceState::Ok {
+            return Err(Failure::NoSpace(caucus_api::FullNodes(space.short_nodes)));
+        }
+        let (sender, part) = (content.sender, content.number);
+        let is_urgent = std::mem::take(&mut content.urgent);
+        self.parts.reach(sender, part).await;
+        let leadership = self.replica.group.leadership();
+        (content.time_ms, _) = self.replica.idempotency_time(leadership.term);
+        let content = CommandBody::Content(content);
+        let answer = self.replica.begin(leadership.term, content).await?;
+        self.parts.pass(sender, part);
+        let taken_in = stepped(answer.await?.take());
+        let until = Instant::now() + WAIT_MAX;
+        while !is_urgent && self.replica.group.behind() > BEHIND_MAX && Instant::now() < until {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(taken_in)
     }
 }
 
@@ -122,28 +151,6 @@ fn stepped(step: Option<MoveStep>) -> Stepped {
         Some(MoveStep::More) => Stepped::More,
         Some(MoveStep::Refused) | None => Stepped::Refused,
     }
-}
-
-/// Proposes a part. No leadership confirmation is needed, because only the leader can commit the entry.
-async fn propose_content(replica: &LocalReplica, mut content: Content) -> Result<Stepped, Failure> {
-    let space = replica.group.space();
-    if space.quorum.max(space.leader) != SpaceState::Ok {
-        return Err(Failure::NoSpace(caucus_api::FullNodes(space.short_nodes)));
-    }
-    let (sender, part) = (content.sender, content.number);
-    let is_urgent = std::mem::take(&mut content.urgent);
-    replica.parts.reach(sender, part).await;
-    let leadership = replica.group.leadership();
-    (content.time_ms, _) = replica.idempotency_time(leadership.term);
-    let content = CommandBody::Content(content);
-    let answer = replica.begin(leadership.term, content).await?;
-    replica.parts.pass(sender, part);
-    let taken_in = stepped(answer.await?.take());
-    let until = Instant::now() + WAIT_MAX;
-    while !is_urgent && replica.group.behind() > BEHIND_MAX && Instant::now() < until {
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(taken_in)
 }
 
 impl TxnCoordinator {

@@ -17,7 +17,7 @@ use caucus_state::rules::RelocationSearch;
 use prost::Message;
 
 use super::{Mover, no_placement};
-use crate::read::{self, engine_failure};
+use crate::failure::{confirm_failure, engine_failure};
 
 impl Mover {
     /// Performs this group's part of a change of the routing rules.
@@ -33,7 +33,7 @@ impl Mover {
             return Ok(());
         }
         let confirmed = self.replica.group.confirm().await;
-        let term = confirmed.map_err(read::failure)?.term;
+        let term = confirmed.map_err(confirm_failure)?.term;
         // All entries of earlier leaders are applied at this point. Without rules, the group is not bootstrapped yet.
         let rules = known().ok_or(Failure::Moved { epoch: 0 })?;
         if rules.version() < map.rules().version() {

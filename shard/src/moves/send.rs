@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::pace::CopyPace;
 use super::{Mover, REQUEST_TIMEOUT, RETRY_DELAY, no_placement};
-use crate::read::engine_failure;
+use crate::failure::engine_failure;
 use crate::txn::TxnCoordinator;
 
 /// The vnodes are frozen once a pass has copied no more than this, and more than half as much as the pass before it.

@@ -11,12 +11,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::Options;
-use crate::caller::{Caller, queue_is_full};
+use crate::caller::Caller;
+use crate::failure::queue_is_full;
 use crate::lease::Lessor;
+use crate::moves::MoveReceiver;
 use crate::node::requests::read_job;
+use crate::node::samples::SizeSamples;
 use crate::node::space;
 use crate::read::{LocalReads, ReadJob, Reads};
 use crate::replica::LocalReplica;
+use crate::sequencer::contention::ContentionTable;
 use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
 use crate::write::job::{MarkedGrant, Step, WriteJob};
@@ -29,10 +33,13 @@ pub(crate) struct ReplicaHandle {
     pub(crate) writes: mpsc::Sender<WriteJob>,
     pub(crate) reads: mpsc::Sender<ReadJob>,
     /// Serves unconfirmed reads, which bypass the read queue.
-    pub(crate) reading: Reads,
+    pub(crate) reading: Arc<Reads>,
     pub(crate) local_reads: LocalReads,
     pub(crate) follows: mpsc::Sender<FollowJob>,
     pub(crate) lessor: Lessor,
+    pub(crate) moves: Arc<MoveReceiver>,
+    pub(crate) contention: Arc<ContentionTable>,
+    pub(crate) size_samples: Arc<SizeSamples>,
     /// Stops the replica's tasks.
     pub(crate) removed: CancellationToken,
 }
@@ -138,12 +145,11 @@ impl ReplicaHandle {
         if self.replica.group.is_corrupt() {
             return caller.fail(Failure::NoReplica);
         }
-        let txns = self.txns.clone();
         if let Some(RequestBody::Resolve(resolve)) = request.body {
-            return self.reading.resolve(resolve, deadline, txns, caller);
+            return self.reading.resolve(resolve, deadline, caller);
         }
         if let Some(job) = read_job(request, deadline, caller) {
-            self.reading.unconfirmed(job, txns);
+            self.reading.unconfirmed(job);
         }
     }
 

@@ -6,7 +6,6 @@ pub(crate) mod handle;
 mod lead;
 pub(crate) mod replicas;
 pub(crate) mod report;
-pub(crate) mod reporter;
 pub(crate) mod requests;
 mod resolved;
 pub(crate) mod samples;

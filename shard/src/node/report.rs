@@ -53,11 +53,7 @@ impl Shard {
     /// Returns the costliest lock conflicts since the last call.
     pub fn take_contention(&self) -> Vec<Contention> {
         let replicas = self.replicas();
-        let mut all = Vec::from_iter(
-            replicas
-                .values()
-                .flat_map(|it| it.replica.contention.take()),
-        );
+        let mut all = Vec::from_iter(replicas.values().flat_map(|it| it.contention.take()));
         all.sort_by_key(|entry| std::cmp::Reverse(entry.wait_ms));
         all.truncate(CONTENDED_SETS_MAX);
         all
@@ -108,7 +104,7 @@ impl Shard {
             let vnodes: Vec<VnodeLoad> = vnodes.filter(is_owned).collect();
             if can_split {
                 load.samples.extend(samples::of_group(
-                    replica,
+                    &handle.size_samples,
                     &scope,
                     &vnodes,
                     (requests, passed),

@@ -113,5 +113,5 @@ async fn resolve_all(handles: &[&ReplicaHandle]) {
     let has_leader = |it: &&&ReplicaHandle| it.replica.group.leadership().leader.is_some();
     let led = handles.iter().filter(has_leader);
     // The next round retries the replicas that fail.
-    join_all(led.map(|it| it.reading.reach(revision, &it.txns, deadline))).await;
+    join_all(led.map(|it| it.reading.reach(revision, deadline))).await;
 }

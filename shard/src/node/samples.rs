@@ -12,6 +12,7 @@ use caucus_state::Scope;
 use caucus_state::samples::{self, RequestSample, SampleKind};
 
 use crate::replica::LocalReplica;
+use crate::scans::Scans;
 
 /// A whole directory is reported from this many requests per second, which is well below the threshold for a split.
 const REQUESTS_MIN: f32 = 50.0;
@@ -21,8 +22,11 @@ const BYTES_MIN: u64 = 128 << 20;
 const RESCAN_BYTES_MIN: u64 = 8 << 20;
 
 /// The size samples of a replica's large and split vnodes. A scan is repeated only after a change, and at most one runs.
-#[derive(Default)]
-pub(crate) struct SizeSamples(Mutex<SizeScans>);
+pub(crate) struct SizeSamples {
+    replica: Arc<LocalReplica>,
+    budget: Arc<Scans>,
+    scans: Mutex<SizeScans>,
+}
 
 #[derive(Default)]
 struct SizeScans {
@@ -38,14 +42,22 @@ struct SizeScan {
 }
 
 impl SizeSamples {
+    pub(super) fn new(replica: Arc<LocalReplica>, budget: Arc<Scans>) -> SizeSamples {
+        SizeSamples {
+            replica,
+            budget,
+            scans: Mutex::default(),
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, SizeScans> {
-        self.0.lock().expect("the mutex is not poisoned")
+        self.scans.lock().expect("the mutex is not poisoned")
     }
 }
 
 /// Builds the samples of a group from the load of its vnodes and the requests that were sampled within `passed`.
 pub(super) fn of_group(
-    replica: &Arc<LocalReplica>,
+    sampler: &Arc<SizeSamples>,
     scope: &Scope,
     vnodes: &[VnodeLoad],
     (requests, passed): (Vec<RequestSample>, Duration),
@@ -63,7 +75,7 @@ pub(super) fn of_group(
         let weight = count as f32 / passed.as_secs_f32();
         list.push(KeySample { key, last, weight });
     }
-    let (sizes, bytes) = size_samples(replica, scope, vnodes);
+    let (sizes, bytes) = size_samples(sampler, scope, vnodes);
     for (key, bytes) in sizes {
         let (last, weight) = (Bytes::new(), bytes as f32);
         let directory = directories.entry(prefix_of(&key)).or_default();
@@ -77,7 +89,7 @@ pub(super) fn of_group(
     });
     let reported = reported.map(|(prefix, samples)| DirectorySamples { prefix, ..samples });
     Some(GroupSamples {
-        group: replica.group.id(),
+        group: sampler.replica.group.id(),
         reads: vnodes.iter().map(|load| load.reads).sum(),
         writes: vnodes.iter().map(|load| load.writes).sum(),
         bytes,
@@ -88,14 +100,14 @@ pub(super) fn of_group(
 /// Returns the known size samples, and the group's size if they are complete. Starts a scan if some are outdated; a report
 /// never waits for it. The history of a scanned vnode does not count, because it would follow the ranges as other load.
 fn size_samples(
-    replica: &Arc<LocalReplica>,
+    sampler: &Arc<SizeSamples>,
     scope: &Scope,
     vnodes: &[VnodeLoad],
 ) -> (Vec<(Bytes, u64)>, Option<u64>) {
     let (sampled, others): (Vec<&VnodeLoad>, Vec<_>) = vnodes
         .iter()
         .partition(|load| load.bytes >= BYTES_MIN || load.group != 0);
-    let mut scans = replica.size_samples.lock();
+    let mut scans = sampler.lock();
     let mut known = std::mem::take(&mut scans.done);
     for load in &sampled {
         let vnode = Vnode(load.vnode as u16);
@@ -106,7 +118,7 @@ fn size_samples(
         };
         if !scan.as_ref().is_some_and(is_current) && !std::mem::replace(&mut scans.is_running, true)
         {
-            tokio::spawn(scan_sizes(replica.clone(), vnode, owned, load.bytes));
+            tokio::spawn(scan_sizes(sampler.clone(), vnode, owned, load.bytes));
         }
         scans.done.extend(scan.map(|scan| (vnode, scan)));
     }
@@ -119,13 +131,13 @@ fn size_samples(
     )
 }
 
-async fn scan_sizes(replica: Arc<LocalReplica>, vnode: Vnode, owned: VnodeRanges, bytes: u64) {
-    let _turn = replica.scans.sampling.lock().await;
-    let view = replica.group.view();
+async fn scan_sizes(sampler: Arc<SizeSamples>, vnode: Vnode, owned: VnodeRanges, bytes: u64) {
+    let _turn = sampler.budget.sampling.lock().await;
+    let view = sampler.replica.group.view();
     let (snapshot, storage, keys) = (view.engine().snapshot(), view.storage(), owned.clone());
     let scan = move || samples::sizes(snapshot.as_ref(), storage, &keys);
     let scanned = run_blocking(view.engine().as_ref(), scan).await;
-    let mut scans = replica.size_samples.lock();
+    let mut scans = sampler.lock();
     scans.is_running = false;
     // The next report repeats a failed scan.
     if let Ok(Ok(samples)) = scanned {

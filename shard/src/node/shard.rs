@@ -11,6 +11,7 @@ use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_planted as planted;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
+use caucus_state::paging::Pages;
 use caucus_state::{GroupState, NodeReadCache, ReplicaView};
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -18,26 +19,33 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::reporter::PlacementReporter;
 use super::requests;
-use crate::caller::{Caller, queue_is_full};
+use crate::caller::Caller;
 use crate::compaction::{self, Compaction};
 use crate::conversion::Conversion;
+use crate::failure::queue_is_full;
 use crate::lease::Lessor;
+use crate::live_attempts::LiveAttempts;
 use crate::metrics::Meters;
-use crate::moves::{Mover, PartOrder, receive};
+use crate::moves::{MoveReceiver, Mover};
 use crate::node::begin::{RETRY_AFTER, begin, bootstrap, members};
 use crate::node::handle::ReplicaHandle;
 use crate::node::lead;
 use crate::node::replicas::{find_member, follow_changes, removes_replica_early};
-use crate::read::{self, LocalReads, Reads, Scans};
+use crate::node::samples::SizeSamples;
+use crate::other_groups::OtherGroups;
+use crate::read::{self, LocalReads, Reads};
 use crate::replica::LocalReplica;
-use crate::txn::{OtherGroups, TxnCoordinator};
+use crate::replica::idempotency_clock::{IdempotencyClock, MonotonicClock};
+use crate::reporter::PlacementReporter;
+use crate::scans::Scans;
+use crate::sequencer::adaptive_timeout::AdaptiveTimeout;
+use crate::sequencer::contention::ContentionTable;
+use crate::sequencer::{LockQueue, Sequencer, Sessions};
+use crate::txn::TxnCoordinator;
 use crate::watch::{FollowJob, WatchServer};
-use crate::write::adaptive_timeout::AdaptiveTimeout;
-use crate::write::idempotency_clock::{IdempotencyClock, MonotonicClock};
+use crate::write::job::WriteJob;
 use crate::write::revisions::Revisions;
-use crate::write::sequencer::{LockQueue, Sequencer, Sessions};
 use crate::{Options, RevisionSource};
 
 /// The timeout for checking whether a replica is still a member of its group.
@@ -288,14 +296,34 @@ impl Shard {
             group,
             published,
             inflight: Arc::default(),
-            driven: Arc::default(),
             idempotency_clock: Mutex::new(time),
-            parts: PartOrder::default(),
-            contention: Default::default(),
-            size_samples: Default::default(),
-            scans: self.inner.scans.clone(),
             meters: self.inner.meters.clone(),
         })
+    }
+
+    fn new_sequencer(
+        &self,
+        replica: &Arc<LocalReplica>,
+        txns: &TxnCoordinator,
+        queue: mpsc::Receiver<WriteJob>,
+        contention: &Arc<ContentionTable>,
+    ) -> Sequencer {
+        let options = &self.inner.parts.options;
+        Sequencer {
+            replica: replica.clone(),
+            queue,
+            locks: LockQueue::new(
+                replica.clone(),
+                contention.clone(),
+                options.reservation_timeout,
+            ),
+            txns: txns.clone(),
+            revisions: self.inner.revisions.clone(),
+            sessions: self.inner.sessions.clone(),
+            options: options.clone(),
+            oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout),
+            last_revision: 0,
+        }
     }
 
     fn start_tasks(&self, group: Group, published: Arc<ReplicaView>) {
@@ -304,48 +332,49 @@ impl Shard {
         let (reads, read_queue) = mpsc::channel(options.queue_reads_max);
         let (follows, follow_queue) = mpsc::channel(options.queue_reads_max);
         let replica = self.new_replica(group, published);
+        let (scans, others) = (&self.inner.scans, &self.inner.parts.others);
+        let driven = Arc::new(LiveAttempts::default());
+        let contention = Arc::new(ContentionTable::default());
         let txns = TxnCoordinator::new(
             replica.clone(),
-            self.inner.parts.others.clone(),
+            others.clone(),
+            driven.clone(),
             writes.clone(),
             reads.clone(),
             self.inner.revisions.clone(),
             self.inner.parts.maps.clone(),
         );
         let lessor = Lessor::new(replica.clone(), txns.clone());
-        let sequencer = Sequencer {
-            replica: replica.clone(),
-            queue: write_queue,
-            locks: LockQueue::new(replica.clone(), options.reservation_timeout),
-            txns: txns.clone(),
-            revisions: self.inner.revisions.clone(),
-            sessions: self.inner.sessions.clone(),
-            options: options.clone(),
-            oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout),
-            last_revision: 0,
-        };
-        let reading = Reads {
-            pages: Arc::default(),
+        let sequencer = self.new_sequencer(&replica, &txns, write_queue, &contention);
+        let reading = Arc::new(Reads {
+            pages: Pages::default(),
             replica: replica.clone(),
             waiting: Arc::new(Semaphore::new(read::WAITING_MAX)),
-        };
+            scans: scans.clone(),
+            others: others.clone(),
+            driven,
+        });
         let watches = WatchServer {
             replica: replica.clone(),
-        };
-        let compaction = Compaction {
-            replica: replica.clone(),
+            scans: scans.clone(),
         };
         let removed = self.inner.parts.shutdown.child_token();
         self.spawn_until(&removed, sequencer.run());
         self.spawn_until(&removed, txns.clone().recover());
+        let compaction = Compaction {
+            replica: replica.clone(),
+        };
         self.spawn_until(&removed, compaction.run());
         self.spawn_until(&removed, watches.run(follow_queue));
         self.spawn_until(&removed, lessor.clone().run());
         self.spawn_until(&removed, reading.clone().run(read_queue));
-        let (local_reads, rounds) = LocalReads::new(&reading, &txns, options.queue_reads_max);
+        let (local_reads, rounds) = LocalReads::new(&reading, options.queue_reads_max);
         self.spawn_until(&removed, rounds);
         self.follow_changes(&replica, &txns, &removed);
         self.add(ReplicaHandle {
+            moves: Arc::new(MoveReceiver::new(replica.clone(), txns.clone())),
+            size_samples: Arc::new(SizeSamples::new(replica.clone(), scans.clone())),
+            contention,
             replica,
             txns,
             writes,
@@ -493,8 +522,7 @@ impl Shard {
                 self.spawn(read::read_index(replica, body, deadline, caller));
             }
             Some(RequestBody::Move(body)) => {
-                let (replica, txns) = (handle.replica.clone(), handle.txns.clone());
-                self.spawn(receive(replica, txns, body, deadline, caller));
+                self.spawn(handle.moves.clone().receive(body, deadline, caller));
             }
             _ => handle.read(request, deadline, caller),
         }

@@ -4,8 +4,8 @@ use caucus_api::{Failure, ReplyBody};
 use caucus_ring::VnodeRanges;
 use caucus_state::budget::Budget;
 
-use super::scans::Class;
 use super::{ReadJob, ReadRequest, Reads};
+use crate::scans::Class;
 
 /// A read of more vnodes than this runs on a blocking thread.
 const VNODES_INLINE_MAX: usize = 4;
@@ -55,7 +55,7 @@ impl Reads {
     /// Waits until a read may run on a blocking thread. Returns `None` after failing a read that was rejected or
     /// cancelled.
     pub(super) async fn admit(&self, mut job: ReadJob) -> Option<ReadJob> {
-        let scans = &self.replica.scans;
+        let scans = &self.scans;
         scans.note_revision(self.replica.published.highest());
         let gone = job.caller.gone.clone().unwrap_or_default();
         let admitted = tokio::select! {

@@ -8,7 +8,8 @@ use caucus_state::txn::{self, ExecError, View};
 use caucus_state::versions::ReadAt;
 
 use super::metered::MeteredReader;
-use super::{Reads, engine_failure, scan_failure, unconfirmed};
+use super::{Reads, scan_failure, unconfirmed};
+use crate::failure::engine_failure;
 
 impl Reads {
     /// Returns the response and the highest revision in it, or `None` if the transaction exceeds an inline `budget`.

@@ -12,8 +12,8 @@ use caucus_state::list;
 use caucus_state::range_scan::{FirstKeys, KeyRange};
 use caucus_state::versions::{self, ReadAt};
 
-use super::scans::Class;
 use super::{ReadJob, Reads, scan_failure};
+use crate::scans::Class;
 
 impl Reads {
     /// Returns the response and the highest revision in it, or `None` if the listing is long and must wait for the scan
@@ -29,7 +29,7 @@ impl Reads {
             Ok(requested_vnodes) => requested_vnodes,
             Err(failure) => return Some(Err(failure)),
         };
-        let (scans, is_long) = (&self.replica.scans, job.class == Class::Listing);
+        let (scans, is_long) = (&self.scans, job.class == Class::Listing);
         // These fields are the same for all pages of one listing.
         let paged = (
             self.replica.group.id(),

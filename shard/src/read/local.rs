@@ -20,11 +20,11 @@ use caucus_raft::Backing;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
-use super::{ReadJob, ReadRequest, Reads, failure, gather};
+use super::{ReadJob, ReadRequest, Reads, gather};
 use crate::caller::Caller;
+use crate::failure::confirm_failure;
 use crate::replica::LocalReplica;
-use crate::txn::TxnCoordinator;
-use crate::write::inflight::{InFlightWait, Settled};
+use crate::replica::inflight::{InFlightWait, Settled};
 
 /// The timeout for the leader's response.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,8 +39,7 @@ const KEY_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct LocalReads {
     /// The reads that wait for the next round.
     pub(crate) queue: mpsc::Sender<ReadJob>,
-    reads: Reads,
-    txns: TxnCoordinator,
+    reads: Arc<Reads>,
     /// Admits one task that resolves a revision for sequential reads.
     resolving: Arc<Semaphore>,
 }
@@ -48,18 +47,16 @@ pub(crate) struct LocalReads {
 impl LocalReads {
     /// Returns the entry point, and the task that runs the rounds.
     pub(crate) fn new(
-        reads: &Reads,
-        txns: &TxnCoordinator,
+        reads: &Arc<Reads>,
         capacity: usize,
     ) -> (LocalReads, impl Future<Output = ()> + Send + use<>) {
         let (queue, jobs) = mpsc::channel(capacity);
         let local_reads = LocalReads {
             queue,
             reads: reads.clone(),
-            txns: txns.clone(),
             resolving: Arc::new(Semaphore::new(1)),
         };
-        (local_reads, reads.clone().run_rounds(jobs, txns.clone()))
+        (local_reads, reads.clone().run_rounds(jobs))
     }
 
     /// Whether this replica has applied everything up to a granted revision. If not, it resolves the revision in the
@@ -69,12 +66,10 @@ impl LocalReads {
             return true;
         }
         if let Ok(permit) = self.resolving.clone().try_acquire_owned() {
-            let (reads, txns) = (self.reads.clone(), self.txns.clone());
+            let reads = self.reads.clone();
             tokio::spawn(async move {
                 // After a failure, the next read tries again.
-                _ = reads
-                    .reach(revision, &txns, Instant::now() + LEADER_TIMEOUT)
-                    .await;
+                _ = reads.reach(revision, Instant::now() + LEADER_TIMEOUT).await;
                 drop(permit);
             });
         }
@@ -83,13 +78,13 @@ impl LocalReads {
 }
 
 impl Reads {
-    async fn run_rounds(self, mut queue: mpsc::Receiver<ReadJob>, txns: TxnCoordinator) {
+    async fn run_rounds(self: Arc<Self>, mut queue: mpsc::Receiver<ReadJob>) {
         let (mut jobs, mut rejects_until) = (Vec::new(), Instant::now());
         while gather(&mut queue, &mut jobs).await {
             let mut is_current = false;
             if Instant::now() >= rejects_until {
                 let request = self.read_index_request(&jobs);
-                is_current = self.catch_up(request, &txns).await.is_ok();
+                is_current = self.catch_up(request).await.is_ok();
                 if !is_current {
                     rejects_until = Instant::now() + BACKOFF;
                 }
@@ -140,9 +135,11 @@ impl Reads {
         request
     }
 
-    async fn catch_up(&self, request: ReadIndex, txns: &TxnCoordinator) -> Result<(), Failure> {
+    async fn catch_up(&self, request: ReadIndex) -> Result<(), Failure> {
         let (group, body) = (self.replica.group.id(), RequestBody::ReadIndex(request));
-        let reply = txns.call_leader(group, body, Instant::now() + LEADER_TIMEOUT);
+        let reply = self
+            .others
+            .call_leader(group, body, Instant::now() + LEADER_TIMEOUT);
         let position = reply.await?.position;
         let index = position.ok_or(Failure::NotLeader { leader: None })?.index;
         match planted::is(planted::FOLLOWER_READS_BEHIND) {
@@ -155,7 +152,7 @@ impl Reads {
     }
 
     /// Serves a read from the state that this replica has applied.
-    pub(crate) fn serve_local_state(&self, job: ReadJob) {
+    pub(crate) fn serve_local_state(self: &Arc<Self>, job: ReadJob) {
         // A snapshot may be replacing the storage. Each read checks it again afterwards.
         let storage = self.replica.published.storage();
         if self.replica.group.view().storage() != storage {
@@ -209,7 +206,7 @@ async fn confirm(replica: &LocalReplica, request: &ReadIndex) -> Result<(), Fail
         replica: request.backing_replica,
     };
     if backing.replica == 0 || replica.group.confirm_by(backing).is_none() {
-        replica.group.confirm().await.map_err(failure)?;
+        replica.group.confirm().await.map_err(confirm_failure)?;
     }
     match wait.over().await {
         Settled::Yes => Ok(()),

@@ -11,7 +11,6 @@ mod evaluation;
 mod listing;
 mod local;
 mod metered;
-mod scans;
 mod unconfirmed;
 
 use std::sync::Arc;
@@ -33,12 +32,14 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 pub(crate) use self::local::{LocalReads, read_index};
-pub(crate) use self::scans::Scans;
-use self::scans::{Class, Permit};
-use crate::caller::{Caller, blocked_by_transaction};
+use crate::caller::Caller;
+use crate::failure::{blocked_by_transaction, confirm_failure, engine_failure};
+use crate::live_attempts::LiveAttempts;
+use crate::other_groups::OtherGroups;
 use crate::replica::LocalReplica;
+use crate::replica::inflight::{InFlightWait, Settled};
+use crate::scans::{Class, Permit, Scans};
 use crate::watch;
-use crate::write::inflight::{InFlightWait, Settled};
 
 /// The maximum number of reads that share a confirmation.
 const ROUND_READS_MAX: usize = 4096;
@@ -102,16 +103,20 @@ impl ReadRequest {
 }
 
 /// The read task of one group.
-#[derive(Clone)]
 pub(crate) struct Reads {
     pub(crate) replica: Arc<LocalReplica>,
     pub(crate) waiting: Arc<Semaphore>,
-    pub(crate) pages: Arc<Pages<Scope>>,
+    pub(crate) pages: Pages<Scope>,
+    /// Shared by all groups of the node.
+    pub(crate) scans: Arc<Scans>,
+    /// Reaches this group's leader from a follower.
+    pub(crate) others: Arc<dyn OtherGroups>,
+    pub(crate) driven: Arc<LiveAttempts>,
 }
 
 impl Reads {
     /// Runs until the queue is closed.
-    pub(crate) async fn run(self, mut queue: mpsc::Receiver<ReadJob>) {
+    pub(crate) async fn run(self: Arc<Self>, mut queue: mpsc::Receiver<ReadJob>) {
         let mut jobs = Vec::new();
         while gather(&mut queue, &mut jobs).await {
             self.replica.meters.read_round.record(jobs.len() as f64);
@@ -133,7 +138,7 @@ impl Reads {
                     }
                 }
                 Err(error) => {
-                    let failure = failure(error);
+                    let failure = confirm_failure(error);
                     for job in jobs.drain(..) {
                         self.fail(job, failure.clone());
                     }
@@ -198,7 +203,12 @@ impl Reads {
         }
     }
 
-    fn serve_when_settled(&self, job: ReadJob, wait: InFlightWait, storage: keys::StorageId) {
+    fn serve_when_settled(
+        self: &Arc<Self>,
+        job: ReadJob,
+        wait: InFlightWait,
+        storage: keys::StorageId,
+    ) {
         let mut job = job;
         if wait.is_settled() && job.class == Class::Inline {
             match self.serve(job, storage) {
@@ -226,7 +236,7 @@ impl Reads {
         });
     }
 
-    async fn serve_when_unlocked(&self, mut job: ReadJob, storage: keys::StorageId) {
+    async fn serve_when_unlocked(self: &Arc<Self>, mut job: ReadJob, storage: keys::StorageId) {
         loop {
             let served = if job.class == Class::Inline {
                 self.serve(job, storage)
@@ -455,7 +465,7 @@ impl Reads {
 
     fn txn_status(&self, check: &CheckTxn) -> ReplyBody {
         // Check before looking up the record: a driver that finishes in between has left its record by then.
-        let is_driven = self.replica.driven.has(check.attempt);
+        let is_driven = self.driven.has(check.attempt);
         let attempt = self.replica.published.prepared().get(check.attempt);
         ReplyBody::TxnStatus(match attempt {
             Some(attempt) => TxnStatus {
@@ -502,34 +512,11 @@ enum Stopped {
     Long(ReadJob),
 }
 
-pub(crate) fn failure(error: ConfirmError) -> Failure {
-    match error {
-        ConfirmError::NotLeader { leader } => Failure::NotLeader { leader },
-        ConfirmError::NoQuorum => Failure::Unavailable {
-            reason: "the group has no quorum".to_owned(),
-            unknown: false,
-        },
-        ConfirmError::Stopped(reason) => Failure::Unavailable {
-            reason,
-            unknown: false,
-        },
-    }
-}
-
 /// Converts an interrupted scan into a failure. Returns `None` if the scan is long and must wait for the scan budget.
 fn scan_failure(interrupted: Interrupted) -> Option<Failure> {
     match interrupted {
         Interrupted::TooLong => None,
         Interrupted::Deadline => Some(Failure::Deadline { unknown: false }),
         Interrupted::Engine(error) => Some(engine_failure(error)),
-    }
-}
-
-/// Converts an engine error into a failure. A replica with corrupt state stops, so the request is redirected to the
-/// other replicas.
-pub(crate) fn engine_failure(error: caucus_engine::Error) -> Failure {
-    match error.is_corruption() {
-        true => Failure::NotLeader { leader: None },
-        false => Failure::Internal(error.to_string()),
     }
 }

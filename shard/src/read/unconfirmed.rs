@@ -16,6 +16,7 @@
 //! **No-op checks.** The leaders of a transaction's groups predict what it would do from their local state. The
 //! prediction is not guaranteed, so the caller must confirm it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::shard::{Evaluate, Part, Resolve, Txn, TxnDone, Unit};
@@ -25,10 +26,10 @@ use caucus_state::txn::{self, ExecError, View};
 use caucus_state::versions::ReadAt;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::scans::Class;
-use super::{ReadJob, ReadRequest, Reads, engine_failure};
+use super::{ReadJob, ReadRequest, Reads};
 use crate::caller::Caller;
-use crate::txn::TxnCoordinator;
+use crate::failure::engine_failure;
+use crate::scans::Class;
 use crate::watch;
 use crate::write::no_op::NO_OP_CHECK_BYTES_MAX;
 
@@ -37,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Reads {
     /// Serves a no-op check, or a read at a revision once this replica has reached that revision.
-    pub(crate) fn unconfirmed(&self, mut job: ReadJob, txns: TxnCoordinator) {
+    pub(crate) fn unconfirmed(self: &Arc<Self>, mut job: ReadJob) {
         let is_known = job.what.at().is_none_or(|at| self.has_all_to(at));
         if is_known && job.class == Class::Inline {
             let Some(long) = self.answer_unconfirmed(job) else {
@@ -52,7 +53,7 @@ impl Reads {
         tokio::spawn(async move {
             let _place = place;
             if let Some(at) = job.what.at()
-                && let Err(failure) = this.reach(at, &txns, job.deadline).await
+                && let Err(failure) = this.reach(at, job.deadline).await
             {
                 return this.fail(job, failure);
             }
@@ -72,16 +73,10 @@ impl Reads {
 
     /// Replies with this replica's resolved revision once it has reached the requested one, or immediately if none is
     /// requested.
-    pub(crate) fn resolve(
-        &self,
-        resolve: Resolve,
-        deadline: Instant,
-        txns: TxnCoordinator,
-        caller: Caller,
-    ) {
+    pub(crate) fn resolve(self: &Arc<Self>, resolve: Resolve, deadline: Instant, caller: Caller) {
         let this = self.clone();
         tokio::spawn(async move {
-            let reached = this.reach(resolve.revision, &txns, deadline).await;
+            let reached = this.reach(resolve.revision, deadline).await;
             // Load the revision first, so that the log position in the reply covers it.
             let revision = this.replica.published.feed().position();
             let position = Some(this.replica.published.position());
@@ -98,12 +93,7 @@ impl Reads {
     }
 
     /// Waits until this replica has applied everything up to a revision, which must already be granted.
-    pub(crate) async fn reach(
-        &self,
-        revision: u64,
-        txns: &TxnCoordinator,
-        deadline: Instant,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn reach(&self, revision: u64, deadline: Instant) -> Result<(), Failure> {
         if self.has_all_to(revision) {
             return Ok(());
         }
@@ -113,7 +103,8 @@ impl Reads {
             return timeout_at(deadline, marking).await.unwrap_or(late);
         }
         let body = RequestBody::Resolve(Resolve { revision });
-        let shown = txns
+        let shown = self
+            .others
             .call_leader(self.replica.group.id(), body, deadline)
             .await?;
         let Some(shown) = shown.position else {

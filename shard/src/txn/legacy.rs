@@ -24,7 +24,7 @@ use super::attempt::{
     AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, YesVote, definite, reserve,
     split_prepare, step, unknown,
 };
-use super::live::AttemptGuard;
+use crate::live_attempts::AttemptGuard;
 use crate::write::job::WriteJob;
 
 impl TxnCoordinator {

@@ -18,7 +18,6 @@ mod attempt_ids;
 mod evaluate;
 mod forget;
 mod legacy;
-mod live;
 mod no_op_check;
 mod read_only;
 mod recovery;
@@ -34,7 +33,6 @@ use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::WriteKeys;
 use caucus_state::{PreparedTxns, txn};
-use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
@@ -42,9 +40,10 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::attempt::CONFLICT_PAUSE;
 use self::attempt_ids::AttemptIds;
 use self::forget::Forgetting;
-use self::live::AttemptGuard;
-pub(crate) use self::live::LiveAttempts;
-use crate::caller::{Caller, blocked_by_transaction, queue_is_full, too_many_blocked};
+use crate::caller::Caller;
+use crate::failure::{blocked_by_transaction, queue_is_full, too_many_blocked};
+use crate::live_attempts::{AttemptGuard, LiveAttempts};
+use crate::other_groups::OtherGroups;
 use crate::read::{ReadJob, ReadRequest};
 use crate::replica::LocalReplica;
 use crate::write::job::{MarkedGrant, Step, WriteJob};
@@ -55,25 +54,6 @@ const WAITING_MAX: usize = 4096;
 /// The maximum number of cross-group transactions that a leader drives at a time.
 const DRIVING_MAX: usize = 4096;
 
-/// A client for the leaders of other groups.
-pub trait OtherGroups: Send + Sync + 'static {
-    /// Sends a request to a group's leader, retrying until it gets a response or the deadline passes. The request must
-    /// be idempotent.
-    fn call_leader(
-        &self,
-        group: u32,
-        body: RequestBody,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Reply, Failure>>;
-
-    /// Whether a group was emptied and permanently removed. Also `false` if this node does not know of the removal yet.
-    fn is_gone(&self, group: u32) -> bool;
-
-    /// Executes a transaction as a client would, across all groups that own its keys.
-    fn transact(&self, txn: Txn, deadline: Instant)
-    -> BoxFuture<'static, Result<TxnDone, Failure>>;
-}
-
 /// Drives the transactions of one group. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct TxnCoordinator {
@@ -83,6 +63,7 @@ pub(crate) struct TxnCoordinator {
 struct Inner {
     replica: Arc<LocalReplica>,
     others: Arc<dyn OtherGroups>,
+    driven: Arc<LiveAttempts>,
     writes: mpsc::Sender<WriteJob>,
     reads: mpsc::Sender<ReadJob>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
@@ -96,6 +77,7 @@ impl TxnCoordinator {
     pub(crate) fn new(
         replica: Arc<LocalReplica>,
         others: Arc<dyn OtherGroups>,
+        driven: Arc<LiveAttempts>,
         writes: mpsc::Sender<WriteJob>,
         reads: mpsc::Sender<ReadJob>,
         revisions: Revisions,
@@ -105,6 +87,7 @@ impl TxnCoordinator {
             parts: Arc::new(Inner {
                 replica,
                 others,
+                driven,
                 writes,
                 reads,
                 maps,
@@ -160,7 +143,7 @@ impl TxnCoordinator {
     }
 
     fn take(&self, attempt: u64) -> Option<AttemptGuard> {
-        self.parts.replica.driven.take(attempt)
+        self.parts.driven.take(attempt)
     }
 
     /// Proposes a step in this group's log.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::TxnCoordinator;
 use super::attempt::step;
-use super::live::AttemptGuard;
+use crate::live_attempts::AttemptGuard;
 
 /// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -25,8 +25,8 @@ use super::attempt::{
     split_prepare, step, unknown,
 };
 use super::evaluate::refused;
-use super::live::AttemptGuard;
 use super::{TxnCoordinator, replay};
+use crate::live_attempts::AttemptGuard;
 use crate::write::job::{KEY_ORDERED, MarkedGrant, Step, WriteJob};
 use crate::write::no_op::fails_here;
 
@@ -177,7 +177,7 @@ impl TxnCoordinator {
             "a decision requires a yes vote from every participant (protocols.md §6)"
         );
         assert!(
-            self.parts.replica.driven.has(prepare.attempt),
+            self.parts.driven.has(prepare.attempt),
             "a driver must own its attempt until the decision (protocols.md §6)"
         );
         planted::at(planted::TXN_ALL_PREPARED);

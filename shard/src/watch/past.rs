@@ -7,7 +7,7 @@ use caucus_ring::Vnode;
 use caucus_state::changes::{HistoryQuery, removed_through};
 
 use super::session::ANSWER_BYTES_MAX;
-use crate::read::engine_failure;
+use crate::failure::engine_failure;
 use crate::replica::LocalReplica;
 
 /// The maximum number of index changes examined per read.

@@ -17,6 +17,7 @@ use super::resolve::resolve_up_to;
 use super::session::{PendingPoll, Unserved, WatcherSession, interests, wants};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
+use crate::scans::Scans;
 
 /// The maximum number of router sessions per group.
 const SESSIONS_MAX: usize = 1024;
@@ -36,6 +37,7 @@ pub(crate) struct FollowJob {
 
 pub(crate) struct WatchServer {
     pub(crate) replica: Arc<LocalReplica>,
+    pub(crate) scans: Arc<Scans>,
 }
 
 /// The result of a background task.
@@ -182,11 +184,11 @@ impl WatchServer {
         };
         let after = session.at;
         let interests = session.interests.clone();
-        let replica = self.replica.clone();
+        let (replica, scans) = (self.replica.clone(), self.scans.clone());
         self.replica.meters.watch_past.increment(1);
         state.work.spawn(async move {
             // Not paced: a router has one such read at a time, and all of its watches wait for it.
-            let permit = replica.scans.admit_short().await;
+            let permit = scans.admit_short().await;
             let engine = replica.group.view().engine().clone();
             let read = run_blocking(engine.as_ref(), move || {
                 let _permit = permit;

@@ -13,9 +13,10 @@ use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::batch_order::{ClaimedKeys, arrange};
+use super::contention::ContentionTable;
 use super::reservations::{KeyReservations, LockObstacle};
 use super::waiters::Waiters;
-use crate::caller::{blocked_by_transaction, too_many_blocked};
+use crate::failure::{blocked_by_transaction, too_many_blocked};
 use crate::replica::LocalReplica;
 use crate::txn::CONFLICT_PAUSE;
 use crate::write::job::{KEY_ORDERED, QueuePlace, Step, WriteJob};
@@ -26,6 +27,7 @@ const WAITING_MAX: usize = 4096;
 /// The waiting writes of one group.
 pub(crate) struct LockQueue {
     replica: Arc<LocalReplica>,
+    contention: Arc<ContentionTable>,
     waiting: Waiters,
     /// Each scan of the queue rebuilds the reservations in arrival order.
     reservations: KeyReservations,
@@ -53,10 +55,15 @@ enum LockDecision {
 }
 
 impl LockQueue {
-    pub(crate) fn new(replica: Arc<LocalReplica>, reservation_timeout: Duration) -> LockQueue {
+    pub(crate) fn new(
+        replica: Arc<LocalReplica>,
+        contention: Arc<ContentionTable>,
+        reservation_timeout: Duration,
+    ) -> LockQueue {
         LockQueue {
             lock_changes: replica.published.prepared().watch(),
             replica,
+            contention,
             waiting: Waiters::default(),
             reservations: KeyReservations::new(reservation_timeout),
             next_place: 0,
@@ -293,14 +300,13 @@ impl LockQueue {
     /// Records the end of a write's wait, if it has waited.
     fn record_wait(&self, job: &WriteJob) {
         if let Some(place) = job.queue_place {
-            self.replica.contention.record(job, place.since.elapsed());
+            self.contention.record(job, place.since.elapsed());
         }
     }
 
     fn abort(&self, job: WriteJob) {
         let wait = job.queue_place.map(|place| place.since.elapsed());
-        self.replica
-            .contention
+        self.contention
             .record(&job, wait.unwrap_or_default() + CONFLICT_PAUSE);
         self.replica.meters.refused.increment(1);
         job.caller.fail(Failure::Conflict);

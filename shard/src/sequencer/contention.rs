@@ -11,7 +11,7 @@ use caucus_api::shard::Write;
 use caucus_ring::VnodeRanges;
 use prost::Message;
 
-use super::job::{Step, WriteJob};
+use crate::write::job::{Step, WriteJob};
 
 /// The maximum number of vnode sets per group and report.
 const SETS_MAX: usize = 256;

@@ -1,21 +1,21 @@
-//! The state that all tasks of a replica share.
+//! The state that all tasks of a replica share. Each task keeps all other state itself.
+
+pub(crate) mod idempotency_clock;
+pub(crate) mod inflight;
+mod recent_reads;
 
 use std::sync::{Arc, Mutex};
 
 use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
-use caucus_raft::{Group, ProposeError, Reply};
+use caucus_raft::{Group, Reply};
 use caucus_state::ReplicaView;
 use prost::Message;
 
+use self::idempotency_clock::IdempotencyClock;
+use self::inflight::InFlight;
+use crate::failure::propose_failure;
 use crate::metrics::Meters;
-use crate::moves::PartOrder;
-use crate::node::samples::SizeSamples;
-use crate::read::Scans;
-use crate::txn::LiveAttempts;
-use crate::write::contention::ContentionTable;
-use crate::write::idempotency_clock::IdempotencyClock;
-use crate::write::inflight::InFlight;
 
 /// The replica of one group on this node.
 pub(crate) struct LocalReplica {
@@ -24,15 +24,7 @@ pub(crate) struct LocalReplica {
     pub(crate) published: Arc<ReplicaView>,
     /// The writes for which the leader has requested revisions.
     pub(crate) inflight: Arc<InFlight>,
-    /// The cross-group transaction attempts that the leader is driving.
-    pub(crate) driven: Arc<LiveAttempts>,
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
-    /// Orders the parts that another group sends during a vnode move.
-    pub(crate) parts: PartOrder,
-    pub(crate) contention: ContentionTable,
-    pub(crate) size_samples: SizeSamples,
-    /// Shared by all groups of the node.
-    pub(crate) scans: Arc<Scans>,
     /// Shared by all groups of the node.
     pub(crate) meters: Arc<Meters>,
 }
@@ -53,8 +45,8 @@ impl LocalReplica {
             command: Some(command),
         };
         let proposed = self.group.propose(term, command.encode_to_vec().into());
-        let answer = proposed.await.map_err(unproposed)?;
-        Ok(async move { answer.await.map_err(unproposed) })
+        let answer = proposed.await.map_err(propose_failure)?;
+        Ok(async move { answer.await.map_err(propose_failure) })
     }
 
     /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
@@ -75,16 +67,5 @@ impl LocalReplica {
         }
         let (_, forget_before) = self.idempotency_time(leadership.term);
         names_max > 0 && names.oldest < forget_before
-    }
-}
-
-fn unproposed(error: ProposeError) -> Failure {
-    match error {
-        ProposeError::NotLeader { leader } => Failure::NotLeader { leader },
-        ProposeError::Unknown => Failure::NotLeader { leader: None },
-        ProposeError::Stopped(reason) => Failure::Unavailable {
-            reason,
-            unknown: true,
-        },
     }
 }

@@ -10,7 +10,7 @@ pub(crate) struct LiveAttempts(Mutex<HashSet<u64>>);
 /// A guard that owns an attempt. While it exists, no other task drives the attempt or presumes it aborted.
 pub(crate) struct AttemptGuard {
     all: Arc<LiveAttempts>,
-    pub(super) attempt: u64,
+    pub(crate) attempt: u64,
 }
 
 impl LiveAttempts {
@@ -19,7 +19,7 @@ impl LiveAttempts {
     }
 
     /// Claims an attempt. Returns `None` if another task is driving it.
-    pub(super) fn take(self: &Arc<Self>, attempt: u64) -> Option<AttemptGuard> {
+    pub(crate) fn take(self: &Arc<Self>, attempt: u64) -> Option<AttemptGuard> {
         self.lock().insert(attempt).then(|| AttemptGuard {
             all: self.clone(),
             attempt,

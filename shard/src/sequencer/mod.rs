@@ -17,7 +17,9 @@
 //! and its sender retries with the same id. A write whose deadline passes fails immediately if it is in a batch, and
 //! when it is dequeued otherwise.
 
+pub(crate) mod adaptive_timeout;
 mod batch_order;
+pub(crate) mod contention;
 mod early_grant;
 mod lock_queue;
 mod planted;
@@ -42,13 +44,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::DropGuard;
 
+use self::adaptive_timeout::AdaptiveTimeout;
 pub(crate) use self::lock_queue::LockQueue;
 use self::replies::{answered, finish};
 use crate::Options;
 use crate::replica::LocalReplica;
+use crate::replica::inflight::InFlightTicket;
 use crate::txn::TxnCoordinator;
-use crate::write::adaptive_timeout::AdaptiveTimeout;
-use crate::write::inflight::InFlightTicket;
 use crate::write::job::{Step, WriteJob};
 use crate::write::revisions::Revisions;
 

@@ -8,8 +8,8 @@ use caucus_state::{AppliedBatch, WriteRejection, WriteVerdict};
 use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Meters;
+use crate::replica::inflight::InFlightTicket;
 use crate::txn::TxnCoordinator;
-use crate::write::inflight::InFlightTicket;
 use crate::write::job::{Step, WriteJob};
 
 /// Waits for the result of an entry. A write whose deadline passes first fails with an unknown outcome and leaves

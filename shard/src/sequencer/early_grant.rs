@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::{Sequencer, touched};
 use crate::replica::LocalReplica;
-use crate::write::inflight::InFlightTicket;
+use crate::replica::inflight::InFlightTicket;
 use crate::write::job::{Step, WriteJob};
 use crate::write::revisions::RevisionSource;
 
