@@ -16,12 +16,13 @@ use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use crate::attempt::{RequestError, RouteTarget, Sent};
+use crate::failure_streak::TrackedKind;
 use crate::get::read;
-use crate::progress::TrackedKind;
 use crate::retry::{AttemptError, Retry};
 use crate::route::RoutingTable;
-use crate::router::{Op, OpAnswer, SequenceTicket, written};
-use crate::{Error, Router};
+use crate::router::SequenceTicket;
+use crate::write::{Written, written};
+use crate::{Error, Read, Router};
 
 /// An operation ready to be sent.
 struct Prepared {
@@ -38,14 +39,38 @@ enum First {
     Failed(Option<Sent>, AttemptError),
 }
 
+/// One operation of a batch. The router assigns the request id of a write.
+#[derive(Debug, Clone, PartialEq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "values are short-lived, and nearly all are writes"
+)]
+pub enum Op {
+    /// Writes a key.
+    Write(Write),
+    /// Reads a key.
+    Get {
+        /// The key.
+        key: Bytes,
+    },
+}
+
+/// The result of one operation of a batch.
+#[derive(Debug, Clone, PartialEq)]
+pub enum OpAnswer {
+    /// The result of [`Op::Write`].
+    Written(Written),
+    /// The result of [`Op::Get`].
+    Read(Read),
+}
+
 impl Router {
     /// Runs all operations and returns their results in request order.
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
         let count = ops.len();
         let ticket = self.begin(count as u64);
         let ops = prepare(ops, &ticket, self.rules_version());
-        self.shared.metrics.open.increment(count as f64);
-        let _open = OpenBatchGuard(self, count);
+        let _open = self.count_as_open(count);
         let turns = ops.iter().map(|op| op.turn + 1).max().unwrap_or(0);
         let mut answers: Vec<Option<Result<OpAnswer, Error>>> = Vec::new();
         answers.resize_with(count, || None);
@@ -96,12 +121,7 @@ impl Router {
             let failed = Some((sent, error));
             let target = RouteTarget::Key(&op.key);
             let done = self.run_target(target, &op.body, 0, retry, deadline, failed);
-            let reply = done.await.map_err(|stop| match stop {
-                RequestError::Failed(error) => error,
-                RequestError::Stale { .. } => {
-                    unreachable!("only a request bound to a fixed map can be stale")
-                }
-            });
+            let reply = done.await.map_err(RequestError::of_key);
             let answer = match (&reply, &op.body) {
                 (Err(error), RequestBody::Write(encoded)) if error.is_stale_id() => {
                     self.write_with_new_id(encoded, deadline).await
@@ -233,13 +253,4 @@ fn answer_of(op: &Prepared, reply: Result<shard::Reply, Error>) -> Result<OpAnsw
     } else {
         OpAnswer::Read(read(reply)?)
     })
-}
-
-/// Subtracts a batch from the gauge of open requests on drop.
-struct OpenBatchGuard<'a>(&'a Router, usize);
-
-impl Drop for OpenBatchGuard<'_> {
-    fn drop(&mut self) {
-        self.0.shared.metrics.open.decrement(self.1 as f64);
-    }
 }

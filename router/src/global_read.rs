@@ -19,7 +19,7 @@ use caucus_ring::Revision;
 use futures::future::join;
 use tokio::time::Instant;
 
-use crate::granted::OracleRevision;
+use crate::state::OracleRevision;
 use crate::{Error, Read, Router};
 
 impl Router {

@@ -3,8 +3,7 @@
 //! A response serves only the callers that arrived before its request was sent; later callers wait for the next
 //! request. A router therefore has at most one such request in flight, however many reads it serves.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use caucus_api::placement::{GrantRequest, LastGranted, LastGrantedRevision};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
@@ -14,40 +13,13 @@ use futures::future::try_join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::timeline::Timeline;
+use crate::state::{OracleRevision, OracleWaiters};
 use crate::{Error, Outcome, Reason, Router};
 
 /// The maximum number of revisions in one grant.
 const BLOCK_MAX: u64 = 1 << 20;
 /// The maximum number of concurrent block requests.
 const BLOCKS: usize = 64;
-
-type RevisionWaiter = oneshot::Sender<Result<OracleRevision, Error>>;
-
-/// A granted revision, with the term of the oracle that reported it. The term is 0 if the source was another one.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct OracleRevision {
-    pub(crate) revision: Revision,
-    pub(crate) term: u64,
-}
-
-/// The waiting callers, and the applied index of the oracle's replica in its last response.
-#[derive(Default)]
-pub(crate) struct OracleBatcher {
-    waiting: Mutex<OracleWaiters>,
-    applied: AtomicU64,
-    /// Whether the oracle's last response had a revision that this router had not seen.
-    pub(crate) was_news: AtomicBool,
-    /// Samples of the last granted revision over time.
-    pub(crate) timeline: Timeline,
-}
-
-#[derive(Default)]
-struct OracleWaiters {
-    /// Whether a task has a request in flight. That task serves the queued callers next.
-    in_flight: bool,
-    waiting: Vec<RevisionWaiter>,
-}
 
 /// The last known state of the placement group. All fields are 0 until this node has contacted the group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,6 +36,17 @@ impl Router {
     /// Returns the last revision granted in the cluster, confirmed by the oracle after this call began.
     pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
         Ok(self.granted_in_term(deadline).await?.revision)
+    }
+
+    /// Fails if the revision was never granted. A revision already seen in a reply needs no oracle request.
+    pub async fn check_granted(&self, at: Revision, deadline: Instant) -> Result<(), Error> {
+        if at <= self.highest() || at <= self.granted(deadline).await? {
+            return Ok(());
+        }
+        Err(Error {
+            reason: Reason::FutureRevision,
+            outcome: Outcome::Read,
+        })
     }
 
     /// Like [`granted`](Self::granted), with the oracle's term.

@@ -42,7 +42,7 @@ impl Router {
             // The revisions that other clients of this router have seen do not matter.
             request.at_least = at_least.0;
         }
-        let _open = self.count_as_open();
+        let _open = self.count_as_open(1);
         let pending = handle.submit(request).ok()?;
         let Ok(Ok(mut reply)) = timeout_at(deadline, pending).await else {
             route.read_from_leader_until(self.age_ms(now) + LEADER_ONLY_MS);

@@ -7,7 +7,7 @@
 //!
 //! Every group with a local replica takes part in each round, whichever keys are read. Clients therefore see only
 //! revisions at which this node can later serve any read on its own. These revisions never decrease, either between
-//! directories or when the quorum is lost. A read at one revision is a consistent snapshot (see `reads::unconfirmed` in
+//! directories or when the quorum is lost. A read at one revision is a consistent snapshot (see `read::unconfirmed` in
 //! `caucus_shard`). Because the round begins after the read arrives, the read includes all previously acknowledged
 //! writes while the cluster is healthy.
 //!
@@ -16,74 +16,30 @@
 //! again includes every local replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_api::shard::{Reply, Request, Resolve, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_ring::{GroupId, NodeId, Revision, VnodeRanges};
 use futures::future::{join_all, try_join_all};
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::attempt::RequestError;
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::RoutingTable;
+use crate::state::{BEHIND_MAX, RoundResult};
 use crate::{Error, Outcome, Router};
 
 /// The maximum time that a read waits for a round.
 const ROUND_WAIT: Duration = Duration::from_millis(250);
 /// The maximum duration of a round.
 const ROUND_MAX: Duration = Duration::from_secs(1);
-/// The number of consecutive rounds that a group may lag before it stops holding back the others.
-const BEHIND_MAX: u32 = 4;
-/// The timeout for a group that has lagged for more rounds than that.
+/// The timeout for a group that has lagged for more than `BEHIND_MAX` rounds.
 const BEHIND_WAIT: Duration = Duration::from_millis(50);
 /// The timeout for a remote replica before the next one is tried.
 const ATTEMPT_MAX: Duration = Duration::from_millis(250);
-
-/// The state and results of this node's rounds.
-#[derive(Default)]
-pub(crate) struct Near {
-    found: watch::Sender<RoundResult>,
-    rounds: Mutex<Rounds>,
-    /// The highest revision returned without a round.
-    lowest: AtomicU64,
-    /// Whether a read fell back to a quorum, and so may have exposed a revision that the replicas have not reached.
-    used_quorum_read: AtomicBool,
-}
-
-#[derive(Default)]
-struct Rounds {
-    /// The number of started rounds.
-    begun: u64,
-    runs: bool,
-    /// Whether a caller is waiting for a round that has not started yet.
-    wanted: bool,
-}
-
-/// The result of the last round.
-#[derive(Debug, Clone, Default)]
-struct RoundResult {
-    /// The number of completed rounds.
-    ended: u64,
-    /// The common revision, or 0 if there is none yet.
-    common: u64,
-    /// The lagging groups, each with the number of rounds that it has lagged and the common revision before that.
-    behind: Arc<BTreeMap<GroupId, (u32, u64)>>,
-    /// Whether the oracle responded.
-    has_oracle: bool,
-}
-
-impl RoundResult {
-    /// Returns the revision at which these groups can be read.
-    fn common_of(&self, groups: &BTreeSet<GroupId>) -> u64 {
-        let lost = groups.iter().filter_map(|group| self.behind.get(group));
-        let lost = lost.filter(|(rounds, _)| *rounds > BEHIND_MAX);
-        lost.map(|(_, common)| *common).fold(self.common, u64::min)
-    }
-}
 
 impl Router {
     /// Runs a new round and returns whether the oracle responded.
@@ -364,12 +320,6 @@ impl Router {
             behind: Arc::new(behind),
             ..found
         }
-    }
-}
-
-impl Near {
-    fn rounds(&self) -> MutexGuard<'_, Rounds> {
-        self.rounds.lock().expect("the mutex is not poisoned")
     }
 }
 

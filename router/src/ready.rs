@@ -15,10 +15,10 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::attempt::RouteTarget;
+use crate::Router;
+use crate::attempt::{RouteTarget, slow};
 use crate::retry::Retry;
 use crate::route::RoutingTable;
-use crate::{Router, slow};
 
 /// A group that has responded within this time is not probed.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);

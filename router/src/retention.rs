@@ -1,34 +1,17 @@
-//! Automatic compaction and its retention policy.
-//!
-//! As in etcd, it is disabled unless a limit is set. Only the node that leads the placement group compacts. The other
-//! nodes sample revisions too, so that the next leader knows their age.
-//!
-//! A recovery needs the history of all groups since the loss of a quorum. Compaction therefore pauses while a group is
-//! unavailable, and for some hours after a group recovery.
+//! The retention policy of automatic compaction.
 
-use std::collections::BTreeSet;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
-use caucus_ring::{NodeId, Revision};
-use futures::future::BoxFuture;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use caucus_ring::Revision;
+use tokio::time::Instant;
 
 use crate::timeline::{AgeLookup, Timeline};
-use crate::{Reason, Router};
 
 /// The maximum interval between compaction checks, which also sample the current revision.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The number of checks per retention period. History may be retained for one interval longer than configured.
 const CHECKS_PER_PERIOD: u32 = 20;
-/// The timeout of one compaction.
-const LIMIT: Duration = Duration::from_secs(30);
-/// The time within which every group must respond before a compaction.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for which an operator can still undo the partly applied transactions of a group recovery.
-const PAUSE_AFTER_RECOVERY: Duration = Duration::from_secs(4 * 3600);
 
 /// The history retention policy. A revision is kept if either limit retains it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +28,7 @@ impl Retention {
         self.revisions > 0 || !self.age.is_zero()
     }
 
-    fn turn(&self) -> Duration {
+    pub(crate) fn turn(&self) -> Duration {
         let turn = match self.age.is_zero() {
             true => INTERVAL_MAX / CHECKS_PER_PERIOD,
             false => self.age / CHECKS_PER_PERIOD,
@@ -54,7 +37,12 @@ impl Retention {
     }
 
     /// Records the newest revision, and returns the revision up to which history may be compacted.
-    fn due(&self, timeline: &Timeline, now: Instant, newest: Revision) -> Option<Revision> {
+    pub(crate) fn due(
+        &self,
+        timeline: &Timeline,
+        now: Instant,
+        newest: Revision,
+    ) -> Option<Revision> {
         let by_count =
             (self.revisions > 0).then(|| Revision(newest.0.saturating_sub(self.revisions)));
         let by_age = (!self.age.is_zero()).then(|| {
@@ -72,89 +60,18 @@ impl Retention {
 /// The state of automatic compaction on this node.
 #[derive(Default)]
 pub(crate) struct AutoCompaction {
-    keeps: Retention,
-    paused_until: Option<Instant>,
+    pub(crate) keeps: Retention,
+    pub(crate) paused_until: Option<Instant>,
 }
 
 impl AutoCompaction {
-    fn is_paused(&self, now: Instant) -> bool {
+    pub(crate) fn is_paused(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| now < until)
     }
 
-    fn revisions_kept(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn revisions_kept(&self, now: Instant) -> Option<u64> {
         let is_by_count = self.keeps.revisions > 0 && self.keeps.age.is_zero();
         (is_by_count && !self.is_paused(now)).then_some(self.keeps.revisions)
-    }
-}
-
-impl Router {
-    /// Compacts according to `keeps` while this node leads the placement group. A change of `lost_nodes` signals a group
-    /// recovery. Runs until the future is dropped.
-    pub fn compact_by(
-        self,
-        keeps: Retention,
-        own: NodeId,
-        mut lost_nodes: watch::Receiver<BTreeSet<u32>>,
-    ) -> BoxFuture<'static, ()> {
-        self.auto_compaction().keeps = keeps;
-        Box::pin(async move {
-            let pause_after_recoveries = async {
-                while lost_nodes.changed().await.is_ok() {
-                    self.auto_compaction().paused_until =
-                        Some(Instant::now() + PAUSE_AFTER_RECOVERY);
-                }
-            };
-            tokio::join!(pause_after_recoveries, self.compact_all(keeps, own));
-        })
-    }
-
-    /// Returns the number of revisions that automatic compaction keeps, if new writes alone can make it discard history.
-    pub fn revisions_kept(&self) -> Option<u64> {
-        self.auto_compaction().revisions_kept(Instant::now())
-    }
-
-    fn auto_compaction(&self) -> MutexGuard<'_, AutoCompaction> {
-        let state = self.shared.auto_compaction.lock();
-        state.expect("the mutex is not poisoned")
-    }
-
-    async fn compact_all(&self, keeps: Retention, own: NodeId) {
-        let mut done = Revision(0);
-        loop {
-            sleep(keeps.turn()).await;
-            let deadline = Instant::now() + LIMIT;
-            let Ok(newest) = self.granted(deadline).await else {
-                continue;
-            };
-            let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
-            let Some(due) = due.filter(|due| *due > done) else {
-                continue;
-            };
-            if self.placement_facts().leader != u64::from(own.0) {
-                continue;
-            }
-            if let Err(group) = self
-                .probe_active_groups(Instant::now() + PROBE_TIMEOUT)
-                .await
-            {
-                tracing::warn!(%group, "compaction is paused while a group is unavailable");
-                continue;
-            }
-            // The probes can outlast the start of a recovery, so this check follows them.
-            if self.auto_compaction().is_paused(Instant::now()) {
-                continue;
-            }
-            match self.compact(due, deadline).await {
-                Ok(()) => tracing::info!(revision = due.0, "compacted"),
-                // Already compacted, manually or by the previous leader.
-                Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
-                Err(error) => {
-                    tracing::warn!(%error, revision = due.0, "compaction failed; will retry");
-                    continue;
-                }
-            }
-            done = due;
-        }
     }
 }
 

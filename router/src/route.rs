@@ -9,7 +9,7 @@ use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::progress::{FailureStreak, TrackedKind};
+use crate::failure_streak::{FailureStreak, TrackedKind};
 
 /// The routing state, built once per map. State that changes between maps is kept in atomics.
 pub(crate) struct RoutingTable {

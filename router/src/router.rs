@@ -1,35 +1,26 @@
 //! The router handle, which all protocols call.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use bytes::Bytes;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Load, Operate, OperationResult, Report, Reported};
-use caucus_api::shard::{self, NoOpMode, Reply, RequestId, Write};
-use caucus_api::{
-    PlacementRequestBody, PlacementResponseBody, ProblemKind, ReplyBody, RequestBody, WriteAction,
-};
+use caucus_api::shard::{self, RequestId};
+use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{Maps, NodeLinks, PlacementClient, PlacementError};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
-use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::RouteTarget;
-use crate::granted::OracleBatcher;
-use crate::leases::{OPENINGS_MAX, Opened, is_not_open};
+use crate::fan_out::GroupFollowers;
 use crate::metrics::RouterMetrics;
-use crate::near::Near;
 use crate::retention::AutoCompaction;
-use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::session::SequenceAllocator;
-use crate::watch::GroupFollowers;
-use crate::{Error, IdempotencyKey, Outcome, Reason};
+use crate::state::{Near, Opened, OracleBatcher};
+use crate::{Error, Outcome, Reason};
 
 /// The maximum number of request ids tried for a write whose stamp is rejected as too old.
 pub(crate) const IDS_MAX: u32 = 4;
@@ -111,17 +102,6 @@ impl WeakRouter {
     }
 }
 
-/// The result of a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Written {
-    /// The result for the key.
-    pub outcome: shard::Outcome,
-    /// The store's revision, at or above the outcome's.
-    pub revision: Revision,
-    /// The write's position in its group's log, or `None` if an earlier attempt executed it.
-    pub position: Option<shard::Position>,
-}
-
 /// The result of reading a key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Read {
@@ -131,31 +111,6 @@ pub struct Read {
     pub revision: Revision,
     /// The position of the group's log, or `None` for a historical read.
     pub position: Option<shard::Position>,
-}
-
-/// One operation of a batch. The router assigns the request id of a write.
-#[derive(Debug, Clone, PartialEq)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "values are short-lived, and nearly all are writes"
-)]
-pub enum Op {
-    /// Writes a key.
-    Write(Write),
-    /// Reads a key.
-    Get {
-        /// The key.
-        key: Bytes,
-    },
-}
-
-/// The result of one operation of a batch.
-#[derive(Debug, Clone, PartialEq)]
-pub enum OpAnswer {
-    /// The result of [`Op::Write`].
-    Written(Written),
-    /// The result of [`Op::Get`].
-    Read(Read),
 }
 
 impl Router {
@@ -188,98 +143,6 @@ impl Router {
                 auto_compaction: Mutex::default(),
                 created_at: Instant::now(),
             }),
-        }
-    }
-
-    /// Writes a key. Writes with the same idempotency key are executed once. This method assigns the request id, which
-    /// is the same for every attempt.
-    pub async fn write(
-        &self,
-        mut write: Write,
-        name: Option<IdempotencyKey>,
-        deadline: Instant,
-    ) -> Result<Written, Error> {
-        let key = write.key.clone();
-        let mut openings = 0;
-        loop {
-            let mut leases = BTreeSet::new();
-            if let Some(WriteAction::Put(put)) = &mut write.action
-                && put.lease != 0
-            {
-                // This rare path is boxed to keep the common future small.
-                Box::pin(self.open_for_put(&key, put, deadline)).await?;
-                leases.insert(put.lease);
-            }
-            let reply = self.write_once(&mut write, name, NoOpMode::Execute, deadline);
-            let reply = reply.await?;
-            match &reply.body {
-                Some(ReplyBody::Txn(done)) if is_not_open(done) && openings < OPENINGS_MAX => {
-                    openings += 1;
-                    self.forget_opened(&leases);
-                }
-                Some(ReplyBody::Txn(done)) => match done.problem.map(|problem| problem.kind()) {
-                    Some(ProblemKind::Znode) => return Err(Error::node_of_tree()),
-                    Some(_) => return Err(Error::lease_not_found()),
-                    None => return written(reply),
-                },
-                _ => return written(reply),
-            }
-        }
-    }
-
-    async fn write_once(
-        &self,
-        write: &mut Write,
-        name: Option<IdempotencyKey>,
-        no_op_mode: NoOpMode,
-        deadline: Instant,
-    ) -> Result<Reply, Error> {
-        let key = write.key.clone();
-        write.rules_version = self.rules_version();
-        if let Some(name) = name {
-            let id = name.id(self.highest());
-            write.id = Some(id);
-            write.fingerprint = name.fingerprint();
-            let body = RequestBody::Write(write.encode_to_vec().into());
-            let retry = Retry::new(true, id.sequence);
-            return self
-                .run(RouteTarget::Key(&key), &body, 0, retry, deadline)
-                .await;
-        }
-        let mut ids = 1;
-        loop {
-            let ticket = self.begin(1);
-            write.id = Some(ticket.id(0));
-            let body = RequestBody::Write(write.encode_to_vec().into());
-            let retry = Retry::new(true, ticket.first).with_no_op_mode(no_op_mode);
-            let target = RouteTarget::Key(&key);
-            match self.run(target, &body, 0, retry, deadline).await {
-                // A long-idle router has a stale stamp. The rejection carried a newer revision, and the write can no
-                // longer be applied under its old id.
-                Err(error) if error.is_stale_id() && ids < IDS_MAX && self.newer(&ticket) => {
-                    ids += 1
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Deletes a key. Returns `None` if the delete was skipped because the key appears not to exist.
-    pub async fn delete_if_there(
-        &self,
-        key: Bytes,
-        deadline: Instant,
-    ) -> Result<Option<Written>, Error> {
-        let mut write = Write {
-            key,
-            action: Some(WriteAction::Delete(shard::Delete {})),
-            ..Write::default()
-        };
-        let reply = self.write_once(&mut write, None, NoOpMode::Skip, deadline);
-        let reply = reply.await?;
-        match &reply.body {
-            Some(ReplyBody::Skipped(_)) => Ok(None),
-            Some(_) | None => written(reply).map(Some),
         }
     }
 
@@ -317,17 +180,6 @@ impl Router {
     /// Returns the highest revision seen in any reply.
     pub fn highest(&self) -> Revision {
         Revision(self.shared.highest.load(Ordering::Relaxed))
-    }
-
-    /// Fails if the revision was never granted. A revision already seen in a reply needs no oracle request.
-    pub async fn check_granted(&self, at: Revision, deadline: Instant) -> Result<(), Error> {
-        if at <= self.highest() || at <= self.granted(deadline).await? {
-            return Ok(());
-        }
-        Err(Error {
-            reason: Reason::FutureRevision,
-            outcome: Outcome::Read,
-        })
     }
 
     /// Returns the latest cluster map, if any.
@@ -487,19 +339,6 @@ impl Drop for SequenceTicket<'_> {
         };
         let progress = self.router.shared.links.progress();
         progress.raise(finished_below, self.router.highest().0);
-    }
-}
-
-/// Converts the reply to a write.
-pub(crate) fn written(reply: Reply) -> Result<Written, Error> {
-    let revision = Revision(reply.revision);
-    match reply.body {
-        Some(ReplyBody::Outcome(outcome)) => Ok(Written {
-            outcome,
-            revision,
-            position: reply.position,
-        }),
-        Some(_) | None => Err(unexpected_reply(Outcome::Unknown)),
     }
 }
 

@@ -8,16 +8,12 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_ring::Revision;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::{Error, Router};
-
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Thinning leaves no gap above this fraction of its age, so the number of samples is logarithmic in the uptime.
 const GAP_DIVISOR: u32 = 20;
 
-/// The result of [`Router::revision_at_age`].
+/// The result of [`Router::revision_at_age`](crate::Router::revision_at_age).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgeLookup {
     /// The newest sample that is old enough.
@@ -69,38 +65,6 @@ impl Timeline {
                 oldest: samples.first().map_or(Duration::ZERO, |(at, _)| now - *at),
             },
         }
-    }
-}
-
-impl Router {
-    /// Takes the samples for [`Router::revision_at_age`]. Runs until the future is dropped.
-    pub async fn sample_revisions(self) {
-        loop {
-            // `granted` would raise the lowest revision of this router's reads as a side effect.
-            match self.last_granted(Instant::now() + SAMPLE_INTERVAL).await {
-                Ok(last) => {
-                    let revision = Revision(last.revision);
-                    self.shared
-                        .granted
-                        .timeline
-                        .record(Instant::now(), revision);
-                    sleep(SAMPLE_INTERVAL).await;
-                }
-                Err(_) => sleep(RETRY_INTERVAL).await,
-            }
-        }
-    }
-
-    /// Returns the latest revision known to have been granted at least `age` ago. The call also takes a sample.
-    pub async fn revision_at_age(
-        &self,
-        age: Duration,
-        deadline: Instant,
-    ) -> Result<AgeLookup, Error> {
-        let revision = self.granted(deadline).await?;
-        let (timeline, now) = (&self.shared.granted.timeline, Instant::now());
-        timeline.record(now, revision);
-        Ok(timeline.lookup(now, age))
     }
 }
 

@@ -20,7 +20,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::attempt::{RequestError, RouteTarget};
-use crate::leases::{OPENINGS_MAX, is_lease_missing, is_not_open};
+use crate::lease_attach::{OPENINGS_MAX, is_lease_missing, is_not_open};
 use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::{IDS_MAX, unexpected_reply};

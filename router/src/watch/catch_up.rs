@@ -5,11 +5,11 @@ use caucus_planted as planted;
 use caucus_ring::GroupId;
 use tokio::sync::{mpsc, oneshot};
 
-use super::event::{End, GroupWatchEnd, WatchUpdate};
 use super::follow::{FollowResponse, ReplayError};
-use super::group_follower::{Command, Promoted};
-use super::group_watches::{GroupWatchId, GroupWatchSpec};
-use super::sender::Offered;
+use crate::fan_out::event::{End, GroupWatchEnd, WatchUpdate};
+use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
+use crate::fan_out::sender::Offered;
+use crate::fan_out::{Command, Promoted};
 use crate::{Reason, Router};
 
 /// A group watch that is reading history.

@@ -11,8 +11,8 @@ use caucus_ring::{GroupId, NodeId};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::event::{Event, read};
 use crate::attempt::{RequestError, RouteTarget, Sent, learn};
+use crate::fan_out::event::{Event, read};
 use crate::retry::{AttemptError, Retry};
 use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};

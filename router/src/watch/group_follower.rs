@@ -1,21 +1,20 @@
 //! The per-group watch task, which follows the group's leader and forwards its events to group watches.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use caucus_api::shard::{Follow, Span};
 use caucus_ring::{GroupId, NodeId, VnodeRanges};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::catch_up::CatchUp;
-use super::event::{End, GroupWatchEnd};
 use super::follow::{FollowResponse, PendingFollow, WatchError};
-use super::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches};
-use super::sender::CREDIT_BYTES;
 use crate::Router;
+use crate::fan_out::event::{End, GroupWatchEnd};
+use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches};
+use crate::fan_out::sender::CREDIT_BYTES;
+use crate::fan_out::{Command, GroupFollowers, Promoted};
 use crate::router::WeakRouter;
 
 /// The maximum number of span updates in one follow request.
@@ -27,43 +26,7 @@ const MOVE_PAUSE_MIN: Duration = Duration::from_millis(2);
 /// The time without progress after which the watches of a group count as stalled. A change of leader takes less.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-/// A command to a group's follower. Each group watch has only a few commands pending, so the number of group watches
-/// bounds the queue.
-pub(super) enum Command {
-    Add(GroupWatchId, GroupWatchSpec),
-    /// A group watch has caught up to a revision.
-    Promote(GroupWatchId, u64, oneshot::Sender<Promoted>),
-    /// A group watch requests a progress notification at a granted revision.
-    Reach(GroupWatchId, u64),
-    Remove(GroupWatchId),
-}
-
-/// The response to a group watch that has caught up to a revision.
-pub(super) enum Promoted {
-    /// The follower forwards the leader's events to the group watch from now on.
-    Synced,
-    /// The follower is ahead, at this position.
-    Behind(u64),
-    /// The watched keys have moved to another group.
-    Moved,
-}
-
-/// The followers of all groups, created on demand.
-#[derive(Default)]
-pub(crate) struct GroupFollowers {
-    /// The last allocated group watch id.
-    last: AtomicU64,
-    followers: Mutex<HashMap<GroupId, mpsc::UnboundedSender<Command>>>,
-    /// The groups whose watches make no progress.
-    pub(crate) stalled: watch::Sender<BTreeSet<GroupId>>,
-}
-
 impl GroupFollowers {
-    /// Allocates a group watch id.
-    pub(super) fn next(&self) -> GroupWatchId {
-        self.last.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
     /// Returns the command channel of a group's follower, spawning the follower if necessary.
     pub(super) fn of(&self, router: &Router, group: GroupId) -> mpsc::UnboundedSender<Command> {
         let mut followers = self.followers.lock().expect("the mutex is not poisoned");

@@ -15,10 +15,10 @@ use caucus_planted as planted;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::event::{End, Event, GroupWatchEnd, WatchUpdate};
-use super::group_follower::Command;
-use super::group_watches::GroupWatchId;
-use super::sender::{Credit, Offered, WatchMessage, WatchSender};
+use crate::fan_out::Command;
+use crate::fan_out::event::{End, Event, GroupWatchEnd, WatchUpdate};
+use crate::fan_out::group_watches::GroupWatchId;
+use crate::fan_out::sender::{Credit, Offered, WatchMessage, WatchSender};
 
 /// The maximum number of pending progress requests. Beyond it, a new request merges with the highest one.
 const WANTED_MAX: usize = 16;

@@ -20,18 +20,13 @@
 //! event. Any other watch fails as compacted only if it has missed an event.
 
 mod catch_up;
-mod event;
 mod follow;
 mod group_follower;
-mod group_watches;
 mod merger;
-mod pacing;
-mod sender;
 #[cfg(test)]
 mod tests;
 mod watches;
 
-pub use event::{End, Event, WatchUpdate};
-pub(crate) use group_follower::GroupFollowers;
-pub use sender::WatchMessage;
+pub use crate::fan_out::event::{End, Event, WatchUpdate};
+pub use crate::fan_out::sender::WatchMessage;
 pub use watches::{WatchSpec, Watches};

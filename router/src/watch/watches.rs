@@ -10,12 +10,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::catch_up::CatchUp;
-use super::event::End;
-use super::group_follower::Command;
-use super::group_watches::{GroupWatchId, GroupWatchSpec};
 use super::merger::Merger;
-use super::pacing;
-use super::sender::{WatchMessage, WatchSender};
+use crate::fan_out::Command;
+use crate::fan_out::event::End;
+use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
+use crate::fan_out::pacing;
+use crate::fan_out::sender::{WatchMessage, WatchSender};
 use crate::{Error, Outcome, Reason, Router};
 
 /// The watched keys and the start revision.
@@ -111,11 +111,6 @@ impl Watches {
     /// Returns whether no watch is open.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()
-    }
-
-    /// Returns whether the watch is open.
-    pub fn is_open(&self, watch: u64) -> bool {
-        self.open.contains_key(&watch)
     }
 
     /// Opens a watch with an id chosen by the consumer, and returns its start revision. Closes any open watch with the

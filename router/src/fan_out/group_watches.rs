@@ -14,24 +14,24 @@ use super::pacing::PollIntervals;
 use super::sender::{Offered, WatchSender};
 
 /// The id of a group watch, which a follower never reuses.
-pub(super) type GroupWatchId = u64;
+pub(crate) type GroupWatchId = u64;
 
 /// The keys and start revision of a group watch.
 #[derive(Debug, Clone)]
-pub(super) struct GroupWatchSpec {
+pub(crate) struct GroupWatchSpec {
     /// The watched keys. A range also lists its vnodes in this group.
-    pub(super) span: Span,
+    pub(crate) span: Span,
     /// The routing rules version under which the keys were routed to this group.
-    pub(super) rules: u64,
+    pub(crate) rules: u64,
     /// Whether events include the previous record.
-    pub(super) previous: bool,
+    pub(crate) previous: bool,
     /// Only events above this revision are delivered.
-    pub(super) after: u64,
+    pub(crate) after: u64,
     /// Whether a compacted start revision ends the watch even if it would miss no event.
-    pub(super) strict: bool,
+    pub(crate) strict: bool,
     /// The time that may pass between two polls of the group.
-    pub(super) poll_interval: Duration,
-    pub(super) sender: WatchSender,
+    pub(crate) poll_interval: Duration,
+    pub(crate) sender: WatchSender,
 }
 
 /// A watch in one group.
@@ -100,7 +100,7 @@ fn vnodes(packed: &[u8]) -> VnodeRanges {
 
 /// All group watches of a group.
 #[derive(Default)]
-pub(super) struct GroupWatches {
+pub(crate) struct GroupWatches {
     all: HashMap<GroupWatchId, GroupWatch>,
     interests: Interests<WatchedSpan>,
     /// Updates not yet sent to the leader: the interest of an added or changed span, or `None` for a span that is no
@@ -111,27 +111,27 @@ pub(super) struct GroupWatches {
 
 /// Updates to the watched spans, to be sent to the leader.
 #[derive(Default)]
-pub(super) struct SpanUpdates {
-    pub(super) add: Vec<Interest>,
-    pub(super) remove: Vec<Span>,
+pub(crate) struct SpanUpdates {
+    pub(crate) add: Vec<Interest>,
+    pub(crate) remove: Vec<Span>,
 }
 
 impl GroupWatches {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    pub(super) fn has_unsent(&self) -> bool {
+    pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
 
     /// Returns the time that may pass between two polls of the group.
-    pub(super) fn poll_interval(&self) -> Duration {
+    pub(crate) fn poll_interval(&self) -> Duration {
         self.poll_intervals.shortest()
     }
 
     /// Adds a group watch, which begins by catching up.
-    pub(super) fn add(&mut self, id: GroupWatchId, spec: GroupWatchSpec) {
+    pub(crate) fn add(&mut self, id: GroupWatchId, spec: GroupWatchSpec) {
         self.poll_intervals.add(spec.poll_interval);
         let previous = spec.previous;
         let packed = spec.span.vnodes.clone();
@@ -180,7 +180,7 @@ impl GroupWatches {
         self.unsent.insert(name(span), interest);
     }
 
-    pub(super) fn remove(&mut self, id: GroupWatchId) -> Option<GroupWatchSpec> {
+    pub(crate) fn remove(&mut self, id: GroupWatchId) -> Option<GroupWatchSpec> {
         let group_watch = self.all.remove(&id)?;
         self.poll_intervals.remove(group_watch.spec.poll_interval);
         let span = &group_watch.spec.span;
@@ -205,7 +205,7 @@ impl GroupWatches {
     }
 
     /// Removes and returns the group watches whose keys have moved, each with whether it was synced.
-    pub(super) fn take_moved(
+    pub(crate) fn take_moved(
         &mut self,
         is_here: impl Fn(&Span) -> bool,
     ) -> Vec<(GroupWatchSpec, bool)> {
@@ -235,7 +235,7 @@ impl GroupWatches {
     }
 
     /// Removes and returns all group watches, each with whether it was synced.
-    pub(super) fn take_all(&mut self) -> Vec<(GroupWatchSpec, bool)> {
+    pub(crate) fn take_all(&mut self) -> Vec<(GroupWatchSpec, bool)> {
         let all: Vec<GroupWatchId> = self.all.keys().copied().collect();
         let all = all.into_iter().filter_map(|id| {
             let is_synced = self.is_synced(id);
@@ -244,13 +244,13 @@ impl GroupWatches {
         all.collect()
     }
 
-    pub(super) fn spec(&self, id: GroupWatchId) -> Option<&GroupWatchSpec> {
+    pub(crate) fn spec(&self, id: GroupWatchId) -> Option<&GroupWatchSpec> {
         self.all.get(&id).map(|group_watch| &group_watch.spec)
     }
 
     /// Returns whether the leader will send all events for the group watch's keys that follow its response to request
     /// `answered`.
-    pub(super) fn is_registered(&mut self, id: GroupWatchId, answered: u64) -> bool {
+    pub(crate) fn is_registered(&mut self, id: GroupWatchId, answered: u64) -> bool {
         let Some(group_watch) = self.all.get(&id) else {
             return false;
         };
@@ -263,21 +263,21 @@ impl GroupWatches {
 
     /// Marks a group watch as synced. It receives only events above `at`, the revision that it has read on its own,
     /// which may be ahead of the follower.
-    pub(super) fn set_synced(&mut self, id: GroupWatchId, at: u64) {
+    pub(crate) fn set_synced(&mut self, id: GroupWatchId, at: u64) {
         if let Some(group_watch) = self.all.get_mut(&id) {
             group_watch.spec.after = group_watch.spec.after.max(at);
             group_watch.synced = true;
         }
     }
 
-    pub(super) fn is_synced(&self, id: GroupWatchId) -> bool {
+    pub(crate) fn is_synced(&self, id: GroupWatchId) -> bool {
         self.all
             .get(&id)
             .is_some_and(|group_watch| group_watch.synced)
     }
 
     /// Takes up to `max` pending updates, to be sent in request `turn`.
-    pub(super) fn take_unsent(&mut self, max: usize, turn: u64) -> SpanUpdates {
+    pub(crate) fn take_unsent(&mut self, max: usize, turn: u64) -> SpanUpdates {
         let mut changes = SpanUpdates::default();
         let names: Vec<_> = self.unsent.keys().take(max).cloned().collect();
         for key in names {
@@ -302,7 +302,7 @@ impl GroupWatches {
     }
 
     /// Marks all spans as unsent, so that the leader receives the full set.
-    pub(super) fn resend_all(&mut self) {
+    pub(crate) fn resend_all(&mut self) {
         let all = self.interests.iter();
         let all = all.map(|(span, watched)| (name(&span), Some(watched.interest())));
         self.unsent = all.collect();
@@ -310,7 +310,7 @@ impl GroupWatches {
 
     /// Dispatches the leader's events up to `through`. Returns the group watches whose queues are full, which become
     /// unsynced, and those whose consumer is gone, which must be removed. `vnode` maps a key to its vnode.
-    pub(super) fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         events: &[Arc<Event>],
         through: u64,
@@ -382,7 +382,7 @@ impl GroupWatches {
 
     /// Sends a progress notification to the given group watches. Returns those whose queues are full, as
     /// [`deliver`](Self::deliver) does.
-    pub(super) fn deliver_position(
+    pub(crate) fn deliver_position(
         &mut self,
         group_watches: &[GroupWatchId],
         through: u64,
@@ -409,7 +409,7 @@ impl GroupWatches {
     }
 
     /// Ends the synced group watches, which have missed events that are now compacted.
-    pub(super) fn end_synced(&mut self, end: &End) {
+    pub(crate) fn end_synced(&mut self, end: &End) {
         let synced: HashSet<GroupWatchId> = self
             .all
             .iter()

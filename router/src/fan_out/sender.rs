@@ -11,7 +11,7 @@ use super::event::{GroupWatchEnd, WatchUpdate};
 /// The credits of a group watch. Each credit covers one message or [`CREDIT_BYTES`] of events.
 const CREDITS: u32 = 16;
 /// The number of event bytes that cost one credit.
-pub(super) const CREDIT_BYTES: usize = 64 << 10;
+pub(crate) const CREDIT_BYTES: usize = 64 << 10;
 /// The time after which a stalled consumer's watch is ended.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
@@ -25,24 +25,24 @@ pub struct WatchMessage {
     /// The update.
     pub update: WatchUpdate,
     /// The serial number of the watch, which disambiguates a reused watch id.
-    pub(super) serial: u64,
+    pub(crate) serial: u64,
     /// The source group watch.
-    pub(super) from: u64,
+    pub(crate) from: u64,
     /// Whether the watch ended only because its keys moved, as in [`GroupWatchEnd`].
-    pub(super) has_moved: bool,
-    pub(super) credit: Option<Credit>,
+    pub(crate) has_moved: bool,
+    pub(crate) credit: Option<Credit>,
 }
 
 /// Returns credits to the group watch when dropped, with the message or later.
 #[derive(Debug)]
-pub(super) struct Credit {
+pub(crate) struct Credit {
     of: Arc<Semaphore>,
     cost: u32,
 }
 
 impl Credit {
     /// Whether the group watch has used at least half of its credits.
-    pub(super) fn is_scarce(&self) -> bool {
+    pub(crate) fn is_scarce(&self) -> bool {
         self.of.available_permits() <= CREDITS as usize / 2
     }
 }
@@ -56,7 +56,7 @@ impl Drop for Credit {
 /// The channel from a group watch to its consumer. Credits bound the queued messages of each group watch, so the
 /// channel itself is unbounded.
 #[derive(Debug, Clone)]
-pub(super) struct WatchSender {
+pub(crate) struct WatchSender {
     watch: u64,
     serial: u64,
     /// The id of the group watch.
@@ -70,7 +70,7 @@ pub(super) struct WatchSender {
 
 /// The result of offering an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Offered {
+pub(crate) enum Offered {
     Taken,
     /// The consumer is lagging.
     Full,
@@ -80,7 +80,7 @@ pub(super) enum Offered {
 
 impl WatchSender {
     /// Creates a sender for the given watch id and serial number.
-    pub(super) fn new(
+    pub(crate) fn new(
         (watch, serial): (u64, u64),
         group: u32,
         messages: mpsc::UnboundedSender<WatchMessage>,
@@ -97,12 +97,12 @@ impl WatchSender {
     }
 
     /// Sets the id of the source group watch.
-    pub(super) fn of(self, from: u64) -> WatchSender {
+    pub(crate) fn of(self, from: u64) -> WatchSender {
         WatchSender { from, ..self }
     }
 
     /// Disables the stall timeout, for a consumer that waits for other groups to catch up.
-    pub(super) fn without_stall_timeout(self) -> WatchSender {
+    pub(crate) fn without_stall_timeout(self) -> WatchSender {
         WatchSender {
             stall_max: Duration::MAX,
             ..self
@@ -110,7 +110,7 @@ impl WatchSender {
     }
 
     /// Sends an update without waiting, if enough credits are available.
-    pub(super) fn offer(&self, update: WatchUpdate) -> Offered {
+    pub(crate) fn offer(&self, update: WatchUpdate) -> Offered {
         let cost = cost(&update);
         match self.credits.try_acquire_many(cost) {
             Ok(permits) => permits.forget(),
@@ -121,7 +121,7 @@ impl WatchSender {
     }
 
     /// Waits for credits and sends an update. Returns `Full` if the consumer stalls.
-    pub(super) async fn send(&self, update: WatchUpdate) -> Offered {
+    pub(crate) async fn send(&self, update: WatchUpdate) -> Offered {
         let cost = cost(&update);
         let acquired = tokio::select! {
             acquired = timeout(self.stall_max, self.credits.acquire_many(cost)) => acquired,
@@ -135,7 +135,7 @@ impl WatchSender {
     }
 
     /// Waits until the consumer is gone.
-    pub(super) async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         self.messages.closed().await;
     }
 
@@ -160,7 +160,7 @@ impl WatchSender {
     }
 
     /// Sends the final message, which needs no credits. Called once per group watch.
-    pub(super) fn end(&self, ending: impl Into<GroupWatchEnd>) {
+    pub(crate) fn end(&self, ending: impl Into<GroupWatchEnd>) {
         let GroupWatchEnd { end, has_moved } = ending.into();
         // The send fails only if the consumer is gone.
         let _ = self.messages.send(WatchMessage {
@@ -187,7 +187,7 @@ fn cost(update: &WatchUpdate) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watch::End;
+    use crate::fan_out::event::End;
 
     fn sample_update() -> WatchUpdate {
         WatchUpdate::Events {

@@ -25,12 +25,12 @@ pub struct Event {
 
 impl Event {
     /// Returns the place of the event in the order that all watches share (protocols.md §7).
-    pub(super) fn place(&self) -> (u64, u32, &[u8]) {
+    pub(crate) fn place(&self) -> (u64, u32, &[u8]) {
         (self.revision, self.event_order, &self.key)
     }
 
     /// Returns the approximate memory size in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let size = |record: &Option<Record>| {
             let record = record.as_ref();
             record.map_or(0, |record| record.value.len() + record.content_type.len())
@@ -77,15 +77,15 @@ pub enum End {
 
 /// The end of a group watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct GroupWatchEnd {
-    pub(super) end: End,
+pub(crate) struct GroupWatchEnd {
+    pub(crate) end: End,
     /// Whether it ended only because its keys moved. The watch then resumes transparently in the new group.
-    pub(super) has_moved: bool,
+    pub(crate) has_moved: bool,
 }
 
 impl GroupWatchEnd {
     /// Returns the ending for moved keys. `resume` is the first undelivered revision.
-    pub(super) fn moved(resume: u64) -> GroupWatchEnd {
+    pub(crate) fn moved(resume: u64) -> GroupWatchEnd {
         GroupWatchEnd {
             end: End::Lagging { resume },
             has_moved: true,
@@ -103,7 +103,7 @@ impl From<End> for GroupWatchEnd {
 }
 
 /// Decodes and orders the events from a group. Returns `None` if they are malformed.
-pub(super) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
+pub(crate) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
     let record = |bytes: Bytes| match bytes.is_empty() {
         true => Some(None),
         false => Record::decode(bytes).ok().map(Some),

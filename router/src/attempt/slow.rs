@@ -15,8 +15,8 @@ use caucus_ring::VnodeSet;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
+use super::{RouteTarget, Sent};
 use crate::Router;
-use crate::attempt::{RouteTarget, Sent};
 use crate::retry::Retry;
 
 /// A successful probe serves all waiting requests for this fraction of the attempt timeout.

@@ -1,5 +1,8 @@
 //! The retry loop for one request to one group, which runs until a response, a final error or the deadline.
 
+pub(crate) mod progress;
+pub(crate) mod slow;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,10 +15,10 @@ use prost::Message;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::progress::TrackedKind;
+use crate::failure_streak::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::{GroupRoute, RoutingTable};
-use crate::{Error, Router, slow, trace};
+use crate::{Error, Router, trace};
 
 /// The destination of a request.
 #[derive(Clone, Copy)]
@@ -37,6 +40,18 @@ pub(crate) enum RequestError {
     },
 }
 
+impl RequestError {
+    /// Returns the error of a request to the owner of a key.
+    pub(crate) fn of_key(self) -> Error {
+        match self {
+            RequestError::Failed(error) => error,
+            RequestError::Stale { .. } => {
+                unreachable!("only a request bound to a fixed map can be stale")
+            }
+        }
+    }
+}
+
 /// An in-flight attempt.
 #[derive(Clone)]
 pub(crate) struct Sent {
@@ -56,21 +71,15 @@ impl Router {
         retry: Retry,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        let _open = self.count_as_open();
+        let _open = self.count_as_open(1);
         let done = self.run_target(target, body, at_least, retry, deadline, None);
-        match done.await {
-            Ok(reply) => Ok(reply),
-            Err(RequestError::Failed(error)) => Err(error),
-            Err(RequestError::Stale { .. }) => {
-                unreachable!("only a request bound to a fixed map can be stale")
-            }
-        }
+        done.await.map_err(RequestError::of_key)
     }
 
-    /// Counts a request in the gauge of open requests until the guard is dropped.
-    pub(crate) fn count_as_open(&self) -> OpenRequestGuard<'_> {
-        self.shared.metrics.open.increment(1.0);
-        OpenRequestGuard(self)
+    /// Counts requests in the gauge of open requests until the guard is dropped.
+    pub(crate) fn count_as_open(&self, count: usize) -> OpenRequestGuard<'_> {
+        self.shared.metrics.open.increment(count as f64);
+        OpenRequestGuard(self, count)
     }
 
     /// Sends the request and retries until it gets a response. `failed` is an earlier attempt that has already failed.
@@ -132,11 +141,7 @@ impl Router {
 
     /// Returns the write with the routing rules version of the latest map.
     fn with_current_rules(&self, body: &RequestBody) -> RequestBody {
-        let write = match body {
-            RequestBody::Write(encoded) => Write::decode(encoded.clone()).ok(),
-            _ => None,
-        };
-        let Some(write) = write else {
+        let Some(write) = decode_write(body) else {
             return body.clone();
         };
         let rules_version = self.rules_version();
@@ -155,12 +160,8 @@ impl Router {
 
     /// Returns the same write with a new request id, for a planted bug.
     fn renamed(&self, body: &RequestBody) -> RequestBody {
-        let write = match body {
-            RequestBody::Write(encoded) => Write::decode(encoded.clone()).ok(),
-            _ => None,
-        };
         // A write with an idempotency key keeps its id.
-        let Some(write) = write.filter(|write| write.fingerprint == 0) else {
+        let Some(write) = decode_write(body).filter(|write| write.fingerprint == 0) else {
             return body.clone();
         };
         let ticket = self.begin(1);
@@ -250,13 +251,10 @@ impl Router {
     ) -> Request {
         let left = deadline.saturating_duration_since(now);
         Request {
-            call: 0,
             group: group.0,
             epoch: table.epoch().0,
             at_least: at_least.max(self.highest().0),
             deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1),
-            principal: Bytes::new(),
-            auth_version: 0,
             rules_version: table.map().rules().version(),
             timed_from_us: trace::timed_from_us(),
             body: Some(body.clone()),
@@ -404,6 +402,13 @@ pub(crate) fn locate_position(reply: &mut Reply, table: &RoutingTable, group: Gr
     }
 }
 
+fn decode_write(body: &RequestBody) -> Option<Write> {
+    match body {
+        RequestBody::Write(encoded) => Write::decode(encoded.clone()).ok(),
+        _ => None,
+    }
+}
+
 /// Returns whether the group rejected the request for its routing rules version.
 fn is_rules_mismatch(error: &AttemptError) -> bool {
     matches!(error, AttemptError::Failure(Failure::Rules))
@@ -449,10 +454,10 @@ pub(crate) fn learn(sent: &Sent, error: &AttemptError) -> Option<NodeId> {
 }
 
 /// Decrements the gauge of open requests on drop.
-pub(crate) struct OpenRequestGuard<'a>(&'a Router);
+pub(crate) struct OpenRequestGuard<'a>(&'a Router, usize);
 
 impl Drop for OpenRequestGuard<'_> {
     fn drop(&mut self) {
-        self.0.shared.metrics.open.decrement(1.0);
+        self.0.shared.metrics.open.decrement(self.1 as f64);
     }
 }

@@ -7,12 +7,11 @@
 //! Both revisions are cached and stay valid until the lease ends. Reuse of a lease id is detected, because the group
 //! rejects an open record that no longer exists. The steps are safe to interrupt or repeat.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use caucus_api::shard::{LeaseStep, LeaseStepped, Place, Put, RequestId, Txn, TxnDone, Write};
-use caucus_api::txn::{TxnBuilder, lease_step};
+use caucus_api::shard::{LeaseStep, LeaseStepped, Put, RequestId, Txn, TxnDone, Write};
+use caucus_api::txn::{TxnBuilder, for_each_operation, lease_step};
 use caucus_api::{
     LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction,
 };
@@ -20,30 +19,15 @@ use caucus_ring::GroupId;
 use prost::Message;
 use tokio::time::Instant;
 
-use super::home;
 use crate::attempt::{RequestError, RouteTarget};
 use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
+use crate::state::AttachRevisions;
 use crate::{Error, Outcome, Reason, Router};
 
-/// The maximum number of cached (lease, group) pairs.
-const REMEMBERED_MAX: usize = 100_000;
 /// The maximum number of times that a write is retried after reopening its leases.
 pub(crate) const OPENINGS_MAX: usize = 4;
-
-/// A cache of the groups in which this router has opened each lease.
-#[derive(Debug, Default)]
-pub(crate) struct Opened {
-    known: Mutex<HashMap<(u64, GroupId), AttachRevisions>>,
-}
-
-/// The grant and open revisions that an attach carries.
-#[derive(Debug, Clone, Copy)]
-struct AttachRevisions {
-    grant: u64,
-    open: u64,
-}
 
 /// The result of opening the leases that a transaction's puts refer to.
 #[derive(Debug, Default)]
@@ -52,28 +36,6 @@ pub(crate) struct Openings {
     pub(crate) leases: BTreeSet<u64>,
     /// The leases that do not exist.
     pub(crate) missing: BTreeSet<u64>,
-}
-
-impl Opened {
-    fn lock(&self) -> MutexGuard<'_, HashMap<(u64, GroupId), AttachRevisions>> {
-        self.known.lock().expect("the mutex is not poisoned")
-    }
-
-    fn get(&self, lease: u64, group: GroupId) -> Option<AttachRevisions> {
-        self.lock().get(&(lease, group)).copied()
-    }
-
-    fn set(&self, lease: u64, group: GroupId, names: AttachRevisions) {
-        let mut known = self.lock();
-        if known.len() >= REMEMBERED_MAX {
-            known.clear();
-        }
-        known.insert((lease, group), names);
-    }
-
-    fn forget(&self, leases: &BTreeSet<u64>) {
-        self.lock().retain(|(lease, _), _| !leases.contains(lease));
-    }
 }
 
 impl Router {
@@ -120,7 +82,14 @@ impl Router {
         deadline: Instant,
     ) -> Result<Openings, Error> {
         let mut places = Vec::new();
-        attaches(txn, &mut places);
+        for_each_operation(txn, &mut |operation| {
+            if let TxnOp::Place(place) = operation
+                && !place.keep_lease
+                && place.put.as_ref().is_some_and(|put| put.lease != 0)
+            {
+                places.push(place);
+            }
+        });
         let mut found = Openings::default();
         for place in places {
             let Some(put) = &mut place.put else { continue };
@@ -250,26 +219,8 @@ fn is_problem(done: &TxnDone, kind: ProblemKind) -> bool {
     done.problem.as_ref().map(|problem| problem.kind()) == Some(kind)
 }
 
-/// Collects all puts in a transaction tree that attach a key to a lease.
-fn attaches<'t>(txn: &'t mut Txn, found: &mut Vec<&'t mut Place>) {
-    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
-        match &mut operation.operation {
-            Some(TxnOp::Place(place)) => {
-                let named = place.put.as_ref().is_some_and(|put| put.lease != 0);
-                if named && !place.keep_lease {
-                    found.push(place);
-                }
-            }
-            Some(TxnOp::Txn(inner)) => attaches(inner, found),
-            Some(
-                TxnOp::Range(_)
-                | TxnOp::Remove(_)
-                | TxnOp::Change(_)
-                | TxnOp::Lease(_)
-                | TxnOp::Sequence(_)
-                | TxnOp::Znodes(_),
-            )
-            | None => {}
-        }
-    }
+/// Returns the group that owns a lease.
+pub(crate) fn home(table: &RoutingTable, id: u64) -> GroupId {
+    let map = table.map();
+    map.owner(map.ring().lease_vnode(id))
 }

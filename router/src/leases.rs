@@ -3,8 +3,6 @@
 //!
 //! The id determines the home (`Ring::lease_vnode`), so a caller that chooses the id also chooses the home.
 
-mod attach;
-
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +17,8 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::attach::{OPENINGS_MAX, Opened, is_lease_missing, is_not_open};
 use crate::attempt::{RequestError, RouteTarget};
+use crate::lease_attach::home;
 use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
@@ -152,14 +150,8 @@ impl Router {
 
     /// Renews a lease for its full TTL, counted from the arrival of the request, and returns the TTL.
     pub async fn keep_alive(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
-        let call = Call::KeepAlive(LeaseIds { ids: vec![id] });
-        match self.call_home(id, call, deadline).await? {
-            ReplyBody::Leases(found) => match found.leases.first() {
-                Some(lease) => Ok(Duration::from_secs(lease.ttl_s)),
-                None => Err(LeaseError::NotFound),
-            },
-            _ => Err(unexpected_reply(Outcome::Read).into()),
-        }
+        let lease = self.one_lease(id, Call::KeepAlive, deadline).await?;
+        Ok(Duration::from_secs(lease.ttl_s))
     }
 
     /// Renews several leases and returns their TTLs, with `None` for a lease that does not exist. If one group fails,
@@ -239,14 +231,18 @@ impl Router {
 
     /// Returns the state of a lease.
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
-        let call = Call::Show(LeaseIds { ids: vec![id] });
-        match self.call_home(id, call, deadline).await? {
-            ReplyBody::Leases(found) => {
-                let mut found = found.leases.into_iter();
-                found.next().map(status).ok_or(LeaseError::NotFound)
-            }
-            _ => Err(unexpected_reply(Outcome::Read).into()),
-        }
+        self.one_lease(id, Call::Show, deadline).await.map(status)
+    }
+
+    async fn one_lease(
+        &self,
+        id: u64,
+        call_of: fn(LeaseIds) -> Call,
+        deadline: Instant,
+    ) -> Result<LeaseNow, LeaseError> {
+        let call = call_of(LeaseIds { ids: vec![id] });
+        let found = leases_of(Some(self.call_home(id, call, deadline).await?))?;
+        found.into_iter().next().ok_or(LeaseError::NotFound)
     }
 
     /// Returns the keys attached to a lease, in ascending order.
@@ -299,10 +295,9 @@ impl Router {
         let groups = table.groups().iter().map(|group| group.id());
         let requests = groups.map(|group| async move {
             let call = Call::List(Unit {});
-            match self.call_lease_group(|_| group, call, deadline).await? {
-                ReplyBody::Leases(found) => Ok(found.leases),
-                _ => Err(unexpected_reply(Outcome::Read)),
-            }
+            leases_of(Some(
+                self.call_lease_group(|_| group, call, deadline).await?,
+            ))
         });
         let all = try_join_all(requests).await?;
         let mut all: Vec<LeaseStatus> = all.into_iter().flatten().map(status).collect();
@@ -366,11 +361,6 @@ fn leases_of(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
         Some(ReplyBody::Leases(found)) => Ok(found.leases),
         Some(_) | None => Err(unexpected_reply(Outcome::Read)),
     }
-}
-
-fn home(table: &RoutingTable, id: u64) -> GroupId {
-    let map = table.map();
-    map.owner(map.ring().lease_vnode(id))
 }
 
 fn status(lease: LeaseNow) -> LeaseStatus {

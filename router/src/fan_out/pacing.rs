@@ -13,21 +13,21 @@ const INTERVAL_PER_GROUP: Duration = Duration::from_micros(500);
 const INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// Returns the interval of a watch that merges this many groups.
-pub(super) fn interval(groups: usize) -> Duration {
+pub(crate) fn interval(groups: usize) -> Duration {
     let groups = u32::try_from(groups).unwrap_or(u32::MAX);
     (INTERVAL_PER_GROUP * groups).min(INTERVAL_MAX)
 }
 
 /// The intervals of the watches on one group, each with its number of watches.
 #[derive(Debug, Default)]
-pub(super) struct PollIntervals(BTreeMap<Duration, usize>);
+pub(crate) struct PollIntervals(BTreeMap<Duration, usize>);
 
 impl PollIntervals {
-    pub(super) fn add(&mut self, interval: Duration) {
+    pub(crate) fn add(&mut self, interval: Duration) {
         *self.0.entry(interval).or_default() += 1;
     }
 
-    pub(super) fn remove(&mut self, interval: Duration) {
+    pub(crate) fn remove(&mut self, interval: Duration) {
         match self.0.get_mut(&interval) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => _ = self.0.remove(&interval),
@@ -35,7 +35,7 @@ impl PollIntervals {
     }
 
     /// Returns the interval that satisfies all watches.
-    pub(super) fn shortest(&self) -> Duration {
+    pub(crate) fn shortest(&self) -> Duration {
         self.0.keys().next().copied().unwrap_or_default()
     }
 }

@@ -1,0 +1,59 @@
+//! The rounds that find a revision which all local replicas have reached.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use caucus_ring::GroupId;
+use tokio::sync::watch;
+
+/// The number of consecutive rounds that a group may lag before it stops holding back the others.
+pub(crate) const BEHIND_MAX: u32 = 4;
+
+/// The state and results of this node's rounds.
+#[derive(Default)]
+pub(crate) struct Near {
+    pub(crate) found: watch::Sender<RoundResult>,
+    rounds: Mutex<Rounds>,
+    /// The highest revision returned without a round.
+    pub(crate) lowest: AtomicU64,
+    /// Whether a read fell back to a quorum, and so may have exposed a revision that the replicas have not reached.
+    pub(crate) used_quorum_read: AtomicBool,
+}
+
+impl Near {
+    pub(crate) fn rounds(&self) -> MutexGuard<'_, Rounds> {
+        self.rounds.lock().expect("the mutex is not poisoned")
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Rounds {
+    /// The number of started rounds.
+    pub(crate) begun: u64,
+    pub(crate) runs: bool,
+    /// Whether a caller is waiting for a round that has not started yet.
+    pub(crate) wanted: bool,
+}
+
+/// The result of the last round.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RoundResult {
+    /// The number of completed rounds.
+    pub(crate) ended: u64,
+    /// The common revision, or 0 if there is none yet.
+    pub(crate) common: u64,
+    /// The lagging groups, each with the number of rounds that it has lagged and the common revision before that.
+    pub(crate) behind: Arc<BTreeMap<GroupId, (u32, u64)>>,
+    /// Whether the oracle responded.
+    pub(crate) has_oracle: bool,
+}
+
+impl RoundResult {
+    /// Returns the revision at which these groups can be read.
+    pub(crate) fn common_of(&self, groups: &BTreeSet<GroupId>) -> u64 {
+        let lost = groups.iter().filter_map(|group| self.behind.get(group));
+        let lost = lost.filter(|(rounds, _)| *rounds > BEHIND_MAX);
+        lost.map(|(_, common)| *common).fold(self.common, u64::min)
+    }
+}
