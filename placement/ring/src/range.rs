@@ -106,6 +106,19 @@ fn shared_prefix<'k>(start: &'k [u8], end: &[u8]) -> &'k [u8] {
     &start[..base + full]
 }
 
+impl Rules {
+    /// Returns the vnodes that hold keys that `others` may route differently.
+    pub fn affected(&self, others: &Rules, ring: &Ring) -> VnodeSet {
+        let mut vnodes = VnodeSet::new();
+        for prefix in self.changed(others) {
+            // A prefix ends with '/', and '0' is the next byte.
+            let end = [&prefix[..prefix.len() - 1], b"0"].concat();
+            vnodes.union_with(&route_range(self, ring, prefix, &end));
+        }
+        vnodes
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

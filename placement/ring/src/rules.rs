@@ -6,8 +6,8 @@
 //!
 //! A rule's prefix matches from the start of the key and ends with `/`, so it never splits a segment.
 
+use crate::RoutingKey;
 use crate::routing::{Braces, braces, count_segments, directory, segments};
-use crate::{Ring, RoutingKey, VnodeSet, route_range};
 
 /// The number of segments that the default rule keeps of a key that begins with `/`.
 pub const SEGMENTS_DEFAULT: u32 = 2;
@@ -144,17 +144,6 @@ impl Rules {
         let new = others.entries.iter();
         let new = new.filter(|entry| !self.entries.contains(entry));
         gone.chain(new).map(|entry| entry.prefix.as_slice())
-    }
-
-    /// Returns the vnodes that hold keys that `others` may route differently.
-    pub fn affected(&self, others: &Rules, ring: &Ring) -> VnodeSet {
-        let mut vnodes = VnodeSet::new();
-        for prefix in self.changed(others) {
-            // A prefix ends with '/', and '0' is the next byte.
-            let end = [&prefix[..prefix.len() - 1], b"0"].concat();
-            vnodes.union_with(&route_range(self, ring, prefix, &end));
-        }
-        vnodes
     }
 
     /// Returns the entry with the longest prefix that `text` starts with.

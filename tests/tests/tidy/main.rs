@@ -1,7 +1,8 @@
 //! Rules that the compiler does not check: file and function sizes, crate dependencies, names and forbidden words.
-//! `pages` and `error_codes` check the documentation, `skips` checks skipped tests, and `scripts` checks the build and
-//! CI scripts.
+//! `cycles` checks module dependencies, `pages` and `error_codes` the documentation, `skips` skipped tests, and `scripts`
+//! the build and CI scripts.
 
+mod cycles;
 mod error_codes;
 mod names;
 mod pages;
