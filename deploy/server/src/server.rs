@@ -14,7 +14,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{self, Layers, ValidatedConfig};
+use crate::config::{self, Config, Layers, ValidatedConfig};
 use crate::node::supervisor;
 use crate::rejoin::Rejoiner;
 use crate::{logging, node};
@@ -67,12 +67,22 @@ pub struct MachineSettings {
 }
 
 impl ConfigArgs {
-    /// Returns the unvalidated settings of the local node, if the options name its configuration file or data directory.
+    /// Whether the options identify a local node by its configuration file or data directory.
+    pub(crate) fn names_a_node(&self) -> bool {
+        self.config.is_some() || self.data_dir.is_some()
+    }
+
+    /// Returns the configuration without validating it.
+    pub(crate) fn read(self) -> Result<Config, config::Error> {
+        layers(self)?.read()
+    }
+
+    /// Returns the unvalidated settings of the local node, if the options identify one.
     pub fn machine_settings(self) -> Result<Option<MachineSettings>, Fatal> {
-        if self.config.is_none() && self.data_dir.is_none() {
+        if !self.names_a_node() {
             return Ok(None);
         }
-        let config = layers(self)?.read()?;
+        let config = self.read()?;
         Ok(Some(MachineSettings {
             client: config.listen.client,
             has_tls: config.tls.is_for_clients(),
