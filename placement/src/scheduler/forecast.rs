@@ -58,9 +58,9 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
     let moves = moves.into_iter();
     let moves = Vec::from_iter(moves.map(|((from, to), vnodes)| PlannedMove { from, to, vnodes }));
     let current = decisions(catalog, health, limits);
-    let is_held = !(moves.is_empty() && replicas.is_empty())
-        && !current.iter().any(|it| it.hold.is_none_or(Hold::is_queued));
-    let held = current.first().filter(|_| is_held);
+    let proceeds = current.iter().any(|it| it.hold.is_none_or(Hold::is_queued));
+    let has_changes = !moves.is_empty() || !replicas.is_empty();
+    let held = current.first().filter(|_| has_changes && !proceeds);
     let waits_for =
         held.map(Decision::explain)
             .map(|held| match held.remedy.starts_with("caucus ") {
