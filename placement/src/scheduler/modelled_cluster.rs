@@ -162,8 +162,15 @@ impl ModelledCluster {
         }
     }
 
-    fn report(&mut self, map: &ClusterMap) {
-        let mut directories = BTreeMap::<(GroupId, &[u8]), DirectorySamples>::new();
+    /// Returns the samples by group and directory, and the lock conflicts.
+    fn sample(
+        &self,
+        map: &ClusterMap,
+    ) -> (
+        BTreeMap<(GroupId, String), DirectorySamples>,
+        Vec<Contention>,
+    ) {
+        let mut directories = BTreeMap::<_, DirectorySamples>::new();
         let mut contention = Vec::new();
         let requests = Vec::from_iter(self.workloads.iter().flat_map(|it| it.requests()));
         for (keys, weight) in &requests {
@@ -186,7 +193,7 @@ impl ModelledCluster {
                     weight: *weight,
                 };
                 let samples = directories
-                    .entry((group, &key.as_bytes()[..key.len() - 2]))
+                    .entry((group, key[..key.len() - 2].to_owned()))
                     .or_default();
                 samples.writes.push(sample(""));
                 samples
@@ -194,6 +201,11 @@ impl ModelledCluster {
                     .extend((key != other).then(|| sample(other)));
             }
         }
+        (directories, contention)
+    }
+
+    fn report(&mut self, map: &ClusterMap) {
+        let (directories, contention) = self.sample(map);
         for at in [self.now - Duration::from_secs(2), self.now] {
             self.tracker.colocation.record(&contention, at);
         }
@@ -212,10 +224,10 @@ impl ModelledCluster {
             );
             for ((_, prefix), sampled) in directories.iter().filter(|((of, _), _)| of == group) {
                 let writes: f32 = sampled.writes.iter().map(|it| it.weight).sum();
-                *vnodes.entry(map.vnode(prefix)).or_insert(0.0) += writes;
+                *vnodes.entry(map.vnode(prefix.as_bytes())).or_insert(0.0) += writes;
                 samples.writes += writes;
                 samples.directories.push(DirectorySamples {
-                    prefix: prefix.to_vec().into(),
+                    prefix: prefix.clone().into(),
                     ..sampled.clone()
                 });
             }
