@@ -29,5 +29,6 @@ pub use self::metrics::describe as describe_metrics;
 pub(crate) use mirror::{Mirror, RangeChanges};
 pub(crate) use outcome::after_write;
 pub use place::directory;
+pub(crate) use place::key_in;
 pub(crate) use state::State;
 pub use written::Written;

@@ -7,14 +7,60 @@ use bytes::Bytes;
 use caucus_access::{Frontend, Watches};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::range::prefix_end;
-use caucus_api::shard::Record;
+use caucus_api::shard::{Item, Record};
 use caucus_ring::Revision;
 use caucus_router::watch::{End, Event, WatchSpec, WatchUpdate};
 use caucus_router::{Error, Listing, Outcome, Reason};
 use tokio::time::Instant;
 
-/// The ID of the only watch.
-const WATCH: u64 = 0;
+/// Returns the range of the keys with a prefix.
+pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
+    (prefix.clone(), prefix_end(prefix).unwrap_or_default())
+}
+
+/// Opens a single watch on the changes to a key range after a revision.
+pub(crate) async fn watch_after(
+    frontend: &Frontend,
+    (start, end): (Bytes, Bytes),
+    after: Revision,
+    deadline: Instant,
+) -> Result<Watches, Error> {
+    let spec = WatchSpec {
+        start,
+        end: Some(end),
+        from: Some(Revision(after.0 + 1)),
+        ..WatchSpec::default()
+    };
+    let mut watches = frontend.watches();
+    watches.open(0, &spec, deadline).await?;
+    Ok(watches)
+}
+
+/// Visits all keys under `prefix` at the latest granted revision, and returns that revision.
+pub(crate) async fn scan_prefix(
+    frontend: &Frontend,
+    prefix: &Bytes,
+    deadline: Instant,
+    mut visit: impl FnMut(Item),
+) -> Result<Revision, Error> {
+    let revision = frontend.granted(deadline).await?;
+    let (start, end) = prefix_range(prefix);
+    let mut listing = Listing {
+        start,
+        end,
+        limit: PAGE_KEYS_MAX,
+        revision: Some(revision),
+        ..Listing::default()
+    };
+    loop {
+        let page = frontend.list(&listing, Revision(0), deadline).await?;
+        page.items.into_iter().for_each(&mut visit);
+        match page.next {
+            Some(next) => listing.start = next,
+            None => return Ok(revision),
+        }
+    }
+}
 
 /// The changes to a key range, in order, without gaps and grouped by revision.
 pub(crate) struct RangeChanges {
@@ -24,25 +70,11 @@ pub(crate) struct RangeChanges {
 }
 
 impl RangeChanges {
-    /// Starts watching at revision `from`.
-    pub(crate) async fn open(
-        frontend: &Frontend,
-        (start, end): (Bytes, Bytes),
-        from: Revision,
-        deadline: Instant,
-    ) -> Result<RangeChanges, Error> {
-        let spec = WatchSpec {
-            start,
-            end: Some(end),
-            from: Some(from),
-            ..WatchSpec::default()
-        };
-        let mut watches = frontend.watches();
-        watches.open(WATCH, &spec, deadline).await?;
-        Ok(RangeChanges {
+    pub(crate) fn new(watches: Watches) -> RangeChanges {
+        RangeChanges {
             watches,
             ahead: VecDeque::new(),
-        })
+        }
     }
 
     /// Returns the next revision and its events. Cancel safe.
@@ -80,28 +112,12 @@ impl Mirror {
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<Mirror, Error> {
-        let revision = frontend.granted(deadline).await?;
-        let end = prefix_end(prefix).unwrap_or_default();
-        let mut listing = Listing {
-            start: prefix.clone(),
-            end: end.clone(),
-            limit: PAGE_KEYS_MAX,
-            revision: Some(revision),
-            ..Listing::default()
-        };
         let mut keys = BTreeMap::new();
-        loop {
-            let page = frontend.list(&listing, Revision(0), deadline).await?;
-            let items = page.items.into_iter();
-            keys.extend(items.filter_map(|item| Some((item.key, item.record?))));
-            match page.next {
-                Some(next) => listing.start = next,
-                None => break,
-            }
-        }
-        let from = Revision(revision.0 + 1);
+        let insert = |item: Item| keys.extend(item.record.map(|record| (item.key, record)));
+        let revision = scan_prefix(frontend, prefix, deadline, insert).await?;
+        let watches = watch_after(frontend, prefix_range(prefix), revision, deadline).await?;
         Ok(Mirror {
-            changes: RangeChanges::open(frontend, (prefix.clone(), end), from, deadline).await?,
+            changes: RangeChanges::new(watches),
             keys,
             revision,
         })

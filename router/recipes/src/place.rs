@@ -5,13 +5,18 @@ use bytes::Bytes;
 /// Returns the directory of a recipe object: `/@kind/name/`. It has two segments, so by default all its keys are in one
 /// group. `/` and `%` in the name are percent-encoded.
 pub fn directory(kind: &str, name: &str) -> Bytes {
-    let mut directory = String::with_capacity(kind.len() + name.len() + 4);
-    directory.push_str("/@");
-    directory.push_str(kind);
-    directory.push('/');
-    push_segment(&mut directory, name);
-    directory.push('/');
-    directory.into()
+    key_in(kind, name, &[])
+}
+
+/// Returns the key that consists of an object's [`directory`] and `parts`.
+pub(crate) fn key_in(kind: &str, name: &str, parts: &[&str]) -> Bytes {
+    let rest: usize = parts.iter().map(|part| part.len()).sum();
+    let mut key = String::with_capacity(kind.len() + name.len() + rest + 4);
+    key.extend(["/@", kind, "/"]);
+    push_segment(&mut key, name);
+    key.push('/');
+    key.extend(parts.iter().copied());
+    key.into()
 }
 
 fn push_segment(out: &mut String, name: &str) {

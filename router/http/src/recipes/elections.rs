@@ -230,7 +230,7 @@ fn write_candidate(object: &mut ObjectWriter<'_>, candidate: &ElectionCandidate)
 async fn observe(call: RecipeCall<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
     call.only(&Method::GET, "GET")?;
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let observer = Observer::of(call.frontend, election, deadline).await?;
+    let observer = Observer::begin(call.frontend, &elections::queue(election), deadline).await?;
     let mut frames = Frames::requested(call.parts);
     // Report immediately that there is no leader.
     if !observer.has_unreported_change() {

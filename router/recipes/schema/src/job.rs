@@ -39,7 +39,7 @@ pub struct Document {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A schema is malformed or unsupported.
-    #[error("`{path}`: {why}")]
+    #[error("the schema of `{path}` is invalid: {why}")]
     InvalidSchema {
         /// The path of the schema.
         path: String,
@@ -50,7 +50,7 @@ pub enum Error {
     #[error("{0}")]
     SchemaViolation(Violations),
     /// The validation of a value exceeded a resource limit.
-    #[error("`{path}`: {why}")]
+    #[error("cannot validate `{path}`: {why}; simplify the schema or reduce the value")]
     ValidationLimit {
         /// The path of the value.
         path: String,

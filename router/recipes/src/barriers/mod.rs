@@ -24,8 +24,8 @@ use caucus_router::{IdempotencyKey, LeaseError};
 use tokio::time::{Instant, interval_at, timeout_at};
 
 use super::mirror::Mirror;
-use super::queue::{release_entry, remove_entry};
-use super::{after_write, directory};
+use super::queue::{HeldEntry, remove_entry, remove_lost};
+use super::{after_write, directory, key_in};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "barrier";
@@ -55,19 +55,6 @@ pub enum Error {
     NotIn,
 }
 
-/// A party that has entered a double barrier.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entered {
-    /// The party's key.
-    pub key: Bytes,
-    /// The key's create revision.
-    pub token: u64,
-    /// The lease that the key is attached to.
-    pub lease: u64,
-    /// The store's revision.
-    pub revision: Revision,
-}
-
 /// The current state of a barrier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BarrierStatus {
@@ -80,9 +67,7 @@ pub struct BarrierStatus {
 }
 
 fn inside(barrier: &str, rest: &str) -> Bytes {
-    let mut key = directory(KIND, barrier).to_vec();
-    key.extend_from_slice(rest.as_bytes());
-    key.into()
+    key_in(KIND, barrier, &[rest])
 }
 
 /// Closes a single barrier. Does nothing if it is already closed.
@@ -163,19 +148,19 @@ pub async fn enter(
     name: Option<IdempotencyKey>,
     until: Instant,
     deadline: Instant,
-) -> Result<Entered, Error> {
+) -> Result<HeldEntry, Error> {
     let place = directory(KIND, barrier);
     let lease = frontend.draw_for_key(&place, name, deadline).await?;
     let key = inside(barrier, &format!("in/{lease:016x}"));
     let ready = inside(barrier, "ready");
-    let put = |lease| Put {
+    let put = Put {
         lease,
         ..Put::default()
     };
     let go_in = TxnBuilder::new()
         .if_created(&ready, 0)
         .grant(lease, ttl_s)
-        .put(&key, put(lease));
+        .put(&key, put);
     // Clean up a finished round first, because the idempotency key allows only one attempt to enter.
     let steps = TxnBuilder::new().read(&ready);
     let mut begun = frontend.execute(steps, None, deadline).await?;
@@ -209,7 +194,7 @@ pub async fn enter(
     let waited = waited.await;
     // Only a failure of the store leaves the cleanup to the guard.
     party.stays |= !matches!(waited, Err(Error::Store(_)));
-    Ok(Entered {
+    Ok(HeldEntry {
         key: party.key.clone(),
         token: party.created,
         lease,
@@ -362,10 +347,7 @@ impl Party {
     /// Removes what remains of a party whose key or lease has ended, and returns the error to report.
     async fn lost(&self) -> Error {
         let (system, deadline) = (self.frontend.as_system(), self.deadline());
-        let removal = async {
-            release_entry(&system, &self.key, self.created, None, None, deadline).await?;
-            system.revoke_released(self.lease, deadline).await
-        };
+        let removal = remove_lost(&system, &self.key, self.created, Some(self.lease), deadline);
         removal.await.map_or_else(Error::Store, |()| Error::Lost)
     }
 }

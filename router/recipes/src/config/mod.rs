@@ -96,30 +96,14 @@ pub enum Error {
     /// The schema is not at the expected revision.
     #[error("the schema is at revision {0}")]
     OtherSchemaRevision(u64),
-    /// The schema is malformed or unsupported.
-    #[error("the schema of `{path}` is invalid: {why}")]
-    InvalidSchema {
-        /// The path of the schema.
-        path: String,
-        /// The location and the cause.
-        why: String,
-    },
-    /// New values violate their schemas.
-    #[error("{0}")]
-    SchemaViolation(schema::Violations),
+    /// A schema is invalid, or a new value does not pass it.
+    #[error(transparent)]
+    Validation(#[from] schema::ValidationError),
     /// Current values violate a new schema.
     #[error(
         "a current value violates the new schema: {0}; correct the value first, or use the `force` option"
     )]
     IncompatibleSchema(schema::Violations),
-    /// A validation exceeded a resource limit.
-    #[error("cannot validate `{path}`: {why}; simplify the schema or reduce the value")]
-    ValidationLimit {
-        /// The path of the value.
-        path: String,
-        /// The limit.
-        why: String,
-    },
     /// The validator's queue is full, or the deadline passed before the result was ready.
     #[error("the node's schema validator is busy")]
     ValidatorBusy,

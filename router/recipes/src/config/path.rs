@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_api::range::prefix_end;
 
 use super::KIND;
-use crate::directory;
+use crate::{directory, key_in};
 
 /// The maximum path length in bytes.
 const PATH_BYTES_MAX: usize = 1024;
@@ -19,23 +19,17 @@ const ANY_LAYER: &str = "*/";
 
 /// Returns the key of the idempotency record of a request in a namespace.
 pub(super) fn request(namespace: &str, name: &str) -> Bytes {
-    let directory = directory(KIND, namespace);
-    Bytes::from([&directory[..], b"r/", name.as_bytes()].concat())
+    key_in(KIND, namespace, &["r/", name])
 }
 
 /// Returns the prefix of the time index of idempotency records.
 pub(super) fn requests(namespace: &str) -> Bytes {
-    Bytes::from([&directory(KIND, namespace)[..], b"a/"].concat())
+    key_in(KIND, namespace, &["a/"])
 }
 
 /// Returns a request's key in the time index. `time_ms` is Unix time in milliseconds.
 pub(super) fn request_at(namespace: &str, time_ms: u64, name: &str) -> Bytes {
-    let key = [
-        &requests(namespace)[..],
-        format!("{time_ms:016x}{name}").as_bytes(),
-    ]
-    .concat();
-    key.into()
+    key_in(KIND, namespace, &["a/", &format!("{time_ms:016x}"), name])
 }
 
 /// Decodes a key built by [`request_at`].
@@ -62,8 +56,7 @@ impl Path {
             && whole.len() <= PATH_BYTES_MAX
             && whole.split('/').all(|segment| !segment.is_empty())
             && !whole.bytes().any(|byte| byte.is_ascii_control());
-        let (namespace, _) = text.split_once('/').unwrap_or((text, ""));
-        let rest = text[namespace.len()..].strip_prefix('/').unwrap_or("");
+        let (namespace, rest) = text.split_once('/').unwrap_or((text, ""));
         fits.then(|| Path {
             namespace: namespace.to_owned(),
             rest: rest.to_owned(),
@@ -90,10 +83,7 @@ impl Path {
     }
 
     pub(super) fn at(&self, what: &str) -> Bytes {
-        let mut key = directory(KIND, &self.namespace).to_vec();
-        key.extend_from_slice(what.as_bytes());
-        key.extend_from_slice(self.rest.as_bytes());
-        key.into()
+        key_in(KIND, &self.namespace, &[what, &self.rest])
     }
 
     /// Returns the key of the current value.
@@ -153,16 +143,13 @@ impl Path {
 
     /// Returns the common prefix of the path's version keys.
     pub(super) fn versions(&self, what: &str) -> Bytes {
-        let mut key = self.at(what).to_vec();
         // No path contains a zero byte, so the versions of different paths never interleave.
-        key.push(0);
-        key.into()
+        key_in(KIND, &self.namespace, &[what, &self.rest, "\0"])
     }
 
     pub(super) fn version(&self, what: &str, version: u64) -> Bytes {
-        let mut key = self.versions(what).to_vec();
-        key.extend_from_slice(format!("{version:016x}").as_bytes());
-        key.into()
+        let version = format!("{version:016x}");
+        key_in(KIND, &self.namespace, &[what, &self.rest, "\0", &version])
     }
 
     /// Decodes the key of a value or of its latest metadata. The flag is true for metadata.

@@ -18,6 +18,7 @@ use super::schema::Schemas;
 use super::stored::{Meta, Request, VersionPolicy};
 use super::{Error, read};
 use crate::State;
+use crate::stored::encode;
 
 /// The maximum number of old versions that one publication removes per path, and of expired idempotency records per
 /// namespace. It exceeds the one version added, so a lowered limit is eventually reached.
@@ -385,10 +386,13 @@ fn write(
     };
     for (namespace, space) in &known.spaces {
         let key = path::request(namespace, &name.hex());
-        steps = steps.if_created(&key, 0).put(&key, request.put()).put(
-            &path::request_at(namespace, time_ms, &name.hex()),
-            Put::default(),
-        );
+        steps = steps
+            .if_created(&key, 0)
+            .put(&key, encode(&request, 0))
+            .put(
+                &path::request_at(namespace, time_ms, &name.hex()),
+                Put::default(),
+            );
         let old = |at: &u64| time_ms.saturating_sub(*at) > IDEMPOTENCY_KEY_TTL.as_millis() as u64;
         for (at, old_name) in space.requests.iter().filter(|(at, _)| old(at)) {
             steps = steps
@@ -463,8 +467,8 @@ fn write_path(
         None => steps.remove(&path.value()),
     };
     steps
-        .put(&path.version("m/", version), meta.put())
-        .put(&path.newest(), meta.put())
+        .put(&path.version("m/", version), encode(&meta, 0))
+        .put(&path.newest(), encode(&meta, 0))
 }
 
 /// Sets the retention policy of a namespace.
@@ -474,6 +478,6 @@ pub async fn set_policy(
     policy: &VersionPolicy,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let steps = TxnBuilder::new().put(&read::policy_key(namespace), policy.put());
+    let steps = TxnBuilder::new().put(&read::policy_key(namespace), encode(policy, 0));
     Ok(frontend.execute(steps, None, deadline).await?.revision)
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::path::Path;
 use super::stored::{Meta, VersionPolicy};
 use super::{Error, KIND};
-use crate::directory;
+use crate::key_in;
 
 /// The maximum number of values in an effective configuration.
 const EFFECTIVE_MAX: usize = PAGE_KEYS_MAX;
@@ -55,7 +55,7 @@ pub struct ConfigVersion {
 }
 
 pub(super) fn policy_key(namespace: &str) -> Bytes {
-    Bytes::from([&directory(KIND, namespace)[..], b"p"].concat())
+    key_in(KIND, namespace, &["p"])
 }
 
 /// Returns the error for a missing version.

@@ -1,6 +1,6 @@
 //! The stored records of versions and policies.
 
-use caucus_api::shard::{Put, Record};
+use caucus_api::shard::Record;
 use caucus_router::Error;
 use serde::{Deserialize, Serialize};
 
@@ -41,26 +41,17 @@ impl Request {
     pub(super) fn read(record: Option<&Record>) -> Result<Option<Request>, Error> {
         decode(record, "the record of the idempotency key")
     }
-
-    pub(super) fn put(&self) -> Put {
-        put(self)
-    }
 }
 
 /// The version retention policy of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct VersionPolicy {
     /// The maximum number of versions per path, including the latest.
-    #[serde(default = "versions_default")]
     pub versions_max: u64,
     /// Versions that were replaced more than this many seconds ago are removed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub age_seconds_max: Option<u64>,
-}
-
-fn versions_default() -> u64 {
-    VERSIONS_DEFAULT
 }
 
 impl Default for VersionPolicy {
@@ -81,27 +72,10 @@ impl Meta {
     pub(super) fn of_value(record: Option<&Record>) -> Option<Meta> {
         Meta::read(record).ok().flatten()
     }
-
-    pub(super) fn put(&self) -> Put {
-        put(self)
-    }
 }
 
 impl VersionPolicy {
     pub(super) fn read(record: Option<&Record>) -> Result<VersionPolicy, Error> {
         Ok(decode(record, "the retention policy of the namespace")?.unwrap_or_default())
-    }
-
-    pub(super) fn put(&self) -> Put {
-        put(self)
-    }
-}
-
-fn put(stored: &impl Serialize) -> Put {
-    Put {
-        // Serialization cannot fail, because the records contain no maps.
-        value: serde_json::to_vec(stored).unwrap_or_default().into(),
-        content_type: "application/json".to_owned(),
-        ..Put::default()
     }
 }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::path::Path;
 use super::stored::Meta;
 use crate::RangeChanges;
+use crate::mirror::watch_after;
 
 /// The change that a publication made to a path.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -34,10 +35,9 @@ impl ConfigWatch {
         after: Revision,
         deadline: Instant,
     ) -> Result<ConfigWatch, caucus_router::Error> {
-        let from = Revision(after.0 + 1);
         Ok(ConfigWatch {
             namespace: path.namespace().to_owned(),
-            changes: RangeChanges::open(frontend, path.span(), from, deadline).await?,
+            changes: RangeChanges::new(watch_after(frontend, path.span(), after, deadline).await?),
         })
     }
 

@@ -22,7 +22,7 @@ use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
 
-use super::directory;
+use super::key_in;
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "counter";
@@ -53,13 +53,11 @@ pub enum Error {
 }
 
 fn key(name: &str) -> Bytes {
-    let mut key = directory(KIND, name).to_vec();
-    key.extend_from_slice(b"value");
-    key.into()
+    key_in(KIND, name, &["value"])
 }
 
 fn offset_key(name: &str) -> Bytes {
-    [&directory(KIND, name)[..], b"offset"].concat().into()
+    key_in(KIND, name, &["offset"])
 }
 
 fn number_put(value: impl ToString) -> Put {

@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
-use caucus_api::shard::range_read::{Order, Target};
-use caucus_api::shard::{Put, RangeRead, Record};
-use caucus_api::txn::{TxnBuilder, below};
+use caucus_api::shard::{Put, Record};
+use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
 
 use super::directory;
 use super::queue::{
-    AttemptFailure, HeldEntry, HoldMode, QueueAttempt, QueueEntry, WaitQueue, release_entry,
+    AttemptFailure, HeldEntry, HoldMode, QueueAttempt, QueueEntry, WaitQueue, read_in_order,
+    release_entry,
 };
 
 /// The `kind` segment of the recipe's directory.
@@ -182,21 +182,13 @@ async fn first(
     limit: u64,
     deadline: Instant,
 ) -> Result<(Vec<ElectionCandidate>, Revision), caucus_router::Error> {
-    let steps = TxnBuilder::new().range(RangeRead {
-        span: Some(below(&queue.prefix)),
-        limit,
-        order: Order::Ascend as i32,
-        target: Target::Create as i32,
-        ..RangeRead::default()
-    });
-    let mut done = frontend.execute(steps, None, deadline).await?;
-    let items = done.ranged(0).items.into_iter();
-    let leaders = items.filter_map(|item| {
+    let (items, revision) = read_in_order(frontend, &queue.prefix, limit, deadline).await?;
+    let leaders = items.into_iter().filter_map(|item| {
         let record = item.record?;
         Some(ElectionCandidate {
             key: item.key,
             record,
         })
     });
-    Ok((leaders.collect(), done.store))
+    Ok((leaders.collect(), revision))
 }

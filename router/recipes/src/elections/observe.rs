@@ -18,15 +18,6 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Observes the election with this name.
-    pub async fn of(
-        frontend: &Frontend,
-        election: &str,
-        deadline: Instant,
-    ) -> Result<Observer, Error> {
-        Observer::begin(frontend, &super::queue(election), deadline).await
-    }
-
     /// Observes the election whose candidates are in a queue.
     pub async fn begin(
         frontend: &Frontend,

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::entry::{self, QueueEntry};
 use super::{AcquireOptions, Error, HeldEntry};
 use crate::queue::{self, QueueAttempt};
+use crate::stored::encode;
 
 /// Acquires a lock, waiting if necessary. Retries with the same idempotency key acquire it only once.
 pub async fn acquire(
@@ -23,17 +24,17 @@ pub async fn acquire(
         Some(lease) => lease,
         None => frontend.draw_for_key(&queue.prefix, name, deadline).await?,
     };
+    let stored = QueueEntry {
+        kind: acquire_options.kind,
+        owner: acquire_options.owner.clone(),
+        ttl: acquire_options.ttl_s,
+        delay: acquire_options.delay_s,
+    };
+    let owns_lease = acquire_options.lease.is_none();
     let entry = queue::QueueEntry {
-        key: queue.key(lease, acquire_options.lease.is_none()),
-        put: QueueEntry::of(acquire_options).put(lease),
-        grant_s: match acquire_options.lease {
-            None => Some(
-                acquire_options
-                    .ttl_s
-                    .saturating_add(acquire_options.delay_s),
-            ),
-            Some(_) => None,
-        },
+        key: queue.key(lease, owns_lease),
+        put: encode(&stored, lease),
+        grant_s: owns_lease.then_some(stored.ttl.saturating_add(stored.delay)),
     };
     let at_once = acquire_options.wait.is_zero();
     let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);

@@ -1,9 +1,9 @@
 //! The entries of a lock's queue.
 
-use caucus_api::shard::{Put, Record};
+use caucus_api::shard::Record;
 use serde::{Deserialize, Serialize};
 
-use super::{AcquireOptions, KIND};
+use super::KIND;
 use crate::directory;
 use crate::queue::{HoldMode, WaitQueue};
 
@@ -61,15 +61,6 @@ pub(super) struct QueueEntry {
 }
 
 impl QueueEntry {
-    pub(super) fn of(acquire_options: &AcquireOptions) -> QueueEntry {
-        QueueEntry {
-            kind: acquire_options.kind,
-            owner: acquire_options.owner.clone(),
-            ttl: acquire_options.ttl_s,
-            delay: acquire_options.delay_s,
-        }
-    }
-
     /// Decodes a record. Returns `None` if the key was not written by this recipe.
     pub(super) fn read(record: &Record) -> Option<QueueEntry> {
         QueueEntry::parse(&record.value)
@@ -77,16 +68,6 @@ impl QueueEntry {
 
     pub(super) fn parse(value: &[u8]) -> Option<QueueEntry> {
         serde_json::from_slice(value).ok()
-    }
-
-    pub(super) fn put(&self, lease: u64) -> Put {
-        Put {
-            // Serialization cannot fail, because the entry contains no maps.
-            value: serde_json::to_vec(self).unwrap_or_default().into(),
-            content_type: "application/json".to_owned(),
-            lease,
-            ..Put::default()
-        }
     }
 }
 

@@ -2,15 +2,12 @@
 
 use bytes::Bytes;
 use caucus_access::Frontend;
-use caucus_api::shard::RangeRead;
-use caucus_api::shard::range_read::{Order, Target};
-use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
 use super::Error;
 use super::entry::{self, LockKind, QueueEntry};
-use crate::queue::QueueOrder;
+use crate::queue::{QueueOrder, read_in_order};
 
 /// An attempt in a lock's queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,14 +33,7 @@ pub async fn show(
     deadline: Instant,
 ) -> Result<(Vec<LockAttempt>, Revision), Error> {
     let queue = entry::queue(lock);
-    let steps = TxnBuilder::new().range(RangeRead {
-        span: Some(below(&queue.prefix)),
-        order: Order::Ascend as i32,
-        target: Target::Create as i32,
-        ..RangeRead::default()
-    });
-    let mut done = frontend.execute(steps, None, deadline).await?;
-    let items = done.ranged(0).items;
+    let (items, revision) = read_in_order(frontend, &queue.prefix, 0, deadline).await?;
     let line = QueueOrder::of(queue.share, &items);
     let attempts = items.into_iter().filter_map(|item| {
         let record = item.record?;
@@ -57,5 +47,5 @@ pub async fn show(
             holds: line.holds(record.create_revision),
         })
     });
-    Ok((attempts.collect(), done.store))
+    Ok((attempts.collect(), revision))
 }

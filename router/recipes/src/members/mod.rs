@@ -7,16 +7,16 @@
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::ProblemKind;
-use caucus_api::shard::range_read::{Order, Target};
-use caucus_api::shard::{Put, RangeRead, Record};
-use caucus_api::txn::{TxnBuilder, below};
+use caucus_api::shard::{Put, Record};
+use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::queue::release_entry;
-use super::{Mirror, Written, directory};
+use super::queue::{read_in_order, release_entry};
+use super::stored::encode;
+use super::{Mirror, Written, directory, key_in};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "member";
@@ -74,24 +74,12 @@ struct MemberRecord {
     own_lease: bool,
 }
 
-fn key(group: &str, id: &str) -> Bytes {
-    let mut key = directory(KIND, group).to_vec();
-    key.extend_from_slice(id.as_bytes());
-    key.into()
-}
-
 fn put(metadata: &Written, own_lease: bool, lease: u64) -> Put {
     let stored = MemberRecord {
         metadata: metadata.clone(),
         own_lease,
     };
-    Put {
-        // Serialization cannot fail, because the metadata is valid JSON.
-        value: serde_json::to_vec(&stored).unwrap_or_default().into(),
-        content_type: "application/json".to_owned(),
-        lease,
-        ..Put::default()
-    }
+    encode(&stored, lease)
 }
 
 fn read(group: &str, key: &[u8], record: &Record) -> Option<GroupMember> {
@@ -124,7 +112,7 @@ pub async fn join(
     };
     let id = joining.id.clone();
     let id = id.unwrap_or_else(|| format!("{lease:016x}"));
-    let key = key(group, &id);
+    let key = key_in(KIND, group, &[&id]);
     let mut steps = TxnBuilder::new().if_created(&key, 0);
     if own {
         steps = steps.grant(lease, joining.ttl_s);
@@ -162,7 +150,7 @@ pub async fn change(
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let key = key(group, id);
+    let key = key_in(KIND, group, &[id]);
     let Some((record, own)) = find(frontend, &key, joined, deadline).await? else {
         return executed_before(frontend, &key, joined, name, deadline).await;
     };
@@ -185,7 +173,7 @@ pub async fn leave(
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let key = key(group, id);
+    let key = key_in(KIND, group, &[id]);
     let Some((record, own)) = find(frontend, &key, joined, deadline).await? else {
         return executed_before(frontend, &key, joined, name, deadline).await;
     };
@@ -243,16 +231,10 @@ pub async fn list(
     group: &str,
     deadline: Instant,
 ) -> Result<(Vec<GroupMember>, Revision), Error> {
-    let steps = TxnBuilder::new().range(RangeRead {
-        span: Some(below(&directory(KIND, group))),
-        order: Order::Ascend as i32,
-        target: Target::Create as i32,
-        ..RangeRead::default()
-    });
-    let mut done = frontend.execute(steps, None, deadline).await?;
-    let items = done.ranged(0).items.into_iter();
+    let (items, revision) = read_in_order(frontend, &directory(KIND, group), 0, deadline).await?;
+    let items = items.into_iter();
     let members = items.filter_map(|item| read(group, &item.key, item.record.as_ref()?));
-    Ok((members.collect(), done.store))
+    Ok((members.collect(), revision))
 }
 
 /// A watch on the members of a group.

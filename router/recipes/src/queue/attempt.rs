@@ -11,7 +11,7 @@ use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LeaseError};
 use tokio::time::{Instant, sleep_until};
 
-use super::withdraw::{EntryClaim, Withdrawal, release_entry};
+use super::withdraw::{EntryClaim, Withdrawal, remove_lost};
 use super::{QueueOrder, QueueSnapshot, QueueWaitResult, WaitQueue};
 use crate::after_write;
 
@@ -50,7 +50,7 @@ pub struct QueueAttempt {
     done: bool,
 }
 
-/// A held lock or leadership.
+/// A held lock, a leadership, or a party that has entered a double barrier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldEntry {
     /// The key of the entry.
@@ -290,21 +290,8 @@ impl QueueAttempt {
     /// Removes what remains of an attempt whose key or lease has ended, and returns the failure to report.
     async fn lost(&mut self) -> AttemptFailure {
         let (claim, deadline) = (&self.claim, self.deadline());
-        let removal = async {
-            release_entry(
-                &claim.frontend,
-                &claim.key,
-                claim.created,
-                None,
-                None,
-                deadline,
-            )
-            .await?;
-            match claim.own_lease {
-                Some(lease) => claim.frontend.revoke_released(lease, deadline).await,
-                None => Ok(()),
-            }
-        };
+        let (key, created) = (&claim.key, claim.created);
+        let removal = remove_lost(&claim.frontend, key, created, claim.own_lease, deadline);
         if let Err(error) = removal.await {
             return after_write(error).into();
         }

@@ -2,22 +2,19 @@
 
 use std::collections::HashMap;
 
-use bytes::Bytes;
 use caucus_access::Frontend;
-use caucus_api::limits::PAGE_KEYS_MAX;
-use caucus_api::range::prefix_end;
+use caucus_api::shard::Item;
 use caucus_ring::Revision;
-use caucus_router::watch::{WatchSpec, WatchUpdate};
-use caucus_router::{Error, Listing};
+use caucus_router::Error;
+use caucus_router::watch::WatchUpdate;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::line::QueueOrder;
 use super::{QueueSnapshot, QueueWaitResult, WaitQueue};
 use crate::State;
+use crate::mirror::{prefix_range, scan_prefix, watch_after};
 
-/// The ID of a follower's only watch.
-const WATCH: u64 = 0;
 /// The delay before a failed read or watch is retried.
 const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
 
@@ -84,17 +81,11 @@ impl QueueFollower {
 
     /// Watches the queue until there are no more waiters. Returns `false` if the watch fails to open or ends.
     async fn follow(&mut self) -> bool {
-        let mut watches = self.frontend.watches();
-        let spec = WatchSpec {
-            start: self.queue.prefix.clone(),
-            end: Some(self.end()),
-            from: Some(Revision(self.position + 1)),
-            ..WatchSpec::default()
-        };
-        let opened = watches.open(WATCH, &spec, self.deadline());
-        if opened.await.is_err() {
+        let (range, after) = (prefix_range(&self.queue.prefix), Revision(self.position));
+        let opened = watch_after(&self.frontend, range, after, self.deadline());
+        let Ok(mut watches) = opened.await else {
             return false;
-        }
+        };
         loop {
             self.take_commands();
             self.notify_holders();
@@ -124,26 +115,10 @@ impl QueueFollower {
 
     /// Reloads the queue at the latest revision, and notifies the waiters whose entries are gone.
     async fn reload(&mut self) -> Result<(), Error> {
-        let deadline = self.deadline();
-        let revision = self.frontend.granted(deadline).await?;
-        let mut listing = Listing {
-            start: self.queue.prefix.clone(),
-            end: self.end(),
-            limit: PAGE_KEYS_MAX,
-            revision: Some(revision),
-            ..Listing::default()
-        };
         let mut line = QueueOrder::new(self.queue.share);
-        loop {
-            let page = self.frontend.list(&listing, Revision(0), deadline).await?;
-            for item in &page.items {
-                line.set(&item.key, item.record.as_ref());
-            }
-            match page.next {
-                Some(next) => listing.start = next,
-                None => break,
-            }
-        }
+        let insert = |item: Item| _ = line.set(&item.key, item.record.as_ref());
+        let deadline = self.deadline();
+        let revision = scan_prefix(&self.frontend, &self.queue.prefix, deadline, insert).await?;
         (self.line, self.position) = (line, revision.0);
         let (line, position) = (&self.line, self.position);
         let gone = self
@@ -196,10 +171,6 @@ impl QueueFollower {
         }
         followed.remove(&self.queue.prefix);
         true
-    }
-
-    fn end(&self) -> Bytes {
-        prefix_end(&self.queue.prefix).unwrap_or_default()
     }
 
     fn deadline(&self) -> Instant {

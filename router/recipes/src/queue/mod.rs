@@ -21,14 +21,17 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use caucus_access::Frontend;
-use caucus_api::shard::{Item, Record};
+use caucus_api::shard::range_read::{Order, Target};
+use caucus_api::shard::{Item, RangeRead, Record};
+use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
 use self::follow::{Command, QueueFollower};
 pub(crate) use self::line::QueueOrder;
-pub(crate) use self::withdraw::{release_entry, remove_entry};
+pub(crate) use self::withdraw::{release_entry, remove_entry, remove_lost};
 use crate::State;
 
 /// The sharing mode of an entry.
@@ -130,6 +133,24 @@ impl Drop for QueueWaiter {
         // If the follower has stopped, there is nothing to deregister.
         _ = self.commands.send(Command::Leave(self.created));
     }
+}
+
+/// Reads the first `limit` keys under a prefix (0 for all) in order of creation, with the revision of the read.
+pub(crate) async fn read_in_order(
+    frontend: &Frontend,
+    prefix: &Bytes,
+    limit: u64,
+    deadline: Instant,
+) -> Result<(Vec<Item>, Revision), caucus_router::Error> {
+    let steps = TxnBuilder::new().range(RangeRead {
+        span: Some(below(prefix)),
+        limit,
+        order: Order::Ascend as i32,
+        target: Target::Create as i32,
+        ..RangeRead::default()
+    });
+    let mut done = frontend.execute(steps, None, deadline).await?;
+    Ok((done.ranged(0).items, done.store))
 }
 
 /// Whether this router already follows the queue.

@@ -142,6 +142,21 @@ pub(crate) async fn release_entry(
     remove_entry(frontend, guard, (key, own_lease), name, deadline).await
 }
 
+/// Removes what remains of an entry whose key or lease has ended.
+pub(crate) async fn remove_lost(
+    frontend: &Frontend,
+    key: &Bytes,
+    created: u64,
+    own_lease: Option<u64>,
+    deadline: Instant,
+) -> Result<(), Error> {
+    release_entry(frontend, key, created, None, None, deadline).await?;
+    match own_lease {
+        Some(lease) => frontend.revoke_released(lease, deadline).await,
+        None => Ok(()),
+    }
+}
+
 /// Removes a key and its own lease if the compares of `guard` succeed. Returns the store's revision, or `None` if they
 /// fail.
 pub(crate) async fn remove_entry(

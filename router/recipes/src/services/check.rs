@@ -20,7 +20,7 @@ use super::networks::{Network, connect};
 use super::{Error, Health, Instance, InstanceCheck, Probe, Status, heartbeat, instance_key};
 use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
-use crate::{Mirror, directory};
+use crate::{Mirror, directory, key_in};
 
 /// The `kind` segment of the index's directory.
 const KIND: &str = "checks";
@@ -35,11 +35,7 @@ const ANSWER_BYTES_MAX: usize = 1024;
 
 /// Returns an instance's key in the index. The separator is a zero byte, which names cannot contain.
 pub(super) fn index_key(service: &str, id: &str) -> Bytes {
-    let mut key = directory(KIND, NAME).to_vec();
-    key.extend_from_slice(service.as_bytes());
-    key.push(0);
-    key.extend_from_slice(id.as_bytes());
-    key.into()
+    key_in(KIND, NAME, &[service, "\0", id])
 }
 
 fn parse_index_key(key: &[u8]) -> Option<(String, String)> {

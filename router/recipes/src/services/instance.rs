@@ -1,6 +1,6 @@
 //! The stored records of service instances.
 
-use caucus_api::shard::{Put, Record};
+use caucus_api::shard::Record;
 use serde::{Deserialize, Serialize};
 
 use crate::Written;
@@ -108,28 +108,10 @@ impl Instance {
     pub(super) fn read(record: &Record) -> Option<Instance> {
         serde_json::from_slice(&record.value).ok()
     }
-
-    pub(super) fn put(&self, lease: u64) -> Put {
-        put(self, lease)
-    }
 }
 
 impl Health {
     pub(super) fn read(record: &Record) -> Option<Health> {
         serde_json::from_slice(&record.value).ok()
-    }
-
-    pub(super) fn put(&self, lease: u64) -> Put {
-        put(self, lease)
-    }
-}
-
-fn put(stored: &impl Serialize, lease: u64) -> Put {
-    Put {
-        // Serialization cannot fail, because the only maps are already valid JSON.
-        value: serde_json::to_vec(stored).unwrap_or_default().into(),
-        content_type: "application/json".to_owned(),
-        lease,
-        ..Put::default()
     }
 }

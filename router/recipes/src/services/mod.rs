@@ -26,7 +26,7 @@ pub use self::show::{Registered, ServiceWatch, show};
 
 use bytes::Bytes;
 
-use super::directory;
+use super::key_in;
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "service";
@@ -56,21 +56,6 @@ impl From<caucus_router::LeaseError> for Error {
     }
 }
 
-fn inside(service: &str, what: &str, id: &str) -> Bytes {
-    let mut key = directory(KIND, service).to_vec();
-    key.extend_from_slice(what.as_bytes());
-    key.extend_from_slice(id.as_bytes());
-    key.into()
-}
-
 fn instance_key(service: &str, id: &str) -> Bytes {
-    inside(service, "i/", id)
-}
-
-fn health_key(service: &str, id: &str) -> Bytes {
-    inside(service, "h/", id)
-}
-
-fn why_key(service: &str, id: &str) -> Bytes {
-    inside(service, "w/", id)
+    key_in(KIND, service, &["i/", id])
 }

@@ -9,8 +9,9 @@ use caucus_router::LeaseError;
 use tokio::time::Instant;
 
 use super::check::index_key;
-use super::{Error, Health, Instance, Status, health_key, instance_key, why_key};
-use crate::after_write;
+use super::{Error, Health, Instance, KIND, Status, instance_key};
+use crate::stored::encode;
+use crate::{after_write, key_in};
 
 /// The maximum number of attempts under concurrent updates of an instance.
 const ATTEMPTS_MAX: usize = 8;
@@ -26,8 +27,8 @@ impl InstanceKeys {
     fn of(service: &str, id: &str) -> InstanceKeys {
         InstanceKeys {
             instance: instance_key(service, id),
-            health: health_key(service, id),
-            why: why_key(service, id),
+            health: key_in(KIND, service, &["h/", id]),
+            why: key_in(KIND, service, &["w/", id]),
         }
     }
 }
@@ -96,13 +97,15 @@ pub async fn register(
                 lease
             }
         };
-        steps = steps.put(&keys.instance, instance.put(lease));
+        steps = steps.put(&keys.instance, encode(instance, lease));
         steps = match health.status {
-            Status::Critical => steps.remove(&keys.health).put(&keys.why, health.put(lease)),
+            Status::Critical => steps
+                .remove(&keys.health)
+                .put(&keys.why, encode(health, lease)),
             Status::Passing | Status::Warning => {
                 let alive = frontend.draw_for_key(&keys.health, None, deadline).await?;
                 let steps = steps.remove(&keys.why).grant(alive, instance.ttl);
-                steps.put(&keys.health, health.put(alive))
+                steps.put(&keys.health, encode(health, alive))
             }
         };
         let done = frontend.execute(steps, None, deadline).await?;
@@ -165,15 +168,15 @@ pub async fn heartbeat(
                 if let Some(alive) = alive {
                     steps = steps.remove(&keys.health).drop(alive.lease);
                 }
-                steps = steps.put(&keys.why, health.put(record.lease));
+                steps = steps.put(&keys.why, encode(health, record.lease));
             }
             (Status::Passing | Status::Warning, Some(alive)) => {
-                steps = steps.put(&keys.health, health.put(alive.lease));
+                steps = steps.put(&keys.health, encode(health, alive.lease));
             }
             (Status::Passing | Status::Warning, None) => {
                 let alive = frontend.draw_for_key(&keys.health, None, deadline).await?;
                 steps = steps.remove(&keys.why).grant(alive, instance.ttl);
-                steps = steps.put(&keys.health, health.put(alive));
+                steps = steps.put(&keys.health, encode(health, alive));
             }
         }
         let done = frontend.execute(steps, None, deadline).await?;

@@ -7,10 +7,10 @@ use caucus_api::txn::{TxnBuilder, below};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::retain::{self, RetentionState, json};
+use super::retain::{self, RetentionState};
 use super::subscribe::begin;
 use super::{Error, StartOffset, inside};
-use crate::stored::decode;
+use crate::stored::{decode, encode};
 
 /// The maximum number of attempts under concurrent updates of a consumer.
 pub(super) const ATTEMPTS_MAX: usize = 64;
@@ -59,6 +59,18 @@ impl Consumer {
         let pending = self.ranges.iter().filter(|taken| !taken.done);
         pending.map(|taken| taken.to - taken.from).sum()
     }
+
+    fn skip_to(&mut self, first: u64) {
+        if self.acked >= first {
+            return;
+        }
+        self.acked = first;
+        self.next = self.next.max(first);
+        self.ranges.retain(|taken| taken.to > first);
+        if let Some(taken) = self.ranges.first_mut() {
+            taken.from = taken.from.max(first);
+        }
+    }
 }
 
 pub(super) fn key(topic: &str, name: &str) -> Bytes {
@@ -87,20 +99,6 @@ pub(super) async fn read_state(
     Ok((consumer, record.mod_revision, ends))
 }
 
-impl Consumer {
-    fn skip_to(&mut self, first: u64) {
-        if self.acked >= first {
-            return;
-        }
-        self.acked = first;
-        self.next = self.next.max(first);
-        self.ranges.retain(|taken| taken.to > first);
-        if let Some(taken) = self.ranges.first_mut() {
-            taken.from = taken.from.max(first);
-        }
-    }
-}
-
 /// Writes a consumer if its record is still at `revision`. Returns whether it was written.
 pub(super) async fn write(
     frontend: &Frontend,
@@ -112,7 +110,7 @@ pub(super) async fn write(
 ) -> Result<bool, Error> {
     let key = key(topic, name);
     let steps = TxnBuilder::new().if_changed(&key, revision);
-    let steps = steps.put(&key, json(consumer));
+    let steps = steps.put(&key, encode(consumer, 0));
     Ok(frontend.execute(steps, None, deadline).await?.held)
 }
 

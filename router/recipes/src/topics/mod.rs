@@ -32,7 +32,7 @@ pub use self::subscribe::{Subscription, page};
 
 use bytes::Bytes;
 
-use super::directory;
+use super::key_in;
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "topic";
@@ -104,9 +104,7 @@ impl Error {
 }
 
 fn inside(topic: &str, what: &str) -> Bytes {
-    let mut key = directory(KIND, topic).to_vec();
-    key.extend_from_slice(what.as_bytes());
-    key.into()
+    key_in(KIND, topic, &[what])
 }
 
 /// Returns the key of the batch that starts at `offset`. Keys sort in offset order.

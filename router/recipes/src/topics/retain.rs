@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::range::prefix_end;
-use caucus_api::shard::{Item, Put, Record};
+use caucus_api::shard::{Item, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::{Listing, Outcome, Page, Reason};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::{Error, KIND, inside, offset_of};
-use crate::stored::{decode, malformed};
+use crate::stored::{decode, encode, malformed};
 use crate::{State, directory};
 
 /// The maximum number of batches removed per transaction.
@@ -96,15 +96,6 @@ impl Policy {
 impl RetentionState {
     pub(super) fn read(record: Option<&Record>) -> Result<RetentionState, Error> {
         Ok(decode(record, "the retention state of the topic")?.unwrap_or_default())
-    }
-}
-
-pub(super) fn json(stored: &impl Serialize) -> Put {
-    Put {
-        // Serialization cannot fail, because the records contain no maps.
-        value: serde_json::to_vec(stored).unwrap_or_default().into(),
-        content_type: "application/json".to_owned(),
-        ..Put::default()
     }
 }
 
@@ -192,7 +183,7 @@ pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) ->
         after.first_time_ms = published_ms(topic, next)?;
     }
     if after != removed {
-        let steps = steps.put(&inside(topic, "r"), json(&after));
+        let steps = steps.put(&inside(topic, "r"), encode(&after, 0));
         frontend.execute(steps, None, deadline).await?;
     }
     Ok(())
@@ -272,7 +263,7 @@ pub async fn set_policy(
     policy: &Policy,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let steps = TxnBuilder::new().put(&inside(topic, "p"), json(policy));
+    let steps = TxnBuilder::new().put(&inside(topic, "p"), encode(policy, 0));
     let done = frontend.execute(steps, None, deadline).await?;
     let trimmed = trim(frontend, topic, deadline).await;
     trimmed.map_err(Error::after_write)?;

@@ -7,14 +7,13 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::Item;
 use caucus_ring::Revision;
 use caucus_router::Listing;
-use caucus_router::watch::{End, WatchSpec, WatchUpdate};
+use caucus_router::watch::{End, WatchUpdate};
 use tokio::time::Instant;
 
 use super::batch::{Batch, MESSAGES_MAX, StoredMessage};
 use super::{Error, StartOffset, inside, messages_at, offset_of, retain};
+use crate::mirror::{ended, prefix_range, watch_after};
 
-/// The ID of the only watch.
-const WATCH: u64 = 0;
 /// The number of batches per read.
 const PAGE: usize = 64;
 
@@ -27,12 +26,11 @@ pub async fn page(
     (limit, bytes_max): (usize, usize),
     deadline: Instant,
 ) -> Result<(Vec<StoredMessage>, u64, u64), Error> {
-    let (offset, next) = begin(frontend, topic, from, deadline).await?;
-    let mut offset = offset;
+    let (mut offset, next) = begin(frontend, topic, from, deadline).await?;
     let mut messages = Vec::new();
     let mut bytes = 0;
     while messages.len() < limit && bytes < bytes_max && offset < next {
-        let (found, _, _) = read(frontend, topic, offset, None, deadline).await?;
+        let (found, _) = read(frontend, topic, offset, None, deadline).await?;
         let Some(last) = found.last() else { break };
         offset = last.offset + 1;
         bytes += found
@@ -64,15 +62,14 @@ pub(super) async fn begin(
     }
 }
 
-/// Reads a page of messages from `offset`, at a revision or at the latest state. Also returns whether more follow, and
-/// the revision.
+/// Reads a page of messages from `offset`, at a revision or at the latest state. Also returns whether more follow.
 async fn read(
     frontend: &Frontend,
     topic: &str,
     offset: u64,
     at: Option<Revision>,
     deadline: Instant,
-) -> Result<(Vec<StoredMessage>, bool, Revision), Error> {
+) -> Result<(Vec<StoredMessage>, bool), Error> {
     // The batch that contains the offset starts fewer than `MESSAGES_MAX` offsets earlier.
     let begins = (offset + 1).saturating_sub(MESSAGES_MAX as u64);
     let mut listing = Listing {
@@ -96,7 +93,7 @@ async fn read(
                 match Batch::read(&record.value, first) {
                     Ok(batch) => messages.extend(batch.from(first, offset)),
                     // The messages before it are delivered first.
-                    Err(_) if !messages.is_empty() => return Ok((messages, true, page.revision)),
+                    Err(_) if !messages.is_empty() => return Ok((messages, true)),
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -104,7 +101,7 @@ async fn read(
         match page.next {
             // This whole page precedes the offset.
             Some(next) if messages.is_empty() => listing.start = next,
-            next => return Ok((messages, next.is_some(), page.revision)),
+            next => return Ok((messages, next.is_some())),
         }
     }
 }
@@ -184,17 +181,8 @@ impl Subscription {
                         let revision = self.frontend.granted(deadline).await?;
                         self.stage = Stage::CatchUp(revision);
                     }
-                    WatchUpdate::Ended(End::Denied(denial)) => {
-                        return Err(Error::Store(caucus_router::Error {
-                            reason: caucus_router::Reason::Denied(denial),
-                            outcome: caucus_router::Outcome::Read,
-                        }));
-                    }
-                    WatchUpdate::Ended(End::Refused(why)) => {
-                        return Err(Error::Store(caucus_router::Error {
-                            reason: caucus_router::Reason::Invalid(why),
-                            outcome: caucus_router::Outcome::Read,
-                        }));
+                    WatchUpdate::Ended(end @ (End::Denied(_) | End::Refused(_))) => {
+                        return Err(ended(end).into());
                     }
                 },
             }
@@ -204,7 +192,7 @@ impl Subscription {
     async fn catch_up(&mut self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         let at = Some(revision);
         let found = read(&self.frontend, &self.topic, self.offset, at, deadline).await;
-        let (messages, more, _) = match found {
+        let (messages, more) = match found {
             // The revision is compacted, but the messages are live keys. Retry at a newer revision.
             Err(Error::Store(error))
                 if matches!(error.reason, caucus_router::Reason::Compacted { .. }) =>
@@ -223,15 +211,8 @@ impl Subscription {
         }
         self.ahead.extend(messages);
         if !more {
-            let prefix = inside(&self.topic, "m/");
-            let spec = WatchSpec {
-                end: Some(prefix_end(&prefix).unwrap_or_default()),
-                start: prefix,
-                from: Some(Revision(revision.0 + 1)),
-                ..WatchSpec::default()
-            };
-            let mut watches = self.frontend.watches();
-            watches.open(WATCH, &spec, deadline).await?;
+            let range = prefix_range(&inside(&self.topic, "m/"));
+            let watches = watch_after(&self.frontend, range, revision, deadline).await?;
             self.stage = Stage::Follow(watches);
         }
         Ok(())

@@ -87,6 +87,9 @@ fn bad_path() -> Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
+        use caucus_recipes::config::schema::ValidationError::{
+            InvalidSchema, SchemaViolation, ValidationLimit,
+        };
         let code = match error {
             Error::Store(error) => return error.into(),
             Error::NotFound(_) => Code::KeyNotFound,
@@ -98,11 +101,12 @@ impl From<Error> for Problem {
             Error::TooSlow => Code::Deadline,
             Error::NoSchema(_) => Code::SchemaNotFound,
             Error::OtherSchemaRevision(found) => return Problem::condition_failed(found),
-            Error::InvalidSchema { .. } | Error::ValidatorFailed => Code::InvalidSchema,
-            Error::SchemaViolation(ref found) | Error::IncompatibleSchema(ref found) => {
+            Error::Validation(InvalidSchema { .. }) | Error::ValidatorFailed => Code::InvalidSchema,
+            Error::Validation(SchemaViolation(ref found))
+            | Error::IncompatibleSchema(ref found) => {
                 return Problem::schema_violation(error.to_string(), &found.0);
             }
-            Error::ValidationLimit { .. } => Code::ValidationLimit,
+            Error::Validation(ValidationLimit { .. }) => Code::ValidationLimit,
             Error::ValidatorBusy => Code::Busy,
         };
         Problem::new(code, error.to_string())

@@ -42,11 +42,10 @@ async fn get(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(PARAMS)?)?;
     let (path, record, revision) = schema::get(call.frontend, path, deadline).await?;
     // A direct write to the key can store any bytes.
-    let json: &RawValue =
-        serde_json::from_slice(&record.value).map_err(|error| Error::InvalidSchema {
-            path: path.to_string(),
-            why: error.to_string(),
-        })?;
+    let json: &RawValue = serde_json::from_slice(&record.value).map_err(|error| {
+        let (path, why) = (path.to_string(), error.to_string());
+        Error::from(schema::ValidationError::InvalidSchema { path, why })
+    })?;
     Ok(reply::object_at(revision, |object| {
         object.text("path", &path.to_string());
         object.json("schema", json.get());

@@ -7,7 +7,7 @@
 mod store;
 mod worker;
 
-pub use caucus_schema::{FieldViolation, Violations};
+pub use caucus_schema::{Error as ValidationError, FieldViolation, Violations};
 
 pub(super) use self::store::Schemas;
 pub use self::store::{delete, get, list, set, validate};

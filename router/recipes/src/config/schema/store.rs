@@ -11,7 +11,7 @@ use caucus_ring::Revision;
 use caucus_schema::{Document, Job, ambiguity_of_schema};
 use tokio::time::Instant;
 
-use super::worker;
+use super::{ValidationError, worker};
 use crate::config::backoff::Backoff;
 use crate::config::{Error, Expect, Path, read};
 
@@ -184,10 +184,8 @@ pub async fn set(
         worker::validate(vec![job(path, &schema, &[])], deadline).await?;
         // Only a new schema is checked, so that a stored one keeps working.
         if let Some(why) = ambiguity_of_schema(&schema) {
-            return Err(Error::InvalidSchema {
-                path: path.to_string(),
-                why,
-            });
+            let path = path.to_string();
+            return Err(ValidationError::InvalidSchema { path, why }.into());
         }
         let mut txn = TxnBuilder::new()
             .if_changed(&key, old)
@@ -235,7 +233,9 @@ async fn validate_current(
         let job = job(path, schema, &values);
         if !job.documents.is_empty() {
             match worker::validate(vec![job], deadline).await {
-                Err(Error::SchemaViolation(found)) => return Err(Error::IncompatibleSchema(found)),
+                Err(Error::Validation(ValidationError::SchemaViolation(found))) => {
+                    return Err(Error::IncompatibleSchema(found));
+                }
                 result => result?,
             }
         }

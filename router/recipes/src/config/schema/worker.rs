@@ -4,6 +4,7 @@ use caucus_schema::{Job, STACK_BYTES, TIME_LIMIT};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use super::ValidationError;
 use crate::config::Error;
 use crate::metrics::CONFIG_VALIDATION_SECONDS;
 
@@ -36,25 +37,14 @@ pub(super) async fn validate(jobs: Vec<Job>, deadline: Instant) -> Result<(), Er
 
 fn run_measured(jobs: &[Job]) -> Result<(), Error> {
     let start = Instant::now();
-    let result = caucus_schema::run(jobs, (start + TIME_LIMIT).into_std()).map_err(Error::from);
+    let result = caucus_schema::run(jobs, (start + TIME_LIMIT).into_std());
     let label = match &result {
         Ok(()) => "valid",
-        Err(Error::SchemaViolation(_)) => "violation",
-        Err(Error::ValidationLimit { .. }) => "limit",
-        Err(_) => "invalid_schema",
+        Err(ValidationError::SchemaViolation(_)) => "violation",
+        Err(ValidationError::ValidationLimit { .. }) => "limit",
+        Err(ValidationError::InvalidSchema { .. }) => "invalid_schema",
     };
     metrics::histogram!(CONFIG_VALIDATION_SECONDS, "result" => label)
         .record(start.elapsed().as_secs_f64());
-    result
-}
-
-impl From<caucus_schema::Error> for Error {
-    fn from(error: caucus_schema::Error) -> Error {
-        use caucus_schema::Error::{InvalidSchema, SchemaViolation, ValidationLimit};
-        match error {
-            InvalidSchema { path, why } => Error::InvalidSchema { path, why },
-            SchemaViolation(found) => Error::SchemaViolation(found),
-            ValidationLimit { path, why } => Error::ValidationLimit { path, why },
-        }
-    }
+    Ok(result?)
 }
