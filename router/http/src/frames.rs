@@ -37,14 +37,6 @@ pub(crate) enum Framing {
 }
 
 impl Framing {
-    /// Selects the framing from the request's `Accept` header.
-    pub(crate) fn requested(parts: &Parts) -> Framing {
-        match stream::is_requested(&parts.headers) {
-            true => Framing::Lines,
-            false => Framing::Events,
-        }
-    }
-
     fn media_type(self) -> &'static str {
         match self {
             Framing::Events => "text/event-stream",
@@ -86,9 +78,12 @@ impl Frames {
         }
     }
 
-    /// Creates a buffer with the framing that the client requested.
+    /// Creates a buffer with the framing that the request's `Accept` header selects.
     pub(crate) fn requested(parts: &Parts) -> Frames {
-        Frames::new(Framing::requested(parts))
+        match stream::is_requested(&parts.headers) {
+            true => Frames::new(Framing::Lines),
+            false => Frames::new(Framing::Events),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -119,10 +114,10 @@ impl Frames {
             let _ = write!(out, "event: {name}\ndata: ");
         }
         let begin = out.len();
-        let mut object = ObjectWriter::begin(out);
-        object.text("event", name);
-        fields(&mut object);
-        object.end();
+        json::object(out, |object| {
+            object.text("event", name);
+            fields(object);
+        });
         json::join_lines(&mut out[begin..]);
         self.out.push(b'\n');
         if self.form == Framing::Events {

@@ -15,22 +15,18 @@ mod filter;
 mod request;
 mod write;
 
-use std::time::Duration;
-
 use axum::body::Body;
 use caucus_access::{Frontend, PendingProgress, Watches};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
-use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
+use caucus_router::watch::{WatchMessage, WatchUpdate};
 use caucus_router::{Error, Listing};
 use http::request::Parts;
 use http::{Method, Response};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use self::filter::Filter;
 use self::request::HttpWatchRequest;
-use self::write::WatchMessageWriter;
 use super::frames::{self, Frames, KEEPALIVE_INTERVAL, MessageSource};
 use super::openapi::{self, Operation, fields, message, word};
 use super::problem::{Code, Problem};
@@ -83,7 +79,7 @@ pub(super) async fn begin(
     }
     let requested = request::parse(parts, frontend.options())?;
     let deadline = Instant::now() + requested.timeout;
-    let frames = Frames::new(requested.form);
+    let frames = Frames::requested(parts);
     let mut stream = HttpWatch::new(frontend, requested);
     let revision = stream.open(deadline).await?;
     Ok(frames::respond(frames, Some(revision), shutdown, stream))
@@ -91,16 +87,15 @@ pub(super) async fn begin(
 
 impl MessageSource for HttpWatch {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
-        let mut writer = WatchMessageWriter::new(frames, &self.spec);
-        match self.initial.take() {
-            Some(initial) => self.state(initial, &mut writer).await?,
-            None => self.changes(&mut writer).await,
+        match self.request.initial.take() {
+            Some(listing) => self.state(listing, frames).await?,
+            None => self.changes(frames).await,
         }
         Ok(())
     }
 
     fn waits(&self) -> bool {
-        self.initial.is_none()
+        self.request.initial.is_none()
     }
 }
 
@@ -108,20 +103,12 @@ impl MessageSource for HttpWatch {
 struct HttpWatch {
     frontend: Frontend,
     watches: Watches,
-    spec: WatchSpec,
-    filter: Filter,
-    /// The part of the initial snapshot that remains to be sent.
-    initial: Option<Initial>,
-    /// The interval of progress notifications, if the client requested them.
-    progress: Option<Duration>,
+    /// The request. Its `initial` is the part of the snapshot that remains to be sent.
+    request: HttpWatchRequest,
+    /// The number of keys that the snapshot has sent.
+    sent: u64,
     next_progress: Instant,
     pending_progress: PendingProgress,
-    timeout: Duration,
-}
-
-struct Initial {
-    listing: Listing,
-    sent: usize,
 }
 
 impl HttpWatch {
@@ -133,74 +120,76 @@ impl HttpWatch {
         HttpWatch {
             frontend: frontend.clone(),
             watches,
-            spec: requested.spec,
-            filter: requested.filter,
-            initial: requested
-                .initial
-                .map(|listing| Initial { listing, sent: 0 }),
-            progress: requested.progress,
+            sent: 0,
             next_progress: requested.progress.map_or(now, |every| now + every),
             pending_progress: PendingProgress::default(),
-            timeout: requested.timeout,
+            request: requested,
         }
+    }
+
+    /// Returns the ID of a message. A watch ordered by group has none, because it cannot be resumed from a single revision.
+    fn id(&self, revision: u64) -> Option<u64> {
+        (!self.request.spec.by_group).then_some(revision)
     }
 
     /// Opens the watch, or chooses the revision of the initial snapshot. Returns the revision after which changes are
     /// delivered.
     async fn open(&mut self, deadline: Instant) -> Result<Revision, Error> {
-        if let Some(initial) = &mut self.initial {
+        let HttpWatchRequest { spec, initial, .. } = &mut self.request;
+        if let Some(listing) = initial {
             let revision = self.frontend.granted(deadline).await?;
-            initial.listing.revision = Some(revision);
-            self.spec.from = Some(Revision(revision.0 + 1));
+            listing.revision = Some(revision);
+            spec.from = Some(Revision(revision.0 + 1));
             return Ok(revision);
         }
-        if let Some(from) = self.spec.from {
+        if let Some(from) = spec.from {
             let before = Revision(from.0.saturating_sub(1));
             self.frontend.check_granted(before, deadline).await?;
         }
-        let from = self.watches.open(WATCH, &self.spec, deadline).await?;
+        let from = self.watches.open(WATCH, spec, deadline).await?;
         Ok(Revision(from.0 - 1))
     }
 
     /// Writes one page of the initial snapshot, and opens the watch after the last page.
-    async fn state(
-        &mut self,
-        mut initial: Initial,
-        writer: &mut WatchMessageWriter<'_>,
-    ) -> Result<(), Error> {
-        let deadline = Instant::now() + self.timeout;
-        initial.listing.limit = PAGE_KEYS_MAX;
-        let page = self.frontend.list(&initial.listing, Revision(0), deadline);
-        let page = page.await?;
-        let items = page.items.iter();
-        let items = items.filter(|item| self.filter.passes_key(&item.key));
-        initial.sent += writer.state(items, self.filter.show.keys_only);
-        match page.next {
-            Some(start) => {
-                initial.listing.start = start;
-                self.initial = Some(initial);
+    async fn state(&mut self, mut listing: Listing, frames: &mut Frames) -> Result<(), Error> {
+        let HttpWatchRequest { spec, filter, .. } = &self.request;
+        let deadline = Instant::now() + self.request.timeout;
+        listing.limit = PAGE_KEYS_MAX;
+        let page = self.frontend.list(&listing, Revision(0), deadline).await?;
+        for item in &page.items {
+            if let (Some(record), true) = (&item.record, filter.passes_key(&item.key)) {
+                self.sent += 1;
+                frames.message("state", None, |object| {
+                    object.record(&item.key, record, filter.show.keys_only);
+                });
             }
+        }
+        match page.next {
+            Some(start) => self.request.initial = Some(Listing { start, ..listing }),
             None => {
-                self.watches.open(WATCH, &self.spec, deadline).await?;
-                writer.synced(page.revision.0, initial.sent);
+                self.watches.open(WATCH, spec, deadline).await?;
+                frames.message("synced", self.id(page.revision.0), |object| {
+                    object.number("revision", page.revision.0);
+                    object.number("items", self.sent);
+                });
             }
         }
         Ok(())
     }
 
     /// Waits until at least one message is written.
-    async fn changes(&mut self, writer: &mut WatchMessageWriter<'_>) {
-        while writer.len() == 0 {
+    async fn changes(&mut self, frames: &mut Frames) {
+        while frames.len() == 0 {
             tokio::select! {
                 message = self.watches.next() => {
                     let mut next = Some(message);
                     while let Some(message) = next {
-                        self.take(message, writer);
-                        let has_room = !writer.has_ended() && writer.len() < CHUNK_BYTES;
+                        self.take(message, frames);
+                        let has_room = !frames.has_ended() && frames.len() < CHUNK_BYTES;
                         next = has_room.then(|| self.watches.try_next()).flatten();
                     }
                 }
-                () = sleep_until(self.next_progress), if self.progress.is_some() => {
+                () = sleep_until(self.next_progress), if self.request.progress.is_some() => {
                     self.request_progress();
                 }
                 // If the oracle request failed, the watch keeps its previous target revision.
@@ -211,32 +200,38 @@ impl HttpWatch {
         }
     }
 
-    fn take(&self, message: WatchMessage, writer: &mut WatchMessageWriter<'_>) {
-        match message.update {
-            WatchUpdate::Events { events, through } => {
-                let requested = events.is_empty();
-                for together in events.chunk_by(|a, b| a.revision == b.revision) {
-                    let wanted = together.iter().filter(|event| self.filter.passes(event));
-                    let group = self.spec.by_group.then_some(message.group);
-                    writer.changes(together[0].revision, group, self.filter.show, wanted);
+    fn take(&self, message: WatchMessage, frames: &mut Frames) {
+        let HttpWatchRequest { spec, filter, .. } = &self.request;
+        let (events, through) = match message.update {
+            WatchUpdate::Events { events, through } => (events, through),
+            WatchUpdate::Ended(end) => return write::end(frames, end),
+        };
+        for together in events.chunk_by(|a, b| a.revision == b.revision) {
+            let mut wanted = together.iter().filter(|it| filter.passes(it)).peekable();
+            let Some(revision) = wanted.peek().map(|event| event.revision) else {
+                continue;
+            };
+            frames.message("changes", self.id(revision), |object| {
+                object.number("revision", revision);
+                if spec.by_group {
+                    object.number("group", u64::from(message.group));
                 }
-                if requested && self.progress.is_some() && !self.spec.by_group {
-                    writer.progress(through);
-                }
-            }
-            WatchUpdate::Ended(end) => match end {
-                End::Compacted { revision } => writer.compacted(revision),
-                End::Lagging { resume } => writer.lagging(resume),
-                End::Stalled => writer.stalled(),
-                End::Denied(denial) => writer.denied(denial),
-                End::Refused(why) => writer.refused(&why),
-            },
+                object.objects("changes", wanted, |object, event| {
+                    write::change(object, event, filter.show);
+                });
+            });
+        }
+        // An empty update answers a progress request: no more events follow at or below `through`.
+        if events.is_empty() && self.request.progress.is_some() && !spec.by_group {
+            frames.message("progress", Some(through), |object| {
+                object.number("revision", through);
+            });
         }
     }
 
     /// Requests a progress notification, which is sent once the watch passes the latest granted revision.
     fn request_progress(&mut self) {
-        let every = self.progress.unwrap_or(KEEPALIVE_INTERVAL);
+        let every = self.request.progress.unwrap_or(KEEPALIVE_INTERVAL);
         self.next_progress = Instant::now() + every;
         self.pending_progress
             .request_progress(&self.frontend, every);

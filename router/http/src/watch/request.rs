@@ -10,7 +10,7 @@ use http::request::Parts;
 
 use super::filter::{Filter, KeyChangeKind};
 use super::write::ChangeFields;
-use crate::frames::{self, Framing};
+use crate::frames;
 use crate::key;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
@@ -45,7 +45,6 @@ const PROGRESS_MAX: usize = 3600;
 pub(super) struct HttpWatchRequest {
     pub(super) spec: WatchSpec,
     pub(super) filter: Filter,
-    pub(super) form: Framing,
     /// The listing for the initial snapshot, if one was requested.
     pub(super) initial: Option<Listing>,
     pub(super) progress: Option<Duration>,
@@ -78,7 +77,6 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchR
         Some(_) => return Err(impossible("order", "`revision` or `group`")),
     };
     let filter = filter(&params, &prefix)?;
-    let form = Framing::requested(parts);
     let progress = params.number("progress", PROGRESS_MIN..=PROGRESS_MAX)?;
     let spec = WatchSpec {
         previous: filter.show.previous || filter.needs_previous(),
@@ -98,7 +96,6 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchR
     Ok(HttpWatchRequest {
         filter,
         spec,
-        form,
         initial,
         progress: progress.map(|seconds| Duration::from_secs(seconds as u64)),
         requires_leader: params.flag("require_leader")?,
@@ -158,10 +155,7 @@ fn filter(params: &Params<'_>, prefix: &Bytes) -> Result<Filter, Problem> {
         Some(b"delete") => Some(KeyChangeKind::Delete),
         Some(_) => return Err(impossible("only", "`put` or `delete`")),
     };
-    let glob = match params.get("glob") {
-        None => None,
-        Some(pattern) => Some(super::filter::glob(pattern)?),
-    };
+    let glob = params.get("glob").map(super::filter::glob).transpose()?;
     Ok(Filter {
         only,
         glob,
