@@ -1,7 +1,6 @@
 //! `POST /v1/batch`: many independent operations in one request, each with its own result.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +12,6 @@ use caucus_ring::Revision;
 use caucus_router::{Op, OpAnswer};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use serde::de::{Deserialize, Deserializer, Visitor};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
@@ -24,7 +22,7 @@ use super::params::Params;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
-use super::value::{self, given};
+use super::value;
 use super::{body, idempotency, key, kv};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
@@ -44,84 +42,45 @@ enum OpBody<'a> {
     Delete(#[serde(borrow)] DeleteBody<'a>),
 }
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "BatchPut")]
 struct PutBody<'a> {
-    #[serde(borrow, default)]
     key: Option<Text<'a>>,
-    #[serde(borrow, default)]
     key64: Option<Text<'a>>,
     /// The value. `null` is a valid value.
-    #[serde(borrow, default, deserialize_with = "given")]
+    #[serde(borrow, deserialize_with = "given")]
     value: Option<&'a RawValue>,
-    #[serde(borrow, default)]
     value64: Option<Text<'a>>,
-    #[serde(borrow, default)]
     content_type: Option<Text<'a>>,
-    #[serde(default)]
     if_revision: Option<u64>,
-    #[serde(default)]
     if_absent: Option<bool>,
 }
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "BatchGet")]
 struct GetBody<'a> {
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     key: Option<Text<'a>>,
-    #[serde(borrow, default)]
     key64: Option<Text<'a>>,
 }
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "BatchDelete")]
 struct DeleteBody<'a> {
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     key: Option<Text<'a>>,
-    #[serde(borrow, default)]
     key64: Option<Text<'a>>,
-    #[serde(default)]
     if_revision: Option<u64>,
 }
 
-/// A string that borrows from the request buffer unless it contains escapes. (`Option<Cow<str>>` always copies.)
-pub(crate) struct Text<'a>(pub(crate) Cow<'a, str>);
-
-impl schemars::JsonSchema for Text<'_> {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        String::schema_name()
-    }
-
-    fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
-        String::json_schema(generator)
-    }
-}
-
-impl<'de: 'a, 'a> Deserialize<'de> for Text<'a> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct AsIs;
-        impl<'de> Visitor<'de> for AsIs {
-            type Value = Text<'de>;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a string")
-            }
-            fn visit_borrowed_str<E>(self, text: &'de str) -> Result<Text<'de>, E> {
-                Ok(Text(Cow::Borrowed(text)))
-            }
-            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Text<'de>, E> {
-                Ok(Text(Cow::Owned(text.to_owned())))
-            }
-        }
-        deserializer.deserialize_str(AsIs)
-    }
-}
+// A string that borrows from the request buffer unless it contains escapes. (`Option<Cow<str>>` always copies.) A doc
+// comment would become the description of every such field in the OpenAPI document.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(transparent)]
+pub(crate) struct Text<'a>(#[serde(borrow)] pub(crate) Cow<'a, str>);
 
 impl Text<'_> {
     /// Converts to `Bytes`. A borrowed string shares `body`, the buffer that it was parsed from.

@@ -43,44 +43,33 @@ struct TxnBody<'a> {
 }
 
 /// A single key, or all keys with a prefix.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default)]
 #[schemars(rename = "TxnSpan")]
 struct SpanBody<'a> {
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     key: Option<Text<'a>>,
-    #[serde(borrow, default)]
     key64: Option<Text<'a>>,
-    #[serde(borrow, default)]
     prefix: Option<Text<'a>>,
 }
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "TxnCompare")]
 struct CompareBody<'a> {
-    #[serde(borrow, default)]
     key: Option<Text<'a>>,
-    #[serde(borrow, default)]
     key64: Option<Text<'a>>,
-    #[serde(borrow, default)]
     prefix: Option<Text<'a>>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default")]
     is: Is,
-    #[serde(default)]
     version: Option<i64>,
-    #[serde(default)]
     create_revision: Option<i64>,
-    #[serde(default)]
     revision: Option<i64>,
-    #[serde(default)]
     number: Option<i64>,
-    #[serde(default)]
     count: Option<u64>,
-    #[serde(borrow, default, deserialize_with = "given")]
+    #[serde(borrow, deserialize_with = "given")]
     value: Option<&'a RawValue>,
-    #[serde(borrow, default)]
     value64: Option<Text<'a>>,
-    #[serde(borrow, default)]
     content_type: Option<Text<'a>>,
 }
 
@@ -112,21 +101,16 @@ enum OpBody<'a> {
     Txn(#[serde(borrow)] TxnBody<'a>),
 }
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "TxnPut")]
 struct PutBody<'a> {
-    #[serde(borrow, default)]
     key: Option<Text<'a>>,
-    #[serde(borrow, default)]
     key64: Option<Text<'a>>,
-    #[serde(borrow, default, deserialize_with = "given")]
+    #[serde(borrow, deserialize_with = "given")]
     value: Option<&'a RawValue>,
-    #[serde(borrow, default)]
     value64: Option<Text<'a>>,
-    #[serde(borrow, default)]
     content_type: Option<Text<'a>>,
-    #[serde(borrow, default)]
     lease: Option<Text<'a>>,
 }
 

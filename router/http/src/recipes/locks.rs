@@ -26,29 +26,26 @@ const DELAY_S_MAX: u64 = 3600;
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "LockAcquire")]
 struct AcquireBody {
     /// The TTL of the lock's lease in seconds. Defaults to 30.
-    #[serde(default)]
     ttl: Option<i64>,
     /// The maximum wait in seconds, up to one hour.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default")]
     wait: f64,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default")]
     kind: KindBody,
     /// The maximum number of concurrent holders of a semaphore.
-    #[serde(default)]
     permits: Option<u32>,
     /// A description of the holder, visible to other clients.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default")]
     owner: String,
     /// The number of seconds that the lock stays taken after its holder's TTL expires.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default")]
     delay: u64,
     /// An existing lease to use instead of `ttl`.
-    #[serde(default)]
     lease: Option<String>,
 }
 

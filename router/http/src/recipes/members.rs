@@ -8,7 +8,6 @@ use caucus_recipes::Written;
 use caucus_recipes::members::{self, Error, GroupMember, Joining, MemberEvent, MemberWatch};
 use http::{Method, Response, StatusCode};
 
-use crate::body::or_default;
 use crate::call::{self, RecipeCall, TIMEOUT};
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::ObjectWriter;
@@ -24,20 +23,17 @@ const TTL_S_DEFAULT: i64 = 10;
 /// The maximum size of a member's metadata.
 const METADATA_BYTES_MAX: usize = 64 << 10;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "MemberJoin")]
 struct JoinBody {
     /// The member ID. If omitted, one is generated.
-    #[serde(default)]
     id: Option<String>,
     /// The TTL of the member's lease in seconds. Defaults to 10.
-    #[serde(default)]
     ttl: Option<i64>,
     /// Metadata that is visible to other clients.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default")]
     metadata: Written,
-    #[serde(default)]
     lease: Option<String>,
 }
 

@@ -26,12 +26,10 @@ pub(super) const LIST_PARAMS: &[&str] = &["timeout", "limit", "after"];
 pub(super) const EFFECTIVE_PARAMS: &[&str] = &["timeout", "effective"];
 pub(super) const POLICY_PARAMS: &[&str] = &["timeout", "policy"];
 
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct PolicyBody {
-    #[serde(default)]
     versions_max: Option<u64>,
-    #[serde(default)]
     age_seconds_max: Option<u64>,
 }
 

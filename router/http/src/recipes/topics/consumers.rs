@@ -34,16 +34,13 @@ pub(super) struct ConsumerBody {
     shared: bool,
 }
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "ConsumerAck")]
 pub(super) struct AckBody {
     /// Acknowledges all messages up to this offset, or only this message for a shared consumer.
-    #[serde(default)]
     offset: Option<u64>,
-    #[serde(default)]
     from: Option<u64>,
-    #[serde(default)]
     to: Option<u64>,
 }
 

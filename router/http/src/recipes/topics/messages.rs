@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use super::begin;
 use crate::batch::Text;
-use crate::body::{self, or_default};
+use crate::body;
 use crate::call::{RecipeCall, TIMEOUT};
 use crate::json::ObjectWriter;
 use crate::media;
@@ -33,17 +33,15 @@ pub(super) struct PublishBody<'a> {
     messages: Vec<MessageBody<'a>>,
 }
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "TopicMessage")]
 struct MessageBody<'a> {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default")]
     key: String,
-    #[serde(borrow, default, deserialize_with = "given")]
+    #[serde(borrow, deserialize_with = "given")]
     value: Option<&'a RawValue>,
-    #[serde(borrow, default)]
     value64: Option<Text<'a>>,
-    #[serde(borrow, default)]
     content_type: Option<Text<'a>>,
 }
 
