@@ -22,7 +22,7 @@ use super::params::Params;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
-use super::value;
+use super::value::{self, given};
 use super::{body, idempotency, key, kv};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]

@@ -8,6 +8,7 @@ use caucus_recipes::Written;
 use caucus_recipes::members::{self, Error, GroupMember, Joining, MemberEvent, MemberWatch};
 use http::{Method, Response, StatusCode};
 
+use crate::body::or_default;
 use crate::call::{self, RecipeCall, TIMEOUT};
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::ObjectWriter;

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use super::begin;
 use crate::batch::Text;
-use crate::body;
+use crate::body::{self, or_default};
 use crate::call::{RecipeCall, TIMEOUT};
 use crate::json::ObjectWriter;
 use crate::media;
