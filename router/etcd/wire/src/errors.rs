@@ -62,15 +62,7 @@ pub enum Refusal {
     #[error("election: not leader")]
     ElectionNotLeader,
 
-    // Watch
-    /// The watch was cancelled by the server.
-    #[error("etcdserver: watch canceled")]
-    WatchCanceled,
-
     // Cluster
-    /// The member id is in use.
-    #[error("etcdserver: member ID already exist")]
-    MemberExists,
     /// Another member has this address.
     #[error("etcdserver: Peer URLs already exists")]
     PeerUrlExists,
@@ -86,15 +78,6 @@ pub enum Refusal {
     /// Only a learner can be promoted.
     #[error("etcdserver: can only promote a learner member")]
     MemberNotLearner,
-    /// The learner has not caught up with the leader.
-    #[error("etcdserver: can only promote a learner member which is in sync with leader")]
-    LearnerNotReady,
-    /// The cluster has the maximum number of learners.
-    #[error("etcdserver: too many learner members in cluster")]
-    TooManyLearners,
-    /// The request is for another cluster.
-    #[error("etcdserver: cluster ID mismatch")]
-    ClusterIdMismatch,
 
     // Maintenance
     /// Leadership cannot be transferred to this member.
@@ -106,12 +89,6 @@ pub enum Refusal {
     /// The downgrade target is not the previous version.
     #[error("etcdserver: invalid downgrade target version")]
     InvalidDowngradeTargetVersion,
-    /// A downgrade is in progress.
-    #[error("etcdserver: cluster has a downgrade job in progress")]
-    DowngradeInProcess,
-    /// No downgrade is in progress.
-    #[error("etcdserver: no inflight downgrade job")]
-    NoInflightDowngrade,
 
     // Auth
     /// Authentication is disabled.
@@ -188,24 +165,9 @@ pub enum Refusal {
     /// The request timed out and may have been executed.
     #[error("etcdserver: request timed out")]
     Timeout,
-    /// The request timed out because a leader failed.
-    #[error("etcdserver: request timed out, possibly due to previous leader failure")]
-    TimeoutDueToLeaderFail,
-    /// The request timed out because a connection was lost.
-    #[error("etcdserver: request timed out, possibly due to connection lost")]
-    TimeoutDueToConnectionLost,
-    /// The member didn't catch up in time.
-    #[error("etcdserver: request timed out, waiting for the applied index took too long")]
-    TimeoutWaitAppliedIndex,
-    /// Too many members are unavailable.
-    #[error("etcdserver: unhealthy cluster")]
-    Unhealthy,
     /// The members' data has diverged.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// A learner does not serve this request.
-    #[error("etcdserver: rpc not supported for learner")]
-    NotSupportedForLearner,
 }
 
 impl Refusal {
@@ -232,16 +194,10 @@ impl Refusal {
             Self::NoSpace | Self::TooManyRequests => Code::ResourceExhausted,
             Self::LeaseNotFound | Self::MemberNotFound => Code::NotFound,
             Self::LeaseExists
-            | Self::MemberExists
             | Self::PeerUrlExists
             | Self::MemberNotEnoughStarted
             | Self::MemberNotLearner
-            | Self::LearnerNotReady
-            | Self::TooManyLearners
-            | Self::ClusterIdMismatch
             | Self::BadLeaderTransferee
-            | Self::DowngradeInProcess
-            | Self::NoInflightDowngrade
             | Self::AuthNotEnabled
             | Self::UserNotFound
             | Self::RoleNotFound
@@ -252,17 +208,10 @@ impl Refusal {
             | Self::RoleNotGranted
             | Self::PermissionNotGranted
             | Self::NotLeader
-            | Self::NotCapable
-            | Self::NotSupportedForLearner => Code::FailedPrecondition,
-            Self::NoLeader
-            | Self::LeaderChanged
-            | Self::Stopped
-            | Self::Timeout
-            | Self::TimeoutDueToLeaderFail
-            | Self::TimeoutDueToConnectionLost
-            | Self::TimeoutWaitAppliedIndex
-            | Self::Unhealthy => Code::Unavailable,
-            Self::WatchCanceled => Code::Cancelled,
+            | Self::NotCapable => Code::FailedPrecondition,
+            Self::NoLeader | Self::LeaderChanged | Self::Stopped | Self::Timeout => {
+                Code::Unavailable
+            }
             Self::PermissionDenied => Code::PermissionDenied,
             Self::InvalidAuthToken => Code::Unauthenticated,
             Self::Corrupt => Code::DataLoss,
