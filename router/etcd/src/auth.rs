@@ -191,13 +191,13 @@ answers! {
     role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse:
         |etcd, req, deadline| Box::pin(async move {
             let permission = req.perm.ok_or(Refusal::PermissionNotGiven)?;
-            let access = pb::permission::Type::try_from(permission.perm_type);
+            let access = Access::try_from(permission.perm_type);
             let access = access.map_err(|_| Status::invalid_argument("caucus: unknown permission type"))?;
             let permitted = Permission {
                 role: req.name,
                 key: permission.key,
                 range_end: permission.range_end,
-                access: access_of(access) as i32,
+                access: access as i32,
             };
             let header = etcd.change(Change::Permit(permitted), deadline).await?;
             Ok(pb::AuthRoleGrantPermissionResponse { header })
@@ -217,22 +217,9 @@ fn named(name: String, empty: Refusal) -> Result<String, Status> {
     }
 }
 
-fn access_of(access: pb::permission::Type) -> Access {
-    match access {
-        pb::permission::Type::Read => Access::Read,
-        pb::permission::Type::Write => Access::Write,
-        pb::permission::Type::Readwrite => Access::ReadWrite,
-    }
-}
-
 fn to_etcd_permission(permission: &Permission) -> pb::Permission {
-    let access = match permission.access() {
-        Access::Read => pb::permission::Type::Read,
-        Access::Write => pb::permission::Type::Write,
-        Access::ReadWrite => pb::permission::Type::Readwrite,
-    };
     pb::Permission {
-        perm_type: access.into(),
+        perm_type: permission.access().into(),
         key: permission.key.clone(),
         range_end: permission.range_end.clone(),
     }

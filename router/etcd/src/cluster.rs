@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use caucus_access::AuthAction;
-use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{LeavingNode, OperationResult};
@@ -21,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::reply::refused;
-use super::{EtcdServices, RpcResult, unimplemented};
+use super::{EtcdServices, REBALANCE, RpcResult, unimplemented};
 use crate::metrics::EtcdCall;
 
 /// The polling interval while a node is draining.
@@ -49,8 +47,7 @@ impl Cluster for EtcdServices {
     }
 
     async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
-            .await?;
+        self.need(REBALANCE).await?;
         let urls = &request.get_ref().peer_ur_ls;
         if urls.is_empty() || !urls.iter().all(|url| is_peer_url(url)) {
             return Err(Refusal::MemberBadUrls.into());
@@ -65,8 +62,7 @@ impl Cluster for EtcdServices {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> RpcResult<MemberRemoveResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
-            .await?;
+        self.need(REBALANCE).await?;
         let deadline = self.deadline(request.metadata());
         let id = request.get_ref().id;
         let node = self.member(id)?.id as u32;
@@ -83,8 +79,7 @@ impl Cluster for EtcdServices {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> RpcResult<MemberUpdateResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
-            .await?;
+        self.need(REBALANCE).await?;
         let request = request.get_ref();
         let member = self.member(request.id)?;
         self.check_new_urls(&request.peer_ur_ls, Some(request.id))?;
@@ -104,8 +99,7 @@ impl Cluster for EtcdServices {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> RpcResult<MemberPromoteResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
-            .await?;
+        self.need(REBALANCE).await?;
         self.member(request.get_ref().id)?;
         Err(Refusal::MemberNotLearner.into())
     }
@@ -181,11 +175,8 @@ impl EtcdServices {
         operation: Operation,
         deadline: Instant,
     ) -> Result<OperationResult, Status> {
-        let action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
-        self.frontend
-            .allow(action, deadline)
-            .await
-            .map_err(refused)?;
+        let allowed = self.frontend.allow(REBALANCE, deadline).await;
+        allowed.map_err(refused)?;
         let operated = self.frontend.operate(operation, deadline).await;
         operated.map_err(|error| match error {
             // The placement leader runs an older release.

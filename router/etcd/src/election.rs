@@ -1,7 +1,5 @@
 //! The Election service, used by `etcdctl elect` and by clients without their own election recipe.
 
-use std::pin::Pin;
-
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_etcd::v3electionpb::election_server::Election;
@@ -11,11 +9,9 @@ use caucus_etcd::v3electionpb::{
 };
 use caucus_etcd::{Refusal, check};
 use caucus_recipes::elections::{self, Observer};
-use caucus_recipes::queue::{HoldMode, WaitQueue};
 use caucus_router::{Outcome, Reason};
-use futures::Stream;
 use futures::stream::unfold;
-use tokio::time::Instant;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::lock::queue;
@@ -23,33 +19,85 @@ use super::reply::{self, refused};
 use super::{EtcdServices, RpcResult};
 use crate::metrics::EtcdCall;
 
-type Leaders = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Election for EtcdServices {
     async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         let deadlines = self.deadlines(request.metadata());
-        let work = self.run_campaign(request.into_inner(), deadlines);
+        let request = request.into_inner();
+        let work = async move {
+            let (queue, value) = (queue(&request.name), Some(request.value));
+            let held = self.hold(&queue, request.lease, value, deadlines).await?;
+            let leader = LeaderKey {
+                name: request.name,
+                key: held.key,
+                rev: held.token as i64,
+                lease: held.lease as i64,
+            };
+            Ok(CampaignResponse {
+                header: Some(self.header(held.revision)),
+                leader: Some(leader),
+            })
+        };
         self.measured(EtcdCall::Campaign, work).await
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.proclaim_value(request.into_inner(), deadline);
+        let request = request.into_inner();
+        let work = async move {
+            check::proclaim(&request).map_err(Refusal::relayed)?;
+            self.learn_term(deadline).await?;
+            let leader = request.leader.unwrap_or_default();
+            let steps = TxnBuilder::new().if_created(&leader.key, created(&leader)?);
+            let lease = self.session(leader.lease, deadline).await?;
+            let put = Put {
+                value: request.value,
+                lease,
+                ..Put::default()
+            };
+            let steps = steps.put(&leader.key, put);
+            let refusal = match self.frontend.execute(steps, None, deadline).await {
+                Ok(done) if done.problem.is_some() => Refusal::LeaseNotFound.relayed(),
+                Ok(done) if !done.held => Refusal::ElectionNotLeader.relayed(),
+                Ok(done) => {
+                    let header = Some(self.header(done.revision));
+                    return Ok(ProclaimResponse { header });
+                }
+                // The leader's key may be attached to the lease.
+                Err(error) if error.outcome == Outcome::Unknown => return Err(refused(error)),
+                Err(error) if error.reason == Reason::LeaseNotFound => {
+                    Refusal::LeaseNotFound.relayed()
+                }
+                Err(error) => refused(error),
+            };
+            self.end_session(leader.lease, lease).await;
+            Err(refusal)
+        };
         self.measured(EtcdCall::Proclaim, work).await
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.current_leader(request.into_inner(), deadline);
+        let request = request.into_inner();
+        let work = async move {
+            self.learn_term(deadline).await?;
+            let queue = queue(&request.name);
+            let found = elections::leader(&self.frontend, &queue, deadline).await;
+            let (leader, revision) = found.map_err(refused)?;
+            let leader = leader.ok_or_else(|| Refusal::ElectionNoLeader.relayed())?;
+            Ok(LeaderResponse {
+                header: Some(self.header(revision)),
+                kv: Some(reply::key_value(leader.key, leader.record)),
+            })
+        };
         self.measured(EtcdCall::Leader, work).await
     }
 
-    type ObserveStream = Leaders;
+    type ObserveStream = BoxStream<LeaderResponse>;
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Leaders> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
         let deadline = self.deadline(request.metadata());
-        let queue = candidates(&request.into_inner().name);
+        let queue = queue(&request.into_inner().name);
         let observer = Observer::begin(&self.frontend, &queue, deadline);
         let observer = observer.await.map_err(refused)?;
         let this = self.clone();
@@ -79,102 +127,24 @@ impl Election for EtcdServices {
 
     async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.resign_leadership(request.into_inner(), deadline);
+        let request = request.into_inner();
+        let work = async move {
+            check::resign(&request).map_err(Refusal::relayed)?;
+            self.learn_term(deadline).await?;
+            let leader = request.leader.unwrap_or_default();
+            // Resigning without being the leader is not an error.
+            let created = created(&leader).unwrap_or(u64::MAX);
+            let steps = TxnBuilder::new().if_created(&leader.key, created);
+            let done = self
+                .frontend
+                .execute(steps.remove(&leader.key), None, deadline);
+            let done = done.await.map_err(refused)?;
+            Ok(ResignResponse {
+                header: Some(self.header(done.revision)),
+            })
+        };
         self.measured(EtcdCall::Resign, work).await
     }
-}
-
-impl EtcdServices {
-    async fn run_campaign(
-        &self,
-        request: CampaignRequest,
-        deadlines: (Instant, Option<Instant>),
-    ) -> Result<CampaignResponse, Status> {
-        let (queue, value) = (candidates(&request.name), Some(request.value));
-        let held = self.hold(&queue, request.lease, value, deadlines).await?;
-        let leader = LeaderKey {
-            name: request.name,
-            key: held.key,
-            rev: held.token as i64,
-            lease: held.lease as i64,
-        };
-        Ok(CampaignResponse {
-            header: Some(self.header(held.revision)),
-            leader: Some(leader),
-        })
-    }
-
-    async fn proclaim_value(
-        &self,
-        request: ProclaimRequest,
-        deadline: Instant,
-    ) -> Result<ProclaimResponse, Status> {
-        check::proclaim(&request).map_err(Refusal::relayed)?;
-        self.learn_term(deadline).await?;
-        let leader = request.leader.unwrap_or_default();
-        let steps = TxnBuilder::new().if_created(&leader.key, created(&leader)?);
-        let lease = self.session(leader.lease, deadline).await?;
-        let put = Put {
-            value: request.value,
-            lease,
-            ..Put::default()
-        };
-        let steps = steps.put(&leader.key, put);
-        let refusal = match self.frontend.execute(steps, None, deadline).await {
-            Ok(done) if done.problem.is_some() => Refusal::LeaseNotFound.relayed(),
-            Ok(done) if !done.held => Refusal::ElectionNotLeader.relayed(),
-            Ok(done) => {
-                let header = Some(self.header(done.revision));
-                return Ok(ProclaimResponse { header });
-            }
-            // The leader's key may be attached to the lease.
-            Err(error) if error.outcome == Outcome::Unknown => return Err(refused(error)),
-            Err(error) if error.reason == Reason::LeaseNotFound => Refusal::LeaseNotFound.relayed(),
-            Err(error) => refused(error),
-        };
-        self.end_session(leader.lease, lease).await;
-        Err(refusal)
-    }
-
-    async fn current_leader(
-        &self,
-        request: LeaderRequest,
-        deadline: Instant,
-    ) -> Result<LeaderResponse, Status> {
-        self.learn_term(deadline).await?;
-        let queue = candidates(&request.name);
-        let found = elections::leader(&self.frontend, &queue, deadline).await;
-        let (leader, revision) = found.map_err(refused)?;
-        let leader = leader.ok_or_else(|| Refusal::ElectionNoLeader.relayed())?;
-        Ok(LeaderResponse {
-            header: Some(self.header(revision)),
-            kv: Some(reply::key_value(leader.key, leader.record)),
-        })
-    }
-
-    async fn resign_leadership(
-        &self,
-        request: ResignRequest,
-        deadline: Instant,
-    ) -> Result<ResignResponse, Status> {
-        check::resign(&request).map_err(Refusal::relayed)?;
-        self.learn_term(deadline).await?;
-        let leader = request.leader.unwrap_or_default();
-        // Resigning without being the leader is not an error.
-        let created = created(&leader).unwrap_or(u64::MAX);
-        let steps = TxnBuilder::new().if_created(&leader.key, created);
-        let done = self
-            .frontend
-            .execute(steps.remove(&leader.key), None, deadline);
-        let done = done.await.map_err(refused)?;
-        Ok(ResignResponse {
-            header: Some(self.header(done.revision)),
-        })
-    }
-}
-
-fn candidates(name: &[u8]) -> WaitQueue {
-    queue(name, |_| HoldMode::Exclusive)
 }
 
 /// Returns the leader key's creation revision. Zero is rejected, because a comparison with zero would match a missing

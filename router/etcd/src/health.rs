@@ -1,18 +1,15 @@
 //! The standard gRPC health service, used by load balancers, kubelets and `grpc_health_probe`. As in etcd, it reports
 //! on the server and not on the store: the status is `SERVING` until the node begins to shut down.
 
-use std::pin::Pin;
-
 use caucus_etcd::health::health_check_response::ServingStatus;
 use caucus_etcd::health::health_server::Health;
 use caucus_etcd::health::{HealthCheckRequest, HealthCheckResponse};
-use futures::stream::{Stream, StreamExt as _, iter, once};
+use futures::stream::{StreamExt as _, iter, once};
 use tokio_util::sync::CancellationToken;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::RpcResult;
-
-type HealthStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
 /// The health service, which reports `SERVING` until the token is cancelled.
 pub(super) struct Serving(pub(super) CancellationToken);
@@ -43,9 +40,9 @@ impl Health for Serving {
         }
     }
 
-    type WatchStream = HealthStream;
+    type WatchStream = BoxStream<HealthCheckResponse>;
 
-    async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthStream> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
         let now = self.now(&request.get_ref().service);
         let ends = self.0.clone();
         let last = once(async move {

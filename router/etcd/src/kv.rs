@@ -70,7 +70,23 @@ impl Kv for EtcdServices {
 
     async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.compact_to(request.into_inner(), deadline);
+        let request = request.into_inner();
+        let work = async move {
+            let current = self.frontend.granted(deadline).await.map_err(refused)?;
+            // A store that was never compacted has compaction revision 0 here, and -1 in etcd.
+            let revision = match u64::try_from(request.revision) {
+                Ok(revision) => Revision(revision),
+                Err(_) => return Err(Refusal::Compacted.into()),
+            };
+            if revision > current {
+                return Err(Refusal::FutureRevision.into());
+            }
+            let compacted = self.frontend.compact(revision, deadline).await;
+            compacted.map_err(refused)?;
+            Ok(CompactionResponse {
+                header: Some(self.header(current)),
+            })
+        };
         self.measured(EtcdCall::Compact, work).await
     }
 }
@@ -261,27 +277,6 @@ impl EtcdServices {
         self.learn_term(deadline).await?;
         let written = self.frontend.write(write, None, deadline).await;
         Ok(written.map_err(refused)?.outcome)
-    }
-
-    async fn compact_to(
-        &self,
-        request: CompactionRequest,
-        deadline: Instant,
-    ) -> Result<CompactionResponse, Status> {
-        let current = self.frontend.granted(deadline).await.map_err(refused)?;
-        // A store that was never compacted has compaction revision 0 here, and -1 in etcd.
-        let revision = match u64::try_from(request.revision) {
-            Ok(revision) => Revision(revision),
-            Err(_) => return Err(Refusal::Compacted.into()),
-        };
-        if revision > current {
-            return Err(Refusal::FutureRevision.into());
-        }
-        let compacted = self.frontend.compact(revision, deadline).await;
-        compacted.map_err(refused)?;
-        Ok(CompactionResponse {
-            header: Some(self.header(current)),
-        })
     }
 }
 

@@ -28,19 +28,16 @@ const STREAMS: [&str; 3] = [
     "/v3/election/observe",
 ];
 
-/// Tracks whether the placement group has a leader.
-pub(super) struct LeaderMonitor(pub(super) OracleLoss);
-
 /// Whether a call requires a leader, over gRPC or through the gateway.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     let has_header = |name| headers.get(name).is_some_and(|value| value == "true");
     has_header("hasleader") || has_header("grpc-metadata-hasleader")
 }
 
-impl LeaderMonitor {
+impl OracleLoss {
     /// Fails if there is no leader.
     pub(super) fn check(&self) -> Result<(), Status> {
-        match self.0.is_gone() {
+        match self.is_gone() {
             true => Err(Refusal::NoLeader.into()),
             false => Ok(()),
         }
@@ -53,8 +50,7 @@ impl LeaderMonitor {
             return answer;
         }
         let is_grpc = !path.starts_with("/v3/");
-        let gone = self.0.clone();
-        answer.map(|body| until_gone(body, gone, is_grpc))
+        answer.map(|body| until_gone(body, self.clone(), is_grpc))
     }
 }
 
@@ -96,7 +92,7 @@ mod tests {
     #[tokio::test]
     async fn streams_end_and_calls_fail_while_there_is_no_leader() {
         let sender = watch::Sender::new(false);
-        let leader = LeaderMonitor(OracleLoss::controlled_by(&sender));
+        let leader = OracleLoss::controlled_by(&sender);
         let endless = || {
             let frames = futures::stream::iter([Ok::<_, axum::Error>(Bytes::from("x"))]);
             let frames = frames.chain(futures::stream::pending());

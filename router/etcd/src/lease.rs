@@ -1,7 +1,6 @@
 //! The Lease service.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use caucus_access::ConnectionBudget;
@@ -14,17 +13,14 @@ use caucus_etcd::etcdserverpb::{
 use caucus_etcd::{Refusal, check};
 use caucus_router::LeaseError;
 use futures::future::ready;
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::reply::refused;
 use super::{EtcdServices, RpcResult};
 use crate::metrics::EtcdCall;
-
-/// The minimum TTL of a lease granted through the etcd API, in seconds. It matches etcd with its default election
-/// timeout.
-const TTL_S_MIN: u64 = 2;
 
 /// The maximum number of in-flight keepalives per stream. Keepalives for leases in unavailable groups stay in flight
 /// for a long time.
@@ -77,8 +73,6 @@ impl KeepaliveTracker {
     }
 }
 
-type KeepAlives = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Lease for EtcdServices {
     async fn lease_grant(
@@ -86,7 +80,22 @@ impl Lease for EtcdServices {
         request: Request<LeaseGrantRequest>,
     ) -> RpcResult<LeaseGrantResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.grant_lease(request.into_inner(), deadline);
+        let request = request.into_inner();
+        let work = async move {
+            check::lease_grant(&request)?;
+            // Like etcd, raise a TTL below the minimum to the minimum.
+            let ttl = request.ttl.max(check::MIN_LEASE_TTL_S) as u64;
+            let id = Some(request.id as u64).filter(|id| *id != 0);
+            self.learn_term(deadline).await?;
+            let granted = self.frontend.grant(id, ttl, None, deadline).await;
+            let granted = granted.map_err(not_leased)?;
+            Ok(LeaseGrantResponse {
+                header: Some(self.header(granted.revision)),
+                id: granted.id as i64,
+                ttl: granted.ttl.as_secs() as i64,
+                error: String::new(),
+            })
+        };
         self.measured(EtcdCall::LeaseGrant, work).await
     }
 
@@ -95,16 +104,23 @@ impl Lease for EtcdServices {
         request: Request<LeaseRevokeRequest>,
     ) -> RpcResult<LeaseRevokeResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.revoke_lease(request.into_inner(), deadline);
+        let request = request.into_inner();
+        let work = async move {
+            self.learn_term(deadline).await?;
+            let revoked = self.frontend.revoke(request.id as u64, deadline).await;
+            Ok(LeaseRevokeResponse {
+                header: Some(self.header(revoked.map_err(not_leased)?)),
+            })
+        };
         self.measured(EtcdCall::LeaseRevoke, work).await
     }
 
-    type LeaseKeepAliveStream = KeepAlives;
+    type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> RpcResult<KeepAlives> {
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
         let this = self.clone();
         let shutdown = self.shutdown.clone();
         let tracker = Arc::new(KeepaliveTracker::default());
@@ -134,7 +150,35 @@ impl Lease for EtcdServices {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> RpcResult<LeaseTimeToLiveResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.time_to_live(request.into_inner(), deadline);
+        let request = request.into_inner();
+        let work = async move {
+            let current = self.frontend.granted(deadline).await.map_err(refused)?;
+            let header = Some(self.header(current));
+            let found = self.frontend.lease(request.id as u64, deadline).await;
+            let lease = match found {
+                Ok(lease) => lease,
+                Err(LeaseError::NotFound) => {
+                    return Ok(LeaseTimeToLiveResponse {
+                        header,
+                        id: request.id,
+                        ttl: -1,
+                        ..LeaseTimeToLiveResponse::default()
+                    });
+                }
+                Err(error) => return Err(not_leased(error)),
+            };
+            let keys = match request.keys {
+                true => self.frontend.lease_keys(&lease, deadline).await,
+                false => Ok(Vec::new()),
+            };
+            Ok(LeaseTimeToLiveResponse {
+                header,
+                id: request.id,
+                ttl: lease.rest.as_secs() as i64,
+                granted_ttl: lease.ttl.as_secs() as i64,
+                keys: keys.map_err(not_leased)?,
+            })
+        };
         self.measured(EtcdCall::LeaseTimeToLive, work).await
     }
 
@@ -143,44 +187,24 @@ impl Lease for EtcdServices {
         request: Request<LeaseLeasesRequest>,
     ) -> RpcResult<LeaseLeasesResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.list_leases(deadline);
+        let work = async move {
+            let current = self.frontend.granted(deadline).await.map_err(refused)?;
+            let leases = self.frontend.leases(deadline).await.map_err(not_leased)?;
+            let leases = leases.into_iter();
+            Ok(LeaseLeasesResponse {
+                header: Some(self.header(current)),
+                leases: leases
+                    .map(|lease| LeaseStatus {
+                        id: lease.id as i64,
+                    })
+                    .collect(),
+            })
+        };
         self.measured(EtcdCall::LeaseLeases, work).await
     }
 }
 
 impl EtcdServices {
-    async fn grant_lease(
-        &self,
-        request: LeaseGrantRequest,
-        deadline: Instant,
-    ) -> Result<LeaseGrantResponse, Status> {
-        check::lease_grant(&request)?;
-        // Like etcd, raise a TTL below the minimum to the minimum.
-        let ttl = u64::try_from(request.ttl).unwrap_or(0).max(TTL_S_MIN);
-        let id = Some(request.id as u64).filter(|id| *id != 0);
-        self.learn_term(deadline).await?;
-        let granted = self.frontend.grant(id, ttl, None, deadline).await;
-        let granted = granted.map_err(not_leased)?;
-        Ok(LeaseGrantResponse {
-            header: Some(self.header(granted.revision)),
-            id: granted.id as i64,
-            ttl: granted.ttl.as_secs() as i64,
-            error: String::new(),
-        })
-    }
-
-    async fn revoke_lease(
-        &self,
-        request: LeaseRevokeRequest,
-        deadline: Instant,
-    ) -> Result<LeaseRevokeResponse, Status> {
-        self.learn_term(deadline).await?;
-        let revoked = self.frontend.revoke(request.id as u64, deadline).await;
-        Ok(LeaseRevokeResponse {
-            header: Some(self.header(revoked.map_err(not_leased)?)),
-        })
-    }
-
     async fn keep_lease_alive(
         &self,
         request: LeaseKeepAliveRequest,
@@ -200,53 +224,6 @@ impl EtcdServices {
             header: Some(self.header(self.frontend.highest())),
             id: request.id,
             ttl,
-        })
-    }
-
-    async fn time_to_live(
-        &self,
-        request: LeaseTimeToLiveRequest,
-        deadline: Instant,
-    ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let current = self.frontend.granted(deadline).await.map_err(refused)?;
-        let header = Some(self.header(current));
-        let found = self.frontend.lease(request.id as u64, deadline).await;
-        let lease = match found {
-            Ok(lease) => lease,
-            Err(LeaseError::NotFound) => {
-                return Ok(LeaseTimeToLiveResponse {
-                    header,
-                    id: request.id,
-                    ttl: -1,
-                    ..LeaseTimeToLiveResponse::default()
-                });
-            }
-            Err(error) => return Err(not_leased(error)),
-        };
-        let keys = match request.keys {
-            true => self.frontend.lease_keys(&lease, deadline).await,
-            false => Ok(Vec::new()),
-        };
-        Ok(LeaseTimeToLiveResponse {
-            header,
-            id: request.id,
-            ttl: lease.rest.as_secs() as i64,
-            granted_ttl: lease.ttl.as_secs() as i64,
-            keys: keys.map_err(not_leased)?,
-        })
-    }
-
-    async fn list_leases(&self, deadline: Instant) -> Result<LeaseLeasesResponse, Status> {
-        let current = self.frontend.granted(deadline).await.map_err(refused)?;
-        let leases = self.frontend.leases(deadline).await.map_err(not_leased)?;
-        let leases = leases.into_iter();
-        Ok(LeaseLeasesResponse {
-            header: Some(self.header(current)),
-            leases: leases
-                .map(|lease| LeaseStatus {
-                    id: lease.id as i64,
-                })
-                .collect(),
         })
     }
 }

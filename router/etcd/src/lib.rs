@@ -47,6 +47,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{AuthAction, Frontend};
+use caucus_accounts::ClusterPrivilege;
 use caucus_etcd::etcdserverpb::ResponseHeader;
 use caucus_ring::{NodeId, Revision};
 use futures::future::BoxFuture;
@@ -58,7 +59,7 @@ use tonic::metadata::MetadataMap;
 pub use mount::{Mount, is_gateway, is_grpc};
 
 use self::coalesce::ReadCoalescer;
-use self::oracle::Listeners;
+use self::oracle::OracleLoss;
 use crate::metrics::EtcdMetrics;
 
 /// The result of an RPC.
@@ -111,6 +112,9 @@ impl Default for EtcdOptions {
     }
 }
 
+/// The permission for changes to the members and for their maintenance.
+const REBALANCE: AuthAction<'static> = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
+
 /// The maximum duration of a multi-step call.
 const LONG_MAX: Duration = Duration::from_secs(600);
 
@@ -157,8 +161,8 @@ pub(crate) struct EtcdServices {
     metrics: Arc<EtcdMetrics>,
     /// The in-flight range reads, whose encoded responses identical requests share.
     alike: Arc<ReadCoalescer<Result<Bytes, Status>>>,
-    /// The subscribers to the availability of the oracle.
-    listeners: Arc<Listeners>,
+    /// Reports that the placement group has no leader.
+    oracle_loss: Arc<OracleLoss>,
     /// Ends streams at shutdown.
     shutdown: CancellationToken,
 }

@@ -47,7 +47,7 @@ impl EtcdServices {
         request: LockRequest,
         deadlines: (Instant, Option<Instant>),
     ) -> Result<LockResponse, Status> {
-        let queue = queue(&request.name, |_| HoldMode::Exclusive);
+        let queue = queue(&request.name);
         let held = self.hold(&queue, request.lease, None, deadlines).await?;
         Ok(LockResponse {
             header: Some(self.header(held.revision)),
@@ -147,10 +147,10 @@ fn withdrawal_time(until: Instant) -> Instant {
 }
 
 /// Returns the queue for a name: all keys under the prefix `name/`.
-pub(super) fn queue(name: &[u8], share: fn(&caucus_api::shard::Record) -> HoldMode) -> WaitQueue {
+pub(super) fn queue(name: &[u8]) -> WaitQueue {
     WaitQueue {
         prefix: Bytes::from([name, b"/"].concat()),
-        share,
+        share: |_| HoldMode::Exclusive,
     }
 }
 

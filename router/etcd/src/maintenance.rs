@@ -1,7 +1,5 @@
 //! The Maintenance service.
 
-use std::pin::Pin;
-
 use caucus_access::AuthAction;
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::TransferPlacement;
@@ -18,13 +16,13 @@ use caucus_etcd::etcdserverpb::{
 };
 use caucus_ring::{FormatLevel, Revision};
 use caucus_router::Listing;
-use futures::Stream;
 use tokio::time::Instant;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::moment::ReadPoint;
 use super::reply::refused;
-use super::{EtcdServices, RpcResult, alarms};
+use super::{EtcdServices, REBALANCE, RpcResult, alarms};
 use crate::metrics::EtcdCall;
 
 /// The etcd release whose API is implemented. Clients use it for feature detection.
@@ -52,8 +50,7 @@ impl Maintenance for EtcdServices {
     }
 
     async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
-            .await?;
+        self.need(REBALANCE).await?;
         let work = async {
             let done = self.node.defragment().await;
             done.map_err(|why| Status::internal(format!("caucus: {why}")))?;
@@ -92,7 +89,7 @@ impl Maintenance for EtcdServices {
         self.measured(EtcdCall::HashKv, work).await
     }
 
-    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
+    type SnapshotStream = BoxStream<SnapshotResponse>;
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin))
@@ -105,8 +102,7 @@ impl Maintenance for EtcdServices {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> RpcResult<MoveLeaderResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
-            .await?;
+        self.need(REBALANCE).await?;
         let deadline = self.deadline(request.metadata());
         let current = self.frontend.granted(deadline).await.map_err(refused)?;
         let own = u64::from(self.node.node().0);
@@ -136,8 +132,7 @@ impl Maintenance for EtcdServices {
     /// There is no older version to downgrade to, so there is never a downgrade to cancel. Cancelling is not an error
     /// in 3.6.
     async fn downgrade(&self, request: Request<DowngradeRequest>) -> RpcResult<DowngradeResponse> {
-        self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance))
-            .await?;
+        self.need(REBALANCE).await?;
         let request = request.get_ref();
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Cancel) => Ok(Response::new(DowngradeResponse {

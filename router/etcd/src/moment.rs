@@ -31,6 +31,13 @@ impl ReadPoint {
             at => Revision(at),
         }
     }
+
+    /// Pins the read to the revision in a request, or else to the current one, instead of the latest at execution time.
+    pub(super) fn fixed(mut self, at: i64) -> Result<ReadPoint, Status> {
+        self.at = named_revision(at, self.current)?;
+        self.at = self.revision().0;
+        Ok(self)
+    }
 }
 
 impl EtcdServices {
@@ -50,19 +57,12 @@ impl EtcdServices {
             Some(current) if at > current.0 as i64 && self.frontend.had_oracle().await => None,
             near => near,
         };
-        let moment = match near {
-            Some(current) => ReadPoint {
-                at: 0,
-                current,
-                near: true,
-            },
-            None => ReadPoint {
-                at: 0,
-                current: self.frontend.granted(deadline).await.map_err(refused)?,
-                near: false,
-            },
+        let current = match near {
+            Some(current) => current,
+            None => self.frontend.granted(deadline).await.map_err(refused)?,
         };
-        moment.named(at)
+        let (at, near) = (named_revision(at, current)?, near.is_some());
+        Ok(ReadPoint { at, current, near })
     }
 
     /// Returns a fallback for a failed serializable read: the latest revision that all replicas have.
@@ -88,22 +88,12 @@ impl EtcdServices {
 /// The revision of an empty store. No header reports a lower one.
 const EMPTY: Revision = Revision(1);
 
-impl ReadPoint {
-    /// Applies the revision in the request. Fails if that revision is in the future.
-    pub(super) fn named(self, at: i64) -> Result<ReadPoint, Status> {
-        // Zero or a negative revision means the latest.
-        let at = u64::try_from(at).unwrap_or(0);
-        match at > self.current.0 {
-            true => Err(Refusal::FutureRevision.into()),
-            false => Ok(ReadPoint { at, ..self }),
-        }
-    }
-
-    /// Pins the read to an explicit revision, instead of the latest at execution time.
-    pub(super) fn fixed(self) -> ReadPoint {
-        ReadPoint {
-            at: self.revision().0,
-            ..self
-        }
+/// Converts the revision in a request. A revision in the future is an error.
+fn named_revision(at: i64, current: Revision) -> Result<u64, Status> {
+    // Zero or a negative revision means the latest.
+    let at = u64::try_from(at).unwrap_or(0);
+    match at > current.0 {
+        true => Err(Refusal::FutureRevision.into()),
+        false => Ok(at),
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::IntoResponse;
 use caucus_access::{Frontend, RequestCharge};
+use caucus_etcd::codec::framed;
 use caucus_etcd::etcdserverpb::auth_server::AuthServer;
 use caucus_etcd::etcdserverpb::cluster_server::ClusterServer;
 use caucus_etcd::etcdserverpb::kv_server::{Kv, KvServer};
@@ -32,12 +33,10 @@ use tonic::Status;
 use tonic::codegen::Service;
 
 use super::health::Serving;
-use super::leaderless::{self, LeaderMonitor};
-use super::oracle::Listeners;
+use super::oracle::OracleLoss;
 use super::reply::refused;
 use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
-use super::unary::framed;
-use super::{EtcdOptions, EtcdServices, NodeFacts, probes, unary};
+use super::{EtcdOptions, EtcdServices, NodeFacts, leaderless, probes, unary};
 
 const BETA: &str = "/v3beta/";
 /// The gateway calls that block on other clients.
@@ -55,7 +54,6 @@ pub struct Mount {
     /// Serves the services that few requests use.
     call_cold: fn(Arc<EtcdServices>, Request<SizeLimit<Incoming>>) -> unary::Called,
     gateway: TowerToHyperService<axum::Router>,
-    leader: LeaderMonitor,
 }
 
 impl Mount {
@@ -69,15 +67,14 @@ impl Mount {
         options: EtcdOptions,
         shutdown: CancellationToken,
     ) -> Mount {
-        let listeners = Listeners::new(frontend.clone());
-        let leader = LeaderMonitor(listeners.oracle_gone());
+        let oracle_loss = Arc::new(OracleLoss::monitor(frontend.clone()));
         let etcd = Arc::new(EtcdServices {
             frontend,
             node,
             options,
             metrics: Arc::default(),
             alike: Arc::default(),
-            listeners,
+            oracle_loss,
             shutdown,
         });
         let gateway = gateway::router(etcd.clone()).merge(probes::router(etcd.clone()));
@@ -85,7 +82,6 @@ impl Mount {
             etcd,
             call_cold,
             gateway: TowerToHyperService::new(gateway),
-            leader,
         }
     }
 
@@ -109,12 +105,12 @@ impl Mount {
         if !leaderless::requires_leader(request.headers()) {
             return self.call(request, caller);
         }
-        if let Err(status) = self.leader.check() {
+        if let Err(status) = self.etcd.oracle_loss.check() {
             return Box::pin(ready(status.into_http()));
         }
         let path = request.uri().path().to_owned();
         let called = self.call(request, caller);
-        Box::pin(called.map(move |answer| self.leader.bound(&path, answer)))
+        Box::pin(called.map(move |answer| self.etcd.oracle_loss.bound(&path, answer)))
     }
 
     fn call(&self, request: Request<Incoming>, caller: Option<Arc<EtcdServices>>) -> unary::Called {
@@ -132,9 +128,16 @@ impl Mount {
         let charge = request.extensions().get().cloned();
         let request = request.map(|body| SizeLimit::new(body, bytes_max, charge));
         boxed(match service(&request) {
-            "etcdserverpb.KV" => kv(etcd).call(request),
-            "etcdserverpb.Watch" => watch(etcd).call(request),
-            "etcdserverpb.Lease" => lease(etcd).call(request),
+            "etcdserverpb.KV" => KvServer::from_arc(etcd)
+                .max_decoding_message_size(gateway::MAX_MESSAGE_BYTES)
+                .max_encoding_message_size(usize::MAX)
+                .call(request),
+            "etcdserverpb.Watch" => WatchServer::from_arc(etcd)
+                .max_encoding_message_size(usize::MAX)
+                .call(request),
+            "etcdserverpb.Lease" => LeaseServer::from_arc(etcd)
+                .max_encoding_message_size(usize::MAX)
+                .call(request),
             _ => return (self.call_cold)(etcd, request),
         })
     }
@@ -143,7 +146,7 @@ impl Mount {
     pub fn refusal(parts: &Parts, error: caucus_router::Error) -> Response<Body> {
         match is_grpc(parts) {
             true => refused(error).into_http(),
-            false => gateway::refusal(&refused(error)),
+            false => gateway::failure(&refused(error)),
         }
     }
 
@@ -178,15 +181,15 @@ impl Mount {
             false => limit,
         };
         let wants_leader = leaderless::requires_leader(request.headers());
-        if wants_leader && let Err(status) = self.leader.check() {
-            return gateway::refusal(&status);
+        if wants_leader && let Err(status) = self.etcd.oracle_loss.check() {
+            return gateway::failure(&status);
         }
         let path = request.uri().path().to_owned();
         let charge = request.extensions().get().cloned();
         let request = request.map(|body| charged(body, charge));
         let called = timeout(limit, self.gateway.call(request));
         match called.await {
-            Ok(Ok(answer)) if wants_leader => self.leader.bound(&path, answer),
+            Ok(Ok(answer)) if wants_leader => self.etcd.oracle_loss.bound(&path, answer),
             Ok(Ok(answer)) => answer,
             Err(Elapsed { .. }) => {
                 (StatusCode::REQUEST_TIMEOUT, "Request Timeout\n").into_response()
@@ -262,19 +265,6 @@ fn boxed(
     called: tonic::codegen::BoxFuture<Response<tonic::body::Body>, Infallible>,
 ) -> unary::Called {
     Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
-}
-
-fn kv(etcd: Arc<EtcdServices>) -> KvServer<EtcdServices> {
-    let kv = KvServer::from_arc(etcd).max_decoding_message_size(gateway::MAX_MESSAGE_BYTES);
-    kv.max_encoding_message_size(usize::MAX)
-}
-
-fn watch(etcd: Arc<EtcdServices>) -> WatchServer<EtcdServices> {
-    WatchServer::from_arc(etcd).max_encoding_message_size(usize::MAX)
-}
-
-fn lease(etcd: Arc<EtcdServices>) -> LeaseServer<EtcdServices> {
-    LeaseServer::from_arc(etcd).max_encoding_message_size(usize::MAX)
 }
 
 /// Whether a request is gRPC.

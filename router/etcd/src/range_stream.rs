@@ -8,7 +8,6 @@
 //! they equal the response of `Range`. At most one page is held in memory, regardless of the size of the range.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 
 use bytes::Bytes;
 use caucus_api::limits::PAGE_KEYS_MAX;
@@ -21,6 +20,7 @@ use caucus_ring::Revision;
 use caucus_router::{Listing, ReadAhead};
 use futures::stream::{Stream, StreamExt as _, iter, unfold};
 use tokio::time::Instant;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Status};
 
 use super::moment::ReadPoint;
@@ -31,7 +31,7 @@ use crate::metrics::EtcdCall;
 /// A chunk ends with the key that takes it past this size. Clients in many languages accept at most 4 MiB.
 const PIECE_BYTES: usize = check::MAX_REQUEST_BYTES;
 
-pub(super) type Pieces = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
+pub(super) type Pieces = BoxStream<RangeStreamResponse>;
 
 impl EtcdServices {
     /// Serves `RangeStream`. Metrics count it as `Range`, with the latency to the first chunk.

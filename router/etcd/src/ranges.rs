@@ -9,13 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_access::AuthAction;
 use caucus_accounts::Access;
+use caucus_etcd::codec::framed;
 use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use tonic::{Request, Status};
 
 use super::reply::refused;
-use super::unary::framed;
 use super::{CallDeadlines, EtcdServices, tree};
 use crate::metrics::EtcdCall;
 

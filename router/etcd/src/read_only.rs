@@ -92,7 +92,7 @@ impl EtcdServices {
         moment: ReadPoint,
         call_deadlines: CallDeadlines,
     ) -> Result<caucus_api::shard::Ranged, Status> {
-        let moment = moment.named(range_request.revision)?.fixed();
+        let moment = moment.fixed(range_request.revision)?;
         let read = match range_request.range_end.is_empty() {
             true => range::one(&self.frontend, range_request, moment, call_deadlines.next()).await,
             false => range::many(&self.frontend, range_request, moment, call_deadlines).await,

@@ -13,13 +13,12 @@ use std::task::{Context, Poll, ready};
 use axum::BoxError;
 use bytes::Bytes;
 use caucus_access::RequestCharge;
+use caucus_etcd::codec::PREFIX_BYTES;
 use hyper::body::{Body, Frame};
 use tonic::Status;
 
 use super::reply::refused;
 
-/// The size of a message's prefix: the compression flag and the length.
-pub(super) const PREFIX_BYTES: usize = 5;
 /// tonic's default limit, which applies to all services except KV.
 pub(super) const DEFAULT_BYTES_MAX: usize = 4 << 20;
 

@@ -10,7 +10,6 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt as _;
-use std::pin::Pin;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Bytes, BytesMut};
@@ -18,11 +17,12 @@ use caucus_access::BackupSelection;
 use caucus_api::backup::{self, ClusterMetadata, Kind, MetadataReader};
 use caucus_etcd::bolt::{BoltLayout, Entries, LeaseRecord};
 use caucus_etcd::etcdserverpb::SnapshotResponse;
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
+use tonic::codegen::BoxStream;
 
 use super::EtcdServices;
 use super::maintenance::CLUSTER_VERSION;
@@ -33,8 +33,6 @@ use super::snapshot_auth::AuthBuckets;
 const BLOB_BYTES: usize = 32 << 10;
 /// The maximum number of messages queued for sending.
 const WAITING: usize = 16;
-
-type SnapshotChunks = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
 /// The location of a key's value in the spool file, and the revision that etcd sorts it by.
 #[derive(Clone, Copy)]
@@ -86,7 +84,10 @@ pub(super) type BucketEntries = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl EtcdServices {
     /// Streams a snapshot of the current store.
-    pub(super) async fn whole_store(&self, deadline: Instant) -> Result<SnapshotChunks, Status> {
+    pub(super) async fn whole_store(
+        &self,
+        deadline: Instant,
+    ) -> Result<BoxStream<SnapshotResponse>, Status> {
         let wanted = BackupSelection {
             format: backup::FORMAT,
             ..BackupSelection::default()
@@ -110,16 +111,13 @@ impl EtcdServices {
             // A blocking write is acceptable here: pages of a few megabytes are written at memory speed.
             spool.take(&mut arrived)?;
         }
-        let (sender, blobs) = mpsc::channel(WAITING);
+        let (sender, mut blobs) = mpsc::channel(WAITING);
         tokio::task::spawn_blocking(move || {
             if let Err(error) = spool.send(revision.0, &sender) {
                 _ = sender.blocking_send(Err(failed(error)));
             }
         });
-        let blobs = futures::stream::unfold(blobs, |mut blobs| async {
-            let blob = blobs.recv().await?;
-            Some((blob, blobs))
-        });
+        let blobs = futures::stream::poll_fn(move |context| blobs.poll_recv(context));
         Ok(Box::pin(blobs))
     }
 }

@@ -89,30 +89,21 @@ pub(super) fn compare(compare: &etcd::Compare) -> Option<Compare> {
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
     };
-    let union = compare.target_union.as_ref();
-    // A missing operand, or an operand for a different target, counts as 0.
-    let number = |of: fn(&TargetUnion) -> Option<i64>| union.and_then(of).unwrap_or(0);
-    let target = match CompareTarget::try_from(compare.target).ok()? {
-        CompareTarget::Version => Target::Version(number(|union| match union {
-            TargetUnion::Version(version) => Some(*version),
-            _ => None,
-        })),
-        CompareTarget::Create => Target::CreateRevision(number(|union| match union {
-            TargetUnion::CreateRevision(revision) => Some(*revision),
-            _ => None,
-        })),
-        CompareTarget::Mod => Target::ModRevision(number(|union| match union {
-            TargetUnion::ModRevision(revision) => Some(*revision),
-            _ => None,
-        })),
-        CompareTarget::Lease => Target::Lease(number(|union| match union {
-            TargetUnion::Lease(lease) => Some(*lease),
-            _ => None,
-        })),
-        CompareTarget::Value => Target::Value(match union {
-            Some(TargetUnion::Value(value)) => value.clone(),
-            Some(_) | None => Bytes::new(),
-        }),
+    let target = CompareTarget::try_from(compare.target).ok()?;
+    let target = match (target, &compare.target_union) {
+        (CompareTarget::Version, Some(TargetUnion::Version(it))) => Target::Version(*it),
+        (CompareTarget::Create, Some(TargetUnion::CreateRevision(it))) => {
+            Target::CreateRevision(*it)
+        }
+        (CompareTarget::Mod, Some(TargetUnion::ModRevision(it))) => Target::ModRevision(*it),
+        (CompareTarget::Lease, Some(TargetUnion::Lease(it))) => Target::Lease(*it),
+        (CompareTarget::Value, Some(TargetUnion::Value(it))) => Target::Value(it.clone()),
+        // A missing operand, or an operand for a different target, counts as 0.
+        (CompareTarget::Version, _) => Target::Version(0),
+        (CompareTarget::Create, _) => Target::CreateRevision(0),
+        (CompareTarget::Mod, _) => Target::ModRevision(0),
+        (CompareTarget::Lease, _) => Target::Lease(0),
+        (CompareTarget::Value, _) => Target::Value(Bytes::new()),
     };
     Some(Compare {
         span: Some(span(&compare.key, &compare.range_end)),

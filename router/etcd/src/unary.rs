@@ -4,13 +4,11 @@
 //! arrives complete in one frame and needs neither. Large, compressed and malformed requests are left to tonic.
 
 use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use axum::body::Body;
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use caucus_access::RequestCharge;
-use caucus_etcd::codec::SizedCodec;
+use caucus_etcd::codec::{PREFIX_BYTES, SizedCodec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
@@ -24,7 +22,7 @@ use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::{Status, Streaming};
 
 use super::reply::refused;
-use super::size_limit::{DEFAULT_BYTES_MAX, PREFIX_BYTES, SizeLimit};
+use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
 
 /// The maximum message size on the fast path: one HTTP/2 frame, far below the limit of any call.
 const SHORT_BYTES_MAX: usize = 16 << 10;
@@ -39,7 +37,7 @@ pub(super) fn is_compressed(headers: &HeaderMap) -> bool {
     headers.get(ENCODING).is_some_and(|name| name != "identity")
 }
 
-/// Serves a unary call with the [`framed`] message that `work` returns. The request may have at most `bytes_max` bytes;
+/// Serves a unary call with the framed message that `work` returns. The request may have at most `bytes_max` bytes;
 /// `None` selects tonic's default limit.
 pub(super) fn call<Q, W>(
     request: Request<Incoming>,
@@ -103,58 +101,19 @@ fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
     Q::decode(Bytes::copy_from_slice(message)).ok()
 }
 
-/// Encodes a message with its gRPC length prefix.
-pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
-    let length = message.encoded_len();
-    let encoded_length = u32::try_from(length)
-        .map_err(|_| Status::resource_exhausted("caucus: the response exceeds 4 GiB"))?;
-    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
-    framed.put_u8(0);
-    framed.put_u32(encoded_length);
-    message.encode_raw(&mut framed);
-    Ok(framed.into())
-}
-
+/// Returns a response with one message, followed by trailers with an OK status.
 fn answer(framed: Bytes) -> Response<Body> {
-    let (message, trailers_sent) = (Some(framed), false);
-    let mut answer = Response::new(Body::new(UnaryBody {
-        message,
-        trailers_sent,
-    }));
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    let frames = [Frame::data(framed), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
+    let mut answer = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
     answer.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     answer
 }
 
-/// A response body: one message, followed by trailers with an OK status.
-struct UnaryBody {
-    message: Option<Bytes>,
-    trailers_sent: bool,
-}
-
-impl hyper::body::Body for UnaryBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let frame = match self.message.take() {
-            Some(message) => Frame::data(message),
-            None if self.trailers_sent => return Poll::Ready(None),
-            None => {
-                self.trailers_sent = true;
-                let mut trailers = HeaderMap::with_capacity(1);
-                trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-                Frame::trailers(trailers)
-            }
-        };
-        Poll::Ready(Some(Ok(frame)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use caucus_etcd::codec::framed;
     use caucus_etcd::etcdserverpb::PutRequest;
 
     use super::*;

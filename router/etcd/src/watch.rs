@@ -12,7 +12,6 @@ mod pace;
 mod progress;
 
 use std::collections::{HashMap, VecDeque};
-use std::pin::Pin;
 use std::time::Duration;
 
 use caucus_access::{BudgetReservation, ConnectionBudget, PendingProgress, Watches};
@@ -25,9 +24,9 @@ use caucus_etcd::{CancelReason, NO_WATCH, Refusal};
 use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchMessage, WatchUpdate};
 use caucus_router::{Error, Reason};
-use futures::Stream;
 use futures::stream::unfold;
 use tokio::time::{Instant, sleep_until};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::create::EtcdWatchOptions;
@@ -43,18 +42,19 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The metadata key with which a client requests an error instead of waiting when there is no leader.
 const REQUIRE_LEADER: &str = "hasleader";
 
-type WatchResponses = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Watch for EtcdServices {
-    type WatchStream = WatchResponses;
+    type WatchStream = BoxStream<WatchResponse>;
 
-    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> RpcResult<WatchResponses> {
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> RpcResult<Self::WatchStream> {
         let wants_leader = request.metadata().get(REQUIRE_LEADER);
         let (mut watches, mut leader_gone) = (self.frontend.watches(), OracleLoss::never());
         if wants_leader.is_some_and(|wants| wants == "true") {
             watches.require_progress();
-            leader_gone = self.listeners.oracle_gone();
+            leader_gone = OracleLoss::clone(&self.oracle_loss);
         }
         let every = self.options.watch_progress_interval;
         let every = self.frontend.spread(every.max(PROGRESS_INTERVAL_MIN));
@@ -139,9 +139,7 @@ impl EtcdWatchStream {
                 () = until(hold_deadline) => self.progress.stop_holding(),
                 revision = self.lately.answer() => self.notify(revision),
                 () = self.leader_gone.wait() => return Err(Refusal::NoLeader.into()),
-                () = self.etcd.shutdown.cancelled() => {
-                    return Err(Status::unavailable("etcdserver: server stopped"));
-                }
+                () = self.etcd.shutdown.cancelled() => return Err(Refusal::Stopped.into()),
             }
         }
     }
@@ -150,13 +148,9 @@ impl EtcdWatchStream {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
-                if self.forget(watch_id) {
+                if self.open.contains_key(&watch_id) {
                     self.watches.close(watch_id as u64);
-                    let revision = self.etcd.frontend.highest();
-                    self.answers.push_back(WatchResponse {
-                        canceled: true,
-                        ..self.answer(watch_id, revision)
-                    });
+                    self.ended(watch_id, 0, String::new());
                 }
                 Ok(())
             }
@@ -186,12 +180,7 @@ impl EtcdWatchStream {
         let (wanted, _reservation) = match wanted {
             Ok(wanted) => wanted,
             Err(reason) => {
-                self.answers.push_back(WatchResponse {
-                    created: true,
-                    canceled: true,
-                    cancel_reason: reason,
-                    ..self.answer(NO_WATCH, current)
-                });
+                self.reject(reason, current);
                 return Ok(());
             }
         };
@@ -205,12 +194,7 @@ impl EtcdWatchStream {
             ..
         }) = opened
         {
-            self.answers.push_back(WatchResponse {
-                created: true,
-                canceled: true,
-                cancel_reason: denied(denial).to_string(),
-                ..self.answer(NO_WATCH, current)
-            });
+            self.reject(denied(denial).to_string(), current);
             return Ok(());
         }
         let from = opened.map_err(interrupted)?;
@@ -236,21 +220,22 @@ impl EtcdWatchStream {
         Ok(())
     }
 
+    /// Reports that a watch was not created.
+    fn reject(&mut self, cancel_reason: String, current: Revision) {
+        self.answers.push_back(WatchResponse {
+            created: true,
+            canceled: true,
+            cancel_reason,
+            ..self.answer(NO_WATCH, current)
+        });
+    }
+
     fn choose_id(&mut self) -> i64 {
         while self.open.contains_key(&self.next_id) {
             self.next_id += 1;
         }
         self.next_id += 1;
         self.next_id - 1
-    }
-
-    /// Removes a watch and returns whether it existed.
-    fn forget(&mut self, id: i64) -> bool {
-        self.progress.remove(id);
-        let open = self.open.remove(&id);
-        let notifies = open.as_ref().map(|open| open.wanted.progress_notify);
-        self.notifying -= usize::from(notifies == Some(true));
-        open.is_some()
     }
 
     async fn take(&mut self, message: WatchMessage) -> Result<(), Status> {
@@ -327,8 +312,11 @@ impl EtcdWatchStream {
         Ok(())
     }
 
+    /// Removes a watch and reports its cancellation.
     fn ended(&mut self, id: i64, compact_revision: i64, cancel_reason: String) {
-        self.forget(id);
+        self.progress.remove(id);
+        let open = self.open.remove(&id);
+        self.notifying -= usize::from(open.is_some_and(|open| open.wanted.progress_notify));
         self.answers.push_back(WatchResponse {
             canceled: true,
             compact_revision,

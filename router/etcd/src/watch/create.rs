@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use caucus_etcd::etcdserverpb::WatchCreateRequest;
 use caucus_etcd::etcdserverpb::watch_create_request::FilterType;
-use caucus_etcd::{CancelReason, Refusal};
+use caucus_etcd::{Refusal, check};
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec};
 
@@ -26,9 +26,7 @@ impl EtcdWatchOptions {
         if create.start_revision < 0 {
             return Err(Refusal::Compacted.to_string());
         }
-        if is_empty(create) {
-            return Err(CancelReason::EmptyRange.to_string());
-        }
+        check::watch(create).map_err(|reason| reason.to_string())?;
         let filters = |filter| create.filters().any(|other| other == filter);
         Ok(EtcdWatchOptions {
             spec: spec(create, current),
@@ -46,12 +44,6 @@ impl EtcdWatchOptions {
             None => !self.no_delete,
         }
     }
-}
-
-/// Whether the range end is not after its start.
-fn is_empty(create: &WatchCreateRequest) -> bool {
-    let end = &create.range_end;
-    !end.is_empty() && end[..] != [0] && first(create) >= *end
 }
 
 /// Returns the start key. An empty key means the smallest key.

@@ -5,10 +5,14 @@
 
 use std::marker::PhantomData;
 
+use bytes::{BufMut as _, Bytes};
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
+
+/// The size of a message's prefix: the compression flag and the length.
+pub const PREFIX_BYTES: usize = 5;
 
 /// The codec of all services in this crate.
 #[derive(Debug)]
@@ -52,4 +56,16 @@ impl<T: Message> Encoder for SizedEncoder<T> {
         item.encode(buffer)
             .map_err(|error| Status::internal(format!("caucus: {error}")))
     }
+}
+
+/// Encodes a message with its gRPC length prefix.
+pub fn framed(message: &impl Message) -> Result<Bytes, Status> {
+    let length = message.encoded_len();
+    let encoded_length = u32::try_from(length)
+        .map_err(|_| Status::resource_exhausted("caucus: the response exceeds 4 GiB"))?;
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
+    framed.put_u8(0);
+    framed.put_u32(encoded_length);
+    message.encode_raw(&mut framed);
+    Ok(framed.into())
 }

@@ -52,16 +52,7 @@ impl Database {
         let length = file.metadata()?.len();
         let mut newest: Option<(u64, Database)> = None;
         // The second meta page follows the first, so try each possible page size.
-        for at in [
-            0,
-            1 << 10,
-            1 << 11,
-            1 << 12,
-            1 << 13,
-            1 << 14,
-            1 << 15,
-            1 << 16,
-        ] {
+        for at in std::iter::once(0).chain((10..=16).map(|bits| 1_u64 << bits)) {
             let mut meta = [0; META_BYTES + 8];
             if file
                 .read_exact_at(&mut meta, at + HEADER_BYTES as u64)

@@ -67,7 +67,8 @@ pub(super) fn success(answer: &impl Serialize) -> Response {
     }
 }
 
-pub(super) fn failure(status: &Status) -> Response {
+/// Builds the error response of a call.
+pub fn failure(status: &Status) -> Response {
     let body = ErrorBody {
         error: status.message(),
         message: status.message(),

@@ -6,7 +6,7 @@ use std::future::Future;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::stream::{self, Stream, StreamExt as _};
 use http::header::AUTHORIZATION;
@@ -23,6 +23,7 @@ use tonic_prost::ProstCodec;
 use super::answer::{failure, http_status, line, set_json, success};
 use super::messages::{JsonMessageError, JsonMessageReader, refusal, too_large};
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
+use crate::codec::framed;
 use crate::json;
 
 /// Handles a unary RPC.
@@ -112,7 +113,7 @@ where
             None => messages.next::<I>().await?,
         };
         match message {
-            Ok(message) => Some((Ok(frame(&message)), Some((None, messages)))),
+            Ok(message) => Some((framed(&message), Some((None, messages)))),
             Err(JsonMessageError::Malformed(_)) => None,
             Err(JsonMessageError::TooLarge(status)) => Some((Err(status), None)),
         }
@@ -121,16 +122,6 @@ where
     // Like a gRPC stream, the body may be polled again after it has ended.
     let body = Body::from_stream(frames.fuse());
     Streaming::new_request(decoder, body, None, Some(MAX_MESSAGE_BYTES))
-}
-
-/// Encodes an uncompressed, length-prefixed gRPC frame. The message size limit is far below `u32::MAX`.
-fn frame(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(length + 5);
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    frame.extend_from_slice(&message.encode_to_vec());
-    frame.freeze()
 }
 
 /// Streams the responses as JSON lines, followed by a line for the terminal error, if any.

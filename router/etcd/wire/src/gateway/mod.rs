@@ -26,7 +26,8 @@ use crate::etcdserverpb::maintenance_server::Maintenance;
 use crate::etcdserverpb::watch_server::Watch;
 use crate::v3electionpb::election_server::Election;
 use crate::v3lockpb::lock_server::Lock;
-use answer::{failure, line};
+pub use answer::failure;
+use answer::line;
 use call::{bidirectional, streamed, unary};
 
 mod answer;
@@ -67,43 +68,6 @@ macro_rules! post {
     }};
 }
 
-/// Returns the routes of the KV service.
-pub fn kv<T: Kv>(server: Arc<T>) -> Router {
-    post!(Router::new(), server,
-        "/v3/kv/range" => Kv::range,
-        "/v3/kv/put" => Kv::put,
-        "/v3/kv/deleterange" => Kv::delete_range,
-        "/v3/kv/txn" => Kv::txn,
-        "/v3/kv/compaction" => Kv::compact,
-    )
-}
-
-/// Returns the routes of the Cluster service.
-pub fn cluster<T: Cluster>(server: Arc<T>) -> Router {
-    post!(Router::new(), server,
-        "/v3/cluster/member/add" => Cluster::member_add,
-        "/v3/cluster/member/remove" => Cluster::member_remove,
-        "/v3/cluster/member/update" => Cluster::member_update,
-        "/v3/cluster/member/list" => Cluster::member_list,
-        "/v3/cluster/member/promote" => Cluster::member_promote,
-    )
-}
-
-/// Returns the routes of the Maintenance service. `hashkv` and `downgrade` were added in etcd 3.5.
-pub fn maintenance<T: Maintenance>(server: Arc<T>) -> Router {
-    let router = post!(Router::new(), server,
-        "/v3/maintenance/alarm" => Maintenance::alarm,
-        "/v3/maintenance/status" => Maintenance::status,
-        "/v3/maintenance/defragment" => Maintenance::defragment,
-        "/v3/maintenance/hash" => Maintenance::hash,
-        "/v3/maintenance/hashkv" => Maintenance::hash_kv,
-        "/v3/maintenance/transfer-leadership" => Maintenance::move_leader,
-        "/v3/maintenance/downgrade" => Maintenance::downgrade,
-    );
-    let snapshot = method!(server, streamed, Maintenance::snapshot);
-    router.route("/v3/maintenance/snapshot", snapshot)
-}
-
 /// Returns the route of the Watch service, which streams JSON lines in both directions.
 ///
 /// etcd's HTTP server responds only after the request body has ended; this gateway responds while the body is open. The
@@ -132,14 +96,6 @@ pub fn lease<T: Lease>(server: Arc<T>) -> Router {
     router.route("/v3/lease/keepalive", keepalive)
 }
 
-/// Returns the routes of the Lock service.
-pub fn lock<T: Lock>(server: Arc<T>) -> Router {
-    post!(Router::new(), server,
-        "/v3/lock/lock" => Lock::lock,
-        "/v3/lock/unlock" => Lock::unlock,
-    )
-}
-
 /// Returns the routes of the Election service.
 pub fn election<T: Election>(server: Arc<T>) -> Router {
     let router = post!(Router::new(), server,
@@ -152,9 +108,32 @@ pub fn election<T: Election>(server: Arc<T>) -> Router {
     router.route("/v3/election/observe", observe)
 }
 
-/// Returns the routes of the Auth service.
-pub fn auth<T: Auth>(server: Arc<T>) -> Router {
-    post!(Router::new(), server,
+/// Returns all routes of the gateway. Any other path below `/v3/` returns 404. `hashkv` and `downgrade` were added in
+/// etcd 3.5.
+pub fn router<T>(server: Arc<T>) -> Router
+where
+    T: Kv + Watch + Lease + Cluster + Maintenance + Auth + Lock + Election,
+{
+    let router = post!(Router::new(), server,
+        "/v3/kv/range" => Kv::range,
+        "/v3/kv/put" => Kv::put,
+        "/v3/kv/deleterange" => Kv::delete_range,
+        "/v3/kv/txn" => Kv::txn,
+        "/v3/kv/compaction" => Kv::compact,
+        "/v3/cluster/member/add" => Cluster::member_add,
+        "/v3/cluster/member/remove" => Cluster::member_remove,
+        "/v3/cluster/member/update" => Cluster::member_update,
+        "/v3/cluster/member/list" => Cluster::member_list,
+        "/v3/cluster/member/promote" => Cluster::member_promote,
+        "/v3/maintenance/alarm" => Maintenance::alarm,
+        "/v3/maintenance/status" => Maintenance::status,
+        "/v3/maintenance/defragment" => Maintenance::defragment,
+        "/v3/maintenance/hash" => Maintenance::hash,
+        "/v3/maintenance/hashkv" => Maintenance::hash_kv,
+        "/v3/maintenance/transfer-leadership" => Maintenance::move_leader,
+        "/v3/maintenance/downgrade" => Maintenance::downgrade,
+        "/v3/lock/lock" => Lock::lock,
+        "/v3/lock/unlock" => Lock::unlock,
         "/v3/auth/enable" => Auth::auth_enable,
         "/v3/auth/disable" => Auth::auth_disable,
         "/v3/auth/status" => Auth::auth_status,
@@ -172,33 +151,19 @@ pub fn auth<T: Auth>(server: Arc<T>) -> Router {
         "/v3/auth/role/delete" => Auth::role_delete,
         "/v3/auth/role/grant" => Auth::role_grant_permission,
         "/v3/auth/role/revoke" => Auth::role_revoke_permission,
-    )
-}
-
-/// Returns all routes of the gateway. Any other path below `/v3/` returns 404.
-pub fn router<T>(server: Arc<T>) -> Router
-where
-    T: Kv + Watch + Lease + Cluster + Maintenance + Auth + Lock + Election,
-{
-    kv(Arc::clone(&server))
+    );
+    let snapshot = method!(server, streamed, Maintenance::snapshot);
+    router
+        .route("/v3/maintenance/snapshot", snapshot)
         .merge(watch(Arc::clone(&server)))
         .merge(lease(Arc::clone(&server)))
-        .merge(cluster(Arc::clone(&server)))
-        .merge(maintenance(Arc::clone(&server)))
-        .merge(auth(Arc::clone(&server)))
-        .merge(lock(Arc::clone(&server)))
         .merge(election(server))
         .fallback(not_found)
 }
 
 /// Returns the response of etcd's gateway to an unknown path.
-pub async fn not_found() -> Response {
-    refusal(&Status::not_found("Not Found"))
-}
-
-/// Builds an error response for a request that reached no service method.
-pub fn refusal(status: &Status) -> Response {
-    failure(status)
+async fn not_found() -> Response {
+    failure(&Status::not_found("Not Found"))
 }
 
 /// Returns the error line that terminates a stream.
@@ -209,7 +174,7 @@ pub fn last_line(status: Status) -> Bytes {
 /// Since 3.5, etcd's gateway returns 501 for an unsupported method. `OPTIONS` never reaches etcd's gateway; here it is
 /// 405, because a browser's preflight request from an origin that is not allowed is not a server error.
 async fn wrong_method(method: Method) -> Response {
-    let mut response = refusal(&Status::unimplemented("Method Not Allowed"));
+    let mut response = failure(&Status::unimplemented("Method Not Allowed"));
     if method == Method::OPTIONS {
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
     }
