@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::AuthAction;
 use super::audit::audited;
 use super::passwords::PASSWORD_BYTES_MAX;
-use crate::Frontend;
+use crate::{Frontend, not_applied, unavailable};
 
 /// The time for which a sign-in waits for the placement group before it uses the cached accounts.
 const REFRESH_WAIT: Duration = Duration::from_millis(500);
@@ -51,12 +51,8 @@ impl From<Error> for AccountChangeError {
 /// Generates the secret that signs tokens.
 pub(crate) fn new_secret() -> Result<Bytes, Error> {
     let mut secret = [0; 32];
-    rand::fill(&mut secret).map_err(|_| Error {
-        reason: Reason::Unavailable(
-            "failed to get random bytes from the operating system".to_owned(),
-        ),
-        outcome: Outcome::NotApplied,
-    })?;
+    let why = "failed to get random bytes from the operating system";
+    rand::fill(&mut secret).map_err(|_| unavailable(why, Outcome::NotApplied))?;
     Ok(secret.to_vec().into())
 }
 
@@ -90,12 +86,9 @@ impl Frontend {
     pub async fn newest_accounts(&self, deadline: Instant) -> Result<Arc<AuthSnapshot>, Error> {
         let is_new = self.shared.auth_cache.refresh(deadline).await;
         let known = self.shared.auth_cache.now().clone();
-        known.filter(|_| is_new).ok_or_else(|| Error {
-            reason: Reason::Unavailable(
-                "cannot load users and roles: placement group unavailable".to_owned(),
-            ),
-            outcome: Outcome::Read,
-        })
+        let why = "cannot load users and roles: placement group unavailable";
+        let known = known.filter(|_| is_new);
+        known.ok_or_else(|| unavailable(why, Outcome::Read))
     }
 
     /// Like [`newest_accounts`](Self::newest_accounts), but returns the accounts that this node enforces if the
@@ -117,11 +110,7 @@ impl Frontend {
         change: Change,
         deadline: Instant,
     ) -> Result<u64, AccountChangeError> {
-        self.allow(
-            AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
-            deadline,
-        )
-        .await?;
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         let (did, target) = change.summary();
         let draft = self.draft(did, || target.into());
         let line = self.admit_change(draft, deadline).await?;
@@ -141,10 +130,7 @@ impl Frontend {
         };
         let requested = Operation::ChangeAccounts(change.encode_to_vec().into());
         let operated = self.shared.router.operate(requested, deadline).await;
-        let operated = operated.map_err(|error| Error {
-            reason: Reason::Unavailable(error.to_string()),
-            outcome: Outcome::Unknown,
-        })?;
+        let operated = operated.map_err(|error| unavailable(error, Outcome::Unknown))?;
         if !operated.refusal.is_empty() {
             let known = AccountRefusal::ALL.into_iter();
             let known = known.clone().find(|known| known.word() == operated.refusal);
@@ -167,16 +153,12 @@ impl Frontend {
 
     /// Hashes a password for storage.
     pub async fn hash(&self, password: String) -> Result<String, Error> {
-        let refused = |reason| Error {
-            reason,
-            outcome: Outcome::NotApplied,
-        };
         if password.len() > PASSWORD_BYTES_MAX {
             let why = format!("the password is longer than {PASSWORD_BYTES_MAX} bytes");
-            return Err(refused(Reason::Invalid(why)));
+            return Err(not_applied(Reason::Invalid(why)));
         }
         let hash = self.shared.passwords.hash(password).await;
-        hash.map_err(|_| refused(Reason::Denied(Denial::Crowded)))
+        hash.map_err(|_| not_applied(Reason::Denied(Denial::Crowded)))
     }
 
     /// Verifies a password and returns a token with its expiry in Unix seconds. Returns `None` if authentication is

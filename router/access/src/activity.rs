@@ -8,10 +8,10 @@ use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_activity::slow::SlowRequest;
 use caucus_activity::{Activity, ClientProtocol};
 use caucus_ring::Revision;
-use caucus_router::{AttemptsDisplay, Error, Outcome, Reason, Trace};
+use caucus_router::{AttemptsDisplay, Error, Outcome, Trace};
 use tokio::time::Instant;
 
-use crate::{AuthAction, Frontend};
+use crate::{AuthAction, Frontend, unavailable};
 
 /// The maximum number of attempts in the breakdown of a slow request.
 const ATTEMPTS_MAX: usize = 8;
@@ -36,34 +36,21 @@ impl Frontend {
     /// Returns the cluster's activity, which requires the `status` privilege. The caller must filter keys and user names
     /// with [`may_see_key`](Self::may_see_key) and [`may_see_user`](Self::may_see_user).
     pub async fn activity(&self, deadline: Instant) -> Result<&Activity, Error> {
-        self.allow(
-            AuthAction::ClusterPrivilege(ClusterPrivilege::Status),
-            deadline,
-        )
-        .await?;
-        self.shared
-            .activity
-            .get()
-            .map(Arc::as_ref)
-            .ok_or_else(|| Error {
-                reason: Reason::Unavailable("this node does not record its activity".to_owned()),
-                outcome: Outcome::Read,
-            })
+        self.require(ClusterPrivilege::Status, deadline).await?;
+        let activity = self.shared.activity.get().map(Arc::as_ref);
+        activity.ok_or_else(|| unavailable("this node does not record its activity", Outcome::Read))
     }
 
     /// The only rule for names in reports and errors: the principal sees a key, a directory, a prefix or a split point if
     /// it may read the key of that name. No cluster privilege replaces that permission.
     pub fn may_see_key(&self, key: &[u8]) -> bool {
-        matches!(
-            self.judge(&AuthAction::Key(Access::Read, key)),
-            Some(Ok(()))
-        )
+        self.may(AuthAction::Key(Access::Read, key))
     }
 
     /// Whether the principal is this user or an administrator.
     pub fn may_see_user(&self, user: &str) -> bool {
         let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        self.user_name() == Some(user) || matches!(self.judge(&admin), Some(Ok(())))
+        self.user_name() == Some(user) || self.may(admin)
     }
 
     /// Whether a latency reaches the threshold of slow requests.

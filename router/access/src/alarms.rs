@@ -6,10 +6,10 @@ use caucus_accounts::{Alarm, AlarmKind, Change, ClusterPrivilege};
 use caucus_api::shard::{Txn, Write};
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction, ZnodeStepKind};
 use caucus_ring::FormatLevel;
-use caucus_router::{Error, Outcome, Reason};
+use caucus_router::{Error, Reason};
 use tokio::time::Instant;
 
-use crate::{AccountChangeError, AuthAction, Frontend, Principal};
+use crate::{AccountChangeError, Frontend, Principal, not_applied};
 
 /// The effect that a request may have on the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,10 +88,7 @@ impl Frontend {
             Some(kind)
                 if *self.principal() != Principal::System && effect().is_rejected_by(kind) =>
             {
-                Err(Error {
-                    reason: Reason::Alarm(kind),
-                    outcome: Outcome::NotApplied,
-                })
+                Err(not_applied(Reason::Alarm(kind)))
             }
             Some(_) | None => Ok(()),
         }
@@ -127,8 +124,7 @@ impl Frontend {
         if !known.accounts().alarms().contains(&alarm) {
             return Ok(false);
         }
-        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        self.allow(admin, deadline).await?;
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         self.change_accounts(Change::DeactivateAlarm(alarm), deadline)
             .await?;
         let (kind, member) = (alarm.kind().name(), alarm.member);

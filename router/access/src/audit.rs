@@ -22,8 +22,8 @@ use tokio::time::Instant;
 
 pub use self::queue::Audit;
 use super::{AccountChangeError, AuthAction};
-use crate::Frontend;
 use crate::json::name;
+use crate::{Frontend, not_applied};
 
 /// The maximum number of keys listed in one line.
 const KEYS_MAX: usize = 20;
@@ -154,12 +154,8 @@ impl Frontend {
     ) -> Result<AuditAdmission<'_>, Error> {
         let audit = self.shared.audit.as_ref().filter(|_| !self.is_system());
         if let Some(audit) = audit {
-            Box::pin(audit.confirm(deadline))
-                .await
-                .map_err(|()| Error {
-                    reason: Reason::AuditFailing,
-                    outcome: Outcome::NotApplied,
-                })?;
+            let confirmed = Box::pin(audit.confirm(deadline)).await;
+            confirmed.map_err(|()| not_applied(Reason::AuditFailing))?;
         }
         Ok(AuditAdmission(audit))
     }

@@ -6,8 +6,8 @@ use caucus_client::PlacementError;
 use caucus_ring::GroupId;
 use tokio::time::Instant;
 
+use crate::Frontend;
 use crate::audit::audited;
-use crate::{AuthAction, Frontend};
 
 impl Frontend {
     /// Returns the state of a group's consistency checks, which requires the `status` privilege. With `start`, also
@@ -25,8 +25,7 @@ impl Frontend {
             ),
             false => (ClusterPrivilege::Status, None),
         };
-        let allowed = self.allow(AuthAction::ClusterPrivilege(privilege), deadline);
-        let allowed = allowed.await;
+        let allowed = self.require(privilege, deadline).await;
         allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
         let line = self.admit_placement_change(draft, deadline).await?;
         let work = self.shared.router.consistency(group, start, deadline);

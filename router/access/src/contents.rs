@@ -20,7 +20,7 @@ use futures::stream::{BoxStream, unfold};
 use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{AuthAction, Frontend, Watches};
+use crate::{AuthAction, Frontend, Watches, unavailable};
 
 /// The maximum wait for the next update while the watch is catching up.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -139,7 +139,6 @@ impl Frontend {
                 };
                 let mut keys = KeyPager {
                     router: self.clone(),
-                    timeout: self.options().timeout,
                     listing,
                 };
                 let page = keys.page(deadline).await?;
@@ -154,7 +153,7 @@ impl Frontend {
             let (mut entries, mut rest) = next(rest).await?;
             // A recovered group serves the same revision without its lost writes.
             if frontend.shared.router.lost_node_count() != lost_nodes {
-                (entries, rest) = (failed(HISTORY_REPLACED.to_owned()), BackupRemainder::Failed);
+                (entries, rest) = failed(HISTORY_REPLACED.to_owned());
             }
             let is_complete = matches!(rest, BackupRemainder::Complete);
             if is_backup && (is_complete || matches!(rest, BackupRemainder::Failed)) {
@@ -191,12 +190,10 @@ impl Frontend {
         let known = self.newest_accounts(deadline).await?;
         self.allow(AuthAction::Range(Access::Read, &[], &[]), deadline)
             .await?;
-        let map = self.map().ok_or_else(|| Error {
-            reason: Reason::Unavailable("the node has no cluster map yet".to_owned()),
-            outcome: Outcome::Read,
-        })?;
+        let missing = || unavailable("the node has no cluster map yet", Outcome::Read);
+        let map = self.map().ok_or_else(missing)?;
         let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        if !matches!(self.judge(&admin), Some(Ok(()))) {
+        if !self.may(admin) {
             let metadata = ClusterMetadata::without_users(known.accounts(), map.rules());
             return Ok(metadata.with_splits(&map));
         }
@@ -259,8 +256,6 @@ enum BackupRemainder {
 
 struct KeyPager {
     router: Frontend,
-    /// The timeout per page.
-    timeout: Duration,
     listing: Listing,
 }
 
@@ -269,7 +264,8 @@ impl KeyPager {
     async fn next_page(mut self) -> (Result<Page, Error>, KeyPager) {
         let give_up = Instant::now() + OVERLOAD_MAX;
         loop {
-            let page = self.page(Instant::now() + self.timeout).await;
+            let deadline = Instant::now() + self.router.options().timeout;
+            let page = self.page(deadline).await;
             let is_rejected =
                 matches!(&page, Err(error) if matches!(error.reason, Reason::Busy(_)));
             if !is_rejected || Instant::now() >= give_up {
@@ -308,15 +304,8 @@ async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
         BackupRemainder::Page(page, keys) => (page, keys),
         BackupRemainder::Coming(page) => match page.await {
             Ok((Ok(page), keys)) => (page, keys),
-            Ok((Err(error), _)) => {
-                return Some((failed(error.to_string()), BackupRemainder::Failed));
-            }
-            Err(_) => {
-                return Some((
-                    failed("the node is shutting down".to_owned()),
-                    BackupRemainder::Failed,
-                ));
-            }
+            Ok((Err(error), _)) => return Some(failed(error.to_string())),
+            Err(_) => return Some(failed("the node is shutting down".to_owned())),
         },
     };
     let revision = keys.listing.revision.map_or(0, |revision| revision.0);
@@ -356,15 +345,8 @@ async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
         };
         let (events, through) = match update {
             Ok(WatchUpdate::Events { events, through }) => (events, through),
-            Ok(WatchUpdate::Ended(end)) => {
-                return (failed(format!("{end:?}")), BackupRemainder::Failed);
-            }
-            Err(_) => {
-                return (
-                    failed(CHANGES_TIMED_OUT.to_owned()),
-                    BackupRemainder::Failed,
-                );
-            }
+            Ok(WatchUpdate::Ended(end)) => return failed(format!("{end:?}")),
+            Err(_) => return failed(CHANGES_TIMED_OUT.to_owned()),
         };
         for event in events
             .iter()
@@ -393,8 +375,8 @@ async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
     (out.freeze(), BackupRemainder::Complete)
 }
 
-fn failed(why: String) -> Bytes {
+fn failed(why: String) -> (Bytes, BackupRemainder) {
     let mut out = BytesMut::new();
     Entry::from(Kind::Failed(why)).append(&mut out);
-    out.freeze()
+    (out.freeze(), BackupRemainder::Failed)
 }

@@ -87,8 +87,7 @@ impl Frontend {
     pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Frontend> {
         let from = Some(peer.address);
         if !self.is_auth_enabled() {
-            let principal = Principal::Anonymous(Denial::NotSignedIn);
-            let caller = || self.for_caller(Arc::new(CallerIdentity { principal, from }));
+            let caller = || self.acting_as(Principal::default(), from);
             return self.is_audited().then(caller);
         }
         let shown = headers

@@ -8,7 +8,7 @@ use caucus_ring::Revision;
 use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
 use tokio::time::Instant;
 
-use crate::{AuthAction, Frontend};
+use crate::{AuthAction, Frontend, not_applied};
 
 impl Frontend {
     /// Executes a transaction of a known structure, at most once per idempotency key. A transaction that exceeds a limit
@@ -84,13 +84,10 @@ impl ExecutedTxn {
     pub fn possible(self) -> Result<ExecutedTxn, Error> {
         match &self.problem {
             None => Ok(self),
-            Some(problem) => Err(Error {
-                reason: Reason::Invalid(format!(
-                    "cannot execute the transaction: {:?}",
-                    problem.kind()
-                )),
-                outcome: Outcome::NotApplied,
-            }),
+            Some(problem) => Err(not_applied(Reason::Invalid(format!(
+                "cannot execute the transaction: {:?}",
+                problem.kind()
+            )))),
         }
     }
 

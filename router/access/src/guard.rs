@@ -34,15 +34,20 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Written, Error> {
-        self.enter(of_write(&write), deadline).await?;
-        self.check_alarms(|| StoreEffect::of_write(&write))?;
-        self.allow_leases_of_write(&write, deadline).await?;
-        self.check_quota(&write, deadline).await?;
+        self.check_write(&write, deadline).await?;
         let line = self
             .admit_change(self.draft_of_write(&write), deadline)
             .await?;
         let work = self.shared.router.write(write, name, deadline);
         audited(line, work.await)
+    }
+
+    /// Checks a write against permissions, limits, alarms and quotas.
+    async fn check_write(&self, write: &Write, deadline: Instant) -> Result<(), Error> {
+        self.enter(of_write(write), deadline).await?;
+        self.check_alarms(|| StoreEffect::of_write(write))?;
+        self.allow_leases_of_write(write, deadline).await?;
+        self.check_quota(write, deadline).await
     }
 
     fn draft_of_write(&self, write: &Write) -> Option<audit::AuditDraft> {
@@ -244,20 +249,13 @@ impl Frontend {
         let (mut allowed, mut lines) = (Vec::new(), Vec::new());
         let mut admission = None;
         for op in ops {
-            let auth_action = match &op {
-                Op::Write(write) => of_write(write),
-                Op::Get { key } => AuthAction::Key(Access::Read, key),
+            let mut verdict = match &op {
+                Op::Write(write) => self.check_write(write, deadline).await,
+                Op::Get { key } => {
+                    self.enter(AuthAction::Key(Access::Read, key), deadline)
+                        .await
+                }
             };
-            let mut verdict = self.enter(auth_action, deadline).await;
-            if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
-                verdict = self.check_alarms(|| StoreEffect::of_write(write));
-            }
-            if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
-                verdict = self.allow_leases_of_write(write, deadline).await;
-            }
-            if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
-                verdict = self.check_quota(write, deadline).await;
-            }
             let mut line = None;
             if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
                 let admitted = match &admission {
@@ -288,11 +286,7 @@ impl Frontend {
 
     /// Advances the revision, for a cluster that replaces another store.
     pub async fn skip_to(&self, to: Revision, deadline: Instant) -> Result<Revision, Error> {
-        self.allow(
-            AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
-            deadline,
-        )
-        .await?;
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         let draft = self.draft("skip_revisions", || to.0.into());
         let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.skip_to(to, deadline);
@@ -345,9 +339,7 @@ impl Frontend {
             Operation::ChangeAccounts(_) => ClusterPrivilege::Admin,
             _ => ClusterPrivilege::Rebalance,
         };
-        let allowed = self
-            .allow(AuthAction::ClusterPrivilege(duty), deadline)
-            .await;
+        let allowed = self.require(duty, deadline).await;
         allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
         let draft = match duty {
             ClusterPrivilege::Rebalance => {
@@ -369,8 +361,7 @@ impl Frontend {
         body: &RequestBody,
         deadline: Instant,
     ) -> Result<Result<Reply, Failure>, Error> {
-        let privilege = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
-        self.allow(privilege, deadline).await?;
+        self.require(ClusterPrivilege::Rebalance, deadline).await?;
         let draft = self.draft("operate", || format!("{body:?} in group {group}").into());
         let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.call_group(group, body, deadline);

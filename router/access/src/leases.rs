@@ -325,10 +325,7 @@ impl Frontend {
 
     /// Authorizes lease operations. A missing lease passes, because the operation itself reports that error.
     async fn allow_uses(&self, uses: Vec<(u64, Use)>, deadline: Instant) -> Result<(), Error> {
-        let not_applied = |error: Error| Error {
-            outcome: Outcome::NotApplied,
-            ..error
-        };
+        let not_applied = |error: Error| crate::not_applied(error.reason);
         let ids: Vec<u64> = uses.iter().map(|(id, _)| *id).collect();
         let leases = self.shared.router.leases_by_id(&ids, deadline).await;
         let leases = leases.map_err(not_applied)?.into_iter();
@@ -410,7 +407,7 @@ impl Frontend {
             })
     }
 
-    fn may(&self, auth_action: AuthAction<'_>) -> bool {
+    pub(crate) fn may(&self, auth_action: AuthAction<'_>) -> bool {
         matches!(self.judge(&auth_action), Some(Ok(())))
     }
 

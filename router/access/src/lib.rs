@@ -41,8 +41,10 @@ mod sasl;
 mod tokens;
 mod watches;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use caucus_accounts::ClusterPrivilege;
 pub use caucus_client::AuthCache;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use caucus_tls::LogBudget;
@@ -77,14 +79,15 @@ impl Frontend {
         }
     }
 
+    fn acting_as(&self, principal: Principal, from: Option<SocketAddr>) -> Frontend {
+        self.for_caller(Arc::new(CallerIdentity { principal, from }))
+    }
+
     /// Returns a handle with every permission, for the node's background work and for work shared by clients that are
     /// already authorized.
     #[must_use]
     pub fn as_system(&self) -> Frontend {
-        self.for_caller(Arc::new(CallerIdentity {
-            principal: Principal::System,
-            from: None,
-        }))
+        self.acting_as(Principal::System, None)
     }
 
     /// The identity on whose behalf this handle acts.
@@ -159,6 +162,12 @@ impl Frontend {
         }
     }
 
+    /// Like `allow`, for a cluster privilege.
+    async fn require(&self, privilege: ClusterPrivilege, deadline: Instant) -> Result<(), Error> {
+        let auth_action = AuthAction::ClusterPrivilege(privilege);
+        self.allow(auth_action, deadline).await
+    }
+
     /// Like `allow`, and counts one request against the user's rate limit.
     async fn enter(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
         self.allow(auth_action, deadline).await?;
@@ -203,4 +212,14 @@ impl Frontend {
             return Err(Error { reason, outcome });
         }
     }
+}
+
+fn not_applied(reason: Reason) -> Error {
+    let outcome = Outcome::NotApplied;
+    Error { reason, outcome }
+}
+
+fn unavailable(why: impl ToString, outcome: Outcome) -> Error {
+    let reason = Reason::Unavailable(why.to_string());
+    Error { reason, outcome }
 }

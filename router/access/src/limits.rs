@@ -18,8 +18,8 @@ use caucus_router::{Error, Granted, LeaseError, Listing, Op, OpAnswer, Outcome, 
 use tokio::time::{Instant, timeout_at};
 
 use super::Principal;
-use crate::Frontend;
 use crate::metrics::{self, Limit};
+use crate::{Frontend, not_applied};
 
 /// The burst allowance of an idle user, as a duration at the allowed rate.
 const BURST: Duration = Duration::from_secs(1);
@@ -309,10 +309,7 @@ impl Frontend {
     /// Counts the usage, or waits for a count in progress.
     async fn count(&self, meter: &Meter, quota: &Quota, until: Instant) -> Result<Used, Error> {
         let Ok(_counting) = timeout_at(until, meter.counting.lock()).await else {
-            return Err(Error {
-                reason: Reason::Deadline,
-                outcome: Outcome::NotApplied,
-            });
+            return Err(not_applied(Reason::Deadline));
         };
         let begun = Instant::now();
         if let Some(used) = meter.known().filter(|used| used.until > begun) {
@@ -326,10 +323,7 @@ impl Frontend {
             ..Listing::default()
         };
         let page = self.shared.router.list(&listing, Revision(0), until).await;
-        let page = page.map_err(|error| Error {
-            outcome: Outcome::NotApplied,
-            ..error
-        })?;
+        let page = page.map_err(|error| not_applied(error.reason))?;
         let used = Used {
             keys: page.count,
             bytes: page.bytes,

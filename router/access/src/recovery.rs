@@ -9,8 +9,8 @@ use caucus_router::{Error, RecoveryError, RecoveryReport};
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::Frontend;
 use crate::audit::{AuditResult, audited};
-use crate::{AuthAction, Frontend};
 
 impl AuditResult for RecoveryError {
     fn audit_result(&self) -> &'static str {
@@ -38,8 +38,7 @@ impl Frontend {
         lost_nodes: Option<BTreeSet<u32>>,
         deadline: Instant,
     ) -> Result<Result<RecoveryReport, RecoveryError>, Error> {
-        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        self.allow(admin, deadline).await?;
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         let Some(lost_nodes) = lost_nodes else {
             return Ok(self.shared.router.plan_recovery(&groups).await);
         };

@@ -21,7 +21,7 @@ use caucus_api::placement::operate::Operation;
 use caucus_api::range::prefix_end;
 use caucus_api::znode;
 use caucus_ring::{ClusterMap, FormatLevel, Revision, RuleEntry, Rules, wire};
-use caucus_router::{Error, LeaseError, Listing, Outcome, Reason};
+use caucus_router::{Error, LeaseError, Listing, Outcome};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ use self::splits::SplitPlan;
 use crate::accounts::new_secret;
 use crate::alarms::StoreEffect;
 use crate::passwords::is_verifiable;
-use crate::{AccountChangeError, AuthAction, CallerIdentity, Frontend, Principal};
+use crate::{AccountChangeError, AuthAction, Frontend, Principal};
 
 /// The maximum number of concurrent changes to the accounts.
 const CHANGES_IN_FLIGHT_MAX: usize = 32;
@@ -69,10 +69,7 @@ fn invalid(why: String) -> AccountChangeError {
 }
 
 fn unavailable(why: String) -> Error {
-    Error {
-        reason: Reason::Unavailable(why),
-        outcome: Outcome::Unknown,
-    }
+    crate::unavailable(why, Outcome::Unknown)
 }
 
 impl MetadataPlan {
@@ -183,8 +180,7 @@ impl Frontend {
 
     /// Requires the `admin` privilege, and read and write permission on all keys.
     pub async fn allow_full_restore(&self, deadline: Instant) -> Result<(), Error> {
-        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        self.allow(admin, deadline).await?;
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         let all = AuthAction::Range(Access::ReadWrite, &[], &[]);
         self.allow(all, deadline).await
     }
@@ -195,10 +191,7 @@ impl Frontend {
         self.allow_full_restore(deadline).await?;
         let draft = self.draft("restore", || serde_json::Value::Null);
         self.record_admitted(draft, deadline).await?;
-        Ok(self.for_caller(Arc::new(CallerIdentity {
-            principal: Principal::Restore,
-            from: self.caller.from,
-        })))
+        Ok(self.acting_as(Principal::Restore, self.caller.from))
     }
 
     /// Grants a lease of a backup to its original owner. An equal lease counts as granted, so a retry succeeds.

@@ -3,16 +3,15 @@
 //! DIGEST-MD5 needs an MD5 digest of the password on the server. That digest is weaker than the password hash and is
 //! sufficient to authenticate over SASL, so a user has one only on request.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use caucus_accounts::Change;
+use caucus_client::AuthSnapshot;
 use caucus_ring::FormatLevel;
-use caucus_router::{Denial, Error, Outcome, Reason};
+use caucus_router::{Denial, Error, Outcome};
 use md5::{Digest as _, Md5};
 use tokio::time::Instant;
 
-use crate::{CallerIdentity, Frontend, Peer, Principal};
+use crate::{Frontend, Peer, Principal, unavailable};
 
 /// The realm of all credentials. ZooKeeper's clients require this name.
 pub const SASL_REALM: &str = "zk-sasl-md5";
@@ -30,10 +29,7 @@ fn encoded(text: &str) -> Vec<u8> {
 }
 
 fn queue_full() -> Error {
-    Error {
-        reason: Reason::Unavailable(Denial::Crowded.to_string()),
-        outcome: Outcome::Read,
-    }
+    unavailable(Denial::Crowded, Outcome::Read)
 }
 
 /// A successful SASL authentication.
@@ -75,14 +71,7 @@ impl Frontend {
             self.reject_sign_in(peer, user.map(|_| name), &reason).await;
             return Ok(None);
         };
-        let permissions = known.permissions_of(name).filter(|_| accounts.is_on());
-        let principal = Principal::User {
-            name: name.into(),
-            since: Some(user.since),
-            permissions: permissions.map(|permissions| (accounts.version(), permissions)),
-        };
-        let from = Some(peer.address);
-        let frontend = self.for_caller(Arc::new(CallerIdentity { principal, from }));
+        let frontend = self.as_user(&known, (name, peer), Some(user.since));
         Ok(Some(SaslSignIn { frontend, token }))
     }
 
@@ -110,25 +99,29 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Option<Frontend>, Error> {
         let known = self.enforced_accounts(deadline).await?;
+        let user = known.accounts().user(name);
+        Ok(user.map(|_| self.as_user(&known, (name, peer), None)))
+    }
+
+    fn as_user(
+        &self,
+        known: &AuthSnapshot,
+        (name, peer): (&str, &Peer),
+        since: Option<u64>,
+    ) -> Frontend {
         let accounts = known.accounts();
-        if accounts.user(name).is_none() {
-            return Ok(None);
-        }
         let permissions = known.permissions_of(name).filter(|_| accounts.is_on());
         let principal = Principal::User {
             name: name.into(),
-            since: None,
+            since,
             permissions: permissions.map(|permissions| (accounts.version(), permissions)),
         };
-        let from = Some(peer.address);
-        let caller = Arc::new(CallerIdentity { principal, from });
-        Ok(Some(self.for_caller(caller)))
+        self.acting_as(principal, Some(peer.address))
     }
 
     /// Records a failed authentication in the log, at a limited rate, and in the audit log.
     pub async fn reject_sign_in(&self, peer: &Peer, user: Option<&str>, reason: &str) {
-        let (principal, from) = (Principal::default(), Some(peer.address));
-        let client = self.for_caller(Arc::new(CallerIdentity { principal, from }));
+        let client = self.acting_as(Principal::default(), Some(peer.address));
         client.log_refusal(
             &self.shared.authentication_log,
             "authentication failed",

@@ -65,8 +65,7 @@ impl Frontend {
 
     /// A record stops the backups of the whole cluster, so it requires the `admin` privilege.
     async fn allow_restore_record(&self, deadline: Instant) -> Result<(), AccountChangeError> {
-        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        self.allow(admin, deadline).await?;
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         // A placement replica of an older release could not decode the log entry.
         if self.supports(FormatLevel::FourthRelease) {
             return Ok(());
