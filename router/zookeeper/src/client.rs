@@ -16,7 +16,6 @@ use super::sasl::SaslState;
 use super::session::ZkSession;
 use super::tree::ZnodeTree;
 use super::watches::{Notification, WatchSubscriber, ZkWatchKind};
-use super::write::refusal;
 
 /// The context for executing a connection's requests.
 #[derive(Clone)]
@@ -42,6 +41,19 @@ pub(super) struct PendingZkReply {
     pub(super) answer: Result<ZkResponse, Code>,
     /// The watches that become active once the response is written.
     pub(super) set: Vec<(String, ZkWatchKind)>,
+}
+
+impl PendingZkReply {
+    /// Creates a response that reflects no revision and sets no watch.
+    pub(super) fn new(request: &PipelinedRequest, answer: Result<ZkResponse, Code>) -> Self {
+        PendingZkReply {
+            xid: request.xid,
+            kind: request.request.kind(),
+            shown: 0,
+            answer,
+            set: Vec::new(),
+        }
+    }
 }
 
 /// An executed batch with its result.
@@ -116,9 +128,9 @@ impl Client {
             }),
             ZkBatch::Alone(request) => Box::pin(async move {
                 let ran = match self.alone(&request, seen, deadline).await {
-                    Err(ZkFailure::Code(code)) => {
-                        Ok([refusal(&request, code)].into_iter().collect())
-                    }
+                    Err(ZkFailure::Code(code)) => Ok([PendingZkReply::new(&request, Err(code))]
+                        .into_iter()
+                        .collect()),
                     done => done,
                 };
                 (
@@ -172,11 +184,9 @@ impl Client {
             }
             newest = newest.max(found.shown);
             replies.push(PendingZkReply {
-                xid: requests.xid,
-                kind: requests.request.kind(),
                 shown: found.shown,
-                answer: found.answer,
                 set: found.set,
+                ..PendingZkReply::new(requests, found.answer)
             });
         }
         Ok(replies.into_iter().collect())
@@ -220,13 +230,7 @@ impl Client {
             Request::Reconfig(_) => Err(Code::ReconfigDisabled),
             _ => Err(Code::Unimplemented),
         };
-        ran.replies.push(PendingZkReply {
-            xid: pipelined.xid,
-            kind: pipelined.request.kind(),
-            shown: 0,
-            answer,
-            set: Vec::new(),
-        });
+        ran.replies.push(PendingZkReply::new(pipelined, answer));
         Ok(ran)
     }
 
@@ -265,7 +269,7 @@ impl Client {
             _ => return Err(Code::BadArguments),
         };
         let lane = &self.tree.lane;
-        match lane.has(&self.reader, &watch.path, kinds, removes) {
+        match lane.table().has(&self.reader, &watch.path, kinds, removes) {
             true => Ok(ZkResponse::Empty),
             false => Err(Code::NoWatcher),
         }

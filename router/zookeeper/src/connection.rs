@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,13 +50,6 @@ struct ZkConnection {
     begun: Instant,
     /// The operation code of the current batch's first request.
     first_kind: i32,
-}
-
-enum ConnectionEvent {
-    BatchFinished(FinishedZkBatch),
-    Notification(Notification),
-    Arrived(io::Result<bool>),
-    Silent,
 }
 
 /// Serves a client until either side closes the connection or `cut` is cancelled.
@@ -124,7 +116,7 @@ pub(super) async fn serve_client(
     if talk.run.is_some() {
         super::slow::record_abandoned(&talk.client, talk.first_kind, talk.begun.elapsed());
     }
-    tree.lane.leave(number);
+    tree.lane.table().leave(number);
     talk.wire.end().await;
 }
 
@@ -154,15 +146,9 @@ impl ZkConnection {
             }
             // Everything that is ready is sent in one write.
             let has_room = self.has_room();
-            let turn = tokio::select! {
+            tokio::select! {
                 biased;
-                ran = finish(&mut self.run) => ConnectionEvent::BatchFinished(ran),
-                Some(notification) = self.notifications.recv() => ConnectionEvent::Notification(notification),
-                arrived = self.wire.read(), if has_room => ConnectionEvent::Arrived(arrived),
-                () = &mut silence => ConnectionEvent::Silent,
-            };
-            match turn {
-                ConnectionEvent::BatchFinished(ran) => {
+                ran = finish(&mut self.run) => {
                     self.run = None;
                     let took = self.begun.elapsed();
                     if self.client.frontend.is_slow(took) {
@@ -172,20 +158,21 @@ impl ZkConnection {
                         return self.flush(session_timeout).await;
                     }
                 }
-                ConnectionEvent::Notification(notification) => self.write_event(&notification),
-                ConnectionEvent::Arrived(arrived) => {
+                Some(notification) = self.notifications.recv() => self.write_event(&notification),
+                arrived = self.wire.read(), if has_room => {
                     if !arrived.map_err(gone)? {
                         return Ok(());
                     }
                     last_activity = Instant::now();
                     self.place.record_message().await;
                 }
-                ConnectionEvent::Silent if last_activity.elapsed() >= session_timeout => {
-                    return Err(ZkFailure::Disconnect(
-                        "no message from the client within the session timeout".to_owned(),
-                    ));
+                () = &mut silence => {
+                    if last_activity.elapsed() >= session_timeout {
+                        let why = "no message from the client within the session timeout";
+                        return Err(ZkFailure::Disconnect(why.to_owned()));
+                    }
+                    silence.as_mut().reset(last_activity + session_timeout);
                 }
-                ConnectionEvent::Silent => silence.as_mut().reset(last_activity + session_timeout),
             }
         }
     }

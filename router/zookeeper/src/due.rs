@@ -57,10 +57,7 @@ async fn look(tree: &ZnodeTree) -> Result<(), ZkFailure> {
                 ..ZnodeStep::default()
             }])
         });
-        let units: Vec<_> = units.collect();
-        if !units.is_empty() {
-            write(&frontend, units, deadline).await?;
-        }
+        write(&frontend, units.collect(), deadline).await?;
         match page.next {
             Some(next) => listing.start = next,
             None => return Ok(()),

@@ -15,7 +15,6 @@ use super::acl::{self, DIGEST, IP, SUPER, X509};
 use super::client::{Client, PendingZkReply, ZkBatchResult};
 use super::pipeline::ZkBatch;
 use super::serve::Options;
-use super::write::refusal;
 
 /// The maximum number of identities of a connection. Each of its writes carries them all.
 const IDENTITIES_MAX: usize = 64;
@@ -71,7 +70,8 @@ impl Client {
         let mut client = self.clone();
         add(&mut client.ids, scheme, id, &self.tree.options);
         let lane = &self.tree.lane;
-        lane.identify(&mut client.reader, &frontend, &client.ids);
+        lane.table()
+            .identify(&mut client.reader, &frontend, &client.ids);
         client.frontend = frontend;
         client
     }
@@ -141,12 +141,9 @@ impl Client {
         if self.is_admitted() {
             return None;
         }
-        let first = match batch {
-            ZkBatch::Reads(requests) | ZkBatch::Writes(requests) => requests.first()?,
-            ZkBatch::Alone(request) => request,
-        };
+        let first = batch.requests().first()?;
         let authenticates = matches!(first.request, Request::Auth(_) | Request::Sasl(_));
-        (!authenticates).then(|| refusal(first, Code::AuthRequired))
+        (!authenticates).then(|| PendingZkReply::new(first, Err(Code::AuthRequired)))
     }
 
     /// Records the rejection of an unauthenticated client, and ends its connection after the reply.

@@ -5,7 +5,7 @@ use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeDone, ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::FormatLevel;
-use caucus_zookeeper::{Acl, Code, Create, MultiStepResult, Request, ZkResponse, operation, path};
+use caucus_zookeeper::{Code, Create, MultiStepResult, Request, ZkResponse, operation, path};
 use tokio::time::Instant;
 
 use super::acl;
@@ -47,10 +47,8 @@ impl Client {
         match self.write_together(requests, deadline).await {
             Err(ZkFailure::Code(_)) if requests.len() > 1 => {}
             Err(ZkFailure::Code(code)) => {
-                return Ok(requests
-                    .iter()
-                    .map(|requests| refusal(requests, code))
-                    .collect());
+                let refusal = |request| PendingZkReply::new(request, Err(code));
+                return Ok(requests.iter().map(refusal).collect());
             }
             done => return done,
         }
@@ -59,7 +57,9 @@ impl Client {
             let one = std::slice::from_ref(one);
             match self.write_together(one, deadline).await {
                 Ok(ran) => all.replies.extend(ran.replies),
-                Err(ZkFailure::Code(code)) => all.replies.push(refusal(&one[0], code)),
+                Err(ZkFailure::Code(code)) => {
+                    all.replies.push(PendingZkReply::new(&one[0], Err(code)))
+                }
                 Err(cut) => return Err(cut),
             }
         }
@@ -98,20 +98,16 @@ impl Client {
         let mut done = done.into_iter();
         let mut replies = Vec::with_capacity(requests.len());
         for (requests, unit) in requests.iter().zip(&units) {
-            let (mut shown, mut answered) = (0, None);
-            if let (Ok(steps), Some((revision, done))) = (unit, done_of(unit, &mut done)) {
+            let (shown, answer) = match unit.as_ref().map(|steps| (steps, done.next())) {
                 // A rejection reflects the state at its revision too.
-                shown = revision;
-                answered = Some(answer(&requests.request, steps, done)?);
-            }
-            let code = unit.as_ref().err().copied();
-            replies.push(PendingZkReply {
-                xid: requests.xid,
-                kind: requests.request.kind(),
-                shown,
-                answer: answered.unwrap_or(Err(code.unwrap_or(Code::SystemError))),
-                set: Vec::new(),
-            });
+                Ok((steps, Some((revision, done)))) => {
+                    (revision, answer(&requests.request, steps, done)?)
+                }
+                Ok((_, None)) => (0, Err(Code::SystemError)),
+                Err(code) => (0, Err(*code)),
+            };
+            let reply = PendingZkReply::new(requests, answer);
+            replies.push(PendingZkReply { shown, ..reply });
         }
         Ok(replies.into_iter().collect())
     }
@@ -178,16 +174,12 @@ impl Client {
             Request::SetAcl(body) => {
                 self.is_path(&body.path)?;
                 Ok(ZnodeStep {
-                    acl: self.acl(&body.acl)?,
+                    acl: acl::stored(&body.acl, &self.ids)?,
                     ..step(ZnodeStepKind::SetAcl, &body.path, body.version)
                 })
             }
             _ => Err(Code::BadArguments),
         }
-    }
-
-    fn acl(&self, acl: &[Acl]) -> Result<Vec<caucus_api::shard::ZnodeAcl>, Code> {
-        acl::stored(acl, &self.ids)
     }
 
     fn data(&self, data: Option<&Bytes>) -> Result<Bytes, Code> {
@@ -232,7 +224,7 @@ impl Client {
         Ok(ZnodeStep {
             data: self.data(create_request.data.as_ref())?,
             is_null: create_request.data.is_none(),
-            acl: self.acl(&create_request.acl)?,
+            acl: acl::stored(&create_request.acl, &self.ids)?,
             node: node as i32,
             is_ephemeral: matches!(
                 create_request.flags,
@@ -243,17 +235,6 @@ impl Client {
             is_misnamed: !path::is_valid(path, is_sequential),
             ..step(ZnodeStepKind::Create, path, -1)
         })
-    }
-}
-
-/// Builds the error response to a request.
-pub(super) fn refusal(pipelined: &PipelinedRequest, code: Code) -> PendingZkReply {
-    PendingZkReply {
-        xid: pipelined.xid,
-        kind: pipelined.request.kind(),
-        shown: 0,
-        answer: Err(code),
-        set: Vec::new(),
     }
 }
 
@@ -273,14 +254,6 @@ fn auth_entries(request: &Request) -> usize {
 
 fn is_kind(flags: i32) -> bool {
     (0..=flags::TTL_SEQUENTIAL).contains(&flags)
-}
-
-/// Returns a unit's revision and result, if the unit was sent.
-fn done_of(
-    unit: &Result<Vec<ValidatedZnodeStep>, Code>,
-    done: &mut impl Iterator<Item = (u64, ZnodesDone)>,
-) -> Option<(u64, ZnodesDone)> {
-    unit.as_ref().ok().and_then(|_| done.next())
 }
 
 fn step(kind: ZnodeStepKind, path: &str, version: i32) -> ZnodeStep {

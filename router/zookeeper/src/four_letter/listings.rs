@@ -78,7 +78,7 @@ pub(super) fn watches_by_path(tree: &ZnodeTree) -> String {
 /// Returns the session and the path of each watch of this node.
 fn watches(tree: &ZnodeTree) -> impl Iterator<Item = (String, Arc<str>)> {
     let open = tree.statistics.snapshot().1;
-    let watches = tree.lane.list(WATCHES_MAX).into_iter();
+    let watches = tree.lane.table().list(WATCHES_MAX).into_iter();
     watches.filter_map(move |(number, path)| {
         let session = open.get(&number)?.session;
         Some((format!("{session:#x}"), path))

@@ -56,7 +56,7 @@ async fn report(tree: &ZnodeTree, word: &str) -> Option<String> {
         "wchc" => listings::watches_by_session(tree),
         "wchp" => listings::watches_by_path(tree),
         _ => {
-            let (clients, paths, watches) = tree.lane.count();
+            let (clients, paths, watches) = tree.lane.table().sizes();
             format!("{clients} connections watching {paths} paths\nTotal watches:{watches}\n")
         }
     })

@@ -75,6 +75,7 @@ pub(super) fn srvr(
 pub(super) fn mntr(tree: &ZnodeTree, ensemble: &Ensemble, size: &SubtreeSize) -> String {
     let (traffic, open) = tree.statistics.snapshot();
     let (min, mean, max) = traffic.latency_ms();
+    let watches = tree.lane.table().len();
     let (server_state, peer_state) = ensemble.state.names();
     let line = |(name, value): (&str, &dyn Display)| format!("zk_{name}\t{value}\n");
     let fields: [(&str, &dyn Display); 16] = [
@@ -89,7 +90,7 @@ pub(super) fn mntr(tree: &ZnodeTree, ensemble: &Ensemble, size: &SubtreeSize) ->
         ("num_alive_connections", &open.len()),
         ("outstanding_requests", &traffic.outstanding),
         ("znode_count", &size.znodes),
-        ("watch_count", &tree.lane.count().2),
+        ("watch_count", &watches),
         ("ephemerals_count", &size.ephemerals),
         (
             "approximate_data_size",

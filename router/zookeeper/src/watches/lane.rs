@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use caucus_access::{Frontend, Watches};
 use caucus_api::range::prefix_end;
-use caucus_api::shard::ZnodeId;
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec, WatchUpdate};
 use tokio::sync::watch;
@@ -19,7 +18,7 @@ use super::table::{Notification, WatchSubscriber, ZkWatchKind, ZkWatchTable};
 const WATCH: u64 = 0;
 
 /// The watch of a tree, with the table of client watches.
-pub(in super::super) struct TreeWatch {
+pub(crate) struct TreeWatch {
     frontend: Frontend,
     root: Bytes,
     table: Mutex<ZkWatchTable>,
@@ -34,7 +33,7 @@ pub(in super::super) struct TreeWatch {
 }
 
 impl TreeWatch {
-    pub(in super::super) fn new(frontend: &Frontend, root: Bytes) -> TreeWatch {
+    pub(crate) fn new(frontend: &Frontend, root: Bytes) -> TreeWatch {
         TreeWatch {
             frontend: frontend.as_system(),
             root,
@@ -47,12 +46,13 @@ impl TreeWatch {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ZkWatchTable> {
+    /// Locks the table of client watches.
+    pub(crate) fn table(&self) -> MutexGuard<'_, ZkWatchTable> {
         self.table.lock().expect("the mutex is not poisoned")
     }
 
     /// Starts the tree watch unless it is running. No change after a subsequent read is missed.
-    pub(in super::super) async fn ensure_started(
+    pub(crate) async fn ensure_started(
         self: &Arc<TreeWatch>,
         deadline: Instant,
     ) -> Result<(), caucus_router::Error> {
@@ -109,11 +109,11 @@ impl TreeWatch {
         }
         // Events may have been lost. Disconnect the watchers, so that they reconnect and restore their watches.
         self.is_running.store(false, Ordering::Release);
-        self.lock().cut_all();
+        self.table().cut_all();
     }
 
     fn deliver(&self, events: &[Arc<Event>]) {
-        let mut table = self.lock();
+        let mut table = self.table();
         if let Some(last) = events.last() {
             self.dispatched.fetch_max(last.revision, Ordering::SeqCst);
         }
@@ -126,12 +126,12 @@ impl TreeWatch {
     }
 
     /// Returns a revision at or above every event that a watch registered from now on cannot receive.
-    pub(in super::super) fn dispatched(&self) -> u64 {
+    pub(crate) fn dispatched(&self) -> u64 {
         self.dispatched.load(Ordering::SeqCst)
     }
 
     /// Waits until all events up to a granted revision have been dispatched.
-    pub(in super::super) async fn reach(&self, revision: u64) {
+    pub(crate) async fn reach(&self, revision: u64) {
         let mut through = self.through.subscribe();
         if *through.borrow_and_update() >= revision {
             return;
@@ -147,35 +147,30 @@ impl TreeWatch {
     }
 
     /// Registers a pending watch before the read that sets it.
-    pub(in super::super) fn expect(
+    pub(crate) fn expect(
         &self,
         reader: &WatchSubscriber,
         path: &str,
         kind: ZkWatchKind,
     ) -> Result<(), caucus_router::Error> {
-        self.lock().add(reader, path, kind, 0, true)
+        self.table().add(reader, path, kind, 0, true)
     }
 
     /// Removes a pending watch whose read did not set it.
-    pub(in super::super) fn give_up(
-        &self,
-        reader: &WatchSubscriber,
-        path: &str,
-        kind: ZkWatchKind,
-    ) {
-        self.lock().take_buffered(reader, path, kind);
+    pub(crate) fn give_up(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) {
+        self.table().take_buffered(reader, path, kind);
     }
 
     /// Activates a pending watch after its response, which reflects revision `seen`, was written. If a newer event is
     /// already buffered, returns that event instead.
-    pub(in super::super) fn settle(
+    pub(crate) fn settle(
         &self,
         reader: &WatchSubscriber,
         path: &str,
         kind: ZkWatchKind,
         seen: u64,
     ) -> Option<Notification> {
-        let mut table = self.lock();
+        let mut table = self.table();
         let buffered = table.take_buffered(reader, path, kind).into_iter();
         let mut since = buffered.filter(|notification| notification.revision > seen);
         if let Some(notification) = since.next() {
@@ -189,50 +184,13 @@ impl TreeWatch {
     }
 
     /// Adds an active watch for events above revision `seen`.
-    pub(in super::super) fn add(
+    pub(crate) fn add(
         &self,
         reader: &WatchSubscriber,
         path: &str,
         kind: ZkWatchKind,
         seen: u64,
     ) -> Result<(), caucus_router::Error> {
-        self.lock().add(reader, path, kind, seen, false)
-    }
-
-    pub(in super::super) fn has(
-        &self,
-        reader: &WatchSubscriber,
-        path: &str,
-        kinds: &[ZkWatchKind],
-        removes: bool,
-    ) -> bool {
-        self.lock().has(reader, path, kinds, removes)
-    }
-
-    pub(in super::super) fn leave(&self, reader: u64) {
-        self.lock().leave(reader);
-    }
-
-    /// Updates a connection's identity after it has authenticated.
-    pub(in super::super) fn identify(
-        &self,
-        reader: &mut WatchSubscriber,
-        frontend: &Frontend,
-        ids: &[ZnodeId],
-    ) {
-        reader.become_known(frontend, ids);
-        self.lock().identify(reader);
-    }
-
-    /// Returns the connection and the path of at most `limit` watches.
-    pub(in super::super) fn list(&self, limit: usize) -> Vec<(u64, Arc<str>)> {
-        self.lock().list(limit)
-    }
-
-    /// Returns the numbers of watching connections, watched paths and watches.
-    pub(in super::super) fn count(&self) -> (usize, usize, usize) {
-        let table = self.lock();
-        let (readers, paths) = table.sizes();
-        (readers, paths, table.len())
+        self.table().add(reader, path, kind, seen, false)
     }
 }

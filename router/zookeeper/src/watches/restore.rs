@@ -53,7 +53,7 @@ impl WatchedState {
 
 impl Client {
     /// Restores the watches, and returns the events to send before the response.
-    pub(in super::super) async fn restore_watches(
+    pub(crate) async fn restore_watches(
         &self,
         set: SetWatches,
         deadline: Instant,
@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Restores the persistent watches.
-    pub(in super::super) fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
+    pub(crate) fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
         let seen = set.once.seen.cast_unsigned();
         for (paths, kind) in [
             (&set.persistent, ZkWatchKind::Persistent),

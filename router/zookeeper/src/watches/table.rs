@@ -22,7 +22,7 @@ const KEPT_MAX: usize = 1000;
 
 /// The type of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(in super::super) enum ZkWatchKind {
+pub(crate) enum ZkWatchKind {
     /// A one-time watch on a znode's existence and data.
     Data,
     /// A one-time watch on a znode's children.
@@ -36,7 +36,7 @@ pub(in super::super) enum ZkWatchKind {
 impl ZkWatchKind {
     fn is_triggered_by(self, what: EventType) -> bool {
         match self {
-            ZkWatchKind::Data => what != EventType::NodeChildrenChanged,
+            ZkWatchKind::Data | ZkWatchKind::Recursive => what != EventType::NodeChildrenChanged,
             ZkWatchKind::Child => {
                 matches!(
                     what,
@@ -44,7 +44,6 @@ impl ZkWatchKind {
                 )
             }
             ZkWatchKind::Persistent => true,
-            ZkWatchKind::Recursive => what != EventType::NodeChildrenChanged,
         }
     }
 
@@ -55,15 +54,15 @@ impl ZkWatchKind {
 
 /// A watch event to send to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Notification {
-    pub(in super::super) revision: u64,
-    pub(in super::super) what: EventType,
-    pub(in super::super) path: Arc<str>,
+pub(crate) struct Notification {
+    pub(crate) revision: u64,
+    pub(crate) what: EventType,
+    pub(crate) path: Arc<str>,
 }
 
 /// A connection that can set watches.
 #[derive(Clone)]
-pub(in super::super) struct WatchSubscriber {
+pub(crate) struct WatchSubscriber {
     pub(super) number: u64,
     events: mpsc::Sender<Notification>,
     /// Closes the connection. The client then reconnects and restores its watches.
@@ -76,7 +75,7 @@ pub(in super::super) struct WatchSubscriber {
 }
 
 impl WatchSubscriber {
-    pub(in super::super) fn new(
+    pub(crate) fn new(
         number: u64,
         events: mpsc::Sender<Notification>,
         cut: CancellationToken,
@@ -95,13 +94,8 @@ impl WatchSubscriber {
     }
 
     /// Whether the connection has any watch. If not, all its events are already in its queue.
-    pub(in super::super) fn watches(&self) -> bool {
+    pub(crate) fn watches(&self) -> bool {
         self.watches.load(Ordering::Acquire) > 0
-    }
-
-    pub(super) fn become_known(&mut self, frontend: &Frontend, ids: &[ZnodeId]) {
-        self.frontend = frontend.clone();
-        self.ids = ids.into();
     }
 
     /// Whether the client has read permission on a znode.
@@ -176,7 +170,7 @@ pub(super) struct ZnodeChange<'a> {
 /// The watches of all clients of a node.
 ///
 /// A znode may have many watchers and a connection many watches, so an operation on a single watch scans neither.
-pub(super) struct ZkWatchTable {
+pub(crate) struct ZkWatchTable {
     known: HashMap<u64, ConnectionWatches>,
     /// The connections that watch each path.
     paths: HashMap<Arc<str>, HashSet<u64>>,
@@ -197,17 +191,17 @@ impl ZkWatchTable {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    /// Returns the numbers of watching connections and watched paths.
-    pub(super) fn sizes(&self) -> (usize, usize) {
-        (self.known.len(), self.paths.len())
+    /// Returns the numbers of watching connections, watched paths and watches.
+    pub(crate) fn sizes(&self) -> (usize, usize, usize) {
+        (self.known.len(), self.paths.len(), self.count)
     }
 
     /// Returns the connection and the path of at most `limit` watches.
-    pub(super) fn list(&self, limit: usize) -> Vec<(u64, Arc<str>)> {
+    pub(crate) fn list(&self, limit: usize) -> Vec<(u64, Arc<str>)> {
         let all = self.known.iter().flat_map(|(number, known)| {
             let paths = known.watches.keys();
             paths.map(|path| (*number, path.clone()))
@@ -310,7 +304,7 @@ impl ZkWatchTable {
     }
 
     /// Whether a connection has a watch of one of the given kinds. With `removes`, all such watches are removed.
-    pub(super) fn has(
+    pub(crate) fn has(
         &mut self,
         reader: &WatchSubscriber,
         path: &str,
@@ -331,7 +325,7 @@ impl ZkWatchTable {
     }
 
     /// Removes all watches of a connection.
-    pub(super) fn leave(&mut self, reader: u64) {
+    pub(crate) fn leave(&mut self, reader: u64) {
         let Some(known) = self.known.remove(&reader) else {
             return;
         };
@@ -347,7 +341,14 @@ impl ZkWatchTable {
         self.count_out(gone, recursive);
     }
 
-    pub(super) fn identify(&mut self, reader: &WatchSubscriber) {
+    /// Updates a connection's identity after it has authenticated.
+    pub(crate) fn identify(
+        &mut self,
+        reader: &mut WatchSubscriber,
+        frontend: &Frontend,
+        ids: &[ZnodeId],
+    ) {
+        (reader.frontend, reader.ids) = (frontend.clone(), ids.into());
         if let Some(known) = self.known.get_mut(&reader.number) {
             known.reader = reader.clone();
         }

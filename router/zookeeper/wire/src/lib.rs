@@ -30,8 +30,6 @@ pub use code::{Code, EventType, KeeperState};
 pub use messages::*;
 pub use request::{MultiStepResult, Request, ZkResponse, operation};
 
-/// The default maximum message size (`jute.maxbuffer`).
-pub const FRAME_BYTES_MAX: usize = 0xfffff;
 /// The reserved xids for watch events, pings, authentication and `setWatches`.
 pub mod xid {
     /// The xid of a watch event.
