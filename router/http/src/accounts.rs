@@ -15,7 +15,6 @@ use caucus_accounts::{
 };
 use caucus_client::AuthSnapshot;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
-use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -23,9 +22,7 @@ use tokio::time::Instant;
 pub(super) use self::described::operations;
 use self::permission::Permitted;
 use super::body;
-use super::call::{self, TIMEOUT};
-use super::params::Params;
-use super::payload::Payload;
+use super::call::{self, HttpCall, TIMEOUT, require};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 
@@ -108,13 +105,9 @@ enum WantedDuty {
 }
 
 /// Handles the authentication, user and role routes.
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, parts) = (call.frontend, call.parts);
+    let (_, deadline) = call.query(TIMEOUT)?;
     let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     let allowed = match (&parts.method, &segments[..]) {
         (&Method::GET, ["auth"]) => return state(frontend, deadline).await,
@@ -122,9 +115,8 @@ pub(super) async fn handle(
             return own::permissions(frontend, deadline).await;
         }
         (&Method::PUT, ["auth"]) => {
-            let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-            frontend.allow(admin, deadline).await?;
-            let Switch { enabled } = body::parse(&payload.read().await?)?;
+            require(frontend, ClusterPrivilege::Admin, deadline).await?;
+            let Switch { enabled } = body::parse(&call.payload.read().await?)?;
             let switched = match enabled {
                 true => frontend.guard(deadline).await,
                 false => {
@@ -136,9 +128,15 @@ pub(super) async fn handle(
             switched.map_err(refused)?;
             return state(frontend, deadline).await;
         }
-        (&Method::POST, ["auth", "token"]) => return sign_in(frontend, payload, deadline).await,
+        (&Method::POST, ["auth", "token"]) => {
+            let (token, expires) = token(call, deadline).await?;
+            return Ok(json_of(&json!({ "token": token, "expires": expires })));
+        }
         (&Method::POST, ["auth", "session"]) => {
-            return open_session(frontend, parts, payload, deadline).await;
+            let (token, expires) = token(call, deadline).await?;
+            let is_encrypted = parts.extensions.get::<Encrypted>().is_some();
+            let cookie = cookie(&token, SESSION_S, is_encrypted);
+            return with_cookie(json_of(&json!({ "expires": expires })), &cookie);
         }
         (&Method::DELETE, ["auth", "session"]) => {
             return with_cookie(reply::empty(StatusCode::NO_CONTENT), &cookie("", 0, false));
@@ -157,14 +155,8 @@ pub(super) async fn handle(
             let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
             return Ok(json_of(&json!({ "roles": roles.collect::<Vec<Value>>() })));
         }
-        (_, ["users", named]) => {
-            let named = call::name(named)?;
-            return of_user(frontend, (&parts.method, named), payload, deadline).await;
-        }
-        (_, ["roles", named]) => {
-            let named = call::name(named)?;
-            return of_role(frontend, (&parts.method, named), payload, deadline).await;
-        }
+        (_, ["users", named]) => return of_user(call, call::name(named)?, deadline).await,
+        (_, ["roles", named]) => return of_role(call, call::name(named)?, deadline).await,
         (_, ["auth"]) => "GET, PUT",
         (_, ["auth", "token"]) => "POST",
         (_, ["auth", "session"]) => "POST, DELETE",
@@ -196,35 +188,10 @@ async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem
     Ok(json_of(&state))
 }
 
-async fn token(
-    frontend: &Frontend,
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<(String, u64), Problem> {
-    let SignIn { user, password } = body::parse(&payload.read().await?)?;
-    let token = frontend.sign_in(&user, &password, deadline).await?;
+async fn token(call: HttpCall<'_>, deadline: Instant) -> Result<(String, u64), Problem> {
+    let SignIn { user, password } = body::parse(&call.payload.read().await?)?;
+    let token = call.frontend.sign_in(&user, &password, deadline).await?;
     token.ok_or_else(|| Problem::new(Code::NotGuarded, "authentication is not enabled"))
-}
-
-async fn sign_in(
-    frontend: &Frontend,
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    let (token, expires) = token(frontend, payload, deadline).await?;
-    Ok(json_of(&json!({ "token": token, "expires": expires })))
-}
-
-async fn open_session(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    let (token, expires) = token(frontend, payload, deadline).await?;
-    let is_encrypted = parts.extensions.get::<Encrypted>().is_some();
-    let cookie = cookie(&token, SESSION_S, is_encrypted);
-    with_cookie(json_of(&json!({ "expires": expires })), &cookie)
 }
 
 /// A request extension that marks requests received over TLS.
@@ -238,12 +205,8 @@ fn with_cookie(mut answer: Answer, cookie: &str) -> Result<Answer, Problem> {
     Ok(answer)
 }
 
-async fn of_user(
-    frontend: &Frontend,
-    (method, name): (&Method, String),
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
+async fn of_user(call: HttpCall<'_>, name: String, deadline: Instant) -> Result<Answer, Problem> {
+    let (frontend, method) = (call.frontend, &call.parts.method);
     let changed = match *method {
         Method::GET => {
             let known = frontend
@@ -252,37 +215,31 @@ async fn of_user(
             return shown_user(&known, &name);
         }
         Method::PUT => {
-            let wanted = body::parse(&payload.read().await?)?;
-            let WantedUser {
-                password,
-                sasl,
-                roles,
-            } = wanted;
+            let wanted: WantedUser = body::parse(&call.payload.read().await?)?;
             let known = frontend.accounts(AccountSelector::All, deadline).await?;
-            let sasl_digest = match (sasl, &password) {
+            let sasl_digest = match (wanted.sasl, &wanted.password) {
                 (Some(true), Some(password)) => sasl_digest(&name, password),
                 (Some(_), None) => return Err(invalid("`sasl` requires `password`")),
                 (Some(false) | None, _) => Default::default(),
             };
             let before = known.accounts().user(&name);
-            let roles = roles.or_else(|| Some(before?.roles.clone()));
+            let roles = wanted.roles.or_else(|| Some(before?.roles.clone()));
             let mut all = roles.iter().flatten();
             if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
                 let missing: String = missing.chars().take(NAME_BYTES_MAX).collect();
                 let why = format!("{}: `{missing}`", AccountRefusal::NoRole);
                 return Err(Problem::new(Code::RoleNotFound, why));
             }
-            let password = match password {
+            let password = match wanted.password {
                 Some(password) => Some(frontend.hash(password).await?),
                 None => None,
             };
-            let settled = UserSpec {
+            Change::SetUser(UserSpec {
                 name: name.clone(),
                 password,
                 roles: roles.unwrap_or_default(),
                 sasl_digest,
-            };
-            Change::SetUser(settled)
+            })
         }
         Method::DELETE => Change::DeleteUser(name.clone()),
         _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
@@ -294,12 +251,8 @@ async fn of_user(
     }
 }
 
-async fn of_role(
-    frontend: &Frontend,
-    (method, name): (&Method, String),
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
+async fn of_role(call: HttpCall<'_>, name: String, deadline: Instant) -> Result<Answer, Problem> {
+    let (frontend, method) = (call.frontend, &call.parts.method);
     let changed = match *method {
         Method::GET => {
             let known = frontend
@@ -308,15 +261,9 @@ async fn of_role(
             return shown_role(&known, &name);
         }
         Method::PUT => {
-            let wanted = body::parse(&payload.read().await?)?;
-            let WantedRole {
-                permissions,
-                duty,
-                limits,
-                privileges,
-            } = wanted;
-            let permissions = permissions.into_iter().map(Permitted::permission);
-            let duty = match duty {
+            let wanted: WantedRole = body::parse(&call.payload.read().await?)?;
+            let permissions = wanted.permissions.into_iter().map(Permitted::permission);
+            let duty = match wanted.duty {
                 WantedDuty::None => ClusterPrivilege::None,
                 WantedDuty::Status => ClusterPrivilege::Status,
                 WantedDuty::Rebalance => ClusterPrivilege::Rebalance,
@@ -325,20 +272,17 @@ async fn of_role(
             let role = Role {
                 permissions: permissions.collect::<Result<_, _>>()?,
                 duty: duty as i32,
-                limits: limits.map(|limits| UserLimits {
+                limits: wanted.limits.map(|limits| UserLimits {
                     requests: limits.requests_per_s.unwrap_or(0),
                     watches: limits.watches.unwrap_or(0),
                     leases: limits.leases.unwrap_or(0),
                 }),
-                compact: privileges.map(|privileges| privileges.contains(&Privilege::Compact)),
+                compact: wanted
+                    .privileges
+                    .map(|all| all.contains(&Privilege::Compact)),
             };
             if role.compacts() != role.writes() && !frontend.records_privileges() {
-                frontend
-                    .allow(
-                        AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
-                        deadline,
-                    )
-                    .await?;
+                require(frontend, ClusterPrivilege::Admin, deadline).await?;
                 let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
                 return Err(Problem::new(Code::MixedVersions, why));
             }

@@ -12,26 +12,24 @@ use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::backup::{self, Kind, MEDIA_TYPE};
 use caucus_api::range::prefix_end;
-use caucus_api::shard::{Delete, Item, Put, Write};
+use caucus_api::shard::{Item, Put, Write};
 use caucus_api::{WriteAction, limits, znode};
 use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Error, Op, Reason};
 use futures::future::BoxFuture;
-use http::request::Parts;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub(super) use self::contents::begin;
-use super::call::TIMEOUT;
+use super::call::{HttpCall, TIMEOUT, require};
 use super::openapi::{self, Operation, fields, text};
 use super::operator::no_map;
-use super::params::Params;
 use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 use super::view::{ViewRequest, Viewed};
-use super::{body, key};
+use super::{body, key, kv};
 
 /// Returns the status of the cluster's scheduled backups, as the body of `GET /v1/backups`.
 pub type Backups = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
@@ -130,37 +128,26 @@ async fn list(view: ViewRequest) -> Viewed {
 }
 
 /// Handles the restore routes.
-pub(super) async fn restore(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    let path = parts.uri.path();
-    if ![
-        "/v1/restore",
-        "/v1/restore/begin",
-        metadata::PATH,
-        state::PATH,
-    ]
-    .contains(&path)
-    {
+pub(super) async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, path) = (call.frontend, call.parts.uri.path());
+    if !matches!(
+        path,
+        "/v1/restore" | "/v1/restore/begin" | metadata::PATH | state::PATH
+    ) {
         return Err(Problem::new(Code::NotFound, "there is no such route"));
     }
-    if parts.method != Method::POST {
-        return Err(Problem::method_not_allowed("POST"));
-    }
+    call.only("POST")?;
     let allowed = match path {
-        metadata::PATH => return metadata::restore(frontend, parts, payload).await,
+        metadata::PATH => return metadata::restore(call).await,
         "/v1/restore" => &["full", "timeout", "zxids_up_to"],
         _ => TIMEOUT,
     };
-    let params = Params::parse(parts.uri.query(), allowed)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let (params, deadline) = call.query(allowed)?;
     if path == state::PATH {
-        return state::record(frontend, payload, deadline).await;
+        return state::record(call, deadline).await;
     }
     if path != "/v1/restore" {
-        return prepare(frontend, payload, deadline).await;
+        return prepare(call, deadline).await;
     }
     let zxids_up_to = match params.number("zxids_up_to", 0..=REVISION_MAX as usize)? {
         Some(up_to) => Some(trees::grant_zxids(frontend, Revision(up_to as u64), deadline).await?),
@@ -168,25 +155,22 @@ pub(super) async fn restore(
     };
     if !params.flag("full")? {
         let trees = trees::Restored::new(zxids_up_to);
-        return put_all(frontend, None, trees, payload, deadline).await;
+        return put_all(frontend, None, trees, call.payload, deadline).await;
     }
     let frontend = frontend.for_full_restore(deadline).await?;
     metadata::check_level(&frontend)?;
     let granted = frontend.granted(deadline).await?;
     let trees = trees::Restored::new(frontend.supports(FormatLevel::Zxids).then_some(granted));
-    put_all(&frontend, Some(granted), trees, payload, deadline).await
+    put_all(&frontend, Some(granted), trees, call.payload, deadline).await
 }
 
-async fn prepare(
-    frontend: &Frontend,
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
+async fn prepare(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
+    let frontend = call.frontend;
     let Begin {
         above,
         prefix,
         dry_run,
-    } = body::parse(&payload.read().await?)?;
+    } = body::parse(&call.payload.read().await?)?;
     let end = prefix_end(prefix.as_bytes()).unwrap_or_default();
     let auth_action = AuthAction::Range(Access::Write, prefix.as_bytes(), &end);
     frontend.allow(auth_action, deadline).await?;
@@ -215,12 +199,7 @@ async fn prepare(
         return Err(Problem::new(Code::Exists, why));
     }
     if above > 0 {
-        frontend
-            .allow(
-                AuthAction::ClusterPrivilege(ClusterPrivilege::Admin),
-                deadline,
-            )
-            .await?;
+        require(frontend, ClusterPrivilege::Admin, deadline).await?;
     }
     if above > 0 && !dry_run {
         revision = frontend.skip_to(Revision(above), deadline).await?;
@@ -251,18 +230,14 @@ async fn put_all(
         let Some(kind) = trees.take(entry.kind) else {
             continue;
         };
-        let write = match Some(kind) {
-            Some(Kind::Key(item)) => put_of(item, granted)?,
-            Some(Kind::Lease(lease)) if granted.is_some() && lease.id != 0 => {
+        let write = match kind {
+            Kind::Key(item) => put_of(item, granted)?,
+            Kind::Lease(lease) if granted.is_some() && lease.id != 0 => {
                 frontend.restore_lease(&lease, deadline).await?;
                 continue;
             }
-            Some(Kind::Deleted(deleted)) => Write {
-                key: key::checked(deleted.key)?,
-                action: Some(WriteAction::Delete(Delete {})),
-                ..Write::default()
-            },
-            Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_)) | None => {
+            Kind::Deleted(deleted) => kv::delete_of(key::checked(deleted.key)?, None),
+            Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_) => {
                 return Err(invalid("this route restores only keys"));
             }
         };
@@ -315,9 +290,6 @@ fn put_of(item: Item, granted: Option<Revision>) -> Result<Write, Problem> {
         version: record.version,
         ..Put::default()
     };
-    Ok(Write {
-        key: key::checked(item.key)?,
-        action: Some(WriteAction::Put(put)),
-        ..Write::default()
-    })
+    let key = key::checked(item.key)?;
+    Ok(kv::write_of(key, None, WriteAction::Put(put)))
 }

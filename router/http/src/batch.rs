@@ -1,29 +1,22 @@
 //! `POST /v1/batch`: many independent operations in one request, each with its own result.
 
 use std::borrow::Cow;
-use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
-use caucus_api::ConditionKind;
 use caucus_api::limits::BATCH_OPERATIONS_MAX;
-use caucus_api::shard::{Condition, Revisions, Unit};
 use caucus_ring::Revision;
 use caucus_router::{Op, OpAnswer};
-use http::request::Parts;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use super::call::TIMEOUT;
+use super::call::{HttpCall, TIMEOUT};
 use super::json::{self, ObjectWriter};
 use super::openapi::{self, Operation, fields};
-use super::params::Params;
-use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
 use super::value::{self, given};
-use super::{body, idempotency, key, kv};
+use super::{body, condition, idempotency, key, kv};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -132,17 +125,13 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `POST /v1/batch`.
-pub(crate) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    if parts.method != Method::POST {
-        return Err(Problem::method_not_allowed("POST"));
-    }
-    idempotency::refuse(parts, "/v1/batch").map_err(Problem::of_write)?;
-    let timeout = timeout(frontend, parts).map_err(Problem::of_write)?;
-    let body = payload.read().await.map_err(Problem::of_write)?;
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    call.only("POST")?;
+    let frontend = call.frontend;
+    idempotency::refuse(call.parts, "/v1/batch").map_err(Problem::of_write)?;
+    let timeout = call.params(TIMEOUT).and_then(|it| call.timeout(&it));
+    let timeout = timeout.map_err(Problem::of_write)?;
+    let body = call.payload.read().await.map_err(Problem::of_write)?;
     let operations = parse(&body).map_err(Problem::of_write)?;
 
     let mut plan: Vec<Result<BatchOpContext, Problem>> = Vec::with_capacity(operations.len());
@@ -170,19 +159,12 @@ pub(crate) async fn handle(
             )),
         });
         if let Err(problem) = written {
-            let mut result = ObjectWriter::begin(out);
-            problem.write_json(result.field("error"));
-            result.end();
+            json::object(out, |result| problem.write_json(result.field("error")));
         }
     });
     object.number("revision", highest.max(frontend.highest()).0);
     object.end();
     Ok(reply::json(StatusCode::OK, out))
-}
-
-fn timeout(frontend: &Frontend, parts: &Parts) -> Result<Duration, Problem> {
-    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    params.timeout(parts, frontend.options())
 }
 
 fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {
@@ -205,7 +187,7 @@ fn op_of(operation: OpBody<'_>, body: &Bytes) -> Result<(BatchOpContext, Op), Pr
         }
         OpBody::Delete(delete) => {
             let key = key_of(delete.key, delete.key64, body).map_err(Problem::of_write)?;
-            let condition = delete.if_revision.map(at_revision);
+            let condition = delete.if_revision.map(|at| condition::unchanged(Some(at)));
             let context = BatchOpContext::other(&key);
             Ok((context, Op::Write(kv::delete_of(key, condition))))
         }
@@ -216,10 +198,8 @@ fn put_of(put: PutBody<'_>, body: &Bytes) -> Result<(BatchOpContext, Op), Proble
     let key = key_of(put.key, put.key64, body)?;
     let condition = match (put.if_revision, put.if_absent.unwrap_or(false)) {
         (None, false) => None,
-        (Some(revision), false) => Some(at_revision(revision)),
-        (None, true) => Some(Condition {
-            kind: Some(ConditionKind::Absent(Unit {})),
-        }),
+        (Some(revision), false) => Some(condition::unchanged(Some(revision))),
+        (None, true) => Some(condition::unchanged(None)),
         (Some(_), true) => {
             return Err(Problem::new(
                 Code::MalformedIfMatch,
@@ -245,14 +225,6 @@ pub(crate) fn key_of(
             Code::KeyEmpty,
             "an operation needs exactly one of `key` and `key64`",
         )),
-    }
-}
-
-fn at_revision(revision: u64) -> Condition {
-    Condition {
-        kind: Some(ConditionKind::RevisionIs(Revisions {
-            revisions: vec![revision],
-        })),
     }
 }
 
@@ -284,14 +256,6 @@ fn write_answer(
             }
         }
     };
-    match wrote {
-        Ok(()) => {
-            result.end();
-            Ok(())
-        }
-        Err(problem) => {
-            out.truncate(start);
-            Err(problem)
-        }
-    }
+    result.end();
+    wrote.inspect_err(|_| out.truncate(start))
 }

@@ -22,6 +22,16 @@ pub(crate) fn parse_any<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Pro
     }
 }
 
+/// Parses a body that may be omitted.
+pub(crate) fn parse_optional<'a, T: Deserialize<'a> + Default>(
+    body: &'a [u8],
+) -> Result<T, Problem> {
+    match body.is_empty() {
+        true => Ok(T::default()),
+        false => parse(body),
+    }
+}
+
 fn malformed(why: String) -> Problem {
     Problem::new(Code::MalformedJson, why)
 }

@@ -1,11 +1,14 @@
-//! Request context and parsing helpers for recipe handlers.
+//! The request that a handler receives, and parsing helpers.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::{AuthAction, Frontend};
+use caucus_accounts::ClusterPrivilege;
 use caucus_router::IdempotencyKey;
 use http::Method;
+use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -15,7 +18,7 @@ use crate::key::percent_decode;
 use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
-use crate::{body, idempotency};
+use crate::{body, idempotency, media};
 
 /// The maximum length of the name of a lock, counter, topic or other recipe object.
 const NAME_BYTES_MAX: usize = 255;
@@ -26,8 +29,8 @@ pub(crate) const TIMEOUT: &[&str] = &["timeout"];
 /// The maximum wait of one request, in seconds.
 pub(crate) const WAIT_S_MAX: f64 = 3600.0;
 
-/// A request to a recipe or another service.
-pub(crate) struct RecipeCall<'a> {
+/// A request to a service of the native API.
+pub(crate) struct HttpCall<'a> {
     pub(crate) frontend: &'a Frontend,
     pub(crate) parts: &'a Parts,
     pub(crate) payload: &'a mut Payload,
@@ -36,7 +39,7 @@ pub(crate) struct RecipeCall<'a> {
     pub(crate) shutdown: &'a CancellationToken,
 }
 
-impl<'a> RecipeCall<'a> {
+impl<'a> HttpCall<'a> {
     /// Returns the path segments after the recipe's name. A trailing `/` is ignored.
     pub(crate) fn segments(&self) -> Vec<&'a str> {
         let rest = self.rest.strip_suffix('/').unwrap_or(self.rest);
@@ -61,7 +64,31 @@ impl<'a> RecipeCall<'a> {
     }
 
     pub(crate) fn deadline(&self, params: &Params<'_>) -> Result<Instant, Problem> {
-        Ok(Instant::now() + params.timeout(self.parts, self.frontend.options())?)
+        Ok(Instant::now() + self.timeout(params)?)
+    }
+
+    pub(crate) fn timeout(&self, params: &Params<'_>) -> Result<Duration, Problem> {
+        params.timeout(self.parts, self.frontend.options())
+    }
+
+    /// Parses the query, and returns it with the deadline.
+    pub(crate) fn query(&self, allowed: &[&'static str]) -> Result<(Params<'a>, Instant), Problem> {
+        let params = self.params(allowed)?;
+        let deadline = self.deadline(&params)?;
+        Ok((params, deadline))
+    }
+
+    /// Checks the method of a request whose only query parameter is `timeout`, and returns the deadline.
+    pub(crate) fn accept(&self, methods: &'static str) -> Result<Instant, Problem> {
+        self.only(methods)?;
+        self.deadline(&self.params(TIMEOUT)?)
+    }
+
+    /// Returns the media type of the body.
+    pub(crate) fn content_type(&self) -> Result<&'a str, Problem> {
+        let given = self.parts.headers.get(CONTENT_TYPE);
+        let text = given.map_or(Ok(media::BYTES), |given| given.to_str());
+        text.map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))
     }
 
     /// Parses the JSON body. An empty body counts as `{}`.
@@ -74,8 +101,7 @@ impl<'a> RecipeCall<'a> {
     pub(crate) async fn post<T: DeserializeOwned>(
         &mut self,
     ) -> Result<(T, Bytes, Instant), Problem> {
-        self.only(&Method::POST, "POST")?;
-        let deadline = self.deadline(&self.params(TIMEOUT)?)?;
+        let deadline = self.accept("POST")?;
         let (requested, body) = self.json().await?;
         Ok((requested, body, deadline))
     }
@@ -89,16 +115,47 @@ impl<'a> RecipeCall<'a> {
         idempotency::name(self.parts, &scope, &[body])
     }
 
-    /// Rejects all other methods.
-    pub(crate) fn only(&self, method: &Method, allowed: &'static str) -> Result<(), Problem> {
-        match self.method() == method {
+    /// Rejects all other methods. `methods` has the format of an `Allow` header.
+    pub(crate) fn only(&self, methods: &'static str) -> Result<(), Problem> {
+        match methods.split(", ").any(|name| self.method() == name) {
             true => Ok(()),
-            false => Err(Problem::method_not_allowed(allowed)),
+            false => Err(Problem::method_not_allowed(methods)),
         }
     }
 
     pub(crate) fn no_route(&self) -> Problem {
         Problem::no_route(self.parts.uri.path())
+    }
+}
+
+/// Checks that the caller has a cluster privilege.
+pub(crate) async fn require(
+    frontend: &Frontend,
+    privilege: ClusterPrivilege,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let action = AuthAction::ClusterPrivilege(privilege);
+    Ok(frontend.allow(action, deadline).await?)
+}
+
+/// Checks that a number in a request is at least 1 and at most `most`.
+pub(crate) fn check_count<T: PartialOrd + From<u8> + Display>(
+    field: &str,
+    count: T,
+    most: T,
+) -> Result<(), Problem> {
+    if count < T::from(1) || count > most {
+        let why = format!("`{field}` must be a number from 1 to {most}");
+        return Err(invalid(why));
+    }
+    Ok(())
+}
+
+/// Checks the length of a field of a request.
+pub(crate) fn check_length(field: &str, bytes: usize, most: usize) -> Result<(), Problem> {
+    match bytes > most {
+        true => Err(invalid(format!("`{field}` may have at most {most} bytes"))),
+        false => Ok(()),
     }
 }
 

@@ -1,29 +1,17 @@
 //! `POST /v1/kv/{key}/increment` and `/append`: atomic read-modify-write of a value.
 
-use bytes::Bytes;
-use caucus_access::Frontend;
 use caucus_api::TxnOpAnswer;
 use caucus_api::shard::Record;
 use caucus_api::shard::change::By;
 use caucus_api::txn::TxnBuilder;
 use http::StatusCode;
-use http::request::Parts;
 use tokio::time::Instant;
 
-use super::call::TIMEOUT;
+use super::call::{HttpCall, TIMEOUT};
 use super::openapi::{self, Operation};
-use super::params::Params;
-use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
 use super::{body, idempotency, key, kv, txn};
-
-/// The kind of in-place update.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum UpdateKind {
-    Increment,
-    Append,
-}
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -49,33 +37,29 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles an in-place update. `path` is the part after `/v1/kv/`.
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    path: Option<&str>,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    let (path, how) = split(path.unwrap_or_default())?;
-    let changed = change(frontend, parts, path, how, payload);
-    changed.await.map_err(Problem::of_write)
+pub(super) async fn handle(call: HttpCall<'_>, path: Option<&str>) -> Result<Answer, Problem> {
+    match path.and_then(|path| path.rsplit_once('/')) {
+        Some((path, how @ ("increment" | "append"))) => {
+            change(call, path, how).await.map_err(Problem::of_write)
+        }
+        Some(_) | None => Err(Problem::method_not_allowed(kv::METHODS)),
+    }
 }
 
-async fn change(
-    frontend: &Frontend,
-    parts: &Parts,
-    path: &str,
-    how: UpdateKind,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
+async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Problem> {
+    let params = call.params(TIMEOUT)?;
     let key = key::from_path(path)?;
-    let timeout = params.timeout(parts, frontend.options())?;
-    let body = payload.read().await?;
-    let scope: [&[u8]; 2] = [how.word().as_bytes(), &key];
-    let name = idempotency::name(parts, &scope, &[&body])?;
-    let txn = TxnBuilder::new().change(&key, by(how, body)?).build();
+    let timeout = call.timeout(&params)?;
+    let body = call.payload.read().await?;
+    let scope: [&[u8]; 2] = [how.as_bytes(), &key];
+    let name = idempotency::name(call.parts, &scope, &[&body])?;
+    let by = match how {
+        "append" => By::Append(body),
+        _ => By::Add(body::parse_any::<IncrementBody>(&body)?.by.unwrap_or(1)),
+    };
+    let txn = TxnBuilder::new().change(&key, by).build();
     let deadline = Instant::now() + timeout;
-    let transacted = frontend.txn(txn, name, deadline).await?;
+    let transacted = call.frontend.txn(txn, name, deadline).await?;
     let done = transacted.done;
     if let Some(problem) = &done.problem {
         return Err(txn::impossible(problem));
@@ -95,33 +79,4 @@ async fn change(
     reply::set_etag(answer.headers_mut(), record.mod_revision);
     reply::set_revision(answer.headers_mut(), transacted.revision);
     Ok(answer)
-}
-
-impl UpdateKind {
-    fn word(self) -> &'static str {
-        match self {
-            UpdateKind::Increment => "increment",
-            UpdateKind::Append => "append",
-        }
-    }
-}
-
-fn split(path: &str) -> Result<(&str, UpdateKind), Problem> {
-    for how in [UpdateKind::Increment, UpdateKind::Append] {
-        let key = path.strip_suffix(how.word());
-        if let Some(key) = key.and_then(|key| key.strip_suffix('/')) {
-            return Ok((key, how));
-        }
-    }
-    Err(Problem::method_not_allowed(kv::METHODS))
-}
-
-fn by(how: UpdateKind, body: Bytes) -> Result<By, Problem> {
-    match how {
-        UpdateKind::Append => Ok(By::Append(body)),
-        UpdateKind::Increment => {
-            let requested: IncrementBody = body::parse_any(&body)?;
-            Ok(By::Add(requested.by.unwrap_or(1)))
-        }
-    }
 }

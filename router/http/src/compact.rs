@@ -5,15 +5,12 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use caucus_ring::Revision;
 use caucus_router::{AgeLookup, Error, Reason};
-use http::request::Parts;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use tokio::time::Instant;
 
 use super::body;
-use super::call::TIMEOUT;
+use super::call::{HttpCall, TIMEOUT};
 use super::openapi::{self, Operation, fields};
-use super::params::Params;
-use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 
@@ -45,18 +42,9 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Responds once every group has logged the compaction, so that reads below the revision fail from then on.
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    if parts.method != Method::POST {
-        return Err(Problem::method_not_allowed("POST"));
-    }
-    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
-    let body = payload.read().await?;
-    let requested: CompactBody = body::parse(&body)?;
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.accept("POST")?);
+    let requested: CompactBody = body::parse(&call.payload.read().await?)?;
     match (requested.revision, requested.keep_seconds) {
         (Some(0), None) => Err(invalid("the revision must be at least 1")),
         (Some(revision), None) => {

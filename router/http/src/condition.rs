@@ -50,6 +50,15 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem
     Ok(Some(Condition { kind: Some(kind) }))
 }
 
+/// Returns the condition that a key is at a revision, or is absent for `None`.
+pub(crate) fn unchanged(revision: Option<u64>) -> Condition {
+    let kind = match revision.map(|revision| vec![revision]) {
+        Some(revisions) => ConditionKind::RevisionIs(Revisions { revisions }),
+        None => ConditionKind::Absent(Unit {}),
+    };
+    Condition { kind: Some(kind) }
+}
+
 /// The result of evaluating a read's preconditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PreconditionResult {

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::Frontend;
 use caucus_accounts::ClusterPrivilege;
 use caucus_recipes::services::check::{host, is_checkable};
-use caucus_recipes::services::{Instance, InstanceUpdate, RegistryChange, RegistryScan, Status};
+use caucus_recipes::services::{Instance, InstanceUpdate, RegistryScan, Status};
 use caucus_ring::Node;
-use http::request::Parts;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde_json::json;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
+use crate::call::{HttpCall, require};
 use crate::json::{self, ObjectWriter};
 use crate::openapi::{self, Operation, fields, text, word};
 use crate::operator::no_map;
@@ -53,12 +53,9 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `GET /v1/discovery/prometheus`.
-pub(super) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
-    if parts.method != Method::GET {
-        return Err(Problem::method_not_allowed("GET"));
-    }
-    let params = Params::parse(parts.uri.query(), PARAMS)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    call.only("GET")?;
+    let (frontend, (params, deadline)) = (call.frontend, call.query(PARAMS)?);
     let mut targets = Targets {
         body: vec![b'['],
         port: params.number("port", 1..=65_535)?,
@@ -85,14 +82,9 @@ async fn add_services(
     // Each status waits here for the registration of its instance.
     let mut statuses = HashMap::new();
     while let Some(page) = scan.next(deadline).await? {
-        for RegistryChange {
-            service,
-            id,
-            update,
-        } in page
-        {
-            let name = (service, id);
-            match update {
+        for change in page {
+            let name = (change.service, change.id);
+            match change.update {
                 InstanceUpdate::Status(status) => _ = statuses.insert(name, status),
                 InstanceUpdate::Registration(None) => {}
                 InstanceUpdate::Registration(Some(instance)) => {
@@ -118,8 +110,7 @@ async fn add_nodes(
     params: &Params<'_>,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    let privilege = AuthAction::ClusterPrivilege(ClusterPrivilege::Status);
-    frontend.allow(privilege, deadline).await?;
+    require(frontend, ClusterPrivilege::Status, deadline).await?;
     let mut filters = ["service", "tag", "healthy"].into_iter();
     if let Some(filter) = filters.find(|name| params.get(name).is_some()) {
         return Err(invalid(format!(

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::accounts::Encrypted;
-use super::call::RecipeCall;
+use super::call::HttpCall;
 use super::cors::AllowedOrigins;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
@@ -236,7 +236,7 @@ impl Dispatcher {
             trace: context.trace,
             response: None,
         };
-        let call = RecipeCall {
+        let call = HttpCall {
             frontend: self.frontend(context),
             parts: &parts,
             payload: &mut payload,
@@ -285,13 +285,8 @@ impl Dispatcher {
         let names = operator::KeyNames::of(self.frontend(context));
         parts.extensions.insert(names);
         // These handlers read the cluster's state as the system principal, so check the privilege here.
-        let answer = match self
-            .allow(
-                context,
-                AuthAction::ClusterPrivilege(ClusterPrivilege::Status),
-            )
-            .await
-        {
+        let privilege = AuthAction::ClusterPrivilege(ClusterPrivilege::Status);
+        let answer = match self.allow(context, privilege).await {
             Err(problem) => whole(problem.into_response()),
             Ok(()) if usable => {
                 let request = Request::from_parts(parts, axum::body::Body::empty());

@@ -4,16 +4,12 @@
 //! as it does for writes. Otherwise it refers to the history of the key before `/history`. `limit` or `below` always
 //! selects the history, and a read parameter such as `raw` always selects the key.
 
-use caucus_access::Frontend;
 use caucus_api::shard::Changes;
-use http::StatusCode;
-use http::request::Parts;
-use tokio::time::Instant;
 
+use super::call::HttpCall;
 use super::json::ObjectWriter;
 use super::kv;
 use super::openapi::{self, Operation, either, fields};
-use super::params::Params;
 use super::problem::Problem;
 use super::reply::{self, Answer};
 use super::times::KnownTimes;
@@ -41,7 +37,7 @@ pub(super) fn operations() -> Vec<Operation> {
             )
             .query(PARAMS)
             .without(&["history", "key64"])
-            .param("limit", openapi::range(1..=LIMIT_MAX), "the maximum number of changes per page")
+            .limit(LIMIT_MAX, "changes per page")
             .gives(200, page.named("History")),
     ]
 }
@@ -51,23 +47,13 @@ pub(super) fn of(path: &str) -> Option<&str> {
     path.strip_suffix("/history").filter(|key| !key.is_empty())
 }
 
-/// Whether the request has the `history` parameter.
-pub(super) fn is_requested(parts: &Parts) -> bool {
-    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-    pairs.any(|pair| pair.split('=').next() == Some("history"))
-}
-
-/// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::handle`].
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    path: Option<&str>,
-) -> Result<Answer, Problem> {
-    let params = Params::parse(parts.uri.query(), PARAMS)?;
+/// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::key_of`].
+pub(super) async fn handle(call: &HttpCall<'_>, path: Option<&str>) -> Result<Answer, Problem> {
+    let (frontend, params) = (call.frontend, call.params(PARAMS)?);
     let key = kv::key_of(path, &params, PARAMS)?;
     let limit = params.number("limit", 1..=LIMIT_MAX)?;
     let below = params.number("below", 1..=usize::MAX >> 1)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let deadline = call.deadline(&params)?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     let below = below.map_or(0, |below| below as u64);
     let (changes, revision) = frontend
@@ -76,14 +62,12 @@ pub(super) async fn handle(
     let revisions = changes.changes.iter().map(|change| change.revision);
     // Boxed, so that the future of a plain read stays small.
     let times = Box::pin(KnownTimes::of(frontend, revisions.collect(), deadline)).await;
-    let mut answer = reply::json(StatusCode::OK, page(&key, &changes, &times));
-    reply::set_revision(answer.headers_mut(), revision);
-    Ok(answer)
+    Ok(reply::object_at(revision, |object| {
+        page(object, &key, &changes, &times)
+    }))
 }
 
-fn page(key: &[u8], changes: &Changes, times: &KnownTimes) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut object = ObjectWriter::begin(&mut out);
+fn page(object: &mut ObjectWriter<'_>, key: &[u8], changes: &Changes, times: &KnownTimes) {
     object.objects("changes", &changes.changes, |object, change| {
         match &change.record {
             Some(record) => object.record(key, record, false),
@@ -98,6 +82,4 @@ fn page(key: &[u8], changes: &Changes, times: &KnownTimes) -> Vec<u8> {
     if let (true, Some(last)) = (changes.more, changes.changes.last()) {
         object.number("below", last.revision);
     }
-    object.end();
-    out
 }

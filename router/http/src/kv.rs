@@ -1,24 +1,23 @@
 //! Single-key operations: `/v1/kv/{key}` and `/v1/kv?key64=`.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
 use caucus_api::limits::VALUE_BYTES_MAX;
-use caucus_api::shard::{Delete, Outcome, Put, Record, Write};
+use caucus_api::shard::{Condition, Delete, Outcome, Put, Record, Write};
 use caucus_api::{OutcomeKind, WriteAction};
 use caucus_ring::Revision;
 use caucus_router::Reason;
-use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
-use http::request::Parts;
+use http::header::CONTENT_SECURITY_POLICY;
 use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
+use super::call::HttpCall;
 use super::condition::{self, PreconditionResult, ReadConditions};
-use super::json::ObjectWriter;
+use super::json::{self, ObjectWriter};
 use super::openapi::{self, Operation, fields};
 use super::params::Params;
-use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
+use super::route::KEY_PREFIX;
 use super::{change, history, idempotency, key, media, serializable};
 
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE";
@@ -87,46 +86,33 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// Handles a single-key request. `path_key` is the part after `/v1/kv/`, or `None` if the key is in `key64`.
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    path_key: Option<&str>,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    match parts.method {
-        Method::GET if history::is_requested(parts) => {
-            history::handle(frontend, parts, path_key).await
-        }
+/// Handles a single-key request. The key is the part of the path after `/v1/kv/`, or else in `key64`.
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let path_key = call.parts.uri.path().strip_prefix(KEY_PREFIX);
+    match call.parts.method {
+        Method::GET if call.has_param("history") => history::handle(&call, path_key).await,
         Method::GET => match path_key.and_then(history::of) {
-            Some(key) => get_or_history(frontend, parts, (path_key, key)).await,
-            None => get(frontend, parts, path_key, false).await,
+            Some(key) => get_or_history(&call, path_key, key).await,
+            None => get(&call, path_key, false).await,
         },
-        Method::POST => change::handle(frontend, parts, path_key, payload).await,
-        Method::HEAD => get(frontend, parts, path_key, true).await,
-        Method::PUT => put(frontend, parts, path_key, payload)
-            .await
-            .map_err(Problem::of_write),
-        Method::DELETE => delete(frontend, parts, path_key)
-            .await
-            .map_err(Problem::of_write),
+        Method::POST => change::handle(call, path_key).await,
+        Method::HEAD => get(&call, path_key, true).await,
+        Method::PUT => put(call, path_key).await.map_err(Problem::of_write),
+        Method::DELETE => delete(&call, path_key).await.map_err(Problem::of_write),
         _ => Err(Problem::method_not_allowed(METHODS)),
     }
 }
 
 /// Reads a key whose name ends in `/history`. If it does not exist, returns the history of the key before that suffix.
 async fn get_or_history(
-    frontend: &Frontend,
-    parts: &Parts,
-    (whole, key): (Option<&str>, &str),
+    call: &HttpCall<'_>,
+    whole: Option<&str>,
+    key: &str,
 ) -> Result<Answer, Problem> {
-    let has_only = |names| Params::parse(parts.uri.query(), names).is_ok();
-    let (may_be_either, may_be_history) = (
-        has_only(&["timeout"]),
-        has_only(&["limit", "below", "timeout"]),
-    );
+    let may_be_either = call.params(&["timeout"]).is_ok();
+    let may_be_history = call.params(&["limit", "below", "timeout"]).is_ok();
     if may_be_either || !may_be_history {
-        let answer = get(frontend, parts, whole, false).await;
+        let answer = get(call, whole, false).await;
         let is_there = match &answer {
             Ok(answer) => answer.status() != StatusCode::NOT_FOUND,
             Err(problem) => problem.code != Code::KeyTooLong,
@@ -135,7 +121,7 @@ async fn get_or_history(
             return answer;
         }
     }
-    history::handle(frontend, parts, Some(key)).await
+    history::handle(call, Some(key)).await
 }
 
 /// Returns the key from the path or from `key64`; exactly one must be given. `allowed` lists all parameters, with
@@ -159,17 +145,12 @@ pub(super) fn key_of(
     }
 }
 
-async fn get(
-    frontend: &Frontend,
-    parts: &Parts,
-    path_key: Option<&str>,
-    head: bool,
-) -> Result<Answer, Problem> {
-    let params = Params::parse(parts.uri.query(), READ_PARAMS)?;
+async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<Answer, Problem> {
+    let (frontend, params) = (call.frontend, call.params(READ_PARAMS)?);
     let key = key_of(path_key, &params, READ_PARAMS)?;
-    let condition = ReadConditions::parse(&parts.headers)?;
+    let condition = ReadConditions::parse(&call.parts.headers)?;
     let raw = params.flag("raw")?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let deadline = call.deadline(&params)?;
     let (is_global, at) = (params.wants_global()?, params.revision()?);
     let read = if params.wants_serializable() {
         Box::pin(serializable::get(frontend, key.clone(), head, at, deadline)).await?
@@ -232,30 +213,18 @@ fn record_json(key: &[u8], record: &Record) -> Vec<u8> {
 
 /// Writes a key and its record. Listings and batches use the same format.
 pub(super) fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record) {
-    let mut object = ObjectWriter::begin(out);
-    object.record(key, record, false);
-    object.end();
+    json::object(out, |object| object.record(key, record, false));
 }
 
-async fn put(
-    frontend: &Frontend,
-    parts: &Parts,
-    path_key: Option<&str>,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    let params = Params::parse(parts.uri.query(), PUT_PARAMS)?;
+async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
+    let params = call.params(PUT_PARAMS)?;
     let key = key_of(path_key, &params, PUT_PARAMS)?;
-    let condition = condition::of_write(&parts.headers)?;
-    let timeout = params.timeout(parts, frontend.options())?;
-    let content_type = match parts.headers.get(CONTENT_TYPE) {
-        None => media::BYTES,
-        Some(content_type) => content_type
-            .to_str()
-            .map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))?,
-    };
-    let value = payload.read().await?;
+    let condition = condition::of_write(&call.parts.headers)?;
+    let timeout = call.timeout(&params)?;
+    let content_type = call.content_type()?;
+    let value = call.payload.read().await?;
     let name = idempotency::name(
-        parts,
+        call.parts,
         &[b"put", &key],
         &[&value, params.get("lease").unwrap_or(b"")],
     )?;
@@ -265,7 +234,7 @@ async fn put(
         put.lease = params.lease()?.unwrap_or(0);
     }
     let deadline = Instant::now() + timeout;
-    let written = frontend.write(write, name, deadline).await?;
+    let written = call.frontend.write(write, name, deadline).await?;
     let mut body = Vec::with_capacity(key.len() + 96);
     write_put(&mut body, &key, &written.outcome)?;
     let status = if written.outcome.version == 1 {
@@ -280,19 +249,23 @@ async fn put(
     Ok(answer)
 }
 
+/// Checks the size of a value.
+pub(super) fn check_size(value: &[u8], most: usize) -> Result<(), Problem> {
+    if value.len() > most {
+        let why = format!("a value may have at most {most} bytes");
+        return Err(Problem::new(Code::ValueTooLarge, why));
+    }
+    Ok(())
+}
+
 /// Checks the size of a value and builds a put. The value must already match its media type.
 pub(super) fn put_of(
     key: Bytes,
     value: Bytes,
     content_type: &str,
-    condition: Option<caucus_api::shard::Condition>,
+    condition: Option<Condition>,
 ) -> Result<Write, Problem> {
-    if value.len() > VALUE_BYTES_MAX {
-        return Err(Problem::new(
-            Code::ValueTooLarge,
-            format!("a value may have at most {VALUE_BYTES_MAX} bytes"),
-        ));
-    }
+    check_size(&value, VALUE_BYTES_MAX)?;
     let put = Put {
         value,
         content_type: content_type.to_owned(),
@@ -302,15 +275,11 @@ pub(super) fn put_of(
 }
 
 /// Builds a delete.
-pub(super) fn delete_of(key: Bytes, condition: Option<caucus_api::shard::Condition>) -> Write {
+pub(super) fn delete_of(key: Bytes, condition: Option<Condition>) -> Write {
     write_of(key, condition, WriteAction::Delete(Delete {}))
 }
 
-fn write_of(
-    key: Bytes,
-    condition: Option<caucus_api::shard::Condition>,
-    action: WriteAction,
-) -> Write {
+pub(super) fn write_of(key: Bytes, condition: Option<Condition>, action: WriteAction) -> Write {
     Write {
         key,
         condition,
@@ -336,18 +305,14 @@ pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Res
     }
 }
 
-async fn delete(
-    frontend: &Frontend,
-    parts: &Parts,
-    path_key: Option<&str>,
-) -> Result<Answer, Problem> {
-    let params = Params::parse(parts.uri.query(), DELETE_PARAMS)?;
+async fn delete(call: &HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
+    let params = call.params(DELETE_PARAMS)?;
     let key = key_of(path_key, &params, DELETE_PARAMS)?;
-    let condition = condition::of_write(&parts.headers)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
-    let name = idempotency::name(parts, &[b"delete", &key], &[])?;
+    let condition = condition::of_write(&call.parts.headers)?;
+    let deadline = call.deadline(&params)?;
+    let name = idempotency::name(call.parts, &[b"delete", &key], &[])?;
     let delete = delete_of(key, condition);
-    let written = frontend.write(delete, name, deadline).await?;
+    let written = call.frontend.write(delete, name, deadline).await?;
     let mut body = Vec::with_capacity(48);
     write_deleted(&mut body, &written.outcome)?;
     let mut answer = reply::json(StatusCode::OK, body);

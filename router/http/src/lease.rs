@@ -24,6 +24,15 @@ pub(crate) fn id(text: &str) -> Result<u64, Problem> {
     }
 }
 
+/// Parses the existing lease that a request may name instead of a TTL.
+pub(crate) fn existing(lease: Option<&str>, ttl: Option<i64>) -> Result<Option<u64>, Problem> {
+    let why = "`ttl` cannot be combined with `lease`, which has its own TTL";
+    match (lease.map(id).transpose()?, ttl) {
+        (Some(_), Some(_)) => Err(invalid(why)),
+        (lease, _) => Ok(lease),
+    }
+}
+
 /// Validates a lease TTL in seconds.
 pub(crate) fn ttl(seconds: i64) -> Result<u64, Problem> {
     match u64::try_from(seconds) {

@@ -3,15 +3,13 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use caucus_access::Frontend;
 use caucus_api::limits::{PAGE_KEYS_DEFAULT, PAGE_KEYS_MAX};
-use caucus_api::shard::{Item, Record};
+use caucus_api::shard::Item;
 use caucus_ring::Revision;
 use caucus_router::{Listing, Page};
-use http::request::Parts;
 use http::{Method, StatusCode};
-use tokio::time::Instant;
 
+use super::call::HttpCall;
 use super::json::{self, ObjectWriter};
 use super::kv;
 use super::openapi::{self, Operation, either, fields};
@@ -63,7 +61,7 @@ pub(super) fn operations() -> Vec<Operation> {
                  one revision. With `key64`, the request reads that key, like `/v1/kv/{key}`.",
             )
             .query(PARAMS)
-            .param("limit", openapi::range(1..=PAGE_KEYS_MAX), "the maximum number of keys per page")
+            .limit(PAGE_KEYS_MAX, "keys per page")
             .gives(200, page.named("Page"))
             .answers_with(200, super::stream::NDJSON, line)
             .fails(&[Code::Compacted, Code::FutureRevision, Code::InvalidCursor]),
@@ -71,13 +69,13 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `GET /v1/kv`.
-pub(super) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
-    if parts.method != Method::GET {
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    if call.method() != Method::GET {
         return Err(Problem::method_not_allowed(METHODS));
     }
-    let params = Params::parse(parts.uri.query(), PARAMS)?;
+    let (frontend, params) = (call.frontend, call.params(PARAMS)?);
     let mut listing = listing(&params, PAGE_KEYS_MAX)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let deadline = call.deadline(&params)?;
     // Read all groups, and all following pages, at one revision.
     if params.wants_global()? && listing.revision.is_none() {
         listing.revision = Some(frontend.granted(deadline).await?);
@@ -162,8 +160,8 @@ fn page_json(page: &Page, listing: &Listing) -> Vec<u8> {
         .items
         .iter()
         .filter_map(|item| item.record.as_ref().map(|record| (&item.key, record)));
-    json::array(object.field("items"), records, |out, (key, record)| {
-        write_record(out, key, record, listing.keys_only);
+    object.objects("items", records, |object, (key, record)| {
+        object.record(key, record, listing.keys_only);
     });
     let folded = || page.items.iter().filter(|item| item.record.is_none());
     let text = |item: &Item| std::str::from_utf8(&item.key).is_ok();
@@ -188,20 +186,10 @@ fn page_json(page: &Page, listing: &Listing) -> Vec<u8> {
 
 /// Writes one item: a record or a common prefix.
 pub(super) fn write_item(out: &mut Vec<u8>, item: &Item, keys_only: bool) {
-    match &item.record {
-        Some(record) => write_record(out, &item.key, record, keys_only),
-        None => {
-            let mut object = ObjectWriter::begin(out);
-            object.bytes("prefix", "prefix64", &item.key);
-            object.end();
-        }
-    }
-}
-
-fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record, keys_only: bool) {
-    let mut object = ObjectWriter::begin(out);
-    object.record(key, record, keys_only);
-    object.end();
+    json::object(out, |object| match &item.record {
+        Some(record) => object.record(&item.key, record, keys_only),
+        None => object.bytes("prefix", "prefix64", &item.key),
+    });
 }
 
 #[cfg(test)]

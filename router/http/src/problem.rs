@@ -3,15 +3,14 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use bytes::Bytes;
 use caucus_recipes::config::schema::FieldViolation;
 use caucus_router::{Denial, Error, Outcome, Reason};
-use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
-use http::{HeaderValue, Response, StatusCode};
-use http_body_util::Full;
+use http::header::{ALLOW, CONNECTION, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::{HeaderValue, StatusCode};
 
-use super::json::ObjectWriter;
+use super::json::{self, ObjectWriter};
 use super::openapi::{ObjectSchema, fields, word};
+use super::reply::{self, Answer};
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $code:ident $name:literal $status:ident $retryable:literal $title:literal,)*) => {
@@ -294,9 +293,7 @@ impl Problem {
     }
 
     pub(crate) fn write_json(&self, out: &mut Vec<u8>) {
-        let mut object = ObjectWriter::begin(out);
-        self.write_fields(&mut object);
-        object.end();
+        json::object(out, |object| self.write_fields(object));
     }
 
     /// Writes the problem's fields into an existing object.
@@ -326,16 +323,12 @@ impl Problem {
         }
     }
 
-    pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
+    pub(crate) fn into_response(self) -> Answer {
         let mut body = Vec::with_capacity(256);
         self.write_json(&mut body);
-        let mut response = Response::new(Full::new(body.into()));
-        *response.status_mut() = self.code.status();
+        let media_type = HeaderValue::from_static("application/problem+json");
+        let mut response = reply::typed(self.code.status(), media_type, body);
         let headers = response.headers_mut();
-        headers.insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("application/problem+json"),
-        );
         if let Some(allow) = self.allow {
             headers.insert(ALLOW, HeaderValue::from_static(allow));
         }

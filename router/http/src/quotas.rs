@@ -1,21 +1,14 @@
 //! Quotas on key prefixes.
 
-use std::sync::Arc;
-
-use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::{Change, ClusterPrivilege, Quota};
-use caucus_client::AuthSnapshot;
-use http::request::Parts;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::accounts::refused;
 use super::body;
+use super::call::{HttpCall, require};
 use super::openapi::{self, Operation, fields};
 use super::operator::{KeyNames, named};
-use super::params::Params;
-use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 
@@ -65,11 +58,8 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles the quota routes.
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, parts) = (call.frontend, call.parts);
     if parts.uri.path() != QUOTAS {
         return Err(Problem::new(
             Code::NotFound,
@@ -78,48 +68,33 @@ pub(super) async fn handle(
     }
     let is_read = parts.method == Method::GET;
     let known_params = if is_read { &PARAMS[2..] } else { PARAMS };
-    let params = Params::parse(parts.uri.query(), known_params)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+    let (params, deadline) = call.query(known_params)?;
     if !is_read {
-        let Wanted { keys, bytes } = match parts.method {
+        let (keys, bytes) = match parts.method {
             Method::PUT => {
-                let wanted: Wanted = body::parse(&payload.read().await?)?;
-                if wanted.keys.unwrap_or(0) == 0 && wanted.bytes.unwrap_or(0) == 0 {
-                    return Err(invalid("a quota needs `keys` or `bytes` greater than 0"));
+                let wanted: Wanted = body::parse(&call.payload.read().await?)?;
+                match (wanted.keys.unwrap_or(0), wanted.bytes.unwrap_or(0)) {
+                    (0, 0) => {
+                        return Err(invalid("a quota needs `keys` or `bytes` greater than 0"));
+                    }
+                    limits => limits,
                 }
-                wanted
             }
-            Method::DELETE => Wanted {
-                keys: None,
-                bytes: None,
-            },
+            Method::DELETE => (0, 0),
             _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
         };
         let quota = Quota {
             prefix: named(&params, "prefix", "prefix64")?,
-            keys: keys.unwrap_or(0),
-            bytes: bytes.unwrap_or(0),
+            keys,
+            bytes,
         };
         let changed = frontend
             .change_accounts(Change::SetQuota(quota), deadline)
             .await;
         changed.map_err(refused)?;
     }
-    frontend
-        .allow(
-            AuthAction::ClusterPrivilege(ClusterPrivilege::Status),
-            deadline,
-        )
-        .await?;
+    require(frontend, ClusterPrivilege::Status, deadline).await?;
     let known = frontend.newest_accounts(deadline).await?;
-    shown(frontend, &known, deadline).await
-}
-
-async fn shown(
-    frontend: &Frontend,
-    known: &Arc<AuthSnapshot>,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
     let names = KeyNames::of(frontend);
     let mut quotas: Vec<Value> = Vec::new();
     for quota in known.accounts().quotas() {
@@ -133,6 +108,5 @@ async fn shown(
         }
         quotas.push(one);
     }
-    let body = json!({ "quotas": quotas }).to_string();
-    Ok(reply::json(StatusCode::OK, body.into_bytes()))
+    Ok(reply::value(StatusCode::OK, &json!({ "quotas": quotas })))
 }

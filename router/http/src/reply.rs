@@ -41,13 +41,6 @@ pub(crate) fn object_at(revision: Revision, write: impl FnOnce(&mut ObjectWriter
     answer
 }
 
-/// Returns a JSON response with a revision header.
-pub(crate) fn json_at(body: Vec<u8>, revision: Revision) -> Answer {
-    let mut answer = json(StatusCode::OK, body);
-    set_revision(answer.headers_mut(), revision);
-    answer
-}
-
 /// Returns 204 No Content with a revision header.
 pub(crate) fn done_at(revision: Revision) -> Answer {
     let mut answer = empty(StatusCode::NO_CONTENT);

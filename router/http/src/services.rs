@@ -6,14 +6,13 @@
 use futures::future::BoxFuture;
 use http::{Method, Response};
 
-use crate::call::RecipeCall;
+use crate::call::HttpCall;
 use crate::openapi::Operation;
 use crate::problem::Problem;
 use crate::recipes::{
     barriers, config, counters, elections, leases, locks, members, services, topics,
 };
 use crate::reply::{Body, streamed, whole};
-use crate::route::KEY_PREFIX;
 use crate::{
     accounts, activity, backup, batch, change, compact, discovery, history, kv, listing, openapi,
     operator, probes, quotas, stream, times, txn, undo, watch,
@@ -35,7 +34,7 @@ pub(crate) enum TrafficClass {
 type Handled = Result<Response<Body>, Problem>;
 
 /// The type of [`administer`]. A direct call would compile its handlers with the optimized dispatcher.
-pub(crate) type Administer = for<'a> fn(Service, RecipeCall<'a>) -> BoxFuture<'a, Handled>;
+pub(crate) type Administer = for<'a> fn(Service, HttpCall<'a>) -> BoxFuture<'a, Handled>;
 
 /// Selects the second expression for an administrative service, and the first one for all others.
 macro_rules! by_traffic {
@@ -69,7 +68,7 @@ macro_rules! services {
             }
 
             /// Handles a request. Only administrative handlers are boxed.
-            pub(crate) async fn handle(self, $call: RecipeCall<'_>, administer: Administer) -> Handled {
+            pub(crate) async fn handle(self, $call: HttpCall<'_>, administer: Administer) -> Handled {
                 match self {
                     $(Service::$service => by_traffic!($traffic, $handler, administer(self, $call).await),)*
                     Service::Grpc | Service::Gateway | Service::Console | Service::Unknown => Err($call.no_route()),
@@ -78,7 +77,7 @@ macro_rules! services {
         }
 
         #[inline]
-        pub(crate) fn administer(service: Service, $call: RecipeCall<'_>) -> BoxFuture<'_, Handled> {
+        pub(crate) fn administer(service: Service, $call: HttpCall<'_>) -> BoxFuture<'_, Handled> {
             Box::pin(async move {
                 match service {
                     $(Service::$service => by_traffic!($traffic, Err($call.no_route()), $handler),)*
@@ -92,48 +91,34 @@ macro_rules! services {
 // The columns are the service, its OpenAPI tag, its traffic, its operations and its handler. An operation with `shows` or
 // `served_by` has its own handler.
 services! { |c|
-    Key "keys" Timed [kv::operations, change::operations, history::operations] => {
-        let key = c.parts.uri.path().strip_prefix(KEY_PREFIX);
-        kv::handle(c.frontend, c.parts, key, c.payload).await.map(whole)
-    },
+    Key "keys" Timed [kv::operations, change::operations, history::operations] => kv::handle(c).await.map(whole),
     Listing "keys" Timed [listing::operations] =>
         match c.method() == Method::GET && stream::is_requested(&c.parts.headers) {
-            true => stream::begin(c.frontend, c.parts).await.map(streamed),
-            false => listing::handle(c.frontend, c.parts).await.map(whole),
+            true => stream::begin(c).await.map(streamed),
+            false => listing::handle(c).await.map(whole),
         },
-    Times "keys" Admin [times::operations] => Box::pin(times::handle(c.frontend, c.parts)).await.map(whole),
-    Undo "keys" Admin [undo::operations] =>
-        Box::pin(undo::handle(c.frontend, c.parts, c.payload)).await.map(whole),
-    Batch "transactions" Timed [batch::operations] =>
-        batch::handle(c.frontend, c.parts, c.payload).await.map(whole),
-    Txn "transactions" Timed [txn::operations] =>
-        txn::handle(c.frontend, c.parts, c.payload).await.map(whole),
-    Watch "watches" Blocking [watch::operations] =>
-        watch::begin(c.frontend, c.parts, c.shutdown).await.map(streamed),
-    Compact "compaction" Admin [compact::operations] =>
-        compact::handle(c.frontend, c.parts, c.payload).await.map(whole),
-    Barriers "barriers" Blocking [barriers::operations] => barriers::handle(c).await,
+    Times "keys" Admin [times::operations] => Box::pin(times::handle(c)).await.map(whole),
+    Undo "keys" Admin [undo::operations] => Box::pin(undo::handle(c)).await.map(whole),
+    Batch "transactions" Timed [batch::operations] => batch::handle(c).await.map(whole),
+    Txn "transactions" Timed [txn::operations] => txn::handle(c).await.map(whole),
+    Watch "watches" Blocking [watch::operations] => watch::begin(c).await.map(streamed),
+    Compact "compaction" Admin [compact::operations] => compact::handle(c).await.map(whole),
+    Barriers "barriers" Blocking [barriers::operations] => barriers::handle(c).await.map(whole),
     Config "config" Blocking [config::operations] => config::handle(c).await,
-    Counters "counters" Timed [counters::operations] => counters::handle(c).await,
+    Counters "counters" Timed [counters::operations] => counters::handle(c).await.map(whole),
     Elections "elections" Blocking [elections::operations] => elections::handle(c).await,
-    Leases "leases" Timed [leases::operations] => leases::handle(c).await,
-    Locks "locks" Blocking [locks::operations] => locks::handle(c).await,
+    Leases "leases" Timed [leases::operations] => leases::handle(c).await.map(whole),
+    Locks "locks" Blocking [locks::operations] => locks::handle(c).await.map(whole),
     Members "members" Blocking [members::operations] => members::handle(c).await,
     Registry "services" Blocking [services::operations] => services::handle(c).await,
     Topics "topics" Blocking [topics::operations] => topics::handle(c).await,
-    Discovery "discovery" Uncounted [discovery::operations] =>
-        Box::pin(discovery::handle(c.frontend, c.parts)).await.map(whole),
-    Accounts "access" Admin [accounts::operations] =>
-        accounts::handle(c.frontend, c.parts, c.payload).await.map(whole),
-    Quotas "access" Admin [quotas::operations] =>
-        quotas::handle(c.frontend, c.parts, c.payload).await.map(whole),
-    Backup "backup" Uncounted [backup::operations] => backup::begin(c.frontend, c.parts).await.map(streamed),
-    Restore "backup" Admin [backup::restore_operations] =>
-        Box::pin(backup::restore(c.frontend, c.parts, c.payload)).await.map(whole),
-    Operator "cluster" Admin [operator::operations] =>
-        operator::change::handle(c.frontend, c.parts, c.payload).await.map(whole),
-    Activity "activity" Admin [activity::operations] =>
-        Box::pin(activity::handle(c.frontend, c.parts)).await.map(whole),
+    Discovery "discovery" Uncounted [discovery::operations] => Box::pin(discovery::handle(c)).await.map(whole),
+    Accounts "access" Admin [accounts::operations] => accounts::handle(c).await.map(whole),
+    Quotas "access" Admin [quotas::operations] => quotas::handle(c).await.map(whole),
+    Backup "backup" Uncounted [backup::operations] => backup::begin(c).await.map(streamed),
+    Restore "backup" Admin [backup::restore_operations] => Box::pin(backup::restore(c)).await.map(whole),
+    Operator "cluster" Admin [operator::operations] => operator::change::handle(c).await.map(whole),
+    Activity "activity" Admin [activity::operations] => Box::pin(activity::handle(c)).await.map(whole),
     Probes "probes" Uncounted [probes::operations] => Err(c.no_route()),
     Description "description" Uncounted [openapi::own_operations] => Err(c.no_route()),
 }

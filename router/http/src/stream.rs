@@ -11,15 +11,14 @@ use caucus_access::Frontend;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
 use caucus_router::{Error, Listing, Page};
-use futures::stream::{Stream, unfold};
+use futures::stream::{StreamExt as _, unfold};
 use http::header::{ACCEPT, CONTENT_TYPE};
-use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use tokio::time::Instant;
 
+use super::call::HttpCall;
 use super::json::{self, ObjectWriter};
 use super::listing;
-use super::params::Params;
 use super::problem::Problem;
 use super::reply;
 
@@ -34,12 +33,12 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
 }
 
 /// Starts a stream. An invalid request or a failure of the first page returns an error response instead.
-pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
-    let params = Params::parse(parts.uri.query(), listing::PARAMS)?;
+pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
+    let (frontend, params) = (call.frontend, call.params(listing::PARAMS)?);
     let limit_max = usize::MAX >> 1;
     let limit = params.number("limit", 1..=limit_max)?;
     let mut listing = listing::listing(&params, limit_max)?;
-    let timeout = params.timeout(parts, frontend.options())?;
+    let timeout = call.timeout(&params)?;
     let deadline = Instant::now() + timeout;
     if params.wants_serializable() {
         super::serializable::pin(frontend, &mut listing, deadline).await?;
@@ -58,15 +57,11 @@ pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response
     };
     let first = rest.page(deadline).await?;
     let stream = unfold(ListingStep::Page(first, rest), next);
-    let mut response = Response::new(Body::from_stream(lines(stream)));
+    let mut response = Response::new(Body::from_stream(stream.map(Ok::<_, Infallible>)));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(NDJSON));
     reply::set_revision(headers, revision);
     Ok(response)
-}
-
-fn lines(chunks: impl Stream<Item = Bytes>) -> impl Stream<Item = Result<Bytes, Infallible>> {
-    futures::StreamExt::map(chunks, Ok)
 }
 
 /// The remaining part of a listing.

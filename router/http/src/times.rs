@@ -5,15 +5,14 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use caucus_api::limits::TIME_MARKS_MAX;
 use caucus_api::placement::{TimeMark, TimeMarks, TimesQuery};
-use http::request::Parts;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
+use super::call::HttpCall;
 use super::json::ObjectWriter;
 use super::openapi::{self, Operation, fields};
-use super::params::Params;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 
@@ -33,19 +32,16 @@ pub(super) fn operations() -> Vec<Operation> {
             )
             .query(PARAMS)
             .param("after", openapi::number(), "only marks above this revision")
-            .param("limit", openapi::range(1..=TIME_MARKS_MAX), "the maximum number of marks")
+            .limit(TIME_MARKS_MAX, "marks")
             .gives(200, fields().list("marks", mark))
             .fails(&[Code::MixedVersions]),
     ]
 }
 
 /// Handles `GET /v1/times`.
-pub(super) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
-    if parts.method != Method::GET {
-        return Err(Problem::method_not_allowed("GET"));
-    }
-    let params = Params::parse(parts.uri.query(), PARAMS)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    call.only("GET")?;
+    let (params, deadline) = call.query(PARAMS)?;
     let query = TimesQuery {
         after: params.number("after", 0..=usize::MAX >> 1)?.unwrap_or(0) as u64,
         limit: params
@@ -53,10 +49,8 @@ pub(super) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer,
             .unwrap_or(TIME_MARKS_MAX) as u32,
         ..TimesQuery::default()
     };
-    let times = frontend
-        .time_marks(query, deadline)
-        .await?
-        .ok_or_else(not_recorded)?;
+    let times = call.frontend.time_marks(query, deadline).await?;
+    let times = times.ok_or_else(not_recorded)?;
     Ok(reply::object(StatusCode::OK, |object| {
         object.objects("marks", times.marks, |object, mark| {
             object.number("revision", mark.revision);

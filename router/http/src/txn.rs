@@ -2,7 +2,6 @@
 //! otherwise. They are applied atomically at one revision.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
 use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::change::By;
@@ -12,23 +11,19 @@ use caucus_api::shard::{
 };
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_router::{NODE_OF_TREE, smallest_key};
-use http::request::Parts;
-use http::{Method, StatusCode};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::batch::{Text, key_of};
 use super::body::{self, or_default};
-use super::call::TIMEOUT;
+use super::call::{HttpCall, TIMEOUT};
 use super::json::{self, ObjectWriter};
 use super::lease;
 use super::openapi::{self, Operation as Route, fields};
-use super::params::Params;
-use super::payload::Payload;
-use super::problem::{Code, Problem};
+use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 use super::value::{self, given};
-use super::{idempotency, key, kv};
+use super::{idempotency, kv};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -176,31 +171,22 @@ pub(super) fn operations() -> Vec<Route> {
 }
 
 /// Handles `POST /v1/txn`.
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    if parts.method != Method::POST {
-        return Err(Problem::method_not_allowed("POST"));
-    }
-    let params = Params::parse(parts.uri.query(), TIMEOUT).map_err(Problem::of_write)?;
-    let timeout = params
-        .timeout(parts, frontend.options())
-        .map_err(Problem::of_write)?;
-    let body = payload.read().await.map_err(Problem::of_write)?;
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    call.only("POST")?;
+    let timeout = call.params(TIMEOUT).and_then(|it| call.timeout(&it));
+    let timeout = timeout.map_err(Problem::of_write)?;
+    let body = call.payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;
     let smallest = smallest_key(&mut txn);
-    let name = idempotency::name(parts, &[b"txn", &smallest], &[&body])?;
+    let name = idempotency::name(call.parts, &[b"txn", &smallest], &[&body])?;
     let deadline = Instant::now() + timeout;
-    let transacted = frontend.txn(txn.clone(), name, deadline).await?;
+    let transacted = call.frontend.txn(txn.clone(), name, deadline).await?;
     if let Some(problem) = &transacted.done.problem {
         return Err(Problem::of_write(impossible(problem)));
     }
-    let mut out = Vec::new();
-    write_done(&mut out, &txn, &transacted.done);
-    let mut answer = reply::json(StatusCode::OK, out);
-    reply::set_revision(answer.headers_mut(), transacted.revision);
+    let mut answer = reply::object_at(transacted.revision, |object| {
+        write_done(object, &txn, &transacted.done);
+    });
     reply::set_position(answer.headers_mut(), transacted.position);
     Ok(answer)
 }
@@ -210,10 +196,7 @@ fn parse(body: &Bytes) -> Result<Txn, Problem> {
     let mut count = 0;
     let txn = txn_of(parsed, body, &mut count)?;
     if count == 0 {
-        return Err(Problem::new(
-            Code::InvalidRequest,
-            "the transaction is empty",
-        ));
+        return Err(invalid("the transaction is empty"));
     }
     Ok(txn)
 }
@@ -295,8 +278,7 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
     }
     let mut targets = targets.into_iter();
     let (Some(target), None) = (targets.next(), targets.next()) else {
-        return Err(Problem::new(
-            Code::InvalidRequest,
+        return Err(invalid(
             "a compare needs exactly one of version, revision, create_revision, number, count and value",
         ));
     };
@@ -323,7 +305,6 @@ fn op_of(op: OpBody<'_>, body: &Bytes, count: &mut usize) -> Result<Operation, P
         }),
         OpBody::Delete(span) => TxnOp::Remove(Remove {
             span: Some(span_of(span, body)?),
-            previous: false,
             ..Remove::default()
         }),
         OpBody::Increment(change) => number_of(change, By::Add, body)?,
@@ -353,7 +334,7 @@ fn place_of(put: PutBody<'_>, body: &Bytes) -> Result<Place, Problem> {
     let (value, content_type) = value::of((put.value, put.value64), named, body)?;
     let lease = put.lease.as_ref().map(|text| lease::id(&text.0));
     Ok(Place {
-        key: key::checked(key)?,
+        key,
         put: Some(shard::Put {
             value,
             content_type: content_type.to_owned(),
@@ -392,16 +373,14 @@ pub(super) fn impossible(problem: &shard::Problem) -> Problem {
     Problem::new(code, format!("operation {}: {why}", problem.operation))
 }
 
-fn write_done(out: &mut Vec<u8>, txn: &Txn, done: &TxnDone) {
+fn write_done(object: &mut ObjectWriter<'_>, txn: &Txn, done: &TxnDone) {
     let mut path = done.path.iter().copied();
     let mut answers = done.answers.iter();
-    let mut object = ObjectWriter::begin(out);
-    write_branch(&mut object, txn, done.revision, &mut path, &mut answers);
+    write_branch(object, txn, done.revision, &mut path, &mut answers);
     object.number("revision", done.revision);
     if done.forgotten {
         object.boolean("results_forgotten", true);
     }
-    object.end();
 }
 
 type OpResults<'a> = std::slice::Iter<'a, shard::Answer>;
@@ -416,22 +395,20 @@ fn write_branch(
     let succeeded = path.next().unwrap_or(false);
     object.boolean("succeeded", succeeded);
     let operations = if succeeded { &txn.then } else { &txn.otherwise };
-    json::array(object.field("results"), operations, |out, operation| {
-        let mut result = ObjectWriter::begin(out);
-        match &operation.operation {
-            Some(TxnOp::Txn(inner)) => {
-                let mut nested = ObjectWriter::begin(result.field("txn"));
-                write_branch(&mut nested, inner, revision, path, answers);
-                nested.end();
-            }
+    object.objects(
+        "results",
+        operations,
+        |result, operation| match &operation.operation {
+            Some(TxnOp::Txn(inner)) => json::object(result.field("txn"), |nested| {
+                write_branch(nested, inner, revision, path, answers);
+            }),
             Some(kind) => {
                 let answer = answers.next().and_then(|answer| answer.answer.as_ref());
-                write_answer(&mut result, kind, answer, revision);
+                write_answer(result, kind, answer, revision);
             }
             None => {}
-        }
-        result.end();
-    });
+        },
+    );
 }
 
 fn write_answer(

@@ -23,7 +23,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     all.push(own_permissions());
     all.extend(of_users());
     all.extend(of_roles());
-    all
+    all.into_iter().map(|it| it.query(TIMEOUT)).collect()
 }
 
 fn of_auth() -> Vec<Operation> {
@@ -40,10 +40,8 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth",
             "Returns whether authentication is enabled, and the caller's identity",
         )
-        .query(TIMEOUT)
         .gives(200, state.clone()),
         openapi::put("set_auth", "/v1/auth", "Enables or disables authentication")
-            .query(TIMEOUT)
             .takes::<Switch>()
             .gives(200, state)
             .fails(CHANGED),
@@ -52,7 +50,6 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/token",
             "Issues a token for a user name and password",
         )
-        .query(TIMEOUT)
         .takes::<SignIn>()
         .example(sign_in.clone())
         .gives(200, fields().texts("token").numbers("expires"))
@@ -62,7 +59,6 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/session",
             "Sets a session cookie for a user name and password",
         )
-        .query(TIMEOUT)
         .takes::<SignIn>()
         .example(sign_in)
         .gives(200, fields().numbers("expires"))
@@ -72,7 +68,6 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/session",
             "Clears the session cookie",
         )
-        .query(TIMEOUT)
         .done(),
     ]
 }
@@ -90,7 +85,6 @@ fn own_permissions() -> Operation {
         "/v1/auth/permissions",
         "Returns the caller's roles and effective permissions",
     )
-    .query(TIMEOUT)
     .gives(200, own.named("OwnPermissions"))
     .fails(&[Code::NotSignedIn])
 }
@@ -100,20 +94,16 @@ fn of_users() -> Vec<Operation> {
     let user = user.list("roles", text()).booleans("sasl").named("User");
     vec![
         openapi::get("list_users", "/v1/users", "Lists users")
-            .query(TIMEOUT)
             .gives(200, fields().list("users", user.clone()))
             .fails(REFUSED),
         openapi::get("get_user", "/v1/users/{user}", "A user")
-            .query(TIMEOUT)
             .gives(200, user.clone())
             .fails(&[REFUSED, &[Code::UserNotFound][..]].concat()),
         openapi::put("set_user", "/v1/users/{user}", "Creates or updates a user")
-            .query(TIMEOUT)
             .takes::<WantedUser>()
             .gives(200, user)
             .fails(CHANGED),
         openapi::delete("delete_user", "/v1/users/{user}", "Deletes a user")
-            .query(TIMEOUT)
             .done()
             .fails(&[CHANGED, &[Code::UserNotFound][..]].concat()),
     ]
@@ -132,15 +122,12 @@ fn of_roles() -> Vec<Operation> {
     let role = role.named("Role");
     vec![
         openapi::get("list_roles", "/v1/roles", "Lists roles")
-            .query(TIMEOUT)
             .gives(200, fields().list("roles", role.clone()))
             .fails(REFUSED),
         openapi::get("get_role", "/v1/roles/{role}", "A role")
-            .query(TIMEOUT)
             .gives(200, role.clone())
             .fails(&[REFUSED, &[Code::RoleNotFound][..]].concat()),
         openapi::put("set_role", "/v1/roles/{role}", "Creates or updates a role")
-            .query(TIMEOUT)
             .takes::<WantedRole>()
             .gives(200, role)
             .fails(CHANGED),
@@ -149,7 +136,6 @@ fn of_roles() -> Vec<Operation> {
             "/v1/roles/{role}",
             "Deletes a role and revokes it from all users",
         )
-        .query(TIMEOUT)
         .done()
         .fails(CHANGED),
     ]

@@ -28,11 +28,7 @@ pub(super) fn operation() -> Operation {
     let response = response_schema().booleans("more");
     openapi::get("list_events", PATH, "Lists cluster events, newest first")
         .query(PARAMS)
-        .param(
-            "limit",
-            range(1..=LIMIT_MAX),
-            "the maximum number of events, 100 by default",
-        )
+        .limit(LIMIT_MAX, "events, 100 by default")
         .param(
             "since_ms",
             range(TIMES),

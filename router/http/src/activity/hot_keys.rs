@@ -25,11 +25,7 @@ pub(super) fn operation() -> Operation {
         .has("requests_per_s", decimal());
     openapi::get("list_hot_keys", PATH, "Lists the busiest keys")
         .query(PARAMS)
-        .param(
-            "limit",
-            range(1..=LIMIT_MAX),
-            "the maximum number of keys, 20 by default",
-        )
+        .limit(LIMIT_MAX, "keys, 20 by default")
         .param("node", range(IDS), "only the groups that this node leads")
         .gives(200, response_schema().list("keys", key.named("HotKey")))
         .fails(&[Code::NodeNotFound])

@@ -7,12 +7,9 @@ mod query;
 mod slow_requests;
 mod traffic;
 
-use caucus_access::Frontend;
-use http::Method;
-use http::request::Parts;
-
 pub(crate) use self::query::ActivityQuery;
 use crate::accounts::json_of;
+use crate::call::HttpCall;
 use crate::openapi::Operation;
 use crate::problem::Problem;
 use crate::reply::Answer;
@@ -27,10 +24,9 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(frontend: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
-    if parts.method != Method::GET {
-        return Err(Problem::method_not_allowed("GET"));
-    }
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    call.only("GET")?;
+    let (frontend, parts) = (call.frontend, call.parts);
     let body = match parts.uri.path() {
         traffic::PATH => traffic::get(frontend, parts).await,
         hot_keys::PATH => hot_keys::get(frontend, parts).await,

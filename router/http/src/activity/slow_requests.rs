@@ -29,11 +29,7 @@ pub(super) fn operation() -> Operation {
         "Lists slow requests, newest first",
     )
     .query(PARAMS)
-    .param(
-        "limit",
-        range(1..=LIMIT_MAX),
-        "the maximum number of requests, 100 by default",
-    )
+    .limit(LIMIT_MAX, "requests, 100 by default")
     .param(
         "node",
         range(IDS),

@@ -1,22 +1,21 @@
-//! `GET /v1/backup`: the parameters and headers of a backup stream. [`Frontend::contents`] reads the entries.
+//! `GET /v1/backup`: the parameters and headers of a backup stream. `Frontend::contents` reads the entries.
 
 use std::convert::Infallible;
 use std::str::FromStr;
 
 use axum::body::Body;
 use bytes::Bytes;
-use caucus_access::{BackupSelection, ContentsError, Frontend};
+use caucus_access::{BackupSelection, ContentsError};
 use caucus_api::backup::{FORMAT_HEADER, GENERATION_HEADER, MEDIA_TYPE};
 use caucus_ring::Revision;
 use futures::StreamExt as _;
 use http::header::{CONTENT_TYPE, HeaderName};
 use http::request::Parts;
-use http::{HeaderValue, Method, Response};
-use tokio::time::Instant;
+use http::{HeaderValue, Response};
 
 use super::REVISION_MAX;
+use crate::call::HttpCall;
 use crate::operator::no_map;
-use crate::params::Params;
 use crate::problem::{Code, Problem, invalid};
 use crate::{key, reply};
 
@@ -27,12 +26,10 @@ pub(super) const PARAMS: &[&str] = &["revision", "after", "from64", "timeout"];
 const CLUSTER: HeaderName = HeaderName::from_static("caucus-cluster");
 
 /// Starts a stream. An invalid request or a failure of the first read returns an error response instead.
-pub(crate) async fn begin(frontend: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
-    if parts.method != Method::GET {
-        return Err(Problem::method_not_allowed("GET"));
-    }
-    let params = Params::parse(parts.uri.query(), PARAMS)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
+    call.only("GET")?;
+    let (frontend, parts) = (call.frontend, call.parts);
+    let (params, deadline) = call.query(PARAMS)?;
     let revision = |name| {
         let number = params.number(name, 1..=usize::MAX >> 1)?;
         Ok::<_, Problem>(number.map(|number| Revision(number as u64)))

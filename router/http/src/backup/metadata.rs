@@ -3,20 +3,14 @@
 
 use caucus_access::Frontend;
 use caucus_api::backup::ClusterMetadata;
-use http::header::CACHE_CONTROL;
-use http::request::Parts;
-use http::{HeaderValue, StatusCode};
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::REVISION_MAX;
-use crate::accounts::refused;
-use crate::call::TIMEOUT;
+use crate::accounts::{json_of, refused};
+use crate::call::{HttpCall, TIMEOUT};
 use crate::openapi::{self, Operation, fields, number, text};
-use crate::params::Params;
-use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{self, Answer};
+use crate::reply::Answer;
 
 pub(super) const PATH: &str = "/v1/restore/metadata";
 /// The maximum body size, which fits the maximum number of users.
@@ -54,20 +48,15 @@ pub(super) fn check_level(frontend: &Frontend) -> Result<(), Problem> {
 }
 
 /// Handles the request. The body is the cluster metadata as backup entries.
-pub(super) async fn restore(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    let allowed = &["dry_run", "sequence_offset", "timeout"];
-    let params = Params::parse(parts.uri.query(), allowed)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+pub(super) async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let frontend = call.frontend;
+    let (params, deadline) = call.query(&["dry_run", "sequence_offset", "timeout"])?;
     let offset = params.number("sequence_offset", 0..=REVISION_MAX as usize)?;
     let dry_run = params.flag("dry_run")?;
     // Authorize before reading a large body.
     frontend.allow_full_restore(deadline).await?;
     check_level(frontend)?;
-    let metadata = ClusterMetadata::from_stream(payload.read_up_to(BODY_BYTES_MAX).await?);
+    let metadata = ClusterMetadata::from_stream(call.payload.read_up_to(BODY_BYTES_MAX).await?);
     let metadata = metadata.map_err(|error| invalid(error.to_string()))?;
     let wanted = (metadata, offset.unwrap_or(0) as u64);
     let restored = frontend.restore_metadata(wanted, dry_run, deadline).await;
@@ -81,8 +70,5 @@ pub(super) async fn restore(
     if let Some(token) = restored.token {
         body["token"] = token.into();
     }
-    let mut answer = reply::value(StatusCode::OK, &body);
-    let no_store = HeaderValue::from_static("no-store");
-    answer.headers_mut().insert(CACHE_CONTROL, no_store);
-    Ok(answer)
+    Ok(json_of(&body))
 }

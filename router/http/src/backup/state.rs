@@ -1,6 +1,5 @@
 //! `POST /v1/restore/state`: records the start or the end of a restore or an import.
 
-use caucus_access::Frontend;
 use caucus_accounts::RestoreStart;
 use caucus_api::limits::KEY_BYTES_MAX;
 use http::StatusCode;
@@ -9,9 +8,8 @@ use tokio::time::Instant;
 
 use crate::accounts::refused;
 use crate::body;
-use crate::call::TIMEOUT;
+use crate::call::{HttpCall, TIMEOUT};
 use crate::openapi::{self, Operation, fields, text};
-use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
@@ -52,17 +50,14 @@ pub(super) fn operation() -> Operation {
 }
 
 /// Handles the request. The response lists the affected prefixes.
-pub(super) async fn record(
-    frontend: &Frontend,
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
+pub(super) async fn record(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
+    let frontend = call.frontend;
     let RestoreStateChange {
         state,
         prefix,
         replaces_history,
         dry_run,
-    } = body::parse(&payload.read().await?)?;
+    } = body::parse(&call.payload.read().await?)?;
     if prefix.len() > KEY_BYTES_MAX {
         return Err(invalid(format!(
             "the prefix must have at most {KEY_BYTES_MAX} bytes"

@@ -4,7 +4,7 @@
 //! import keep the zxids of znodes. The cluster's revision is above them, so later changes have higher zxids.
 
 use bytes::Bytes;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::Frontend;
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::backup::Kind;
 use caucus_api::shard::{Record, ZnodeStep, Znodes};
@@ -14,6 +14,7 @@ use caucus_api::{TxnOp, ZnodeStepKind, znode};
 use caucus_ring::{FormatLevel, Revision};
 use tokio::time::Instant;
 
+use crate::call::require;
 use crate::operator::no_map;
 use crate::problem::{Code, Problem};
 
@@ -41,8 +42,7 @@ pub(super) async fn grant_zxids(
         let why = "preserving zxids requires format level 10; see `caucus cluster upgrade`";
         return Err(Problem::new(Code::MixedVersions, why));
     }
-    let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-    frontend.allow(admin, deadline).await?;
+    require(frontend, ClusterPrivilege::Admin, deadline).await?;
     match frontend.granted(deadline).await? {
         granted if granted >= up_to => Ok(granted),
         _ => Ok(frontend.skip_to(up_to, deadline).await?),

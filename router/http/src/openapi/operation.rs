@@ -8,7 +8,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::descriptions;
-use super::schema::{either, fields, refer, text};
+use super::schema::{either, fields, range, refer, text};
 use crate::media;
 use crate::problem::Code;
 use crate::stream::NDJSON;
@@ -178,6 +178,12 @@ impl Operation {
             param["description"] = description.into();
         }
         self
+    }
+
+    /// Describes the `limit` parameter: the maximum number of `what`.
+    pub(crate) fn limit(self, most: usize, what: &str) -> Operation {
+        let description = format!("the maximum number of {what}");
+        self.param("limit", range(1..=most), &description)
     }
 
     /// Marks a parameter as required.

@@ -1,6 +1,5 @@
 //! Operator endpoints that modify the cluster.
 
-use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
@@ -18,11 +17,11 @@ use tokio::time::Instant;
 use super::{
     any_group, lead, missing, number_of, rebuild, recover, ring, routes, seen, splits, stop,
 };
-use crate::call::TIMEOUT;
+use crate::call::{HttpCall, TIMEOUT, require};
 use crate::openapi::{self, decimal, fields, list, number};
 use crate::params::Params;
 use crate::payload::Payload;
-use crate::problem::{Code, Problem};
+use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 use crate::{body, route};
 
@@ -39,13 +38,10 @@ struct Move {
 impl Move {
     fn of(self, group: u32) -> Result<Operation, Problem> {
         match (self.from, self.to) {
-            (None, None) => Err(Problem::new(
-                Code::InvalidRequest,
+            (None, None) => Err(invalid(
                 "specify `from` (the node that loses a replica), `to` (the node that gains one), or both",
             )),
-            (Some(0), _) | (_, Some(0)) => {
-                Err(Problem::new(Code::InvalidRequest, "node ids start at 1"))
-            }
+            (Some(0), _) | (_, Some(0)) => Err(invalid("node ids start at 1")),
             (from, to) => Ok(Operation::MoveReplica(MoveReplica {
                 group,
                 from: from.unwrap_or(0),
@@ -100,8 +96,7 @@ impl Planned {
         });
         let moves: Vec<PlannedMove> = moves.collect();
         match self.epoch == 0 && !moves.is_empty() {
-            true => Err(Problem::new(
-                Code::InvalidRequest,
+            true => Err(invalid(
                 "a plan with steps must include the `epoch` that it was made for",
             )),
             false => Ok(Plan {
@@ -264,48 +259,46 @@ fn check_method(parts: &Parts) -> Result<(), Problem> {
 }
 
 /// Responds when the operation has completed (200) or started (202).
-pub(crate) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, parts) = (call.frontend, call.parts);
     let until = Instant::now() + frontend.options().timeout;
-    let auth_action = AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance);
-    frontend.allow(auth_action, until).await?;
+    require(frontend, ClusterPrivilege::Rebalance, until).await?;
     check_method(parts)?;
     let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     if segments == ["routes"] {
-        return routes::change(frontend, parts, payload).await;
+        return routes::change(call).await;
     }
     let known: &[&str] = match segments[..] {
         ["nodes", _] => NODE_PARAMS,
         ["groups", _] => GROUP_PARAMS,
         _ => TIMEOUT,
     };
-    let params = Params::parse(parts.uri.query(), known)?;
-    let timeout = params.timeout(parts, frontend.options())?;
+    let params = call.params(known)?;
+    let timeout = call.timeout(&params)?;
     if let ["nodes", node, "safe-to-stop"] = segments[..] {
-        let verdict = stop::reserve(frontend, node, payload, timeout).await?;
+        let verdict = stop::reserve(call, node, timeout).await?;
         return Ok(reply::value(StatusCode::OK, &verdict));
     }
     let deadline = Instant::now() + timeout;
     if segments == ["cluster", "recover"] {
-        return recover::handle(frontend, payload, deadline).await;
+        return recover::handle(call, deadline).await;
     }
     if segments == ["splits"] {
-        return Box::pin(splits::change(frontend, payload, deadline)).await;
+        return Box::pin(splits::change(call, deadline)).await;
     }
     let map = frontend.map().ok_or_else(seen::no_map)?;
     if let ["groups", group, "transfer-leader"] = segments[..] {
         let group = any_group(&map, group)?;
-        return lead::transfer(frontend, group, payload, deadline).await;
+        return lead::transfer(call, group, deadline).await;
     }
     if let ["groups", group, "verify"] = segments[..] {
         return super::verify::start(frontend, any_group(&map, group)?, deadline).await;
     }
     let operation = match segments[..] {
-        ["groups", group, "rebuild"] => rebuild::parse(any_group(&map, group)?, payload).await?,
-        _ => operation(&segments, &map, &params, payload).await?,
+        ["groups", group, "rebuild"] => {
+            rebuild::parse(any_group(&map, group)?, call.payload).await?
+        }
+        _ => operation(&segments, &map, &params, call.payload).await?,
     };
     let is_plan = matches!(operation, Operation::Plan(_));
     let operated = frontend.operate(operation, deadline).await;
@@ -355,11 +348,7 @@ async fn operation(
             Operation::MoveVnodes(MoveVnodes { vnodes, to })
         }
         ["groups"] => {
-            let body = payload.read().await?;
-            let requested = match body.is_empty() {
-                true => Groups::default(),
-                false => body::parse(&body)?,
-            };
+            let requested: Groups = body::parse_optional(&payload.read().await?)?;
             Operation::AddGroups(requested.count.unwrap_or(1))
         }
         ["groups", named] => {

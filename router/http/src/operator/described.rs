@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{RING_PARAMS, VNODES_PARAMS, change, routes, splits, stop, top};
 use crate::openapi::{
-    ObjectSchema, Operation, decimal, either, fields, get, list, number, or_null, range, text, word,
+    ObjectSchema, Operation, decimal, either, fields, get, list, number, or_null, text, word,
 };
 use crate::problem::Code;
 
@@ -246,10 +246,6 @@ fn top_view() -> Operation {
         word("group vnode directory key"),
         "the dimension to aggregate by",
     )
-    .param(
-        "limit",
-        range(1..=top::ROWS_MAX),
-        "the maximum number of rows, 20 by default",
-    )
+    .limit(top::ROWS_MAX, "rows, 20 by default")
     .gives(200, list(row()))
 }

@@ -1,6 +1,5 @@
 //! Leadership transfer: `POST /v1/groups/{g}/transfer-leader`, with `{"to": N}` or without a body.
 
-use caucus_access::Frontend;
 use caucus_api::placement::TransferPlacement;
 use caucus_api::placement::operate::Operation;
 use caucus_api::shard::lead_transfer::Refusal;
@@ -12,7 +11,7 @@ use tokio::time::Instant;
 
 use super::change;
 use crate::body;
-use crate::payload::Payload;
+use crate::call::HttpCall;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 
@@ -26,16 +25,12 @@ pub(super) struct Transfer {
 
 /// Responds once leadership has moved, or immediately if the target is already the leader.
 pub(super) async fn transfer(
-    frontend: &Frontend,
+    call: HttpCall<'_>,
     group: u32,
-    payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
-    let body = payload.read().await?;
-    let requested = match body.is_empty() {
-        true => Transfer::default(),
-        false => body::parse(&body)?,
-    };
+    let frontend = call.frontend;
+    let requested: Transfer = body::parse_optional(&call.payload.read().await?)?;
     let to = requested.to.unwrap_or(0);
     if requested.to == Some(0) {
         return Err(Problem::new(Code::InvalidRequest, "node ids start at 1"));
@@ -71,9 +66,7 @@ fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Answer, Prob
         Problem::new(Code::Unavailable, why)
     })?;
     let (code, detail) = match refusal {
-        Refusal::None => {
-            return Ok(leads(group, reported.leader));
-        }
+        Refusal::None => return Ok(leads(group, reported.leader)),
         Refusal::NoVoter if to == 0 => (
             Code::BadTarget,
             format!("group {group} has no other replica"),

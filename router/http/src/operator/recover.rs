@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use caucus_access::Frontend;
 use caucus_router::{RecoveredGroup, RecoveryError, RecoveryReport};
 use http::StatusCode;
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::body;
+use crate::call::HttpCall;
 use crate::openapi::{self, fields, number, or_null};
-use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 
@@ -46,20 +45,12 @@ pub(super) fn operation() -> openapi::Operation {
         ])
 }
 
-pub(super) async fn handle(
-    frontend: &Frontend,
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    let body = payload.read().await?;
-    let requested = match body.is_empty() {
-        true => GroupsRecover::default(),
-        false => body::parse(&body)?,
-    };
+pub(super) async fn handle(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
+    let requested: GroupsRecover = body::parse_optional(&call.payload.read().await?)?;
     let groups = BTreeSet::from_iter(requested.groups);
     let lost_nodes = requested.lost_nodes.map(BTreeSet::from_iter);
     let is_confirmed = lost_nodes.is_some();
-    let done = Box::pin(frontend.recover_groups(groups, lost_nodes, deadline)).await?;
+    let done = Box::pin(call.frontend.recover_groups(groups, lost_nodes, deadline)).await?;
     let report = done.map_err(|error| Problem::new(code(&error), error.to_string()))?;
     Ok(described(&report, is_confirmed))
 }

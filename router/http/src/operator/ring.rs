@@ -181,9 +181,8 @@ pub(super) fn steps(map: &ClusterMap, planned: &[PlannedMove]) -> Value {
 }
 
 fn known(map: &ClusterMap, planned: &PlannedMove) -> impl Iterator<Item = Vnode> {
-    let vnodes = planned.vnodes.iter();
-    let vnodes = vnodes.filter_map(|vnode| Some(Vnode(u16::try_from(*vnode).ok()?)));
-    vnodes.filter(|vnode| map.ring().arc(*vnode).is_some())
+    let numbers = planned.vnodes.iter();
+    numbers.filter_map(|number| vnode_of(map, *number))
 }
 
 /// Describes the planned moves, and each group's share after they complete.

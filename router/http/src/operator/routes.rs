@@ -6,7 +6,6 @@ use caucus_access::Frontend;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_ring::{ClusterMap, Rule, RuleEntry, Rules, wire};
-use http::request::Parts;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -14,9 +13,8 @@ use tokio::time::Instant;
 use super::change::done;
 use super::{KeyNames, key, seen};
 use crate::body;
+use crate::call::HttpCall;
 use crate::openapi::{self, fields, number, word};
-use crate::params::Params;
-use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 use crate::view::{ViewRequest, Viewed};
@@ -107,19 +105,14 @@ pub(crate) async fn routes(view: ViewRequest) -> Viewed {
 }
 
 /// Sets or removes a rule, and responds once the change is in effect.
-pub(super) async fn change(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    let params = Params::parse(parts.uri.query(), PARAMS)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
+pub(super) async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, (params, deadline)) = (call.frontend, call.query(PARAMS)?);
     let prefix = key::named(&params, "prefix", "prefix64")?;
     let version = params.number("if_version", 0..=usize::MAX >> 1)?;
-    let wanted = match parts.method == Method::PUT {
+    let wanted = match call.method() == Method::PUT {
         false => None,
         true => {
-            let body = payload.read().await?;
+            let body = call.payload.read().await?;
             let rule = body::parse::<Wanted>(&body)?.rule()?;
             let prefix = prefix.to_vec();
             Some(RuleEntry { prefix, rule })
@@ -140,8 +133,8 @@ pub(super) async fn change(
     let mut rules = map.rules().entries().iter();
     let now = rules.find(|entry| entry.prefix == *prefix);
     if now == wanted.as_ref() || map.rules().version() > operated.change {
-        let body = described(map.rules(), &names).to_string();
-        return Ok(reply::json(StatusCode::OK, body.into_bytes()));
+        let body = described(map.rules(), &names);
+        return Ok(reply::value(StatusCode::OK, &body));
     }
     Err(refused(&map, &names))
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
 use caucus_api::placement::SetSplit;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::set_split::Action;
@@ -14,9 +13,8 @@ use tokio::time::Instant;
 
 use super::change::{REFUSALS, done};
 use super::{KeyNames, seen, split_points};
-use crate::call::TIMEOUT;
+use crate::call::{HttpCall, TIMEOUT};
 use crate::openapi::{self, fields, word};
-use crate::payload::Payload;
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
 use crate::view::{ViewRequest, Viewed};
@@ -145,12 +143,9 @@ async fn splits(view: ViewRequest) -> Viewed {
 }
 
 /// Handles `POST /v1/splits`. The caller has checked the `rebalance` privilege.
-pub(super) async fn change(
-    frontend: &Frontend,
-    payload: &mut Payload,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    let body = payload.read().await?;
+pub(super) async fn change(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
+    let frontend = call.frontend;
+    let body = call.payload.read().await?;
     let mut request = body::parse::<SplitChange>(&body)?.request()?;
     let prefix = request.prefix.clone();
     if request.action() == Action::Replace {

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::seen::ObservedCluster;
 use super::{change, missing};
+use crate::call::HttpCall;
 use crate::openapi::{self, fields, text};
-use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::view::{ViewRequest, Viewed};
 
@@ -61,12 +61,12 @@ async fn check(view: ViewRequest) -> Viewed {
 /// The reservation precedes the decisive check, so two nodes cannot both pass. The first check keeps a node that cannot stop
 /// from blocking the others.
 pub(super) async fn reserve(
-    frontend: &Frontend,
+    call: HttpCall<'_>,
     named: &str,
-    payload: &mut Payload,
     timeout: Duration,
 ) -> Result<Value, Problem> {
-    let StopReservationRequest { seconds } = crate::body::parse(&payload.read().await?)?;
+    let frontend = call.frontend;
+    let StopReservationRequest { seconds } = crate::body::parse(&call.payload.read().await?)?;
     if !STOP_RESERVATION_SECONDS.contains(&seconds) {
         let (min, max) = STOP_RESERVATION_SECONDS.into_inner();
         let detail = format!("`seconds` must be {min} to {max}");

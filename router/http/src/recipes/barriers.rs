@@ -6,13 +6,13 @@
 
 use bytes::Bytes;
 use caucus_recipes::barriers::{self, Error, PARTIES_MAX};
-use http::{Method, Response};
+use http::Method;
 use tokio::time::Instant;
 
-use crate::call::{self, RecipeCall, TIMEOUT, WAIT_S_MAX, wait};
+use crate::call::{self, HttpCall, TIMEOUT, WAIT_S_MAX, check_count, wait};
 use crate::lease::{show, ttl};
 use crate::openapi::{self, Operation, fields};
-use crate::problem::{Code, Problem, invalid};
+use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 
 /// The default TTL in seconds.
@@ -101,18 +101,17 @@ fn until(wait_s: Option<f64>) -> Result<Instant, Problem> {
     Ok(Instant::now() + wait(wait_s.unwrap_or(WAIT_S_MAX))?)
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let answer = match call.segments()[..] {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    match call.segments()[..] {
         [barrier] => one(call, &call::name(barrier)?).await,
         [barrier, "wait"] => pass(call, &call::name(barrier)?).await,
         [barrier, "enter"] => enter(call, &call::name(barrier)?).await,
         [barrier, "leave"] => leave(call, &call::name(barrier)?).await,
         _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
+    }
 }
 
-async fn one(call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn one(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (frontend, name) = (call.frontend, call.idempotency_key(b"")?);
     let revision = match *call.method() {
@@ -131,21 +130,17 @@ async fn one(call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     Ok(reply::done_at(revision))
 }
 
-async fn pass(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn pass(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     let (requested, _, deadline) = call.post::<WaitBody>().await?;
     let until = until(requested.wait)?;
     let revision = barriers::wait(call.frontend, barrier, until, deadline).await?;
     Ok(reply::true_at("open", revision))
 }
 
-async fn enter(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     let (requested, body, deadline) = call.post::<EnterBody>().await?;
     let name = call.idempotency_key(&body)?;
-    if !(1..=PARTIES_MAX).contains(&requested.parties) {
-        return Err(invalid(format!(
-            "`parties` must be a number from 1 to {PARTIES_MAX}"
-        )));
-    }
+    check_count("parties", requested.parties, PARTIES_MAX)?;
     let party = (
         requested.parties,
         ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
@@ -160,7 +155,7 @@ async fn enter(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Proble
     }))
 }
 
-async fn leave(mut call: RecipeCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn leave(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     let (requested, _, deadline) = call.post::<LeaveBody>().await?;
     let until = until(requested.wait)?;
     let key = Bytes::from(requested.key);

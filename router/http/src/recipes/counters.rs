@@ -2,10 +2,10 @@
 //! the new value. `POST …/next {"count"}` allocates sequence numbers and returns the first and the last.
 
 use caucus_recipes::counters::{self, Count, Error};
-use http::{Method, Response, StatusCode};
+use http::Method;
 use tokio::time::Instant;
 
-use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::call::{self, HttpCall, TIMEOUT, check_count};
 use crate::json::ObjectWriter;
 use crate::openapi::{self, Operation, fields, integer};
 use crate::problem::{Code, Problem};
@@ -87,20 +87,18 @@ pub(crate) fn operations() -> Vec<Operation> {
         .collect()
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let params = call.params(TIMEOUT)?;
-    let deadline = call.deadline(&params)?;
-    let answer = match call.segments()[..] {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (_, deadline) = call.query(TIMEOUT)?;
+    match call.segments()[..] {
         [counter] => one_counter(call, &call::name(counter)?, deadline).await,
         [counter, "add"] => add(call, &call::name(counter)?, deadline).await,
         [counter, "next"] => next(call, &call::name(counter)?, deadline).await,
         _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
+    }
 }
 
 async fn one_counter(
-    mut call: RecipeCall<'_>,
+    mut call: HttpCall<'_>,
     counter: &str,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
@@ -119,36 +117,23 @@ async fn one_counter(
         }
         _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
     };
-    Ok(answer(&count, |object| value(object, count.value)))
+    Ok(shown(&count))
 }
 
-async fn add(
-    mut call: RecipeCall<'_>,
-    counter: &str,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "POST")?;
+async fn add(mut call: HttpCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+    call.only("POST")?;
     let (requested, body) = call.json::<AddBody>().await?;
     let name = call.idempotency_key(&body)?;
     let by = requested.by.unwrap_or(1);
     let count = counters::add(call.frontend, counter, by, name, deadline).await?;
-    Ok(answer(&count, |object| value(object, count.value)))
+    Ok(shown(&count))
 }
 
-async fn next(
-    mut call: RecipeCall<'_>,
-    counter: &str,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "POST")?;
+async fn next(mut call: HttpCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+    call.only("POST")?;
     let (requested, body) = call.json::<NextBody>().await?;
     let taken = requested.count.unwrap_or(1);
-    if !(1..=BLOCK_MAX).contains(&taken) {
-        return Err(Problem::new(
-            Code::InvalidRequest,
-            format!("`count` must be a number from 1 to {BLOCK_MAX}"),
-        ));
-    }
+    check_count("count", taken, BLOCK_MAX)?;
     let name = call.idempotency_key(&body)?;
     let count = counters::allocate(call.frontend, counter, taken, name, deadline).await?;
     Ok(answer(&count, |object| {
@@ -158,17 +143,15 @@ async fn next(
     }))
 }
 
-fn value(object: &mut ObjectWriter<'_>, value: i64) {
-    object.integer("value", value);
+fn shown(count: &Count) -> Answer {
+    answer(count, |object| object.integer("value", count.value))
 }
 
 fn answer(count: &Count, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
-    let mut answer = reply::object(StatusCode::OK, |object| {
+    reply::object_at(count.revision, |object| {
         fields(object);
         object.number("revision", count.changed.0);
-    });
-    reply::set_revision(answer.headers_mut(), count.revision);
-    answer
+    })
 }
 
 impl From<Error> for Problem {

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_recipes::elections::{self, Candidacy, ElectionCandidate, Error, Observer};
 use caucus_recipes::queue::AttemptFailure;
-use http::{Method, Response};
+use http::Response;
 use serde_json::value::RawValue;
 
-use crate::call::{self, RecipeCall, TIMEOUT, WAIT_S_MAX, wait};
+use crate::call::{self, HttpCall, TIMEOUT, WAIT_S_MAX, wait};
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::ObjectWriter;
-use crate::lease::{id, show, ttl};
+use crate::lease::{existing, show, ttl};
 use crate::openapi::{self, Operation, fields, message};
-use crate::problem::{Code, Problem, invalid};
+use crate::problem::{Code, Problem};
 use crate::recipes::listing;
 use crate::reply::{self, Answer};
 use crate::{body, media, value};
@@ -25,21 +25,18 @@ use crate::{body, media, value};
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 10;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 #[schemars(rename = "Campaign")]
 struct CampaignBody<'a> {
     /// The TTL of the candidate's lease in seconds. Defaults to 10.
-    #[serde(default)]
     ttl: Option<i64>,
     /// The maximum wait in seconds. Defaults to one hour.
-    #[serde(default)]
     wait: Option<f64>,
     /// The candidate's value, which observers see.
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     value: Option<&'a RawValue>,
     /// An existing lease to use instead of `ttl`.
-    #[serde(default)]
     lease: Option<String>,
 }
 
@@ -108,12 +105,9 @@ pub(crate) fn operations() -> Vec<Operation> {
     operations.chain([names]).collect()
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
-        [] => {
-            call.only(&Method::GET, "GET")?;
-            listing::names(call, "election", "elections").await
-        }
+        [] => listing::names(call, "election", "elections").await,
         [election] => candidates(call, &call::name(election)?).await,
         [election, "leader"] => leader(call, &call::name(election)?).await,
         [election, "campaign"] => campaign(call, &call::name(election)?).await,
@@ -127,17 +121,11 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
     answer.map(reply::whole)
 }
 
-async fn campaign(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "POST")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn campaign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+    let deadline = call.accept("POST")?;
     let body = call.payload.read().await?;
     let requested: CampaignBody<'_> = body::parse_any(&body)?;
-    let lease = requested.lease.as_deref().map(id).transpose()?;
-    if lease.is_some() && requested.ttl.is_some() {
-        return Err(invalid(
-            "`ttl` cannot be combined with `lease`, which has its own TTL",
-        ));
-    }
+    let lease = existing(requested.lease.as_deref(), requested.ttl)?;
     let put = put_of(requested.value, &body)?;
     let candidacy = Candidacy {
         ttl_s: ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
@@ -171,9 +159,8 @@ fn put_of(value: Option<&RawValue>, body: &Bytes) -> Result<Put, Problem> {
     })
 }
 
-async fn proclaim(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "POST")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn proclaim(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+    let deadline = call.accept("POST")?;
     let body = call.payload.read().await?;
     let requested: CandidateBody<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
@@ -184,9 +171,8 @@ async fn proclaim(call: RecipeCall<'_>, election: &str) -> Result<Answer, Proble
     Ok(reply::true_at("proclaimed", proclaimed.await?))
 }
 
-async fn resign(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "POST")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn resign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+    let deadline = call.accept("POST")?;
     let body = call.payload.read().await?;
     let requested: CandidateBody<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
@@ -196,9 +182,8 @@ async fn resign(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem>
     Ok(reply::true_at("resigned", resigned.await?))
 }
 
-async fn leader(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
-    call.only(&Method::GET, "GET")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn leader(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+    let deadline = call.accept("GET")?;
     let queue = elections::queue(election);
     let (leader, revision) = elections::leader(call.frontend, &queue, deadline).await?;
     let leader = leader.ok_or(Error::NoLeader)?;
@@ -207,15 +192,12 @@ async fn leader(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem>
     }))
 }
 
-async fn candidates(call: RecipeCall<'_>, election: &str) -> Result<Answer, Problem> {
-    call.only(&Method::GET, "GET")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn candidates(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+    let deadline = call.accept("GET")?;
     let (candidates, revision) = elections::show(call.frontend, election, deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.text("election", election);
-        object.objects("candidates", &candidates, |object, candidate| {
-            write_candidate(object, candidate);
-        });
+        object.objects("candidates", &candidates, write_candidate);
     }))
 }
 
@@ -227,9 +209,8 @@ fn write_candidate(object: &mut ObjectWriter<'_>, candidate: &ElectionCandidate)
     object.number("revision", candidate.record.mod_revision);
 }
 
-async fn observe(call: RecipeCall<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
-    call.only(&Method::GET, "GET")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn observe(call: HttpCall<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
+    let deadline = call.accept("GET")?;
     let observer = Observer::begin(call.frontend, &elections::queue(election), deadline).await?;
     let mut frames = Frames::requested(call.parts);
     // Report immediately that there is no leader.

@@ -9,13 +9,12 @@
 use std::time::Duration;
 
 use caucus_router::{LeaseError, LeaseStatus};
-use http::{Method, Response, StatusCode};
-use tokio::time::Instant;
+use http::{Method, StatusCode};
 
-use crate::call::{RecipeCall, TIMEOUT};
+use crate::call::{HttpCall, TIMEOUT};
 use crate::json::ObjectWriter;
 use crate::lease::{id, show, ttl};
-use crate::openapi::{self, Operation, decimal, fields, range};
+use crate::openapi::{self, Operation, decimal, fields};
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 
@@ -63,11 +62,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     vec![
         openapi::get("list_leases", LEASES, "Lists leases")
             .query(LIST_PARAMS)
-            .param(
-                "limit",
-                range(1..=LEASES_MAX),
-                "the maximum number of leases per page",
-            )
+            .limit(LEASES_MAX, "leases per page")
             .param(
                 "after",
                 crate::lease::schema(),
@@ -109,29 +104,22 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let answer = match call.segments()[..] {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    match call.segments()[..] {
         [] if call.method() == Method::GET => list(call).await,
-        [] => {
-            call.only(&Method::POST, "GET, POST")?;
-            grant(call).await
-        }
-        ["keepalive"] => {
-            call.only(&Method::POST, "POST")?;
-            keep_alive_many(call).await
-        }
+        [] => grant(call).await,
+        ["keepalive"] => keep_alive_many(call).await,
         [lease] => one(call, id(lease)?).await,
         [lease, "keepalive"] => {
-            call.only(&Method::POST, "POST")?;
+            call.only("POST")?;
             keep_alive(call, id(lease)?).await
         }
         _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
+    }
 }
 
-async fn grant(mut call: RecipeCall<'_>) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn grant(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let deadline = call.accept("GET, POST")?;
     let (requested, body) = call.json::<GrantBody>().await?;
     let ttl = ttl(requested.ttl)?;
     let lease = requested.lease.as_deref().map(id).transpose()?;
@@ -146,9 +134,8 @@ async fn grant(mut call: RecipeCall<'_>) -> Result<Answer, Problem> {
     Ok(answer)
 }
 
-async fn list(call: RecipeCall<'_>) -> Result<Answer, Problem> {
-    let params = call.params(LIST_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(LIST_PARAMS)?;
     let limit = params.number("limit", 1..=LEASES_MAX)?;
     let limit = limit.unwrap_or(LEASES_DEFAULT);
     let after = params.text("after")?.map(id).transpose()?.unwrap_or(0);
@@ -157,19 +144,16 @@ async fn list(call: RecipeCall<'_>) -> Result<Answer, Problem> {
     let more = leases.len() > limit;
     leases.truncate(limit);
     Ok(reply::object(StatusCode::OK, |object| {
-        object.objects("leases", &leases, |object, lease| {
-            write_status(object, lease);
-        });
+        object.objects("leases", &leases, write_status);
         object.boolean("more", more);
     }))
 }
 
-async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
+async fn one(call: HttpCall<'_>, lease: u64) -> Result<Answer, Problem> {
     let frontend = call.frontend;
     match *call.method() {
         Method::GET => {
-            let params = call.params(GET_PARAMS)?;
-            let deadline = call.deadline(&params)?;
+            let (params, deadline) = call.query(GET_PARAMS)?;
             let status = frontend.lease(lease, deadline).await?;
             let keys = match params.flag("keys")? {
                 true => Some(frontend.lease_keys(&status, deadline).await?),
@@ -178,9 +162,7 @@ async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
             Ok(reply::object(StatusCode::OK, |object| {
                 write_status(object, &status);
                 if let Some(keys) = keys {
-                    object.objects("keys", keys, |object, key| {
-                        object.key(&key);
-                    });
+                    object.objects("keys", keys, |object, key| object.key(&key));
                 }
             }))
         }
@@ -192,7 +174,7 @@ async fn one(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
     }
 }
 
-async fn keep_alive(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem> {
+async fn keep_alive(call: HttpCall<'_>, lease: u64) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let ttl = call.frontend.keep_alive(lease, deadline).await?;
     Ok(reply::object(StatusCode::OK, |object| {
@@ -200,9 +182,8 @@ async fn keep_alive(call: RecipeCall<'_>, lease: u64) -> Result<Answer, Problem>
     }))
 }
 
-async fn keep_alive_many(mut call: RecipeCall<'_>) -> Result<Answer, Problem> {
-    let deadline: Instant = call.deadline(&call.params(TIMEOUT)?)?;
-    let (requested, _) = call.json::<KeepAliveBody>().await?;
+async fn keep_alive_many(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (requested, _, deadline) = call.post::<KeepAliveBody>().await?;
     if requested.leases.len() > LEASES_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,

@@ -5,10 +5,10 @@ use caucus_api::range::prefix_end;
 use caucus_ring::Revision;
 use caucus_router::Listing;
 
-use crate::call::RecipeCall;
+use crate::call::HttpCall;
 use crate::json;
 use crate::key::percent_decode;
-use crate::openapi::{self, ObjectSchema, Operation, fields, range, text};
+use crate::openapi::{self, ObjectSchema, Operation, fields, text};
 use crate::problem::Problem;
 use crate::reply::{self, Answer};
 
@@ -23,11 +23,7 @@ pub(super) const PARAMS: &[&str] = &["timeout", "limit", "after"];
 pub(super) fn operation(id: &'static str, path: &'static str, field: &str) -> Operation {
     openapi::get(id, path, "Lists the names in use")
         .query(PARAMS)
-        .param(
-            "limit",
-            range(1..=NAMES_MAX),
-            "the maximum number of names per page",
-        )
+        .limit(NAMES_MAX, "names per page")
         .gives(200, listed(field))
 }
 
@@ -36,15 +32,15 @@ pub(super) fn listed(field: &str) -> ObjectSchema {
     fields().list(field, text()).booleans("more")
 }
 
-/// Handles `GET /v1/{kinds}`: one page of the names of objects that have keys, in key order, starting after the name
-/// `after`.
-pub(super) async fn names(
-    call: RecipeCall<'_>,
-    kind: &str,
-    field: &str,
-) -> Result<Answer, Problem> {
-    let params = call.params(PARAMS)?;
-    let deadline = call.deadline(&params)?;
+/// Handles `GET /v1/{kinds}`.
+pub(super) async fn names(call: HttpCall<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
+    call.only("GET")?;
+    page(call, kind, field).await
+}
+
+/// Returns one page of the names of objects that have keys, in key order, starting after the name `after`.
+pub(super) async fn page(call: HttpCall<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(PARAMS)?;
     let limit = params.number("limit", 1..=NAMES_MAX)?;
     let all: Bytes = format!("/@{kind}/").into();
     let start = match params.text("after")? {

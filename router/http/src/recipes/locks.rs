@@ -8,10 +8,9 @@
 
 use bytes::Bytes;
 use caucus_recipes::locks::{self, AcquireOptions, Error, LockKind, PERMITS_MAX};
-use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, RecipeCall, TIMEOUT, wait};
+use crate::call::{self, HttpCall, TIMEOUT, check_length, wait};
 use crate::json::ObjectWriter;
 use crate::lease::{id, show, ttl};
 use crate::openapi::{self, Operation, fields, word};
@@ -115,14 +114,11 @@ pub(crate) fn operations() -> Vec<Operation> {
     operations.chain([names]).collect()
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let answer = match call.segments()[..] {
-        [] => {
-            call.only(&Method::GET, "GET")?;
-            listing::names(call, "lock", "locks").await
-        }
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    match call.segments()[..] {
+        [] => listing::names(call, "lock", "locks").await,
         [lock] => {
-            call.only(&Method::GET, "GET")?;
+            call.only("GET")?;
             one(call, &call::name(lock)?).await
         }
         [lock, "acquire"] => acquire(call, &call::name(lock)?).await,
@@ -130,11 +126,10 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
         [lock, "check"] => check(call, &call::name(lock)?).await,
         [lock, "holders", lease] => force(call, &call::name(lock)?, id(lease)?).await,
         _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
+    }
 }
 
-async fn acquire(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
+async fn acquire(mut call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let (requested, body, deadline) = call.post::<AcquireBody>().await?;
     let acquire_options = acquire_options(requested)?;
     let name = call.idempotency_key(&body)?;
@@ -157,11 +152,7 @@ fn acquire_options(requested: AcquireBody) -> Result<AcquireOptions, Problem> {
             "`ttl` and `delay` cannot be combined with `lease`, which has its own TTL",
         ));
     }
-    if requested.owner.len() > OWNER_BYTES_MAX {
-        return Err(invalid(format!(
-            "`owner` may have at most {OWNER_BYTES_MAX} bytes"
-        )));
-    }
+    check_length("owner", requested.owner.len(), OWNER_BYTES_MAX)?;
     if requested.delay > DELAY_S_MAX {
         return Err(invalid(format!(
             "`delay` must be at most {DELAY_S_MAX} seconds"
@@ -191,7 +182,7 @@ fn kind(kind: &KindBody, permits: Option<u32>) -> Result<LockKind, Problem> {
     }
 }
 
-async fn release(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
+async fn release(mut call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let (held, body, deadline) = call.post::<HeldBody>().await?;
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(held.key);
@@ -199,21 +190,20 @@ async fn release(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem
     Ok(reply::true_at("released", revision))
 }
 
-async fn check(mut call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
+async fn check(mut call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let (held, _, deadline) = call.post::<HeldBody>().await?;
     let key = Bytes::from(held.key);
     let revision = locks::check(call.frontend, lock, &key, held.token, deadline).await?;
     Ok(reply::true_at("held", revision))
 }
 
-async fn force(call: RecipeCall<'_>, lock: &str, lease: u64) -> Result<Answer, Problem> {
-    call.only(&Method::DELETE, "DELETE")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+async fn force(call: HttpCall<'_>, lock: &str, lease: u64) -> Result<Answer, Problem> {
+    let deadline = call.accept("DELETE")?;
     let revision = locks::force(call.frontend, lock, lease, deadline).await?;
     Ok(reply::done_at(revision))
 }
 
-async fn one(call: RecipeCall<'_>, lock: &str) -> Result<Answer, Problem> {
+async fn one(call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (attempts, revision) = locks::show(call.frontend, lock, deadline).await?;
     Ok(reply::object_at(revision, |object| {
@@ -247,20 +237,14 @@ fn write_kind(object: &mut ObjectWriter<'_>, kind: LockKind) {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
-        let code = match &error {
-            Error::Store(_) => None,
-            Error::NotAcquired { .. } => Some(Code::NotAcquired),
-            Error::Lost => Some(Code::SessionExpired),
-            Error::LeaseNotFound => Some(Code::LeaseNotFound),
-            Error::OtherKind { .. } => Some(Code::OtherKind),
-            Error::NotHeld => Some(Code::NotHeld),
+        let code = match error {
+            Error::Store(error) => return error.into(),
+            Error::NotAcquired { .. } => Code::NotAcquired,
+            Error::Lost => Code::SessionExpired,
+            Error::LeaseNotFound => Code::LeaseNotFound,
+            Error::OtherKind { .. } => Code::OtherKind,
+            Error::NotHeld => Code::NotHeld,
         };
-        match (code, error) {
-            (_, Error::Store(error)) => error.into(),
-            (code, error) => {
-                let code = code.unwrap_or(Code::NotHeld);
-                Problem::new(code, error.to_string()).of_write()
-            }
-        }
+        Problem::new(code, error.to_string()).of_write()
     }
 }

@@ -9,10 +9,10 @@ use caucus_recipes::members::{self, Error, GroupMember, Joining, MemberEvent, Me
 use http::{Method, Response, StatusCode};
 
 use crate::body::or_default;
-use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::call::{self, HttpCall, TIMEOUT, check_length};
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::ObjectWriter;
-use crate::lease::{id, show, ttl};
+use crate::lease::{existing, show, ttl};
 use crate::media;
 use crate::openapi::{self, Operation, fields, message};
 use crate::problem::{Code, Problem, invalid};
@@ -94,15 +94,12 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
-        [] => {
-            call.only(&Method::GET, "GET")?;
-            listing::names(call, "member", "groups").await
-        }
+        [] => listing::names(call, "member", "groups").await,
         [group] if call.method() == Method::GET => list(call, &call::name(group)?).await,
         [group] => {
-            call.only(&Method::POST, "GET, POST")?;
+            call.only("GET, POST")?;
             join(call, &call::name(group)?).await
         }
         [group, "watch"] if call.method() == Method::GET => {
@@ -114,15 +111,10 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
     answer.map(reply::whole)
 }
 
-async fn join(mut call: RecipeCall<'_>, group: &str) -> Result<Answer, Problem> {
+async fn join(mut call: HttpCall<'_>, group: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (requested, body) = call.json::<JoinBody>().await?;
-    let lease = requested.lease.as_deref().map(id).transpose()?;
-    if lease.is_some() && requested.ttl.is_some() {
-        return Err(invalid(
-            "`ttl` cannot be combined with `lease`, which has its own TTL",
-        ));
-    }
+    let lease = existing(requested.lease.as_deref(), requested.ttl)?;
     if let Some(id) = &requested.id {
         call::check_name(id)?;
     }
@@ -142,28 +134,21 @@ async fn join(mut call: RecipeCall<'_>, group: &str) -> Result<Answer, Problem> 
 }
 
 pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
-    if metadata.get().len() > METADATA_BYTES_MAX {
-        return Err(invalid(format!(
-            "`metadata` may have at most {METADATA_BYTES_MAX} bytes"
-        )));
-    }
+    check_length("metadata", metadata.get().len(), METADATA_BYTES_MAX)?;
     let readable = media::check_readable(metadata.get());
     readable.map_err(|why| invalid(format!("`metadata`: {why}")))
 }
 
-async fn list(call: RecipeCall<'_>, group: &str) -> Result<Answer, Problem> {
+async fn list(call: HttpCall<'_>, group: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (members, revision) = members::list(call.frontend, group, deadline).await?;
     Ok(reply::object_at(revision, |object| {
-        object.objects("members", &members, |object, member| {
-            write_member(object, member);
-        });
+        object.objects("members", &members, write_member);
     }))
 }
 
-async fn one(mut call: RecipeCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
-    let params = call.params(ONE_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+async fn one(mut call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(ONE_PARAMS)?;
     let joined = params.number("joined", 1..=usize::MAX >> 1)?;
     let joined = joined.map(|joined| joined as u64);
     let frontend = call.frontend;
@@ -192,7 +177,7 @@ fn write_member(object: &mut ObjectWriter<'_>, member: &GroupMember) {
     object.number("changed", member.changed);
 }
 
-async fn watch(call: RecipeCall<'_>, group: &str) -> Result<Response<reply::Body>, Problem> {
+async fn watch(call: HttpCall<'_>, group: &str) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let watch = MemberWatch::open(call.frontend, group, deadline).await?;
     let mut frames = Frames::requested(call.parts);

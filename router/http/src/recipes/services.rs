@@ -14,7 +14,7 @@ use caucus_recipes::services::{
 use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::call::{self, HttpCall, TIMEOUT, check_length};
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::{self, ObjectWriter};
 use crate::lease::ttl;
@@ -144,14 +144,11 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let answer = match call.segments()[..] {
-        [] => {
-            call.only(&Method::GET, "GET")?;
-            listing::names(call, "service", "services").await
-        }
+        [] => listing::names(call, "service", "services").await,
         [service] => {
-            call.only(&Method::GET, "GET")?;
+            call.only("GET")?;
             list(call, &call::name(service)?).await
         }
         [service, "watch"] if call.method() == Method::GET => {
@@ -159,7 +156,7 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
         }
         [service, id] => one(call, &call::name(service)?, &call::name(id)?).await,
         [service, id, "heartbeat"] => {
-            call.only(&Method::POST, "POST")?;
+            call.only("POST")?;
             heartbeat(call, &call::name(service)?, &call::name(id)?).await
         }
         _ => Err(call.no_route()),
@@ -244,7 +241,7 @@ fn is_path(path: &str) -> bool {
         && path.bytes().all(|b| b.is_ascii_graphic())
 }
 
-async fn one(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+async fn one(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let frontend = call.frontend;
     match *call.method() {
@@ -270,14 +267,10 @@ async fn one(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<Answer
     }
 }
 
-async fn heartbeat(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+async fn heartbeat(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (requested, _) = call.json::<HeartbeatBody>().await?;
-    if requested.note.len() > TEXT_BYTES_MAX {
-        return Err(invalid(format!(
-            "`note` may have at most {TEXT_BYTES_MAX} bytes"
-        )));
-    }
+    check_length("note", requested.note.len(), TEXT_BYTES_MAX)?;
     let health = Health {
         status: requested.status.unwrap_or(Status::Passing),
         note: requested.note,
@@ -286,9 +279,8 @@ async fn heartbeat(mut call: RecipeCall<'_>, service: &str, id: &str) -> Result<
     Ok(reply::done_at(revision))
 }
 
-async fn list(call: RecipeCall<'_>, service: &str) -> Result<Answer, Problem> {
-    let params = call.params(LIST_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+async fn list(call: HttpCall<'_>, service: &str) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(LIST_PARAMS)?;
     let healthy = params.flag("healthy")?;
     let tag = params.text("tag")?;
     let (mut all, revision) = services::show(call.frontend, service, deadline).await?;
@@ -334,7 +326,7 @@ fn write_instance(object: &mut ObjectWriter<'_>, found: &Registered) {
     object.number("revision", *revision);
 }
 
-async fn watch(call: RecipeCall<'_>, service: &str) -> Result<Response<reply::Body>, Problem> {
+async fn watch(call: HttpCall<'_>, service: &str) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let watch = ServiceWatch::open(call.frontend, service, deadline).await?;
     let mut frames = Frames::requested(call.parts);

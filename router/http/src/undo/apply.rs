@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use caucus_access::Frontend;
-use caucus_api::shard::{Condition, Delete, Put, Revisions, Unit, Write};
-use caucus_api::{ConditionKind, OutcomeKind, WriteAction};
+use caucus_api::shard::{Delete, Put, Write};
+use caucus_api::{OutcomeKind, WriteAction};
 use caucus_ring::Revision;
 use caucus_router::{Error, LeaseError, Op, OpAnswer, Outcome, Reason};
 use futures::future::join_all;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::compare::ChangedKey;
 use super::plan::{LiveLeases, UndoAction, UndoStep, is_same};
+use crate::{condition, kv};
 
 /// The maximum number of concurrent requests that cannot be batched.
 const CONCURRENT_MAX: usize = 32;
@@ -127,12 +128,7 @@ async fn check_conflict(
 }
 
 fn write_of(step: &UndoStep) -> Write {
-    let unchanged = match &step.base {
-        Some(base) => ConditionKind::RevisionIs(Revisions {
-            revisions: vec![base.mod_revision],
-        }),
-        None => ConditionKind::Absent(Unit {}),
-    };
+    let unchanged = condition::unchanged(step.base.as_ref().map(|base| base.mod_revision));
     let action = match &step.target {
         Some(record) => WriteAction::Put(Put {
             value: record.value.clone(),
@@ -142,12 +138,5 @@ fn write_of(step: &UndoStep) -> Write {
         }),
         None => WriteAction::Delete(Delete {}),
     };
-    Write {
-        key: step.key.clone(),
-        condition: Some(Condition {
-            kind: Some(unchanged),
-        }),
-        action: Some(action),
-        ..Write::default()
-    }
+    kv::write_of(step.key.clone(), Some(unchanged), action)
 }

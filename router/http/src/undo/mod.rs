@@ -14,21 +14,17 @@ mod compare;
 mod plan;
 
 use bytes::Bytes;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::AuthAction;
 use caucus_accounts::Access;
 use caucus_api::range::prefix_end;
 use caucus_ring::Revision;
-use http::request::Parts;
-use http::{Method, StatusCode};
-use tokio::time::Instant;
+use http::StatusCode;
 
 use self::compare::{Comparison, UndoCursor};
 use self::plan::{RESERVED_PREFIX, UndoStep};
-use super::call::TIMEOUT;
+use super::call::{HttpCall, TIMEOUT};
 use super::json::ObjectWriter;
 use super::openapi::{self, Operation, fields, word};
-use super::params::Params;
-use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 use super::{body, lease, times};
@@ -88,17 +84,9 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `POST /v1/undo`.
-pub(super) async fn handle(
-    frontend: &Frontend,
-    parts: &Parts,
-    payload: &mut Payload,
-) -> Result<Answer, Problem> {
-    if parts.method != Method::POST {
-        return Err(Problem::method_not_allowed("POST"));
-    }
-    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
-    let deadline = Instant::now() + params.timeout(parts, frontend.options())?;
-    let request: UndoBody = body::parse(&payload.read().await?)?;
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.accept("POST")?);
+    let request: UndoBody = body::parse(&call.payload.read().await?)?;
     request.validate()?;
     let prefix = Bytes::from(request.prefix.clone());
     let end = prefix_end(&prefix).unwrap_or_default();

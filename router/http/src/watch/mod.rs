@@ -21,12 +21,11 @@ use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchMessage, WatchUpdate};
 use caucus_router::{Error, Listing};
-use http::request::Parts;
-use http::{Method, Response};
+use http::Response;
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 use self::request::HttpWatchRequest;
+use super::call::HttpCall;
 use super::frames::{self, Frames, KEEPALIVE_INTERVAL, MessageSource};
 use super::openapi::{self, Operation, fields, message, word};
 use super::problem::{Code, Problem};
@@ -69,20 +68,19 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Starts a watch. An invalid request returns an error response instead of a stream.
-pub(super) async fn begin(
-    frontend: &Frontend,
-    parts: &Parts,
-    shutdown: &CancellationToken,
-) -> Result<Response<Body>, Problem> {
-    if parts.method != Method::GET {
-        return Err(Problem::method_not_allowed("GET"));
-    }
-    let requested = request::parse(parts, frontend.options())?;
+pub(super) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
+    call.only("GET")?;
+    let requested = request::parse(call.parts, call.frontend.options())?;
     let deadline = Instant::now() + requested.timeout;
-    let frames = Frames::requested(parts);
-    let mut stream = HttpWatch::new(frontend, requested);
+    let frames = Frames::requested(call.parts);
+    let mut stream = HttpWatch::new(call.frontend, requested);
     let revision = stream.open(deadline).await?;
-    Ok(frames::respond(frames, Some(revision), shutdown, stream))
+    Ok(frames::respond(
+        frames,
+        Some(revision),
+        call.shutdown,
+        stream,
+    ))
 }
 
 impl MessageSource for HttpWatch {

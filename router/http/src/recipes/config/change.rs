@@ -5,18 +5,17 @@ use caucus_api::ConditionKind;
 use caucus_api::limits::REQUEST_BYTES_MAX;
 use caucus_recipes::config::{self, Edit, Expect, Path, Publication};
 use http::Method;
-use http::header::CONTENT_TYPE;
 use serde_json::value::RawValue;
 
 use super::path;
 use crate::batch::Text;
 use crate::body::{self, or_default};
-use crate::call::{RecipeCall, TIMEOUT};
+use crate::call::{HttpCall, TIMEOUT};
 use crate::params::Params;
-use crate::problem::{Code, Problem, invalid};
+use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
 use crate::value::{self, given};
-use crate::{condition, media};
+use crate::{condition, kv, media};
 
 /// The maximum number of paths per publication.
 const EDITS_MAX: usize = 64;
@@ -67,35 +66,27 @@ struct DeleteBody {
     if_version: Option<u64>,
 }
 
-pub(super) async fn set(mut call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn set(mut call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     let (value, content_type, body) = read_value(&mut call).await?;
     one(call, &params, path, Edit::Set(value, content_type), &body).await
 }
 
 /// Returns the value in a request, its media type and the raw body.
-pub(super) async fn read_value(
-    call: &mut RecipeCall<'_>,
-) -> Result<(Bytes, String, Bytes), Problem> {
-    let content_type = match call.parts.headers.get(CONTENT_TYPE) {
-        None => media::BYTES.to_owned(),
-        Some(given) => given
-            .to_str()
-            .map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))?
-            .to_owned(),
-    };
+pub(super) async fn read_value(call: &mut HttpCall<'_>) -> Result<(Bytes, String, Bytes), Problem> {
+    let content_type = call.content_type()?.to_owned();
     let body = call.payload.read().await?;
     let value = media::checked(&content_type, body.clone())?;
-    check_size(&value)?;
+    kv::check_size(&value, VALUE_BYTES_MAX)?;
     Ok((value, content_type, body))
 }
 
-pub(super) async fn delete(call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn delete(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     one(call, &params, path, Edit::Delete, b"").await
 }
 
-pub(super) async fn rollback(call: RecipeCall<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn rollback(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(ROLLBACK_PARAMS)?;
     let version = params.number("rollback", 1..=usize::MAX >> 1)?;
     let version =
@@ -106,7 +97,7 @@ pub(super) async fn rollback(call: RecipeCall<'_>, path: Path) -> Result<Answer,
 
 /// Publishes one path.
 async fn one(
-    call: RecipeCall<'_>,
+    call: HttpCall<'_>,
     params: &Params<'_>,
     path: Path,
     edit: Edit,
@@ -145,7 +136,7 @@ fn is(version: u64) -> Expect {
 
 /// Returns the precondition from `if_version` or from a conditional header, if any.
 pub(super) fn expected(
-    call: &RecipeCall<'_>,
+    call: &HttpCall<'_>,
     params: &Params<'_>,
 ) -> Result<Option<Expect>, Problem> {
     let wanted = params.number("if_version", 0..=usize::MAX >> 1)?;
@@ -164,16 +155,6 @@ pub(super) fn expected(
     }
 }
 
-fn check_size(value: &[u8]) -> Result<(), Problem> {
-    match value.len() > VALUE_BYTES_MAX {
-        true => Err(Problem::new(
-            Code::ValueTooLarge,
-            format!("a value may have at most {VALUE_BYTES_MAX} bytes"),
-        )),
-        false => Ok(()),
-    }
-}
-
 fn check_texts(publication: &Publication) -> Result<(), Problem> {
     let long = |text: &String| text.len() > TEXT_BYTES_MAX;
     match long(&publication.author) || long(&publication.comment) {
@@ -185,7 +166,7 @@ fn check_texts(publication: &Publication) -> Result<(), Problem> {
 }
 
 /// Handles `POST /v1/config`.
-pub(super) async fn publish(call: RecipeCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn publish(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let body = call.payload.read().await?;
     let requested: PublishBody<'_> = body::parse_any(&body)?;
@@ -233,6 +214,6 @@ pub(super) async fn publish(call: RecipeCall<'_>) -> Result<Answer, Problem> {
 fn value_of(set: SetBody<'_>, body: &Bytes) -> Result<Edit, Problem> {
     let named = set.content_type.as_ref().map(|named| &*named.0);
     let (value, content_type) = value::of((set.value, set.value64), named, body)?;
-    check_size(&value)?;
+    kv::check_size(&value, VALUE_BYTES_MAX)?;
     Ok(Edit::Set(value, content_type.to_owned()))
 }

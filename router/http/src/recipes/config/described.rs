@@ -105,11 +105,7 @@ fn read() -> Operation {
     .query(watch::PARAMS)
     .query(show::POLICY_PARAMS)
     .query(schema::LIST_PARAMS)
-    .param(
-        "limit",
-        openapi::range(1..=show::PAGE_MAX),
-        "the maximum number of values or versions per page",
-    )
+    .limit(show::PAGE_MAX, "values or versions per page")
     .conditional()
     .resumed()
     .gives(200, either(answers))

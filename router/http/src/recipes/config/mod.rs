@@ -27,7 +27,7 @@ mod watch;
 use caucus_recipes::config::{Error, Path};
 use http::{Method, Response};
 
-use crate::call::RecipeCall;
+use crate::call::HttpCall;
 use crate::key::percent_decode;
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
@@ -35,7 +35,7 @@ use crate::reply;
 
 pub(crate) use self::described::operations;
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let decoded = percent_decode(call.rest)?;
     let text = std::str::from_utf8(&decoded).map_err(|_| bad_path())?;
     if text.is_empty() {
@@ -44,7 +44,7 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
             Method::GET | Method::HEAD if call.has_param("effective") => {
                 show::effective(call).await
             }
-            Method::GET | Method::HEAD => listing::names(call, "config", "namespaces").await,
+            Method::GET | Method::HEAD => listing::page(call, "config", "namespaces").await,
             _ => Err(Problem::method_not_allowed("GET, HEAD, POST")),
         };
         return answer.map(reply::whole);

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::{change, show};
 use crate::body;
-use crate::call::RecipeCall;
+use crate::call::HttpCall;
 use crate::params::Params;
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
@@ -17,7 +17,7 @@ pub(super) const LIST_PARAMS: &[&str] = &["timeout", "schema", "limit", "after"]
 pub(super) const VALIDATE_PARAMS: &[&str] = &["timeout", "validate"];
 
 /// Handles a request with the parameter `schema`.
-pub(super) async fn handle(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn handle(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     match (call.method().as_str(), path.is_value()) {
         ("GET" | "HEAD", false) => list(call, path).await,
         ("GET" | "HEAD", true) => get(call, path).await,
@@ -38,7 +38,7 @@ fn require_flag(params: &Params<'_>, name: &'static str) -> Result<(), Problem> 
     }
 }
 
-async fn get(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+async fn get(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(PARAMS)?)?;
     let (path, record, revision) = schema::get(call.frontend, path, deadline).await?;
     // A direct write to the key can store any bytes.
@@ -53,9 +53,8 @@ async fn get(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
     }))
 }
 
-async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
-    let params = call.params(LIST_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(LIST_PARAMS)?;
     let (after, limit) = show::page(&params, prefix)?;
     let (schemas, more, revision) =
         schema::list(call.frontend, prefix, after.as_ref(), limit, deadline).await?;
@@ -68,7 +67,7 @@ async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
     }))
 }
 
-async fn set(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+async fn set(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let params = call.params(SET_PARAMS)?;
     require_flag(&params, "schema")?;
     let (expect, force) = (change::expected(&call, &params)?, params.flag("force")?);
@@ -82,7 +81,7 @@ async fn set(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
     }))
 }
 
-async fn delete(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+async fn delete(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     require_flag(&params, "schema")?;
     let deadline = call.deadline(&params)?;
@@ -97,7 +96,7 @@ async fn delete(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
 }
 
 /// Validates a value without publishing it.
-pub(super) async fn validate(mut call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn validate(mut call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let params = call.params(VALIDATE_PARAMS)?;
     require_flag(&params, "validate")?;
     let (value, content_type, _) = change::read_value(&mut call).await?;

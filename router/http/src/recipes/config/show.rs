@@ -4,7 +4,7 @@ use caucus_recipes::config::{self, ConfigEntry, Difference, Error, Meta, Path, V
 use http::{Method, StatusCode};
 
 use super::{bad_path, path};
-use crate::call::RecipeCall;
+use crate::call::{HttpCall, check_count};
 use crate::condition::{PreconditionResult, ReadConditions};
 use crate::json::ObjectWriter;
 use crate::params::{self, Params, impossible};
@@ -34,36 +34,30 @@ struct PolicyBody {
 }
 
 /// Returns the current value or a given version. The version is the ETag.
-pub(super) async fn one(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.params(ONE_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+pub(super) async fn one(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(ONE_PARAMS)?;
     let condition = ReadConditions::parse(&call.parts.headers)?;
-    let mut out = Vec::new();
-    let mut object = ObjectWriter::begin(&mut out);
-    object.text("path", &path.to_string());
-    let (version, revision) = match params.number("version", 1..=usize::MAX >> 1)? {
+    let (answer, version) = match params.number("version", 1..=usize::MAX >> 1)? {
         None => {
             let (entry, revision) = config::get(call.frontend, path, deadline).await?;
-            object.value(&entry.record);
-            if let Some(meta) = &entry.meta {
-                write_meta(&mut object, meta);
-            }
-            object.number("revision", entry.record.mod_revision);
-            (entry.meta.map(|meta| meta.version), revision)
+            let answer = reply::object_at(revision, |object| write_entry(object, &entry));
+            (answer, entry.meta.map(|meta| meta.version))
         }
         Some(version) => {
             let found = config::version(call.frontend, path, version as u64, deadline);
             let (found, revision) = found.await?;
-            if let Some(record) = &found.record {
-                object.value(record);
-            }
-            write_meta(&mut object, &found.meta);
-            (Some(found.meta.version), revision)
+            let answer = reply::object_at(revision, |object| {
+                object.text("path", &path.to_string());
+                if let Some(record) = &found.record {
+                    object.value(record);
+                }
+                write_meta(object, &found.meta);
+            });
+            (answer, Some(found.meta.version))
         }
     };
-    object.end();
     let mut answer = match condition.judge(version) {
-        PreconditionResult::Answer => reply::json_at(out, revision),
+        PreconditionResult::Answer => answer,
         PreconditionResult::NotModified => reply::empty(StatusCode::NOT_MODIFIED),
         PreconditionResult::Failed => {
             let path = path.to_string();
@@ -87,28 +81,22 @@ pub(super) fn write_meta(object: &mut ObjectWriter<'_>, meta: &Meta) {
     }
 }
 
-pub(super) async fn history(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.params(HISTORY_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+pub(super) async fn history(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(HISTORY_PARAMS)?;
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     let before = params.number("before", 1..=usize::MAX >> 1)?.unwrap_or(0);
     let found = config::history(call.frontend, path, before as u64, limit, deadline);
     let (versions, more, revision) = found.await?;
-    let mut out = Vec::new();
-    let mut object = ObjectWriter::begin(&mut out);
-    object.text("path", &path.to_string());
-    object.objects("versions", &versions, |object, meta| {
-        write_meta(object, meta);
-    });
-    object.boolean("more", more);
-    object.end();
-    Ok(reply::json_at(out, revision))
+    Ok(reply::object_at(revision, |object| {
+        object.text("path", &path.to_string());
+        object.objects("versions", &versions, write_meta);
+        object.boolean("more", more);
+    }))
 }
 
-pub(super) async fn diff(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.params(DIFF_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+pub(super) async fn diff(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(DIFF_PARAMS)?;
     let between = params.text("diff")?.unwrap_or_default();
     let versions = between.split_once("..").and_then(|(from, to)| {
         let version = |text: &str| text.parse::<u64>().ok().filter(|version| *version > 0);
@@ -117,67 +105,53 @@ pub(super) async fn diff(call: RecipeCall<'_>, path: &Path) -> Result<Answer, Pr
     let (from, to) = versions.ok_or_else(|| impossible("diff", "two versions, as in `2..5`"))?;
     let (before, _) = config::version(call.frontend, path, from, deadline).await?;
     let (after, revision) = config::version(call.frontend, path, to, deadline).await?;
-    let mut out = Vec::new();
-    let mut object = ObjectWriter::begin(&mut out);
-    object.text("path", &path.to_string());
-    object.number("from", from);
-    object.number("to", to);
-    match config::compare(before.record, after.record, deadline).await? {
-        Difference::Json { changes, more } => {
-            object.objects("changes", &changes, |object, (at, from, to)| {
-                object.text("at", at);
-                for (side, value) in [("from", from), ("to", to)] {
-                    if let Some(value) = value {
-                        object.json(side, value.get());
+    let difference = config::compare(before.record, after.record, deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.text("path", &path.to_string());
+        object.number("from", from);
+        object.number("to", to);
+        match difference {
+            Difference::Json { changes, more } => {
+                object.objects("changes", &changes, |object, (at, from, to)| {
+                    object.text("at", at);
+                    for (side, value) in [("from", from), ("to", to)] {
+                        if let Some(value) = value {
+                            object.json(side, value.get());
+                        }
                     }
+                });
+                if more {
+                    object.boolean("more", true);
                 }
-            });
-            if more {
-                object.boolean("more", true);
             }
+            Difference::Text(text) => object.text("unified", &text),
+            Difference::Bytes(same) => object.boolean("same", same),
         }
-        Difference::Text(text) => object.text("unified", &text),
-        Difference::Bytes(same) => object.boolean("same", same),
-    }
-    object.end();
-    Ok(reply::json_at(out, revision))
+    }))
 }
 
 /// Returns the `after` and `limit` parameters of a listing.
 pub(super) fn page(params: &Params<'_>, prefix: &Path) -> Result<(Option<Path>, usize), Problem> {
     let limit = params.number("limit", 1..=PAGE_MAX)?;
-    let after = match params.text("after")? {
-        Some(after) => {
-            let after = path(after)?;
-            if !after.is_in(prefix) {
-                return Err(invalid(format!("`after` must be a path under `{prefix}`")));
-            }
-            Some(after)
-        }
-        None => None,
-    };
+    let after = params.text("after")?.map(path).transpose()?;
+    if after.as_ref().is_some_and(|after| !after.is_in(prefix)) {
+        return Err(invalid(format!("`after` must be a path under `{prefix}`")));
+    }
     Ok((after, limit.unwrap_or(PAGE_DEFAULT)))
 }
 
-pub(super) async fn list(call: RecipeCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
-    let params = call.params(LIST_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+pub(super) async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(LIST_PARAMS)?;
     let (after, limit) = page(&params, prefix)?;
     let listed = config::list(call.frontend, prefix, after.as_ref(), limit, None, deadline);
     let listed = listed.await?;
     Ok(reply::object_at(listed.revision, |object| {
-        write_entries(object, &listed.entries);
+        object.objects("entries", &listed.entries, write_entry);
         object.boolean("more", listed.more);
     }))
 }
 
-pub(super) fn write_entries(object: &mut ObjectWriter<'_>, entries: &[ConfigEntry]) {
-    object.objects("entries", entries, |object, entry| {
-        write_entry(object, entry);
-    });
-}
-
-fn write_entry(object: &mut ObjectWriter<'_>, entry: &ConfigEntry) {
+pub(super) fn write_entry(object: &mut ObjectWriter<'_>, entry: &ConfigEntry) {
     object.text("path", &entry.path.to_string());
     object.value(&entry.record);
     if let Some(meta) = &entry.meta {
@@ -186,9 +160,8 @@ fn write_entry(object: &mut ObjectWriter<'_>, entry: &ConfigEntry) {
     object.number("revision", entry.record.mod_revision);
 }
 
-pub(super) async fn effective(call: RecipeCall<'_>) -> Result<Answer, Problem> {
-    let params = call.params(EFFECTIVE_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+pub(super) async fn effective(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(EFFECTIVE_PARAMS)?;
     // Split before decoding, because a comma inside a path is percent-encoded.
     let given = params.raw("effective").unwrap_or_default();
     let layers: Result<Vec<Path>, Problem> = given.split(',').map(layer).collect();
@@ -212,7 +185,7 @@ fn layer(encoded: &str) -> Result<Path, Problem> {
     Ok(path.ok_or_else(bad_path)?.as_prefix())
 }
 
-pub(super) async fn policy(mut call: RecipeCall<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(POLICY_PARAMS)?)?;
     if path.to_string() != path.namespace() {
         return Err(invalid("a policy applies only to a whole namespace"));
@@ -227,11 +200,7 @@ pub(super) async fn policy(mut call: RecipeCall<'_>, path: &Path) -> Result<Answ
                 versions_max: versions_max.unwrap_or(VersionPolicy::default().versions_max),
                 age_seconds_max: requested.age_seconds_max,
             };
-            if !(1..=VERSIONS_MAX).contains(&policy.versions_max) {
-                return Err(invalid(format!(
-                    "`versions_max` must be a number from 1 to {VERSIONS_MAX}"
-                )));
-            }
+            check_count("versions_max", policy.versions_max, VERSIONS_MAX)?;
             config::set_policy(frontend, namespace, &policy, deadline).await?;
             policy
         }

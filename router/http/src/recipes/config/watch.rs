@@ -9,8 +9,8 @@ use caucus_router::{Error, Reason};
 use http::Response;
 use tokio::time::Instant;
 
-use super::show::{write_entries, write_meta};
-use crate::call::RecipeCall;
+use super::show::{write_entry, write_meta};
+use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource};
 
 use crate::problem::Problem;
@@ -22,7 +22,7 @@ pub(super) const PARAMS: &[&str] = &["timeout", "watch"];
 const STATE_MAX: usize = 1000;
 
 pub(super) async fn begin(
-    call: RecipeCall<'_>,
+    call: HttpCall<'_>,
     path: Path,
 ) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(PARAMS)?)?;
@@ -35,10 +35,10 @@ pub(super) async fn begin(
         watch: ConfigWatch::open(call.frontend, &path, at, deadline).await?,
         path,
         frontend: call.frontend.clone(),
-        state: match resumed {
-            Some(_) => None,
-            None => Some(State::at(at)),
-        },
+        state: resumed.is_none().then_some(State {
+            at: Some(at),
+            after: None,
+        }),
     };
     let frames = Frames::requested(call.parts);
     let answer = frames::respond(frames, None, call.shutdown, watching);
@@ -57,20 +57,12 @@ struct Watching {
 }
 
 /// The position in a snapshot that is being sent.
+#[derive(Default)]
 struct State {
     /// The snapshot's revision. `None` starts a new snapshot, because the next events were compacted.
     at: Option<Revision>,
     /// The last path sent.
     after: Option<Path>,
-}
-
-impl State {
-    fn at(at: Revision) -> State {
-        State {
-            at: Some(at),
-            after: None,
-        }
-    }
 }
 
 impl Watching {
@@ -97,7 +89,7 @@ impl Watching {
         // Only the last message has an ID, because a partial snapshot cannot be resumed.
         let id = (!listed.more).then_some(at.0);
         frames.message("state", id, |object| {
-            write_entries(object, &listed.entries);
+            object.objects("entries", &listed.entries, write_entry);
             match id {
                 Some(at) => object.number("revision", at),
                 None => object.boolean("more", true),
@@ -119,10 +111,7 @@ impl MessageSource for Watching {
         match self.watch.next().await {
             Ok((changes, revision)) => write_changes(frames, &changes, revision),
             Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {
-                self.state = Some(State {
-                    at: None,
-                    after: None,
-                });
+                self.state = Some(State::default());
             }
             Err(error) => return Err(error.into()),
         }

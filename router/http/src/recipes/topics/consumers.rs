@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_recipes::topics::{self, Consumer, Error, MESSAGES_MAX, StartOffset};
 use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::begin_of;
-use super::messages::{PAGE_MAX, page_answer, write_message};
+use super::messages::{PAGE_MAX, read_page, write_message};
 use crate::body::or_default;
-use crate::call::{self, RecipeCall, TIMEOUT, wait};
+use crate::call::{self, HttpCall, TIMEOUT, check_count, wait};
 use crate::json::ObjectWriter;
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
@@ -19,8 +18,6 @@ use crate::reply::{self, Answer};
 /// The maximum visibility timeout in seconds.
 const VISIBLE_S_MAX: f64 = 43_200.0;
 const VISIBLE_S_DEFAULT: f64 = 30.0;
-/// The default number of messages per page.
-const PAGE_DEFAULT: usize = 100;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -70,9 +67,8 @@ pub(super) struct FetchBody {
 
 pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "limit"];
 
-pub(super) async fn list(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    call.only(&Method::GET, "GET")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+pub(super) async fn list(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+    let deadline = call.accept("GET")?;
     let (consumers, next) = topics::consumers(call.frontend, topic, deadline).await?;
     Ok(reply::object_at(call.frontend.highest(), |object| {
         object.objects("consumers", &consumers, |object, (name, consumer)| {
@@ -92,7 +88,7 @@ fn write_consumer(object: &mut ObjectWriter<'_>, name: &str, consumer: &Consumer
 }
 
 pub(super) async fn one(
-    mut call: RecipeCall<'_>,
+    mut call: HttpCall<'_>,
     topic: &str,
     name: &str,
 ) -> Result<Answer, Problem> {
@@ -125,7 +121,7 @@ pub(super) async fn one(
     }
 }
 
-fn shown(call: &RecipeCall<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
+fn shown(call: &HttpCall<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
     reply::object_at(call.frontend.highest(), |object| {
         write_consumer(object, name, consumer, next);
     })
@@ -133,7 +129,7 @@ fn shown(call: &RecipeCall<'_>, name: &str, consumer: &Consumer, next: u64) -> A
 
 /// Dispatches the operations of a consumer.
 pub(super) async fn work(
-    call: RecipeCall<'_>,
+    call: HttpCall<'_>,
     topic: &str,
     name: &str,
     what: &str,
@@ -147,29 +143,19 @@ pub(super) async fn work(
     }
 }
 
-async fn messages(call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    call.only(&Method::GET, "GET")?;
-    let params = call.params(PAGE_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+async fn messages(call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    call.only("GET")?;
+    let (params, deadline) = call.query(PAGE_PARAMS)?;
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let (consumer, _) = topics::consumer(call.frontend, topic, name, deadline).await?;
     if consumer.shared {
         return Err(Error::Kind("a shared consumer must use `fetch`").into());
     }
     let from = StartOffset::Offset(consumer.acked);
-    let limit = limit.unwrap_or(PAGE_DEFAULT);
-    let (messages, after, next) = topics::page(
-        call.frontend,
-        topic,
-        from,
-        (limit, PAGE_BYTES_MAX),
-        deadline,
-    )
-    .await?;
-    Ok(page_answer(&messages, after, next, call.frontend.highest()))
+    read_page(&call, topic, from, limit, None, deadline).await
 }
 
-async fn ack(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+async fn ack(mut call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
     let (requested, _, deadline) = call.post::<AckBody>().await?;
     let range = match (requested.offset, requested.from, requested.to) {
         (Some(offset), None, None) => (offset, offset.saturating_add(1)),
@@ -184,29 +170,25 @@ async fn ack(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer
     Ok(acked(&call, &consumer))
 }
 
-async fn seek(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+async fn seek(mut call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
     let (requested, _, deadline) = call.post::<SeekBody>().await?;
     let consumer = topics::seek(call.frontend, topic, name, requested.offset, deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
-fn acked(call: &RecipeCall<'_>, consumer: &Consumer) -> Answer {
+fn acked(call: &HttpCall<'_>, consumer: &Consumer) -> Answer {
     reply::object_at(call.frontend.highest(), |object| {
         object.number("acked", consumer.acked);
     })
 }
 
-async fn fetch(mut call: RecipeCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "POST")?;
+async fn fetch(mut call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    call.only("POST")?;
     call.params(TIMEOUT)?;
     let (requested, _) = call.json::<FetchBody>().await?;
     call::check_name(&requested.member)?;
     let count = requested.count.unwrap_or(1);
-    if !(1..=MESSAGES_MAX).contains(&count) {
-        return Err(invalid(format!(
-            "`count` must be a number from 1 to {MESSAGES_MAX}"
-        )));
-    }
+    check_count("count", count, MESSAGES_MAX)?;
     let seconds = requested.visible.unwrap_or(VISIBLE_S_DEFAULT);
     let visible = Duration::try_from_secs_f64(seconds).ok();
     let visible = visible.filter(|_| (0.1..=VISIBLE_S_MAX).contains(&seconds));

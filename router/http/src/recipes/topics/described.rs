@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{TopicBody, consumers, messages, stream};
 use crate::call::TIMEOUT;
-use crate::openapi::{self, ObjectSchema, Operation, fields, message, range, text};
+use crate::openapi::{self, ObjectSchema, Operation, fields, message, text};
 use crate::problem::Code;
 use crate::recipes::listing;
 
@@ -69,11 +69,7 @@ fn of_messages() -> Vec<Operation> {
     let published = || fields().numbers("first last revision").named("Published");
     let read = openapi::get("read_messages", MESSAGES, "Reads a page of messages")
         .query(messages::PAGE_PARAMS)
-        .param(
-            "limit",
-            range(1..=messages::PAGE_MAX),
-            "the maximum number of messages per page",
-        );
+        .limit(messages::PAGE_MAX, "messages per page");
     let subscribe = openapi::get("subscribe", subscribe, "Streams messages")
         .query(stream::AT_PARAMS)
         .resumed();
@@ -148,11 +144,7 @@ fn of_their_work() -> Vec<Operation> {
             "Reads messages from the first unacknowledged offset",
         )
         .query(consumers::PAGE_PARAMS)
-        .param(
-            "limit",
-            range(1..=messages::PAGE_MAX),
-            "the maximum number of messages per page",
-        )
+        .limit(messages::PAGE_MAX, "messages per page")
         .gives(200, page()),
         openapi::get(
             "consume_stream",

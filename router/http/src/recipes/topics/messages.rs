@@ -3,17 +3,17 @@
 use bytes::Bytes;
 use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_recipes::topics::{self, MESSAGES_MAX, Message, Published, StartOffset, StoredMessage};
-use http::header::CONTENT_TYPE;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde_json::value::RawValue;
+use tokio::time::Instant;
 
 use super::begin;
 use crate::batch::Text;
 use crate::body::{self, or_default};
-use crate::call::{RecipeCall, TIMEOUT};
+use crate::call::{HttpCall, check_length};
 use crate::json::ObjectWriter;
 use crate::media;
-use crate::problem::{Code, Problem, invalid};
+use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
 use crate::value::{self, given};
 
@@ -50,7 +50,7 @@ impl MessageBody<'_> {
         let named = self.content_type.as_ref().map(|named| &*named.0);
         let (value, content_type) = value::of((self.value, self.value64), named, body)?;
         let key = Bytes::from(self.key);
-        check_key(&key)?;
+        check_length("key", key.len(), KEY_BYTES_MAX)?;
         Ok(Message {
             key,
             value,
@@ -59,18 +59,8 @@ impl MessageBody<'_> {
     }
 }
 
-fn check_key(key: &[u8]) -> Result<(), Problem> {
-    match key.len() > KEY_BYTES_MAX {
-        true => Err(invalid(format!(
-            "`key` may have at most {KEY_BYTES_MAX} bytes"
-        ))),
-        false => Ok(()),
-    }
-}
-
-pub(super) async fn publish_many(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "GET, POST")?;
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+pub(super) async fn publish_many(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+    let deadline = call.accept("GET, POST")?;
     let body = call.payload.read().await?;
     let requested: PublishBody<'_> = body::parse(&body)?;
     if !(1..=MESSAGES_MAX).contains(&requested.messages.len()) {
@@ -86,20 +76,14 @@ pub(super) async fn publish_many(call: RecipeCall<'_>, topic: &str) -> Result<An
     Ok(published_answer(&published))
 }
 
-pub(super) async fn publish_one(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    call.only(&Method::POST, "POST")?;
-    let params = call.params(ONE_PARAMS)?;
-    let deadline = call.deadline(&params)?;
-    let content_type = match call.parts.headers.get(CONTENT_TYPE) {
-        None => media::BYTES,
-        Some(given) => given
-            .to_str()
-            .map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))?,
-    };
+pub(super) async fn publish_one(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+    call.only("POST")?;
+    let (params, deadline) = call.query(ONE_PARAMS)?;
+    let content_type = call.content_type()?;
     let body = call.payload.read().await?;
     let value = media::checked(content_type, body.clone())?;
     let key = Bytes::copy_from_slice(params.get("key").unwrap_or_default());
-    check_key(&key)?;
+    check_length("key", key.len(), KEY_BYTES_MAX)?;
     let name = call.idempotency_key(&[&body[..], &[0], &key].concat())?;
     let message = Message {
         key,
@@ -120,38 +104,32 @@ fn published_answer(published: &Published) -> Answer {
     answer
 }
 
-pub(super) async fn page(call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    let params = call.params(PAGE_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+pub(super) async fn page(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+    let (params, deadline) = call.query(PAGE_PARAMS)?;
     let from = begin(&params)?.unwrap_or(StartOffset::First);
     let limit = params.number("limit", 1..=PAGE_MAX)?;
-    let limit = limit.unwrap_or(PAGE_DEFAULT);
-    let key = params.get("key");
-    let read = topics::page(
-        call.frontend,
-        topic,
-        from,
-        (limit, PAGE_BYTES_MAX),
-        deadline,
-    )
-    .await?;
-    let (mut messages, after, next) = read;
-    messages.retain(|stored| key.is_none_or(|key| stored.message.key == *key));
-    Ok(page_answer(&messages, after, next, call.frontend.highest()))
+    read_page(&call, topic, from, limit, params.get("key"), deadline).await
 }
 
-/// Builds a page response. `after` is the start of the next page, and `next` is the topic's next offset.
-pub(super) fn page_answer(
-    messages: &[StoredMessage],
-    after: u64,
-    next: u64,
-    revision: caucus_ring::Revision,
-) -> Answer {
-    reply::object_at(revision, |object| {
-        object.objects("messages", messages, write_message);
+/// Returns a page of messages, or those of them that have `key`. In the response, `after` is the start of the next page, and
+/// `next` is the topic's next offset.
+pub(super) async fn read_page(
+    call: &HttpCall<'_>,
+    topic: &str,
+    from: StartOffset,
+    limit: Option<usize>,
+    key: Option<&[u8]>,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let limits = (limit.unwrap_or(PAGE_DEFAULT), PAGE_BYTES_MAX);
+    let read = topics::page(call.frontend, topic, from, limits, deadline);
+    let (mut messages, after, next) = read.await?;
+    messages.retain(|stored| key.is_none_or(|key| stored.message.key == *key));
+    Ok(reply::object_at(call.frontend.highest(), |object| {
+        object.objects("messages", &messages, write_message);
         object.number("after", after);
         object.number("next", next);
-    })
+    }))
 }
 
 pub(super) fn write_message(object: &mut ObjectWriter<'_>, stored: &StoredMessage) {

@@ -27,7 +27,7 @@ use caucus_recipes::topics::{self, Error, Policy, StartOffset};
 use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, RecipeCall, TIMEOUT};
+use crate::call::{self, HttpCall, TIMEOUT};
 use crate::json::ObjectWriter;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
@@ -44,17 +44,14 @@ struct TopicBody {
     retention: Policy,
 }
 
-pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>, Problem> {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
     let segments = call.segments();
-    let topic = match segments.first() {
-        Some(topic) => call::name(topic)?,
-        None => {
-            call.only(&Method::GET, "GET")?;
-            return listing::names(call, "topic", "topics")
-                .await
-                .map(reply::whole);
-        }
+    let Some(topic) = segments.first() else {
+        return listing::names(call, "topic", "topics")
+            .await
+            .map(reply::whole);
     };
+    let topic = call::name(topic)?;
     let answer = match segments[1..] {
         [] => one(call, &topic).await,
         ["messages"] if call.method() == Method::GET => messages::page(call, &topic).await,
@@ -72,7 +69,7 @@ pub(crate) async fn handle(call: RecipeCall<'_>) -> Result<Response<reply::Body>
     answer.map(reply::whole)
 }
 
-async fn one(mut call: RecipeCall<'_>, topic: &str) -> Result<Answer, Problem> {
+async fn one(mut call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let frontend = call.frontend;
     match *call.method() {

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use caucus_recipes::topics::{self, Error, StartOffset, StoredMessage, Subscription};
-use http::{Method, Response};
+use http::Response;
 use tokio::time::Instant;
 
 use super::begin;
 use super::messages::write_message;
-use crate::call::RecipeCall;
+use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource};
 use crate::problem::Problem;
 use crate::reply;
@@ -16,13 +16,12 @@ pub(super) const AS_PARAMS: &[&str] = &["timeout", "key"];
 pub(super) const AT_PARAMS: &[&str] = &["timeout", "from", "key"];
 
 pub(super) async fn begin_as(
-    call: RecipeCall<'_>,
+    call: HttpCall<'_>,
     topic: &str,
     name: &str,
 ) -> Result<Response<reply::Body>, Problem> {
-    call.only(&Method::GET, "GET")?;
-    let params = call.params(AS_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+    call.only("GET")?;
+    let (params, deadline) = call.query(AS_PARAMS)?;
     let (consumer, _) = topics::consumer(call.frontend, topic, name, deadline).await?;
     if consumer.shared {
         let why = "a shared consumer must use `fetch`";
@@ -34,12 +33,11 @@ pub(super) async fn begin_as(
 }
 
 pub(super) async fn begin_at(
-    call: RecipeCall<'_>,
+    call: HttpCall<'_>,
     topic: &str,
 ) -> Result<Response<reply::Body>, Problem> {
-    call.only(&Method::GET, "GET")?;
-    let params = call.params(AT_PARAMS)?;
-    let deadline = call.deadline(&params)?;
+    call.only("GET")?;
+    let (params, deadline) = call.query(AT_PARAMS)?;
     let key = params.get("key").map(Bytes::copy_from_slice);
     let requested = begin(&params)?.unwrap_or(StartOffset::Last);
     let from = resumed(&call)?.unwrap_or(requested);
@@ -47,13 +45,13 @@ pub(super) async fn begin_at(
 }
 
 /// Returns the position after the last message that a resuming client received.
-fn resumed(call: &RecipeCall<'_>) -> Result<Option<StartOffset>, Problem> {
+fn resumed(call: &HttpCall<'_>) -> Result<Option<StartOffset>, Problem> {
     let last = frames::last_event_id(call.parts)?;
     Ok(last.map(|last| StartOffset::Offset(last + 1)))
 }
 
 async fn stream(
-    call: RecipeCall<'_>,
+    call: HttpCall<'_>,
     topic: &str,
     from: StartOffset,
     key: Option<Bytes>,
