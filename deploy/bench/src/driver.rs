@@ -68,10 +68,7 @@ pub(super) async fn drive(args: Arc<Args>) -> Result<BenchOutcome, Error> {
     let from = Instant::now() + args.warmup;
     let until = from + args.duration;
     start.send_replace(Some(MeasuredWindow { from, until }));
-    tokio::time::sleep_until(from.into()).await;
-    let before = UsageSample::take(&args.pids)?;
-    tokio::time::sleep_until(until.into()).await;
-    let after = UsageSample::take(&args.pids)?;
+    let used = UsageSample::during(&args.pids, from, until).await?;
 
     let mut tally = Tally::new();
     while let Some(result) = threads.join_next().await {
@@ -79,7 +76,7 @@ pub(super) async fn drive(args: Arc<Args>) -> Result<BenchOutcome, Error> {
     }
     Ok(BenchOutcome {
         tally,
-        used: after.since(&before),
+        used,
         figures: Vec::new(),
     })
 }
@@ -121,10 +118,8 @@ impl LoadThread {
             }
         };
         let _ = self.prepared.send(Ok(()));
-        let schedule = match self.schedule.wait_for(Option::is_some).await {
-            Ok(schedule) => *schedule,
-            Err(_) => None,
-        };
+        let started = self.schedule.wait_for(Option::is_some).await;
+        let schedule = started.ok().and_then(|schedule| *schedule);
         match schedule {
             Some(schedule) => Ok(self.measure(clients, schedule).await),
             None => Ok(Tally::new()),
@@ -138,15 +133,12 @@ impl LoadThread {
         for number in (self.number..args.connections()).step_by(args.threads()) {
             let endpoint = &args.endpoints[number % args.endpoints.len()];
             let opened = with_timeout(C::open(args, endpoint)).await;
-            let opened = opened.map_err(|failure| prepare_error(endpoint, &failure))?;
+            let opened = opened.map_err(|failure| failure.unprepared(endpoint))?;
             connections.push(Rc::new(Mutex::new(opened)));
         }
         let mut clients = Vec::new();
-        for (client, _) in (self.number..args.clients)
-            .step_by(args.threads())
-            .enumerate()
-        {
-            let connection = &connections[client % connections.len()];
+        let numbers = (self.number..args.clients).step_by(args.threads());
+        for (_, connection) in numbers.zip(connections.iter().cycle()) {
             let own = connection.lock().await.share();
             clients.push(own.map_or_else(|| Rc::clone(connection), |own| Rc::new(Mutex::new(own))));
         }
@@ -169,12 +161,12 @@ impl LoadThread {
                     let pair = keyspace.pair(index, &mut random);
                     with_timeout(client.lock().await.preload(pair)).await?;
                 }
-                Ok(())
+                Ok::<_, RequestFailure>(())
             });
         }
         while let Some(result) = writers.join_next().await {
             let result = result.map_err(|error| Error::Thread(error.to_string()))?;
-            result.map_err(|failure| prepare_error("the servers", &failure))?;
+            result.map_err(|failure| failure.unprepared("the servers"))?;
         }
         Ok(())
     }
@@ -277,22 +269,12 @@ async fn request_on<C: BenchConnection>(
                 tally
                     .borrow_mut()
                     .record_failure(failure.message(), measured);
-                match failure {
-                    RequestFailure::Refused(_) => {}
-                    RequestFailure::Broken(_) => {
-                        tokio::time::sleep(RECONNECT_BACKOFF).await;
-                        sent = Instant::now();
-                    }
+                if let RequestFailure::Broken(_) = failure {
+                    tokio::time::sleep(RECONNECT_BACKOFF).await;
+                    sent = Instant::now();
                 }
             }
         }
-    }
-}
-
-fn prepare_error(endpoint: &str, failure: &RequestFailure) -> Error {
-    Error::Prepare {
-        endpoint: endpoint.to_owned(),
-        cause: failure.message().to_owned(),
     }
 }
 

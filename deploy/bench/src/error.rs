@@ -52,6 +52,13 @@ impl From<Error> for Fatal {
     }
 }
 
+/// A status that fails the benchmark is that of a preparation request.
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        RequestFailure::Refused(status.to_string()).unprepared("a server")
+    }
+}
+
 /// The failure of one request.
 #[derive(Debug)]
 pub(super) enum RequestFailure {
@@ -68,10 +75,24 @@ impl RequestFailure {
             RequestFailure::Refused(message) | RequestFailure::Broken(message) => message,
         }
     }
+
+    /// Converts the failure of a request before the load into an error of the benchmark.
+    pub(super) fn unprepared(&self, endpoint: &str) -> Error {
+        Error::Prepare {
+            endpoint: endpoint.to_owned(),
+            cause: self.message().to_owned(),
+        }
+    }
 }
 
 impl From<std::io::Error> for RequestFailure {
     fn from(error: std::io::Error) -> Self {
+        RequestFailure::Broken(error.to_string())
+    }
+}
+
+impl From<h2::Error> for RequestFailure {
+    fn from(error: h2::Error) -> Self {
         RequestFailure::Broken(error.to_string())
     }
 }

@@ -57,7 +57,7 @@ async fn measure(args: Args) -> Result<(), Error> {
     let args = Arc::new(args.validate()?);
     if let Some(nodes) = args.kubernetes.nodes {
         let report = kubernetes::drive(Arc::clone(&args), nodes).await?;
-        print(args.output, report.to_table(), report.to_json());
+        print(args.output, report.to_table(), &report);
         let unmet = report.unmet();
         return match unmet.is_empty() {
             true => Ok(()),
@@ -66,7 +66,7 @@ async fn measure(args: Args) -> Result<(), Error> {
     }
     if let Some(operation) = args.kubernetes.operation {
         let report = kubernetes::drive_pods(Arc::clone(&args), operation).await?;
-        print(args.output, report.to_table(), report.to_json());
+        print(args.output, report.to_table(), &report);
         let count = report.errors;
         return report
             .first_error
@@ -77,14 +77,15 @@ async fn measure(args: Args) -> Result<(), Error> {
         false => driver::drive(Arc::clone(&args)).await?,
     };
     let report = report::BenchReport::new(&args, &outcome);
-    print(args.output, report.to_table(), report.to_json());
+    print(args.output, report.to_table(), &report);
     match report.requests {
         0 => Err(Error::NoSuccess(report.first_error.unwrap_or_default())),
         _ => Ok(()),
     }
 }
 
-fn print(output: args::Output, table: String, json: String) {
+fn print(output: args::Output, table: String, report: &impl serde::Serialize) {
+    let json = serde_json::to_string(report).expect("numbers and strings serialize to JSON");
     let text = match output {
         args::Output::Table => table,
         args::Output::Json => json + "\n",

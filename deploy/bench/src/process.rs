@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::time::Instant;
 
 use super::Error;
 
@@ -9,13 +10,15 @@ use super::Error;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The resource usage of one process.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, serde::Serialize)]
 pub(super) struct Usage {
     /// The process ID.
     pub(super) pid: u32,
     /// The user and system CPU time since the process started.
+    #[serde(rename = "cpu_s")]
     pub(super) cpu_seconds: f64,
     /// The current resident memory.
+    #[serde(skip)]
     pub(super) rss_bytes: u64,
     /// The peak resident memory since the process started.
     pub(super) rss_bytes_max: u64,
@@ -42,6 +45,14 @@ impl UsageSample {
             own_cpu_seconds: read_one(std::process::id()).map_or(0.0, |usage| usage.cpu_seconds),
             machine_cpu_seconds: parse_machine_cpu_seconds(&stat).unwrap_or(0.0),
         })
+    }
+
+    /// Waits for the end of a window, and returns the resources used in it.
+    pub(super) async fn during(pids: &[u32], from: Instant, until: Instant) -> Result<Self, Error> {
+        tokio::time::sleep_until(from.into()).await;
+        let before = UsageSample::take(pids)?;
+        tokio::time::sleep_until(until.into()).await;
+        Ok(UsageSample::take(pids)?.since(&before))
     }
 
     /// Returns the CPU usage since an earlier sample. The memory figures are those of this sample.

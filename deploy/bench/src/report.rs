@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::args::{Args, BenchTarget, Workload};
 use super::driver::BenchOutcome;
+use super::process::Usage;
 use super::tally::Tally;
 
 /// The measurements and parameters of a run.
@@ -76,14 +77,7 @@ struct Servers {
     rss_bytes_max: u64,
     /// The CPU time of everything but the servers and the load generator, which disturbs the measurement.
     others_cpu_s: f64,
-    processes: Vec<ProcessUsage>,
-}
-
-#[derive(Debug, Serialize)]
-struct ProcessUsage {
-    pid: u32,
-    cpu_s: f64,
-    rss_bytes_max: u64,
+    processes: Vec<Usage>,
 }
 
 impl BenchReport {
@@ -117,11 +111,6 @@ impl BenchReport {
             servers: servers(outcome),
             figures: outcome.figures.iter().copied().collect(),
         }
-    }
-
-    /// Formats the report as one line of JSON.
-    pub(super) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and strings serialize to JSON")
     }
 
     /// Formats the report as a table of names and values.
@@ -218,19 +207,9 @@ impl BenchReport {
 }
 
 fn servers(outcome: &BenchOutcome) -> Option<Servers> {
-    let processes = outcome.used.servers.iter();
-    let processes: Vec<_> = processes
-        .map(|usage| ProcessUsage {
-            pid: usage.pid,
-            cpu_s: usage.cpu_seconds,
-            rss_bytes_max: usage.rss_bytes_max,
-        })
-        .collect();
-    let rss_bytes_max = processes
-        .iter()
-        .map(|process| process.rss_bytes_max)
-        .max()?;
-    let cpu_s: f64 = processes.iter().map(|process| process.cpu_s).sum();
+    let processes = outcome.used.servers.clone();
+    let rss_bytes_max = processes.iter().map(|usage| usage.rss_bytes_max).max()?;
+    let cpu_s: f64 = processes.iter().map(|usage| usage.cpu_seconds).sum();
     let operations = outcome.tally.operations.max(1) as f64;
     Some(Servers {
         cpu_s,
@@ -255,7 +234,7 @@ pub(super) fn milliseconds(microseconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::{Usage, UsageSample};
+    use crate::process::UsageSample;
     use clap::Parser;
     use std::time::Duration;
 
@@ -296,7 +275,7 @@ mod tests {
     #[test]
     fn rates_and_costs_are_per_second_and_operation() {
         let report = report("bench batch --endpoints a,b --duration 2s --pids 1,2 --batch-size 10");
-        let json: serde_json::Value = serde_json::from_str(&report.to_json()).expect("JSON");
+        let json = serde_json::to_value(&report).expect("JSON");
         assert_eq!(json["figures"]["rss_bytes_a_watcher"], 4096.0);
         assert_eq!(json["operations_per_s"], 500.0);
         assert_eq!(json["requests_per_s"], 50.0);

@@ -11,7 +11,9 @@ pub(super) trait BenchConnection: Sized + 'static {
     async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure>;
 
     /// Returns another handle to the same connection, if the protocol multiplexes requests.
-    fn share(&self) -> Option<Self>;
+    fn share(&self) -> Option<Self> {
+        None
+    }
 
     /// Sends a request and waits for its response. After [`RequestFailure::Broken`], the next call reconnects.
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure>;

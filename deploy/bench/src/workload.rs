@@ -41,42 +41,39 @@ impl Request<'_> {
 pub(super) struct Requests<'a> {
     keyspace: &'a Keyspace,
     random: SplitMix64,
-    workload: Workload,
-    mix: usize,
-    batch_size: usize,
+    args: &'a Args,
     client: usize,
-    topics: usize,
 }
 
 impl<'a> Requests<'a> {
     /// Creates the distinct sequence of the client with this number.
-    pub(super) fn new(args: &Args, keyspace: &'a Keyspace, client: usize) -> Self {
+    pub(super) fn new(args: &'a Args, keyspace: &'a Keyspace, client: usize) -> Self {
         Requests {
             keyspace,
             random: SplitMix64::new(1 + client as u64),
-            workload: args.workload,
-            mix: usize::from(args.mix),
-            batch_size: args.batch_size,
+            args,
             client,
-            topics: args.topics,
         }
     }
 
     /// Generates the next request.
     pub(super) fn draw(&mut self) -> Request<'a> {
-        match self.workload {
+        let args = self.args;
+        match args.workload {
             Workload::Put => Request::Put(self.pair()),
             Workload::Get => Request::Get(self.pair()),
-            Workload::Mixed if self.random.below(100) < self.mix => Request::Get(self.pair()),
+            Workload::Mixed if self.random.below(100) < usize::from(args.mix) => {
+                Request::Get(self.pair())
+            }
             Workload::Mixed => Request::Put(self.pair()),
-            Workload::Batch => Request::Batch((0..self.batch_size).map(|_| self.pair()).collect()),
+            Workload::Batch => Request::Batch((0..args.batch_size).map(|_| self.pair()).collect()),
             Workload::Txn => Request::Txn(vec![self.pair()]),
             Workload::Txn2 => Request::Txn(self.keyspace.any_two(&mut self.random).into()),
             Workload::List => Request::List(self.keyspace.listing()),
             Workload::Lock => Request::Lock(self.client),
             Workload::Publish => {
-                let values = (0..self.batch_size).map(|_| self.pair()).collect();
-                Request::Publish(self.client % self.topics, values)
+                let values = (0..args.batch_size).map(|_| self.pair()).collect();
+                Request::Publish(self.client % args.topics, values)
             }
             Workload::Watchers
             | Workload::Waiters

@@ -45,8 +45,7 @@ impl GrpcConnection {
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX);
-        let opened = builder.handshake(UnvectoredStream(stream)).await;
-        let (sender, connection) = opened.map_err(|error| broken(&error))?;
+        let (sender, connection) = builder.handshake(UnvectoredStream(stream)).await?;
         tokio::task::spawn_local(async move {
             // Calls in flight receive the same error.
             let _ = connection.await;
@@ -84,13 +83,11 @@ impl GrpcConnection {
         head: Request<()>,
         first: &impl Message,
     ) -> Result<(Outgoing, Incoming), RequestFailure> {
-        let ready = poll_fn(|context| self.sender.poll_ready(context)).await;
-        ready.map_err(|error| broken(&error))?;
-        let sent = self.sender.send_request(head, false);
-        let (response, requests) = sent.map_err(|error| broken(&error))?;
+        poll_fn(|context| self.sender.poll_ready(context)).await?;
+        let (response, requests) = self.sender.send_request(head, false)?;
         let mut requests = Outgoing(requests);
         requests.send(first)?;
-        let response = response.await.map_err(|error| broken(&error))?;
+        let response = response.await?;
         if response.status() != StatusCode::OK {
             return Err(RequestFailure::Refused(response.status().to_string()));
         }
@@ -111,19 +108,16 @@ impl GrpcConnection {
         Q: Message,
         A: Message + Default,
     {
-        let ready = poll_fn(|context| self.sender.poll_ready(context)).await;
-        ready.map_err(|error| broken(&error))?;
-        let sent = self.sender.send_request(head.clone(), false);
-        let (answer, mut stream) = sent.map_err(|error| broken(&error))?;
-        let sent = stream.send_data(framed(message), true);
-        sent.map_err(|error| broken(&error))?;
-        let answer = answer.await.map_err(|error| broken(&error))?;
+        poll_fn(|context| self.sender.poll_ready(context)).await?;
+        let (answer, mut stream) = self.sender.send_request(head.clone(), false)?;
+        stream.send_data(framed(message), true)?;
+        let answer = answer.await?;
         if answer.status() != StatusCode::OK {
             return Err(RequestFailure::Refused(answer.status().to_string()));
         }
         let (head, mut body) = answer.into_parts();
         let message = collect(&mut body).await?;
-        let trailers = body.trailers().await.map_err(|error| broken(&error))?;
+        let trailers = body.trailers().await?;
         // A trailers-only response has its status in the headers.
         succeeded(trailers.as_ref().unwrap_or(&head.headers))?;
         if message.len() < PREFIX_BYTES {
@@ -152,9 +146,8 @@ async fn collect(body: &mut RecvStream) -> Result<Bytes, RequestFailure> {
     let mut whole = Bytes::new();
     let mut pieces = BytesMut::new();
     while let Some(piece) = body.data().await {
-        let piece = piece.map_err(|error| broken(&error))?;
-        let released = body.flow_control().release_capacity(piece.len());
-        released.map_err(|error| broken(&error))?;
+        let piece = piece?;
+        body.flow_control().release_capacity(piece.len())?;
         if whole.is_empty() && pieces.is_empty() {
             whole = piece;
             continue;
@@ -196,10 +189,6 @@ pub(super) fn succeeded(headers: &HeaderMap) -> Result<(), RequestFailure> {
             "the response has no gRPC status".to_owned(),
         )),
     }
-}
-
-pub(super) fn broken(error: &h2::Error) -> RequestFailure {
-    RequestFailure::Broken(error.to_string())
 }
 
 /// A socket wrapper that reports no support for vectored writes. `h2` then copies small messages into its own buffer

@@ -26,7 +26,7 @@ use super::target::BenchConnection;
 use super::workload::Request;
 
 /// The lease TTL, which exceeds the length of any run.
-const LEASE_TTL_S: i64 = 3600;
+pub(super) const LEASE_TTL_S: i64 = 3600;
 
 /// A handle to a connection that several clients share.
 pub(super) struct EtcdGrpc {
@@ -93,29 +93,25 @@ impl BenchConnection for EtcdGrpc {
 impl EtcdGrpc {
     async fn call(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         let (line, heads) = (&mut self.line, &*self.heads);
+        let not_found = |key: &str| RequestFailure::Refused(format!("key {key} not found"));
         match request {
             Request::Put(pair) => {
                 let _: PutResponse = line.call(&heads.put, &put(pair)).await?;
                 Ok(())
             }
             Request::Get(pair) => {
-                let response: RangeResponse = line.call(&heads.range, &get(pair)).await?;
+                let message = key_range(bytes(pair.key));
+                let response: RangeResponse = line.call(&heads.range, &message).await?;
                 match response.kvs.first() {
                     Some(found) if !found.value.is_empty() => Ok(()),
-                    Some(_) | None => Err(RequestFailure::Refused(format!(
-                        "key {} not found",
-                        pair.key
-                    ))),
+                    Some(_) | None => Err(not_found(pair.key)),
                 }
             }
             Request::Txn(pairs) => {
                 let response: TxnResponse = line.call(&heads.txn, &txn(pairs)).await?;
                 match response.succeeded {
                     true => Ok(()),
-                    false => Err(RequestFailure::Refused(format!(
-                        "key {} not found",
-                        pairs[0].key
-                    ))),
+                    false => Err(not_found(pairs[0].key)),
                 }
             }
             Request::List(listing) => {
@@ -131,9 +127,7 @@ impl EtcdGrpc {
             }
             Request::Lock(number) => self.lock(*number).await,
             // Option validation rejects these workloads. A transaction is one operation and cannot serve as a batch.
-            Request::Batch(_) | Request::Publish(..) => Err(RequestFailure::Refused(
-                "batches are for Caucus only".to_owned(),
-            )),
+            Request::Batch(_) | Request::Publish(..) => unreachable!("batches are for Caucus only"),
         }
     }
 
@@ -160,19 +154,30 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn put(pair: &BenchPair<'_>) -> PutRequest {
+/// Builds a put without a lease.
+pub(super) fn put_request(key: impl Into<Bytes>, value: impl Into<Bytes>) -> PutRequest {
     PutRequest {
-        key: bytes(pair.key),
-        value: bytes(pair.value),
+        key: key.into(),
+        value: value.into(),
         ..PutRequest::default()
     }
 }
 
+fn put(pair: &BenchPair<'_>) -> PutRequest {
+    put_request(bytes(pair.key), bytes(pair.value))
+}
+
 /// Builds a linearizable read, which is etcd's default: `serializable` stays false.
-fn get(pair: &BenchPair<'_>) -> RangeRequest {
+pub(super) fn key_range(key: Bytes) -> RangeRequest {
     RangeRequest {
-        key: bytes(pair.key),
+        key,
         ..RangeRequest::default()
+    }
+}
+
+pub(super) fn operation(request: OpRequest) -> RequestOp {
+    RequestOp {
+        request: Some(request),
     }
 }
 
@@ -198,15 +203,12 @@ fn txn(pairs: &[BenchPair<'_>]) -> TxnRequest {
         target_union: Some(TargetUnion::Version(0)),
         ..Compare::default()
     };
-    let operation = |request| RequestOp {
-        request: Some(request),
-    };
     let puts = pairs
         .iter()
         .map(|pair| operation(OpRequest::RequestPut(put(pair))));
     let gets = pairs
         .iter()
-        .map(|pair| operation(OpRequest::RequestRange(get(pair))));
+        .map(|pair| operation(OpRequest::RequestRange(key_range(bytes(pair.key)))));
     TxnRequest {
         compare: pairs.iter().map(exists).collect(),
         success: puts.collect(),

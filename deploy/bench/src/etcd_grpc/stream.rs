@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use h2::{RecvStream, SendStream};
 use prost::Message;
 
-use super::line::{PREFIX_BYTES, broken, framed, length_of, succeeded};
+use super::line::{PREFIX_BYTES, framed, length_of, succeeded};
 use crate::error::RequestFailure;
 
 /// The requests of a call.
@@ -12,8 +12,7 @@ pub(crate) struct Outgoing(pub(super) SendStream<Bytes>);
 
 impl Outgoing {
     pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), RequestFailure> {
-        let sent = self.0.send_data(framed(message), false);
-        sent.map_err(|error| broken(&error))
+        Ok(self.0.send_data(framed(message), false)?)
     }
 }
 
@@ -33,15 +32,14 @@ impl Incoming {
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A, RequestFailure> {
         while self.buffer.len() < length_of(&self.buffer).max(PREFIX_BYTES) {
             let Some(piece) = self.body.data().await else {
-                let trailers = self.body.trailers().await.map_err(|error| broken(&error))?;
+                let trailers = self.body.trailers().await?;
                 succeeded(&trailers.unwrap_or_default())?;
                 return Err(RequestFailure::Refused(
                     "the server ended the stream".to_owned(),
                 ));
             };
-            let piece = piece.map_err(|error| broken(&error))?;
-            let released = self.body.flow_control().release_capacity(piece.len());
-            released.map_err(|error| broken(&error))?;
+            let piece = piece?;
+            self.body.flow_control().release_capacity(piece.len())?;
             self.buffer.extend_from_slice(&piece);
         }
         let message = self.buffer.split_to(length_of(&self.buffer)).freeze();

@@ -6,7 +6,7 @@ use caucus_tls::Stream;
 use http::HeaderValue;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::response::{Parsed, Response, parse};
+use super::response::{Response, parse};
 use crate::args::Args;
 use crate::dial::Dial;
 use crate::error::RequestFailure;
@@ -37,8 +37,6 @@ pub(crate) struct HttpConnection<D> {
     stream: Option<Stream>,
     outgoing: Vec<u8>,
     incoming: Vec<u8>,
-    /// Whether the next exchange is the first of its operation.
-    is_first: bool,
     dialect: PhantomData<D>,
 }
 
@@ -49,30 +47,22 @@ impl<D: Dialect> BenchConnection for HttpConnection<D> {
         if let Some(Ok(authorization)) = dial.authorization.as_ref().map(HeaderValue::to_str) {
             host += &format!("\r\nAuthorization: {authorization}");
         }
-        let mut connection = HttpConnection {
+        Ok(HttpConnection {
+            stream: Some(dial.connect().await?),
             dial,
             host,
-            stream: None,
             outgoing: Vec::new(),
             incoming: Vec::new(),
-            is_first: true,
             dialect: PhantomData,
-        };
-        connection.connect().await?;
-        Ok(connection)
-    }
-
-    fn share(&self) -> Option<Self> {
-        None
+        })
     }
 
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         self.outgoing.clear();
-        self.is_first = true;
         D::encode(&self.host, request, &mut self.outgoing);
-        let mut answer = self.exchange(request).await;
+        let mut answer = self.exchange(request, true).await;
         if answer.is_ok() && !self.outgoing.is_empty() {
-            answer = self.exchange(request).await;
+            answer = self.exchange(request, false).await;
         }
         if matches!(answer, Err(RequestFailure::Broken(_))) {
             self.stream = None;
@@ -82,22 +72,21 @@ impl<D: Dialect> BenchConnection for HttpConnection<D> {
 }
 
 impl<D: Dialect> HttpConnection<D> {
-    async fn connect(&mut self) -> Result<(), RequestFailure> {
-        self.stream = Some(self.dial.connect().await?);
-        self.incoming.clear();
-        Ok(())
-    }
-
-    async fn exchange(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
-        if self.stream.is_none() {
-            self.connect().await?;
-        }
-        let Some(stream) = &mut self.stream else {
-            return Err(RequestFailure::Broken("not connected".to_owned()));
+    /// Sends the outgoing bytes and reads the response. The first exchange of an operation may prepare a follow-up.
+    async fn exchange(
+        &mut self,
+        request: &Request<'_>,
+        is_first: bool,
+    ) -> Result<(), RequestFailure> {
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            closed => {
+                self.incoming.clear();
+                closed.insert(self.dial.connect().await?)
+            }
         };
         stream.write_all(&self.outgoing).await?;
         stream.flush().await?;
-        let was_first = std::mem::take(&mut self.is_first);
         self.outgoing.clear();
         loop {
             if stream.read_buf(&mut self.incoming).await? == 0 {
@@ -106,12 +95,12 @@ impl<D: Dialect> HttpConnection<D> {
                 ));
             }
             let response = match parse(&self.incoming) {
-                Ok(Parsed::Partial) => continue,
-                Ok(Parsed::Complete(response)) => response,
+                Ok(None) => continue,
+                Ok(Some(response)) => response,
                 Err(malformed) => return Err(RequestFailure::Broken(malformed.0.to_owned())),
             };
             let judged = judge::<D>(request, &response);
-            if judged.is_ok() && was_first {
+            if judged.is_ok() && is_first {
                 D::follow_up(&self.host, request, &response.body, &mut self.outgoing);
             }
             let (consumed, closes) = (response.consumed, response.closes);

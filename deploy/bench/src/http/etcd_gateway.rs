@@ -1,10 +1,9 @@
 //! etcd's JSON gateway: keys and values in base64.
 
-use std::io::Write;
-
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 
+use super::caucus::post;
 use super::connection::Dialect;
 use crate::workload::Request;
 
@@ -17,11 +16,14 @@ impl Dialect for EtcdGateway {
             Request::Put(pair) => {
                 let value = Base64Display::new(pair.value.as_bytes(), &STANDARD);
                 let key = Base64Display::new(pair.key.as_bytes(), &STANDARD);
-                ("put", format!(r#"{{"key":"{key}","value":"{value}"}}"#))
+                (
+                    "/v3/kv/put",
+                    format!(r#"{{"key":"{key}","value":"{value}"}}"#),
+                )
             }
             Request::Get(pair) => {
                 let key = Base64Display::new(pair.key.as_bytes(), &STANDARD);
-                ("range", format!(r#"{{"key":"{key}"}}"#))
+                ("/v3/kv/range", format!(r#"{{"key":"{key}"}}"#))
             }
             // Option validation rejects these workloads: the gateway has no batch of independent writes.
             Request::Batch(_) | Request::Publish(..) => {
@@ -31,13 +33,7 @@ impl Dialect for EtcdGateway {
                 unreachable!("transactions, listings and locks require gRPC")
             }
         };
-        write!(
-            out,
-            "POST /v3/kv/{path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n\
-             Content-Length: {}\r\n\r\n{body}",
-            body.len(),
-        )
-        .expect("writing to memory cannot fail");
+        post(out, host, path, &body).expect("writing to memory cannot fail");
     }
 
     fn check(request: &Request<'_>, body: &[u8]) -> bool {

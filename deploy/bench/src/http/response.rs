@@ -14,15 +14,6 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of header fields, and of trailer fields.
 const HEADERS_MAX: usize = 64;
 
-/// The result of parsing the buffer.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Parsed<'a> {
-    /// The response is incomplete.
-    Partial,
-    /// A complete response.
-    Complete(Response<'a>),
-}
-
 /// One response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Response<'a> {
@@ -52,8 +43,8 @@ impl From<httparse::Error> for Malformed {
     }
 }
 
-/// Parses the response at the start of the buffer.
-pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
+/// Parses the response at the start of the buffer. Returns `None` if it is incomplete.
+pub(super) fn parse(buffer: &[u8]) -> Result<Option<Response<'_>>, Malformed> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut []);
     let parsed =
@@ -61,7 +52,7 @@ pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
     let Status::Complete(head_bytes) = parsed? else {
         return match buffer.len() > HEAD_BYTES_MAX {
             true => Err(Malformed("the response headers are too long")),
-            false => Ok(Parsed::Partial),
+            false => Ok(None),
         };
     };
     let head = parse_head(&head)?;
@@ -70,15 +61,12 @@ pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
         Framing::Length(length) => rest.get(..length).map(|body| (Cow::Borrowed(body), length)),
         Framing::Chunked => parse_chunks(rest)?.map(|(body, length)| (Cow::Owned(body), length)),
     };
-    Ok(match body {
-        None => Parsed::Partial,
-        Some((body, length)) => Parsed::Complete(Response {
-            status: head.status,
-            body,
-            consumed: head_bytes + length,
-            closes: head.closes,
-        }),
-    })
+    Ok(body.map(|(body, length)| Response {
+        status: head.status,
+        body,
+        consumed: head_bytes + length,
+        closes: head.closes,
+    }))
 }
 
 struct ParsedHead {
@@ -148,13 +136,10 @@ fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
             .ok()
             .and_then(|size| start.checked_add(size));
         let end = end.ok_or(Malformed("bad chunk size"))?;
-        match buffer
-            .get(end..)
-            .map(|rest| (rest.len() >= 2, rest.starts_with(b"\r\n")))
-        {
-            Some((true, true)) => {}
-            Some((true, false)) => return Err(Malformed("a chunk exceeds its declared size")),
-            Some((false, _)) | None => return Ok(None),
+        match buffer.get(end..) {
+            Some([b'\r', b'\n', ..]) => {}
+            Some([_, _, ..]) => return Err(Malformed("a chunk exceeds its declared size")),
+            _ => return Ok(None),
         }
         body.extend_from_slice(&buffer[start..end]);
         position = end + 2;
@@ -163,12 +148,10 @@ fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
 
 /// Returns the number of bytes after the last chunk, up to and including the empty line.
 fn parse_trailers(buffer: &[u8]) -> Result<Option<usize>, Malformed> {
-    Ok(
-        match httparse::parse_headers(buffer, &mut [EMPTY_HEADER; HEADERS_MAX])? {
-            Status::Complete((length, _)) => Some(length),
-            Status::Partial => None,
-        },
-    )
+    match httparse::parse_headers(buffer, &mut [EMPTY_HEADER; HEADERS_MAX])? {
+        Status::Complete((length, _)) => Ok(Some(length)),
+        Status::Partial => Ok(None),
+    }
 }
 
 fn parse_number(digits: &[u8]) -> Option<usize> {
@@ -190,13 +173,9 @@ mod tests {
             consumed: bytes.len(),
             closes,
         };
-        assert_eq!(parse(bytes), Ok(Parsed::Complete(expected)));
+        assert_eq!(parse(bytes), Ok(Some(expected)));
         for end in 0..bytes.len() {
-            assert_eq!(
-                parse(&bytes[..end]),
-                Ok(Parsed::Partial),
-                "truncated at {end}"
-            );
+            assert_eq!(parse(&bytes[..end]), Ok(None), "truncated at {end}");
         }
     }
 
@@ -238,7 +217,7 @@ mod tests {
     fn bytes_after_a_response_stay_in_the_buffer() {
         let bytes = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 ";
         match parse(bytes) {
-            Ok(Parsed::Complete(response)) => assert_eq!(response.consumed, bytes.len() - 9),
+            Ok(Some(response)) => assert_eq!(response.consumed, bytes.len() - 9),
             other => panic!("{other:?}"),
         }
     }

@@ -40,12 +40,8 @@ impl ApiServer {
     ) -> Result<Vec<Incoming>, RequestFailure> {
         let client = &Client::connect(args, endpoint).await?;
         let watches = (0..KINDS).map(|kind| async move {
-            KindWatch::open(
-                client,
-                &ObjectKind(kind).directory(&args.key_prefix),
-                revision,
-            )
-            .await
+            let directory = ObjectKind(kind).directory(&args.key_prefix);
+            KindWatch::open(client, &directory, revision).await
         });
         let opened = within(Instant::now(), SETUP_TIMEOUT, try_join_all(watches)).await?;
         let (watches, responses) = opened.into_iter().unzip();

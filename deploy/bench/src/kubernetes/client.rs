@@ -6,8 +6,8 @@ use bytes::Bytes;
 use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use caucus_etcd::etcdserverpb::{
     CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    ResponseHeader, TxnRequest, TxnResponse,
+    LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
+    TxnRequest, TxnResponse,
 };
 use caucus_etcd::{OpRequest, OpResponse};
 use prost::Message;
@@ -17,7 +17,7 @@ use super::model;
 use crate::args::Args;
 use crate::dial::Dial;
 use crate::error::RequestFailure;
-use crate::etcd_grpc::GrpcConnection;
+use crate::etcd_grpc::{GrpcConnection, key_range, operation, put_request};
 
 /// The timeout of a request that no objective measures.
 pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -69,20 +69,12 @@ impl Client {
 
     /// Returns the current revision, from a linearizable read of one key.
     pub(super) async fn revision(&self, key: Bytes) -> Result<i64, RequestFailure> {
-        let request = RangeRequest {
-            key,
-            ..RangeRequest::default()
-        };
-        revision_of(self.range(&request).await?.header.as_ref())
+        revision_of(self.range(&key_range(key)).await?.header.as_ref())
     }
 
     /// Writes unconditionally, and returns the revision.
     pub(super) async fn put(&self, key: Bytes, value: Bytes) -> Result<i64, RequestFailure> {
-        let request = PutRequest {
-            key,
-            value,
-            ..PutRequest::default()
-        };
+        let request = put_request(key, value);
         let response = self.call("/etcdserverpb.KV/Put", &request);
         let response: PutResponse = within(Instant::now(), SETUP_TIMEOUT, response).await?;
         revision_of(response.header.as_ref())
@@ -159,12 +151,6 @@ impl Client {
     }
 }
 
-fn operation(request: OpRequest) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
-}
-
 /// A transaction that applies `change` if the comparison of the key's `mod_revision` holds, and reads the key otherwise.
 fn conditional(key: Bytes, result: CompareResult, revision: i64, change: OpRequest) -> TxnRequest {
     TxnRequest {
@@ -176,20 +162,15 @@ fn conditional(key: Bytes, result: CompareResult, revision: i64, change: OpReque
             ..Compare::default()
         }],
         success: vec![operation(change)],
-        failure: vec![operation(OpRequest::RequestRange(RangeRequest {
-            key,
-            ..RangeRequest::default()
-        }))],
+        failure: vec![operation(OpRequest::RequestRange(key_range(key)))],
     }
 }
 
 /// Builds a put of a new value with this length.
 pub(super) fn put(key: &Bytes, bytes: usize, lease: i64) -> OpRequest {
     OpRequest::RequestPut(PutRequest {
-        key: key.clone(),
-        value: model::value(bytes),
         lease,
-        ..PutRequest::default()
+        ..put_request(key.clone(), model::value(bytes))
     })
 }
 

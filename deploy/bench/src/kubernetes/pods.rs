@@ -20,12 +20,11 @@ use super::api_server::list;
 use super::client::{Client, ConditionalWrite, SETUP_TIMEOUT, delete, put, within};
 use super::model::ObjectKind;
 use super::options::PodOperation;
-use super::run::unprepared;
 use super::schedule::Schedule;
 use super::watches::KindWatch;
 use crate::args::Args;
 use crate::error::{Error, RequestFailure};
-use crate::etcd_grpc::prefix_range;
+use crate::etcd_grpc::{key_range, prefix_range};
 use crate::report::{Latency, milliseconds};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -51,10 +50,6 @@ pub(crate) struct PodsReport {
 }
 
 impl PodsReport {
-    pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and strings serialize to JSON")
-    }
-
     pub(crate) fn to_table(&self) -> String {
         let latency = &self.latency_us;
         let [p50, p99, max] = [latency.p50, latency.p99, latency.max].map(milliseconds);
@@ -86,7 +81,7 @@ pub(crate) async fn drive(args: Arc<Args>, operation: PodOperation) -> Result<Po
         let interrupt = signal(SignalKind::interrupt());
         let mut interrupt = interrupt.map_err(|error| Error::Thread(error.to_string()))?;
         let pods = PodsRun::prepare(Arc::clone(&args), operation).await;
-        let pods = pods.map_err(|failure| unprepared(&args.endpoints.join(","), &failure))?;
+        let pods = pods.map_err(|failure| failure.unprepared(&args.endpoints.join(",")))?;
         let mut load = std::pin::pin!(pods.load());
         tokio::select! {
             () = &mut load => {}
@@ -225,10 +220,7 @@ impl PodsRun {
                 let updated = client.overwrite(any_key(), self.args.value_size).await;
                 return updated.map(|()| 1);
             }
-            PodOperation::Get => RangeRequest {
-                key: any_key(),
-                ..RangeRequest::default()
-            },
+            PodOperation::Get => key_range(any_key()),
             PodOperation::FirstPage | PodOperation::List => RangeRequest {
                 limit: self.args.kubernetes.page_size.into(),
                 ..prefix_range(&self.directory)

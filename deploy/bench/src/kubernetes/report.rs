@@ -146,10 +146,6 @@ impl KubernetesReport {
         unmet.map(|objective| objective.name).collect()
     }
 
-    pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and strings serialize to JSON")
-    }
-
     pub(crate) fn to_table(&self) -> String {
         let (model, seconds) = (&self.model, self.duration_s);
         let mut lines = vec![

@@ -64,7 +64,7 @@ pub(crate) async fn drive(args: Arc<Args>, nodes: u32) -> Result<KubernetesRepor
             require_empty(&args, &servers[0].client).await?;
         }
         let run = prepare(Arc::clone(&args), model, servers).await;
-        let run = run.map_err(|failure| unprepared(&args.endpoints.join(","), &failure))?;
+        let run = run.map_err(|failure| failure.unprepared(&args.endpoints.join(",")))?;
         let (measured, ()) = tokio::join!(measure(&run), load(&run));
         let (duration, used) = measured?;
         while expire(&run) > 0 {
@@ -75,19 +75,12 @@ pub(crate) async fn drive(args: Arc<Args>, nodes: u32) -> Result<KubernetesRepor
     LocalSet::new().run_until(phases).await
 }
 
-pub(super) fn unprepared(endpoint: &str, failure: &RequestFailure) -> Error {
-    Error::Prepare {
-        endpoint: endpoint.to_owned(),
-        cause: failure.message().to_owned(),
-    }
-}
-
 async fn connect(args: &Args, model: &KubernetesModel) -> Result<Vec<ApiServer>, Error> {
     let mut servers = Vec::new();
     for endpoint in args.endpoints.iter().cycle().take(model.api_servers) {
         let client = Client::connect(args, endpoint).await;
         servers.push(ApiServer {
-            client: client.map_err(|failure| unprepared(endpoint, &failure))?,
+            client: client.map_err(|failure| failure.unprepared(endpoint))?,
             watches: Vec::new(),
         });
     }
@@ -111,7 +104,7 @@ async fn require_empty(args: &Args, client: &Client) -> Result<(), Error> {
             ..range
         };
         let found = within(Instant::now(), SETUP_TIMEOUT, client.range(&request)).await;
-        let found = found.map_err(|failure| unprepared(&args.endpoints[0], &failure))?;
+        let found = found.map_err(|failure| failure.unprepared(&args.endpoints[0]))?;
         if !found.kvs.is_empty() {
             return Err(Error::NotEmpty(risk));
         }

@@ -14,10 +14,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{PREPARING, ScenarioRun, connect, end, settled, unprepared};
+use super::{PREPARING, ScenarioRun, connect, settled};
 use crate::args::Args;
 use crate::driver::BenchOutcome;
 use crate::error::Error;
+use crate::etcd_grpc::{prefix_range, put_request};
 use crate::tally::Tally;
 
 /// The TTL of the leases that are kept alive. Each gets three keepalives per TTL.
@@ -51,21 +52,17 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
 
     // Writers run first with only the keepalives, and then during the mass expiry.
     let load = ScenarioRun::begin(args);
-    let mut writers = JoinSet::new();
-    for (number, channel) in (0..args.writers).zip(channels.iter().cycle()) {
-        writers.spawn(write(channel.clone(), number, Arc::clone(&load)));
-    }
+    let writers = start_writers(args, &channels, &load);
     let used = load.measure(args).await?;
-    while writers.join_next().await.is_some() {}
+    writers.join_all().await;
     let calm = load.take();
     let ending = end_at_once(args, &channels).await?;
 
     let listed = LeaseClient::new(channels[0].clone())
         .lease_leases(LeaseLeasesRequest {})
-        .await
-        .map_err(|status| unprepared(&status))?;
+        .await?;
     let alive = listed.into_inner().leases.len();
-    end(keepers).await;
+    keepers.shutdown().await;
     let lost = lost
         .load(Ordering::Relaxed)
         .max(args.clients.saturating_sub(alive) as u64);
@@ -107,11 +104,7 @@ async fn grant_all(
             }
         });
     let mut grants = futures::stream::iter(grants).buffer_unordered(PREPARING);
-    while let Some((at, id)) = grants
-        .try_next()
-        .await
-        .map_err(|status| unprepared(&status))?
-    {
+    while let Some((at, id)) = grants.try_next().await? {
         granted_ids(at, id);
     }
     Ok(())
@@ -161,16 +154,19 @@ async fn keep_alive(
     lost.fetch_add(1, Ordering::Relaxed);
 }
 
+fn start_writers(args: &Args, channels: &[Channel], load: &Arc<ScenarioRun>) -> JoinSet<()> {
+    let writers = (0..args.writers).zip(channels.iter().cycle());
+    writers
+        .map(|(number, channel)| write(channel.clone(), number, Arc::clone(load)))
+        .collect()
+}
+
 /// Overwrites a key in a closed loop.
 async fn write(channel: Channel, number: usize, load: Arc<ScenarioRun>) {
     let mut client = KvClient::new(channel);
     while !load.has_ended() {
         let began = Instant::now();
-        let put = PutRequest {
-            key: format!("/bench/{number}/written").into(),
-            value: vec![b'-'; 64].into(),
-            ..PutRequest::default()
-        };
+        let put = put_request(format!("/bench/{number}/written"), vec![b'-'; 64]);
         match client.put(put).await {
             Ok(_) => load.succeeded(began),
             Err(status) => load.failed(&status),
@@ -191,10 +187,8 @@ async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<MassExpiry, Er
     grant_all(channels, ENDING, ENDING_TTL_S, |_, id| leases.push(id)).await?;
     let granted = Instant::now();
     let put = |(at, lease): (usize, &i64)| PutRequest {
-        key: format!("/bench-ending/{}/{at}", at % 64).into(),
-        value: "1".into(),
         lease: *lease,
-        ..PutRequest::default()
+        ..put_request(format!("/bench-ending/{}/{at}", at % 64), "1")
     };
     super::put_all(channels, leases.iter().enumerate().map(put)).await?;
     // The expiry time of the last lease that was granted.
@@ -205,18 +199,15 @@ async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<MassExpiry, Er
         duration: super::SETTLE_TIMEOUT,
         ..args.clone()
     });
-    let mut writers = JoinSet::new();
-    for (number, channel) in (0..args.writers).zip(channels.iter().cycle()) {
-        writers.spawn(write(channel.clone(), number, Arc::clone(&load)));
-    }
+    let writers = start_writers(args, channels, &load);
     let left = Arc::new(AtomicU64::new(u64::MAX));
     let mut looks = JoinSet::new();
     looks.spawn(count(channels[0].clone(), Arc::clone(&left)));
     settled(|| left.load(Ordering::Relaxed) == 0).await;
     let late_s = Instant::now().saturating_duration_since(due).as_secs_f64();
     load.over.store(true, Ordering::Relaxed);
-    while writers.join_next().await.is_some() {}
-    end(looks).await;
+    writers.join_all().await;
+    looks.shutdown().await;
     Ok(MassExpiry {
         late_s,
         tally: load.take(),
@@ -228,10 +219,8 @@ async fn count(channel: Channel, left: Arc<AtomicU64>) {
     let mut client = KvClient::new(channel);
     loop {
         let all = RangeRequest {
-            key: "/bench-ending/".into(),
-            range_end: "/bench-ending0".into(),
             count_only: true,
-            ..RangeRequest::default()
+            ..prefix_range("/bench-ending/")
         };
         if let Ok(found) = client.range(all).await {
             let count = u64::try_from(found.into_inner().count).unwrap_or(0);

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use caucus_etcd::etcdserverpb::PutRequest;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use futures::{StreamExt as _, TryStreamExt as _};
-use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use super::args::{Args, Workload};
@@ -56,14 +55,6 @@ async fn connect(args: &Args) -> Result<Vec<Channel>, Error> {
     Ok(channels)
 }
 
-/// Converts the status of a failed preparation request into an error.
-fn unprepared(status: &tonic::Status) -> Error {
-    Error::Prepare {
-        endpoint: "a server".to_owned(),
-        cause: status.to_string(),
-    }
-}
-
 /// Writes keys concurrently.
 async fn put_all(
     channels: &[Channel],
@@ -74,8 +65,7 @@ async fn put_all(
         async move { client.put(put).await.map(|_| ()) }
     });
     let puts = futures::stream::iter(puts).buffer_unordered(PREPARING);
-    let done: Result<Vec<()>, tonic::Status> = puts.try_collect().await;
-    done.map(|_| ()).map_err(|status| unprepared(&status))
+    Ok(puts.try_collect::<()>().await?)
 }
 
 /// The state that the tasks of a run share: the measured window, the results and the stop flag.
@@ -121,10 +111,7 @@ impl ScenarioRun {
 
     /// Waits for the end of the measured window, and returns the resources used in it.
     async fn measure(&self, args: &Args) -> Result<UsageSample, Error> {
-        tokio::time::sleep_until(self.from.into()).await;
-        let before = UsageSample::take(&args.pids)?;
-        tokio::time::sleep_until(self.until.into()).await;
-        let used = UsageSample::take(&args.pids)?.since(&before);
+        let used = UsageSample::during(&args.pids, self.from, self.until).await?;
         self.over.store(true, Ordering::Relaxed);
         Ok(used)
     }
@@ -135,16 +122,12 @@ impl ScenarioRun {
     }
 }
 
-/// Polls until the condition holds. Returns `false` on timeout.
-async fn settled(mut is_true: impl FnMut() -> bool) -> bool {
+/// Polls until the condition holds or the timeout expires.
+async fn settled(mut is_true: impl FnMut() -> bool) {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
-    while !is_true() {
-        if Instant::now() > deadline {
-            return false;
-        }
+    while !is_true() && Instant::now() <= deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    true
 }
 
 /// Returns the total resident memory of all servers, in bytes.
@@ -152,9 +135,4 @@ fn resident(args: &Args) -> Result<f64, Error> {
     let reading = UsageSample::take(&args.pids)?;
     let servers = reading.servers.iter();
     Ok(servers.map(|server| server.rss_bytes as f64).sum())
-}
-
-/// Stops the tasks of a run.
-async fn end(mut tasks: JoinSet<()>) {
-    tasks.shutdown().await;
 }

@@ -10,13 +10,11 @@ use caucus_etcd::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{ScenarioRun, connect, end, unprepared};
+use super::{ScenarioRun, connect};
 use crate::args::Args;
 use crate::driver::BenchOutcome;
 use crate::error::Error;
-
-/// The lease TTL, which exceeds the length of any run.
-const LEASE_TTL_S: i64 = 3600;
+use crate::etcd_grpc::LEASE_TTL_S;
 
 /// Runs the scenario. Each acquisition is one operation, and its latency is the client's wait time.
 pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
@@ -27,8 +25,7 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
             ttl: LEASE_TTL_S,
             ..LeaseGrantRequest::default()
         };
-        let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;
-        let granted = granted.map_err(|status| unprepared(&status))?;
+        let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await?;
         leases.push((granted.into_inner().id, channel.clone()));
     }
     let load = ScenarioRun::begin(args);
@@ -37,7 +34,7 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
         waiters.spawn(wait(channel, lease, Arc::clone(&load)));
     }
     let used = load.measure(args).await?;
-    end(waiters).await;
+    waiters.shutdown().await;
     Ok(BenchOutcome {
         tally: load.take(),
         used,

@@ -7,16 +7,17 @@ use std::time::Instant;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::watch_client::WatchClient;
 use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use caucus_etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use futures::channel::mpsc;
 use tokio::task::JoinSet;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::{ScenarioRun, connect, end, put_all, resident, settled, unprepared};
+use super::{ScenarioRun, connect, put_all, resident, settled};
 use crate::args::Args;
 use crate::driver::BenchOutcome;
 use crate::error::Error;
+use crate::etcd_grpc::put_request;
 use crate::keyspace::SplitMix64;
 
 /// The maximum number of undelivered events per writer and watcher of a key. A backlog throttles the writers.
@@ -43,11 +44,7 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
             .map(|n| format!("{}/{}/{n}", args.key_prefix, n % args.directories))
             .collect(),
     );
-    let put = |key: &String| PutRequest {
-        key: key.clone().into(),
-        value: vec![b'-'; args.value_size].into(),
-        ..PutRequest::default()
-    };
+    let put = |key: &String| put_request(key.clone(), vec![b'-'; args.value_size]);
     put_all(&channels, keys.iter().map(put)).await?;
     let before = resident(args)?;
     let mut streams = Vec::new();
@@ -88,7 +85,7 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     while writers.join_next().await.is_some() {}
     settled(|| events.undelivered() == 0).await;
     let lost = events.undelivered();
-    end(readers).await;
+    readers.shutdown().await;
     Ok(BenchOutcome {
         tally: load.take(),
         used,
@@ -124,18 +121,13 @@ async fn open<'k>(
         _ = requests.unbounded_send(request);
         count += 1;
     }
-    let opened = WatchClient::new(channel.clone()).watch(outgoing).await;
-    let mut stream = opened.map_err(|status| unprepared(&status))?.into_inner();
+    let opened = WatchClient::new(channel.clone()).watch(outgoing).await?;
+    let mut stream = opened.into_inner();
     while count > 0 {
-        let message = stream.message().await;
-        match message.map_err(|status| unprepared(&status))? {
+        match stream.message().await? {
             Some(message) if message.created && !message.canceled => count -= 1,
             Some(_) => {}
-            None => {
-                return Err(unprepared(&tonic::Status::cancelled(
-                    "the watch stream closed",
-                )));
-            }
+            None => return Err(tonic::Status::cancelled("the watch stream closed").into()),
         }
     }
     Ok((requests, stream))
@@ -199,11 +191,7 @@ impl EventWriter {
             let mut value = self.base.elapsed().as_micros().to_string();
             // The value has at least one separator, and the timestamp is never truncated.
             value.push_str(&"-".repeat(value_size.saturating_sub(value.len()).max(1)));
-            let put = PutRequest {
-                key: self.keys[key].clone().into(),
-                value: value.into(),
-                ..PutRequest::default()
-            };
+            let put = put_request(self.keys[key].clone(), value);
             self.events
                 .expected
                 .fetch_add(self.watchers_of_a_key, Ordering::Relaxed);

@@ -53,25 +53,14 @@ impl BenchConnection for Session {
         Ok(session)
     }
 
-    fn share(&self) -> Option<Self> {
-        None
-    }
-
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         let (request, value_size) = match request {
             Request::Put(pair) => (set_data(pair.key, pair.value.as_bytes()), 0),
             Request::Get(pair) => (wire::Request::GetData(read(pair.key)), pair.value.len()),
-            // Option validation rejects batches: `multi` is one operation and cannot serve as a batch.
             Request::Lock(number) => return self.lock(*number).await,
-            Request::Batch(_) | Request::Publish(..) => {
-                return Err(RequestFailure::Refused(
-                    "batches are for Caucus only".to_owned(),
-                ));
-            }
-            Request::Txn(_) | Request::List(_) => {
-                return Err(RequestFailure::Refused(
-                    "transactions and listings require gRPC".to_owned(),
-                ));
+            // `multi` is one operation and cannot serve as a batch.
+            Request::Batch(_) | Request::Publish(..) | Request::Txn(_) | Request::List(_) => {
+                unreachable!("option validation rejects these workloads")
             }
         };
         match self.call(&request).await?.succeeded()? {
