@@ -20,9 +20,8 @@ use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
 use caucus_cli::output::OutputFormat;
 use caucus_etcd::check::MAX_REQUEST_BYTES;
-use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use caucus_etcd::mvccpb::KeyValue;
-use caucus_tls::ClientFiles;
 use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message as _;
@@ -30,7 +29,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::state::State;
-use super::store::{EtcdStore, PutFailure, put_request};
+use super::store::{EtcdStore, is_retryable, put_request};
 use super::{accounts, snapshot};
 
 /// The number of keys per page. Larger pages are not faster to read, and increase the work that is repeated after an
@@ -62,8 +61,17 @@ pub struct Args {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "resume", "skip_leased", "follow_compaction"])]
     snapshot: Option<PathBuf>,
 
-    #[command(flatten)]
-    from_tls: SourceTls,
+    /// For https in --from: the CA certificates that verify the source [default: the system's trust store].
+    #[arg(long, value_name = "FILE")]
+    from_cacert: Option<PathBuf>,
+
+    /// For https in --from: the client certificate for mutual TLS.
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+
+    /// The private key of --from-cert.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
 
     /// The credentials for --from. Importing users and roles requires etcd's root role.
     #[arg(
@@ -119,28 +127,6 @@ pub struct Args {
     output: OutputFormat,
 }
 
-/// The certificate and key files for a source that uses TLS.
-#[derive(Debug, clap::Args)]
-struct SourceTls {
-    /// For https in --from: the CA certificates that verify the source [default: the system's trust store].
-    #[arg(long, value_name = "FILE")]
-    from_cacert: Option<PathBuf>,
-
-    /// For https in --from: the client certificate for mutual TLS.
-    #[arg(long, value_name = "FILE", requires = "from_key")]
-    from_cert: Option<PathBuf>,
-
-    /// The private key of --from-cert.
-    #[arg(long, value_name = "FILE", requires = "from_cert")]
-    from_key: Option<PathBuf>,
-}
-
-impl SourceTls {
-    fn files(&self) -> ClientFiles {
-        client_files([&self.from_cacert, &self.from_cert, &self.from_key])
-    }
-}
-
 /// Runs the import. Fails if any key could not be copied.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     if let Some(file) = &args.snapshot {
@@ -153,10 +139,10 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         let imported = snapshot::run(wanted, &args.cluster).await?;
         return args.output.print(&imported);
     }
-    let mut source = EtcdStore::new(&args.from, args.from_tls.files())?;
+    let files = client_files([&args.from_cacert, &args.from_cert, &args.from_key]);
+    let mut source = EtcdStore::new(&args.from, files)?;
     sign_in(&args, &mut source).await?;
-    let first = source.range(&count(&args.prefix, 0)).await;
-    let first = first.map_err(|status| source.failure(&status))?;
+    let first = count(&source, &args.prefix, 0).await?;
     let header = first.header.ok_or_else(no_header)?;
     let new = State::new(header.cluster_id, args.prefix.as_bytes(), header.revision);
     let state = match &args.resume {
@@ -170,8 +156,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     }
     if args.dry_run {
         import_accounts(&args, &mut source, &target).await?;
-        let reached = target.range(&count(&args.prefix, 0)).await;
-        reached.map_err(|status| target.failure(&status))?;
+        count(&target, &args.prefix, 0).await?;
         check_limits(&args, &source, state).await?;
         return args.output.print(&json!({
             "keys": first.count,
@@ -182,7 +167,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         None => first.count,
         // Use the count at the import's original revision, if that revision is still readable.
         Some(_) => {
-            let counted = source.range(&count(&args.prefix, state.revision)).await;
+            let counted = count(&source, &args.prefix, state.revision).await;
             counted.map_or(first.count, |counted| counted.count)
         }
     };
@@ -268,17 +253,11 @@ async fn import_accounts(
 
 /// Reads the keys that remain to be copied, and fails on the first one that the cluster would reject for its size.
 async fn check_limits(args: &Args, source: &EtcdStore, mut state: State) -> Result<(), Fatal> {
+    if args.follow_compaction {
+        state.revision = 0;
+    }
     loop {
-        let page = RangeRequest {
-            limit: PAGE_KEYS,
-            revision: if args.follow_compaction {
-                0
-            } else {
-                state.revision
-            },
-            ..range(&args.prefix, state.next_key(args.prefix.as_bytes()))
-        };
-        let page = source.range(&page).await;
+        let page = source.range(&next_page(&args.prefix, &state)).await;
         let page = page.map_err(|status| source.failure(&status))?;
         let is_copied = |pair: &&KeyValue| !args.skip_leased || pair.lease == 0;
         for pair in page.kvs.iter().filter(is_copied) {
@@ -297,11 +276,21 @@ async fn check_limits(args: &Args, source: &EtcdStore, mut state: State) -> Resu
     }
 }
 
-fn count(prefix: &str, revision: i64) -> RangeRequest {
-    RangeRequest {
+async fn count(store: &EtcdStore, prefix: &str, revision: i64) -> Result<RangeResponse, Fatal> {
+    let request = RangeRequest {
         count_only: true,
         revision,
         ..range(prefix, prefix.as_bytes().to_vec())
+    };
+    let response = store.range(&request).await;
+    response.map_err(|status| store.failure(&status))
+}
+
+fn next_page(prefix: &str, state: &State) -> RangeRequest {
+    RangeRequest {
+        limit: PAGE_KEYS,
+        revision: state.revision,
+        ..range(prefix, state.next_key(prefix.as_bytes()))
     }
 }
 
@@ -333,14 +322,7 @@ struct EtcdImport<'a> {
 impl EtcdImport<'_> {
     async fn all(&mut self) -> Result<(), Fatal> {
         loop {
-            let page = RangeRequest {
-                limit: PAGE_KEYS,
-                revision: self.state.revision,
-                ..range(
-                    &self.args.prefix,
-                    self.state.next_key(self.args.prefix.as_bytes()),
-                )
-            };
+            let page = next_page(&self.args.prefix, &self.state);
             let page = match self.source.range(&page).await {
                 Ok(page) => page,
                 Err(status) if status.code() == Code::OutOfRange => {
@@ -367,8 +349,7 @@ impl EtcdImport<'_> {
                 self.state.copied
             )));
         }
-        let now = self.source.range(&count(&self.args.prefix, 0)).await;
-        let now = now.map_err(|status| self.source.failure(&status))?;
+        let now = count(&self.source, &self.args.prefix, 0).await?;
         self.state.revision = now.header.ok_or_else(no_header)?.revision;
         let newer = self.state.revision;
         self.progress.report_progress(&format!(
@@ -383,29 +364,24 @@ impl EtcdImport<'_> {
         };
         let leased = keys.iter().filter(|pair| pair.lease != 0).count() as u64;
         let skips = self.args.skip_leased;
-        let wanted: Vec<KeyValue> = keys
-            .into_iter()
-            .filter(|pair| !skips || pair.lease == 0)
-            .collect();
+        let wanted = keys.into_iter().filter(|pair| !skips || pair.lease == 0);
         let stall_timeout = Duration::from_secs(self.args.patience);
         let (target, parallel) = (&self.target, usize::from(self.args.parallel));
         let puts = futures::stream::iter(wanted).map(|pair| target.put(pair, stall_timeout));
-        let done: Vec<Result<(), PutFailure>> = puts.buffer_unordered(parallel).collect().await;
+        let done: Vec<_> = puts.buffer_unordered(parallel).collect().await;
         let mut copied = 0;
         for put in done {
             match put {
                 Ok(()) => copied += 1,
-                Err(PutFailure {
-                    key,
-                    status,
-                    is_final: true,
-                }) => {
+                Err((_, status)) if is_retryable(&status) => {
+                    return Err(self.target.failure(&status));
+                }
+                Err((key, status)) => {
                     self.failed += 1;
                     let message = status.message();
                     self.progress
                         .report_progress(&format!("{}: {message}", key.escape_ascii()));
                 }
-                Err(refused) => return Err(self.target.failure(&refused.status)),
             }
         }
         self.state.advance(&last, copied, leased);
@@ -417,9 +393,8 @@ impl EtcdImport<'_> {
     }
 
     async fn end(self) -> Result<(), Fatal> {
-        self.progress.end();
-        let there = self.target.range(&count(&self.args.prefix, 0)).await;
-        let there = there.map_err(|status| self.target.failure(&status))?.count;
+        self.progress.bar.finish_and_clear();
+        let there = count(&self.target, &self.args.prefix, 0).await?.count;
         self.args.output.print(&json!({
             "copied": self.state.copied,
             "failed": self.failed,
@@ -489,10 +464,6 @@ impl ImportProgress {
         if !self.quiet {
             self.bar.suspend(|| notice!("{what}"));
         }
-    }
-
-    fn end(&self) {
-        self.bar.finish_and_clear();
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use caucus_cli::endpoints::{Cluster, listed};
 use caucus_cli::fatal::Fatal;
 use caucus_etcd::etcdserverpb::auth_client::AuthClient;
@@ -33,14 +34,6 @@ const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// A key that could not be written.
-pub(super) struct PutFailure {
-    pub(super) key: Vec<u8>,
-    pub(super) status: Status,
-    /// Whether the error is permanent.
-    pub(super) is_final: bool,
-}
 
 /// A client of one store.
 pub(super) struct EtcdStore {
@@ -193,11 +186,12 @@ impl EtcdStore {
         Err(last)
     }
 
+    /// Writes a key, and retries until the timeout. An error has the key and the last status.
     pub(super) async fn put(
         &self,
         pair: KeyValue,
         retry_timeout: Duration,
-    ) -> Result<(), PutFailure> {
+    ) -> Result<(), (Bytes, Status)> {
         let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
         loop {
             let at = self.at.load(Ordering::Relaxed);
@@ -206,13 +200,8 @@ impl EtcdStore {
                 Ok(_) => return Ok(()),
                 Err(status) => status,
             };
-            let passes = is_retryable(&status);
-            if !passes || begun.elapsed() >= retry_timeout {
-                return Err(PutFailure {
-                    key: pair.key.to_vec(),
-                    status,
-                    is_final: !passes,
-                });
+            if !is_retryable(&status) || begun.elapsed() >= retry_timeout {
+                return Err((pair.key, status));
             }
             self.leave(at);
             tokio::time::sleep(pause).await;
@@ -248,7 +237,7 @@ pub(super) fn put_request(pair: &KeyValue) -> PutRequest {
 }
 
 /// Whether the error is retryable, later or at another address.
-fn is_retryable(status: &Status) -> bool {
+pub(super) fn is_retryable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unknown
