@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use caucus_cli::{access, backup, cluster, compact, context, endpoints, kv, recipes, txn, watch};
+use caucus_cli::{cluster, endpoints, recipes, run};
 use caucus_server::{cert, dev, rejoin, server};
 use clap::{Parser, Subcommand};
 
@@ -35,20 +35,8 @@ pub(crate) enum Command {
     Rejoin(rejoin::RejoinArgs),
     /// Run a local development cluster, with one process per node.
     Dev(dev::Args),
-    /// Read and write keys.
-    #[command(subcommand)]
-    Kv(kv::Command),
-    /// Watch keys and print their changes.
-    Watch(watch::Args),
-    /// Execute a transaction: if, then, else.
-    Txn(txn::Args),
-    /// Discard history up to a revision or an age.
-    Compact(compact::Args),
-    /// Create and manage backups.
-    #[command(subcommand)]
-    Backup(backup::Command),
-    /// Restore a backup created by `caucus backup`.
-    Restore(backup::RestoreArgs),
+    #[command(flatten)]
+    Data(run::DataCommand),
     /// Write a backup from the data directories of stopped nodes, after the loss of a majority.
     Recover(caucus_recover::RecoverArgs),
     /// Import data from another store.
@@ -61,48 +49,8 @@ pub(crate) enum Command {
     Ready(endpoints::Cluster),
     /// Diagnose a cluster, and this machine if it runs a node, and suggest fixes.
     Doctor(caucus_doctor::Args),
-    /// Show and manage nodes: their state, replicas and leaders.
-    #[command(subcommand)]
-    Node(cluster::NodeCommand),
-    /// Show and manage data groups: their leaders, replicas and replication progress.
-    #[command(subcommand)]
-    Group(cluster::GroupCommand),
-    /// Show and move vnodes, the ranges of the ring that groups own.
-    #[command(subcommand)]
-    Vnode(cluster::Vnode),
-    /// Show each group's share of the ring, or locate a key.
-    #[command(subcommand)]
-    Ring(cluster::Ring),
-    /// Show and change routing rules: the part of a key that determines its group.
-    #[command(subcommand)]
-    Route(cluster::route::Route),
-    /// Show, plan, pause or resume rebalancing between groups.
-    Rebalance(cluster::rebalance::Rebalance),
-    /// Split a directory over several groups, or list the split directories.
-    Split(cluster::split::SplitArgs),
-    /// Merge a split directory into one group.
-    Merge(cluster::split::MergeArgs),
-    /// Keep a directory in one group: merge it and prevent splits.
-    Pin(cluster::split::PinArgs),
-    /// Show request rates, latency, errors and hot spots.
-    Top(cluster::top::Top),
-    /// Show the cluster's events: joins, elections, moves, splits and backups.
-    Events(cluster::events::EventsArgs),
-    /// Save the endpoints and credentials of clusters, and switch between them.
-    #[command(subcommand)]
-    Context(context::Command),
-    /// Enable, disable or show authentication.
-    #[command(subcommand)]
-    Auth(access::Auth),
-    /// Show and manage users.
-    #[command(subcommand)]
-    User(access::User),
-    /// Show and manage roles and their permissions.
-    #[command(subcommand)]
-    Role(access::Role),
-    /// Show and manage quotas on key prefixes.
-    #[command(subcommand)]
-    Quota(access::Quota),
+    #[command(flatten)]
+    Operator(run::OperatorCommand),
     /// Publish and read application configuration; print or check a server's configuration.
     #[command(subcommand)]
     Config(Config),

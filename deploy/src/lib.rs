@@ -24,7 +24,7 @@ mod manual;
 use std::process::ExitCode;
 
 use caucus_cli::fatal::Fatal;
-use caucus_cli::{context, notice, run, views};
+use caucus_cli::{notice, run, views};
 use caucus_server::{cert, rejoin, server};
 use clap::{CommandFactory, FromArgMatches};
 
@@ -81,33 +81,13 @@ fn execute(command: Command) -> Result<(), Fatal> {
         Command::Join(args) => server::join(args, COMMIT),
         Command::Rejoin(args) => rejoin::run(args),
         Command::Dev(args) => caucus_server::run_dev(args),
-        Command::Kv(command) => run::kv(command),
-        Command::Txn(args) => run::txn(args),
-        Command::Watch(args) => run::watch(args),
-        Command::Compact(args) => run::compact(args),
-        Command::Backup(command) => run::backup(command),
-        Command::Restore(args) => run::restore(args),
+        Command::Data(command) => run::data(command),
         Command::Recover(args) => caucus_recover::run(args),
         Command::Import(command) => caucus_import::run(command),
         Command::Ready(cluster) => run::ready(cluster),
         Command::Doctor(args) => caucus_doctor::run(args),
         Command::Cluster(args) => run::cluster(args),
-        Command::Node(command) => run::node(command),
-        Command::Group(command) => run::group(command),
-        Command::Vnode(command) => run::vnode(command),
-        Command::Ring(command) => run::ring(command),
-        Command::Route(command) => run::route(command),
-        Command::Rebalance(args) => run::rebalance(args),
-        Command::Split(args) => run::split(args),
-        Command::Merge(args) => run::merge(args),
-        Command::Pin(args) => run::pin(args),
-        Command::Top(args) => run::top(args),
-        Command::Events(args) => run::events(args),
-        Command::Context(command) => context::run(command),
-        Command::Auth(command) => run::auth(command),
-        Command::User(command) => run::user(command),
-        Command::Role(command) => run::role(command),
-        Command::Quota(command) => run::quota(command),
+        Command::Operator(command) => run::operator(command),
         Command::Config(Config::Server(command)) => server::config(command),
         Command::Config(Config::Recipe(command)) => run::config(command),
         Command::Recipe(command) => run::recipe(command),

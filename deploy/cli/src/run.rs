@@ -1,4 +1,4 @@
-//! A blocking entry point for each command.
+//! The blocking entry points of the commands.
 //!
 //! An `async fn` is compiled in the crate that polls it. These functions keep that code out of the binary's crate, which is
 //! rebuilt after every change.
@@ -6,36 +6,84 @@
 pub use caucus_process::block_on_main_thread;
 
 use crate::fatal::Fatal;
-use crate::{access, backup, cluster, compact, endpoints, kv, ready, recipes, txn, watch};
+use crate::{access, backup, cluster, compact, context, endpoints, kv, ready, recipes, txn, watch};
 
-/// Runs `caucus kv`.
-pub fn kv(command: kv::Command) -> Result<(), Fatal> {
-    block_on_main_thread(kv::run(command))
+/// The commands that read and write data.
+#[derive(Debug, clap::Subcommand)]
+pub enum DataCommand {
+    /// Read and write keys.
+    #[command(subcommand)]
+    Kv(kv::Command),
+    /// Watch keys and print their changes.
+    Watch(watch::Args),
+    /// Execute a transaction: if, then, else.
+    Txn(txn::Args),
+    /// Discard history up to a revision or an age.
+    Compact(compact::Args),
+    /// Create and manage backups.
+    #[command(subcommand)]
+    Backup(backup::Command),
+    /// Restore a backup created by `caucus backup`.
+    Restore(backup::RestoreArgs),
 }
 
-/// Runs `caucus txn`.
-pub fn txn(args: txn::Args) -> Result<(), Fatal> {
-    block_on_main_thread(txn::run(args))
+/// The commands that show and manage a cluster.
+#[derive(Debug, clap::Subcommand)]
+pub enum OperatorCommand {
+    /// Show and manage nodes: their state, replicas and leaders.
+    #[command(subcommand)]
+    Node(cluster::NodeCommand),
+    /// Show and manage data groups: their leaders, replicas and replication progress.
+    #[command(subcommand)]
+    Group(cluster::GroupCommand),
+    /// Show and move vnodes, the ranges of the ring that groups own.
+    #[command(subcommand)]
+    Vnode(cluster::Vnode),
+    /// Show each group's share of the ring, or locate a key.
+    #[command(subcommand)]
+    Ring(cluster::Ring),
+    /// Show and change routing rules: the part of a key that determines its group.
+    #[command(subcommand)]
+    Route(cluster::route::Route),
+    /// Show, plan, pause or resume rebalancing between groups.
+    Rebalance(cluster::rebalance::Rebalance),
+    /// Split a directory over several groups, or list the split directories.
+    Split(cluster::split::SplitArgs),
+    /// Merge a split directory into one group.
+    Merge(cluster::split::MergeArgs),
+    /// Keep a directory in one group: merge it and prevent splits.
+    Pin(cluster::split::PinArgs),
+    /// Show request rates, latency, errors and hot spots.
+    Top(cluster::top::Top),
+    /// Show the cluster's events: joins, elections, moves, splits and backups.
+    Events(cluster::events::EventsArgs),
+    /// Save the endpoints and credentials of clusters, and switch between them.
+    #[command(subcommand)]
+    Context(context::Command),
+    /// Enable, disable or show authentication.
+    #[command(subcommand)]
+    Auth(access::Auth),
+    /// Show and manage users.
+    #[command(subcommand)]
+    User(access::User),
+    /// Show and manage roles and their permissions.
+    #[command(subcommand)]
+    Role(access::Role),
+    /// Show and manage quotas on key prefixes.
+    #[command(subcommand)]
+    Quota(access::Quota),
 }
 
-/// Runs `caucus watch`.
-pub fn watch(args: watch::Args) -> Result<(), Fatal> {
-    block_on_main_thread(watch::run(args))
-}
-
-/// Runs `caucus compact`.
-pub fn compact(args: compact::Args) -> Result<(), Fatal> {
-    block_on_main_thread(compact::run(args))
-}
-
-/// Runs `caucus backup`.
-pub fn backup(command: backup::Command) -> Result<(), Fatal> {
-    block_on_main_thread(backup::run(command))
-}
-
-/// Runs `caucus restore`.
-pub fn restore(args: backup::RestoreArgs) -> Result<(), Fatal> {
-    block_on_main_thread(backup::restore(args))
+/// Runs a command that reads or writes data.
+pub fn data(command: DataCommand) -> Result<(), Fatal> {
+    match command {
+        DataCommand::Kv(command) => block_on_main_thread(kv::run(command)),
+        DataCommand::Watch(args) => block_on_main_thread(watch::run(args)),
+        DataCommand::Txn(args) => block_on_main_thread(txn::run(args)),
+        DataCommand::Compact(args) => block_on_main_thread(compact::run(args)),
+        DataCommand::Backup(command) => block_on_main_thread(backup::run(command)),
+        DataCommand::Restore(args) => block_on_main_thread(backup::restore(args)),
+    }
 }
 
 /// Runs `caucus ready`.
@@ -48,79 +96,28 @@ pub fn cluster(args: cluster::Args) -> Result<(), Fatal> {
     block_on_main_thread(cluster::run(args))
 }
 
-/// Runs `caucus node`.
-pub fn node(command: cluster::NodeCommand) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::node(command))
-}
-
-/// Runs `caucus group`.
-pub fn group(command: cluster::GroupCommand) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::group(command))
-}
-
-/// Runs `caucus vnode`.
-pub fn vnode(command: cluster::Vnode) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::vnode(command))
-}
-
-/// Runs `caucus ring`.
-pub fn ring(command: cluster::Ring) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::ring(command))
-}
-
-/// Runs `caucus route`.
-pub fn route(command: cluster::route::Route) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::route::run(command))
-}
-
-/// Runs `caucus rebalance`.
-pub fn rebalance(args: cluster::rebalance::Rebalance) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::rebalance::rebalance(args))
-}
-
-/// Runs `caucus split`.
-pub fn split(args: cluster::split::SplitArgs) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::split::split(args))
-}
-
-/// Runs `caucus merge`.
-pub fn merge(args: cluster::split::MergeArgs) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::split::merge(args))
-}
-
-/// Runs `caucus pin`.
-pub fn pin(args: cluster::split::PinArgs) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::split::pin(args))
-}
-
-/// Runs `caucus top`.
-pub fn top(args: cluster::top::Top) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::top::run(args))
-}
-
-/// Runs `caucus events`.
-pub fn events(args: cluster::events::EventsArgs) -> Result<(), Fatal> {
-    block_on_main_thread(cluster::events::run(args))
-}
-
-/// Runs `caucus auth`.
-pub fn auth(command: access::Auth) -> Result<(), Fatal> {
-    block_on_main_thread(access::auth(command))
-}
-
-/// Runs `caucus user`.
-pub fn user(command: access::User) -> Result<(), Fatal> {
-    block_on_main_thread(access::user(command))
-}
-
-/// Runs `caucus role`.
-pub fn role(command: access::Role) -> Result<(), Fatal> {
-    block_on_main_thread(access::role(command))
-}
-
-/// Runs `caucus quota`.
-pub fn quota(command: access::Quota) -> Result<(), Fatal> {
-    block_on_main_thread(access::quota(command))
+/// Runs a command that shows or manages a cluster.
+pub fn operator(command: OperatorCommand) -> Result<(), Fatal> {
+    match command {
+        OperatorCommand::Node(command) => block_on_main_thread(cluster::node(command)),
+        OperatorCommand::Group(command) => block_on_main_thread(cluster::group(command)),
+        OperatorCommand::Vnode(command) => block_on_main_thread(cluster::vnode(command)),
+        OperatorCommand::Ring(command) => block_on_main_thread(cluster::ring(command)),
+        OperatorCommand::Route(command) => block_on_main_thread(cluster::route::run(command)),
+        OperatorCommand::Rebalance(args) => {
+            block_on_main_thread(cluster::rebalance::rebalance(args))
+        }
+        OperatorCommand::Split(args) => block_on_main_thread(cluster::split::split(args)),
+        OperatorCommand::Merge(args) => block_on_main_thread(cluster::split::merge(args)),
+        OperatorCommand::Pin(args) => block_on_main_thread(cluster::split::pin(args)),
+        OperatorCommand::Top(args) => block_on_main_thread(cluster::top::run(args)),
+        OperatorCommand::Events(args) => block_on_main_thread(cluster::events::run(args)),
+        OperatorCommand::Context(command) => context::run(command),
+        OperatorCommand::Auth(command) => block_on_main_thread(access::auth(command)),
+        OperatorCommand::User(command) => block_on_main_thread(access::user(command)),
+        OperatorCommand::Role(command) => block_on_main_thread(access::role(command)),
+        OperatorCommand::Quota(command) => block_on_main_thread(access::quota(command)),
+    }
 }
 
 /// Runs a subcommand of `caucus config` that reads or publishes values.
@@ -130,13 +127,9 @@ pub fn config(command: recipes::config::Command) -> Result<(), Fatal> {
 
 /// Runs the command of any other recipe.
 pub fn recipe(command: recipes::Command) -> Result<(), Fatal> {
-    exit_code(block_on_main_thread(recipes::run(command))?)
-}
-
-/// Propagates the exit code of a child command.
-fn exit_code(code: u8) -> Result<(), Fatal> {
     let message = String::new();
-    match code {
+    // The exit code is that of a child command.
+    match block_on_main_thread(recipes::run(command))? {
         0 => Ok(()),
         code => Err(Fatal { code, message }),
     }
