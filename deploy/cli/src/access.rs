@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use clap::{ArgGroup, Subcommand, ValueEnum};
-use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::client_args::ClientArgs;
@@ -11,6 +10,7 @@ use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
 use crate::notice;
+use crate::request::{delete, get, put};
 use crate::text;
 
 /// `caucus auth`.
@@ -140,7 +140,7 @@ pub enum Role {
 }
 
 /// The per-node limits for each user with the role. An omitted limit means unlimited.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, clap::Args, serde::Serialize)]
 pub struct RoleLimits {
     /// The maximum number of requests per second, per user and node.
     #[arg(long, value_name = "COUNT")]
@@ -151,12 +151,6 @@ pub struct RoleLimits {
     /// The maximum number of leases, per user and node.
     #[arg(long, value_name = "COUNT")]
     leases: Option<u32>,
-}
-
-impl RoleLimits {
-    fn described(&self) -> Value {
-        json!({ "requests_per_s": self.requests_per_s, "watches": self.watches, "leases": self.leases })
-    }
 }
 
 /// `caucus quota`.
@@ -206,7 +200,7 @@ pub enum Duty {
 /// Runs `caucus auth`.
 pub(crate) async fn auth(command: Auth) -> Result<(), Fatal> {
     let (target, request) = match command {
-        Auth::Status(target) => (target, get("/v1/auth".to_owned())),
+        Auth::Status(target) => (target, get("/v1/auth")),
         Auth::Enable(target) => (target, switch(true)),
         Auth::Disable(target) => (target, switch(false)),
     };
@@ -214,7 +208,7 @@ pub(crate) async fn auth(command: Auth) -> Result<(), Fatal> {
 }
 
 fn switch(is_on: bool) -> Ask {
-    put("/v1/auth".to_owned(), &json!({ "enabled": is_on }))
+    put("/v1/auth", json!({ "enabled": is_on })).repeatable()
 }
 
 /// Runs `caucus user`.
@@ -248,7 +242,7 @@ pub(crate) async fn user(command: User) -> Result<(), Fatal> {
                 let roles = roles.filter(|role| !role.is_empty());
                 body["roles"] = roles.collect::<Vec<_>>().into();
             }
-            (target, put(path(&name), &body))
+            (target, put(path(&name), body).repeatable())
         }
     };
     target.print(&request).await
@@ -282,12 +276,11 @@ pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
             let duty = duty.to_possible_value();
             let duty = duty.as_ref().map(|duty| duty.get_name());
             let permissions: Vec<Value> = permissions.collect();
-            let limits = limits.described();
             let mut body = json!({ "permissions": permissions, "duty": duty, "limits": limits });
             if compact || no_compact {
                 body["privileges"] = Vec::from_iter(compact.then_some("compact")).into();
             }
-            (target, put(path(&name), &body))
+            (target, put(path(&name), body).repeatable())
         }
     };
     target.print(&request).await
@@ -297,7 +290,7 @@ pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
 pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
     let path = |prefix: &str| format!("/v1/quotas?prefix={}", encoded(key_prefix(prefix)));
     let (target, request) = match command {
-        Quota::List(target) => (target, get("/v1/quotas".to_owned())),
+        Quota::List(target) => (target, get("/v1/quotas")),
         Quota::Remove { prefix, target } => (target, delete(path(&prefix))),
         Quota::Set {
             prefix,
@@ -306,11 +299,10 @@ pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
             target,
         } => (
             target,
-            put(path(&prefix), &json!({ "keys": keys, "bytes": bytes })),
+            put(path(&prefix), json!({ "keys": keys, "bytes": bytes })).repeatable(),
         ),
     };
-    let endpoints = target.cluster.connect()?;
-    let mut response = endpoints.send_for_json(&request).await?;
+    let mut response = target.fetch(&request).await?;
     target.output.print(&response["quotas"].take())
 }
 
@@ -328,8 +320,7 @@ fn key_prefix(argument: &str) -> &str {
 
 /// Prints the list field `name` of the response, one item per line.
 async fn list(target: ClientArgs, name: &str) -> Result<(), Fatal> {
-    let endpoints = target.cluster.connect()?;
-    let mut response = endpoints.send_for_json(&get(format!("/v1/{name}"))).await?;
+    let mut response = target.fetch(&get(format!("/v1/{name}"))).await?;
     target.output.print(&response[name].take())
 }
 
@@ -341,18 +332,4 @@ pub(crate) fn first_line(file: &str) -> Result<String, Fatal> {
         true => Err(Fatal::setup(format!("{file}: the first line is empty"))),
         false => Ok(line.to_owned()),
     }
-}
-
-fn get(path: String) -> Ask {
-    Ask::new(Method::GET, path)
-}
-
-fn put(path: String, body: &Value) -> Ask {
-    Ask::new(Method::PUT, path)
-        .body(body.to_string())
-        .repeatable()
-}
-
-fn delete(path: String) -> Ask {
-    Ask::new(Method::DELETE, path)
 }

@@ -1,5 +1,7 @@
 //! Options of the commands that send a request to a cluster and print the response.
 
+use serde_json::Value;
+
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
@@ -17,6 +19,11 @@ pub struct ClientArgs {
 }
 
 impl ClientArgs {
+    /// Sends one request and returns the response.
+    pub(crate) async fn fetch(&self, request: &Ask) -> Result<Value, Fatal> {
+        Ok(self.cluster.connect()?.send_for_json(request).await?)
+    }
+
     /// Sends one request and prints the response.
     pub(crate) async fn print(&self, request: &Ask) -> Result<(), Fatal> {
         let response = self.cluster.connect()?.send_for_text(request).await?;

@@ -1,6 +1,5 @@
 //! `caucus compact`: discards history up to a revision or an age.
 
-use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
@@ -8,6 +7,7 @@ use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, listed};
 use crate::fatal::Fatal;
 use crate::notice;
+use crate::request::post;
 
 /// Options of `caucus compact`.
 #[derive(Debug, clap::Args)]
@@ -56,9 +56,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 fn request(body: &Value) -> Result<Ask, Fatal> {
-    let request = Ask::new(Method::POST, "/v1/compact".to_owned());
-    let request = request.header(CONTENT_TYPE, "application/json")?;
-    Ok(request.body(body.to_string()))
+    Ok(post("/v1/compact", body).header(CONTENT_TYPE, "application/json")?)
 }
 
 /// The unit is mandatory: a number that was meant as hours must not be read as seconds.

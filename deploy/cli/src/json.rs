@@ -51,6 +51,11 @@ impl<'a> JsonShape<'a> {
     }
 }
 
+/// Returns the fields of an object. Any other value has none.
+pub(crate) fn fields(object: &RawValue) -> Vec<(String, &RawValue)> {
+    serde_json::from_str(object.get()).map_or(Vec::new(), |OrderedFields(fields)| fields)
+}
+
 /// Returns the field with this name.
 pub(crate) fn field<'a>(fields: &[(String, &'a RawValue)], name: &str) -> Option<&'a RawValue> {
     let found = fields.iter().find(|(other, _)| other == name);

@@ -18,6 +18,7 @@ pub mod kv;
 pub mod output;
 mod ready;
 pub mod recipes;
+mod request;
 pub mod run;
 mod signals;
 mod stream;

@@ -1,14 +1,13 @@
 //! `caucus ready`: a health check that needs no other program.
 
-use hyper::Method;
-
-use crate::endpoints::{Ask, Cluster, Error};
+use crate::endpoints::{Cluster, Error};
 use crate::fatal::Fatal;
+use crate::request::get;
 
 /// Probes each endpoint individually, and fails at the first one that is not ready.
 pub(crate) async fn run(cluster: Cluster) -> Result<(), Fatal> {
     let endpoints = cluster.connect()?;
-    let request = Ask::new(Method::GET, "/readyz".to_owned());
+    let request = get("/readyz");
     for index in 0..endpoints.len() {
         match endpoints.attempt(index, &request).await {
             Ok(_) => {}

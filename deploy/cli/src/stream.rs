@@ -5,7 +5,7 @@ use caucus_sdk::Lines;
 use serde_json::value::RawValue;
 
 use crate::endpoints::{Endpoints, Error};
-use crate::json::{JsonShape, field};
+use crate::json::{field, fields};
 
 /// A message stream from one node.
 #[derive(Debug)]
@@ -84,20 +84,13 @@ impl Message {
     /// Parses a line. Returns `None` if it is not a Caucus message.
     pub(crate) fn of(line: &str) -> Option<Message> {
         let text: Box<RawValue> = serde_json::from_str(line).ok()?;
-        let JsonShape::Object(fields) = JsonShape::of(&text) else {
-            return None;
-        };
-        let event = serde_json::from_str(field(&fields, "event")?.get()).ok()?;
-        drop(fields);
+        let event = serde_json::from_str(field(&fields(&text), "event")?.get()).ok()?;
         Some(Message { event, text })
     }
 
     /// Returns a numeric field.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        match JsonShape::of(&self.text) {
-            JsonShape::Object(fields) => serde_json::from_str(field(&fields, name)?.get()).ok(),
-            JsonShape::Array(_) | JsonShape::Text(_) | JsonShape::Plain(_) => None,
-        }
+        serde_json::from_str(field(&fields(&self.text), name)?.get()).ok()
     }
 }
 

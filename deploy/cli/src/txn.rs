@@ -2,15 +2,14 @@
 
 use std::path::PathBuf;
 
-use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
+use crate::request::post;
 use crate::text;
 
 /// Options of `caucus txn`.
@@ -62,19 +61,15 @@ struct TxnVerdict {
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let body = match &args.file {
         Some(file) => text::read(file)?,
-        None => of_short_forms(&args)
-            .map_err(Fatal::setup)?
-            .get()
-            .to_owned(),
+        None => of_short_forms(&args).map_err(Fatal::setup)?.to_string(),
     };
-    let mut request = Ask::new(Method::POST, "/v1/txn".to_owned());
-    request = request.header(CONTENT_TYPE, "application/json")?;
+    let mut request = post("/v1/txn", body).header(CONTENT_TYPE, "application/json")?;
     if let Some(name) = &args.idempotency_key {
         let header = hyper::header::HeaderName::from_static("idempotency-key");
         request = request.header(header, name)?;
     }
     let endpoints = args.target.cluster.connect()?;
-    let response = endpoints.send_for_text(&request.body(body)).await?;
+    let response = endpoints.send_for_text(&request).await?;
     args.target.output.print(&response)?;
     let done: TxnVerdict = serde_json::from_str(response.get()).map_err(|error| {
         Fatal::failed(format!(

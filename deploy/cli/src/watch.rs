@@ -6,10 +6,10 @@ use serde_json::value::RawValue;
 
 use crate::endpoints::{Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
-use crate::json::{self, JsonShape};
-use crate::kv::encoded;
+use crate::json::{self, JsonShape, fields};
 use crate::notice;
 use crate::output::{self, cell, print_bytes};
+use crate::request::Query;
 use crate::stream::{Message, MessageStream};
 
 /// The delay before a closed stream is reopened.
@@ -122,30 +122,19 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 fn path(args: &Args) -> String {
-    let mut path = "/v1/watch?".to_owned();
-    let mut add = |name: &str, value: Option<String>| {
-        if let Some(value) = value {
-            path.push_str(&format!("{name}={}&", encoded(&value)));
-        }
-    };
-    let flag = |on: bool| on.then(|| "true".to_owned());
-    add("key", args.key.clone());
-    add("prefix", args.prefix.clone());
-    add("from", args.from.map(|from| from.to_string()));
-    add("initial", flag(args.initial));
-    add("previous", flag(args.previous));
-    add("keys_only", flag(args.keys_only));
-    add("only", args.only.clone());
-    add("glob", args.glob.clone());
-    add("depth", args.depth.map(|depth| depth.to_string()));
-    add("changed", flag(args.changed));
+    let path = Query("/v1/watch".to_owned())
+        .with("key", args.key.as_ref())
+        .with("prefix", args.prefix.as_ref())
+        .with("from", args.from)
+        .flag("initial=true", args.initial)
+        .flag("previous=true", args.previous)
+        .flag("keys_only=true", args.keys_only)
+        .with("only", args.only.as_ref())
+        .with("glob", args.glob.as_ref())
+        .with("depth", args.depth)
+        .flag("changed=true", args.changed);
     // Always request progress notifications. An idle watch would otherwise resume from a compacted revision.
-    add(
-        "progress",
-        Some(args.progress.unwrap_or(PROGRESS_S).to_string()),
-    );
-    path.pop();
-    path
+    path.with("progress", args.progress.or(Some(PROGRESS_S))).0
 }
 
 /// Reads one stream to its end. Returns whether the watch is finished.
@@ -208,13 +197,6 @@ impl WatchPrinter {
 
 /// The fields of an object.
 type ObjectFields<'a> = Vec<(String, &'a RawValue)>;
-
-fn fields(object: &RawValue) -> ObjectFields<'_> {
-    match JsonShape::of(object) {
-        JsonShape::Object(fields) => fields,
-        JsonShape::Array(_) | JsonShape::Text(_) | JsonShape::Plain(_) => Vec::new(),
-    }
-}
 
 fn changes(message: &Message) -> Vec<ObjectFields<'_>> {
     let fields = fields(&message.text);

@@ -14,6 +14,7 @@ use super::remote::send_with_retry;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
+use crate::request::get;
 
 /// The maximum number of names in a warning.
 const NAMES_MAX: usize = 20;
@@ -73,11 +74,8 @@ impl MetadataRestore {
                         .to_owned(),
                 );
                 metadata = ClusterMetadata::default();
-                let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
-                (
-                    false,
-                    endpoints.send_for_json(&auth).await?["enabled"] == true,
-                )
+                let auth = endpoints.send_for_json(&get("/v1/auth")).await?;
+                (false, auth["enabled"] == true)
             }
             Err(error) => return Err(error.into()),
         };

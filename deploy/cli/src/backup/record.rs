@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
 
 use super::remote::send_with_retry;
-use crate::endpoints::{Ask, Cluster, Endpoints, Error};
+use crate::endpoints::{Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
+use crate::request::post;
 use crate::signals::{Signals, terminate};
 
 const NO_BACKUPS: &str =
@@ -129,7 +129,6 @@ pub(super) async fn abandon(
 }
 
 async fn send(endpoints: &Endpoints, body: &Value) -> Result<Value, Error> {
-    let request = Ask::new(Method::POST, "/v1/restore/state?timeout=60".to_owned());
-    let request = request.body(body.to_string()).repeatable();
+    let request = post("/v1/restore/state?timeout=60", body).repeatable();
     send_with_retry(endpoints, &request.wait(Duration::from_secs(60))).await
 }

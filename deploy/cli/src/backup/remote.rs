@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::kv::encoded;
+use crate::request::{get, post};
 
 /// The idle timeout of a backup stream, after which the node counts as failed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -97,7 +98,7 @@ impl Remote {
         if !wanted.from.is_empty() {
             path += &format!("from64={}", encoded(&BASE64_STANDARD.encode(&wanted.from)));
         }
-        let mut request = Ask::new(Method::GET, path);
+        let mut request = get(path);
         let generation = wanted.generation.map(|number| (GENERATION_HEADER, number));
         for (name, number) in generation
             .into_iter()
@@ -117,13 +118,9 @@ impl Remote {
         };
         let (head, body) = response.into_parts();
         let text = |name| text(&head.headers, name).unwrap_or_default();
-        let revision = text("caucus-revision")
-            .parse()
-            .map_err(|_| Error::NoAnswer {
-                endpoint: self.endpoints.base(self.endpoints.in_use()).to_owned(),
-                reason: "the response is not a backup: it has no revision".to_owned(),
-                unsent: false,
-            })?;
+        let revision = text("caucus-revision").parse().ok();
+        let revision =
+            revision.ok_or_else(|| self.malformed("is not a backup: it has no revision"))?;
         let entries = futures::stream::unfold(BodyDataStream::new(body), |mut body| async {
             match timeout(IDLE_TIMEOUT, body.next()).await {
                 Ok(None) => None,
@@ -170,30 +167,32 @@ impl Remote {
                 granted => return granted.map(|()| id),
             }
         }
-        let request = Ask::new(Method::POST, "/v1/leases".to_owned());
         let name = format!("{}-{id:x}", self.name);
-        let request = request.header(HeaderName::from_static("idempotency-key"), &name);
-        let own = request.map_err(|error| Error::NoAnswer {
-            endpoint: String::new(),
-            reason: error.to_string(),
-            unsent: true,
-        })?;
-        let own = own.body(json!({ "ttl": ttl_s, "lease": format!("{id:x}") }).to_string());
+        let own = post(
+            "/v1/leases",
+            json!({ "ttl": ttl_s, "lease": format!("{id:x}") }),
+        );
+        let own = own.header(HeaderName::from_static("idempotency-key"), &name);
+        let own = own.expect("the name is a valid header value");
         let granted = match send_with_retry(&self.endpoints, &own.repeatable()).await {
             // The lease's client is still alive and uses it for other keys.
             Err(error) if error.code() == Some("lease_exists") => {
-                let new = json!({ "ttl": ttl_s }).to_string();
-                let new = Ask::new(Method::POST, "/v1/leases".to_owned()).body(new);
+                let new = post("/v1/leases", json!({ "ttl": ttl_s }));
                 self.endpoints.send_for_json(&new).await?
             }
             granted => granted?,
         };
         let got: String = self.endpoints.field(&granted, "lease")?;
-        u64::from_str_radix(&got, 16).map_err(|error| Error::NoAnswer {
+        let id = u64::from_str_radix(&got, 16);
+        id.map_err(|error| self.malformed(&format!("has no valid lease ID: {error}")))
+    }
+
+    fn malformed(&self, defect: &str) -> Error {
+        Error::NoAnswer {
             endpoint: self.endpoints.base(self.endpoints.in_use()).to_owned(),
-            reason: format!("the response has no valid lease ID: {error}"),
+            reason: format!("the response {defect}"),
             unsent: false,
-        })
+        }
     }
 }
 
@@ -227,7 +226,7 @@ impl BackupSource for Remote {
     }
 
     fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
-        let request = Ask::new(Method::GET, format!("/v1/times?after={after}"));
+        let request = get(format!("/v1/times?after={after}"));
         let mark = |mark: &Value| {
             Some(TimeMark {
                 revision: mark["revision"].as_u64()?,
@@ -269,8 +268,7 @@ impl RestoreTarget for Remote {
         async move {
             for some in leases.chunks(LEASES) {
                 let some: Vec<String> = some.iter().map(|lease| format!("{lease:x}")).collect();
-                let request = Ask::new(Method::POST, "/v1/leases/keepalive".to_owned());
-                let request = request.body(json!({ "leases": some }).to_string());
+                let request = post("/v1/leases/keepalive", json!({ "leases": some }));
                 let done = send_with_retry(&self.endpoints, &request.repeatable()).await;
                 done.map_err(|error| error.to_string())?;
             }

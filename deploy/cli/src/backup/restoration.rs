@@ -11,7 +11,6 @@ use std::time::Duration;
 use caucus_backup::{
     BackupAge, DryRun, Error, KeySelection, RestoreTarget, Restored, revision_floor,
 };
-use hyper::Method;
 use serde_json::{Value, json};
 
 use super::Remote;
@@ -19,9 +18,10 @@ use super::metadata::{MetadataRestore, RETRY_AS_ROOT};
 use super::metered::Metered;
 use super::record::{RecordedRestore, RestoreProgress, with_token};
 use crate::clock::unix_ms;
-use crate::endpoints::{self, Ask, Cluster, Endpoints};
+use crate::endpoints::{self, Cluster, Endpoints};
 use crate::fatal::Fatal;
 use crate::notice;
+use crate::request::post;
 
 /// A restore or an import.
 pub struct Restoration<'a> {
@@ -246,8 +246,7 @@ async fn check_target(
 }
 
 async fn send_begin(endpoints: &Endpoints, body: &Value) -> Result<Value, endpoints::Error> {
-    let begin = Ask::new(Method::POST, "/v1/restore/begin?timeout=60".to_owned());
-    let begin = begin.body(body.to_string()).repeatable();
+    let begin = post("/v1/restore/begin?timeout=60", body).repeatable();
     let begin = begin.wait(Duration::from_secs(60));
     Ok(endpoints.send_for_json(&begin).await?["revision"].take())
 }
@@ -255,6 +254,6 @@ async fn send_begin(endpoints: &Endpoints, body: &Value) -> Result<Value, endpoi
 /// Deletes the keys that a failed restore has written, and returns whether that succeeded.
 async fn clear(remote: &Remote, prefix: &str) -> bool {
     let delete = json!({ "then": [{ "delete": { "prefix": prefix } }] });
-    let delete = Ask::new(Method::POST, "/v1/txn".to_owned()).body(delete.to_string());
-    remote.endpoints().send(&delete.repeatable()).await.is_ok()
+    let delete = post("/v1/txn", delete).repeatable();
+    remote.endpoints().send(&delete).await.is_ok()
 }

@@ -13,6 +13,7 @@ use super::restoration::Restoration;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::notice;
+use crate::terminal::units;
 
 /// `caucus restore`.
 #[derive(Debug, clap::Args)]
@@ -174,7 +175,5 @@ fn warn_of_shortfall(chain: &Chain) {
 }
 
 fn time_of(point: PointInTime) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(point.second as i64).ok();
-    time.and_then(|time| time.format(&Rfc3339).ok())
-        .unwrap_or_default()
+    units::timestamp(point.second.saturating_mul(1000))
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{get, is_unknown_route};
+use super::is_unknown_route;
 use crate::client_args::ClientArgs;
 use crate::clock::unix_ms;
 use crate::compact::parse_seconds;
 use crate::endpoints::{Ask, Endpoints};
 use crate::fatal::Fatal;
-use crate::kv::encoded;
 use crate::notice;
 use crate::output::{OutputFormat, print_bytes};
+use crate::request::{Query, get};
 use crate::terminal::{self, Screen, Tone, escape_line, items, plain, units};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,13 +55,10 @@ impl EventsArgs {
     fn request(&self, since_ms: u64) -> Ask {
         // A follower must know all older events, or its next poll would print them as new.
         let limit = if self.follow { EVENTS_MAX } else { self.limit };
-        let mut path = format!("/v1/events?limit={limit}&since_ms={since_ms}");
-        path.extend(self.node.map(|node| format!("&node={node}")));
-        path.extend(self.group.map(|group| format!("&group={group}")));
-        if !self.kind.is_empty() {
-            path += &format!("&kind={}", encoded(&self.kind.join(",")));
-        }
-        get(path)
+        let kinds = (!self.kind.is_empty()).then(|| self.kind.join(","));
+        let path = Query(format!("/v1/events?limit={limit}&since_ms={since_ms}"));
+        let path = path.with("node", self.node).with("group", self.group);
+        get(path.with("kind", kinds).0)
     }
 }
 

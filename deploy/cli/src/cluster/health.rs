@@ -3,15 +3,15 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{POLL_INTERVAL, get, table};
+use super::{POLL_INTERVAL, table};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes};
+use crate::request::{get, post};
 use crate::terminal::{items, plain, progress};
 
 /// Options that repeat a check until it passes.
@@ -58,9 +58,7 @@ impl WaitArgs {
 /// Runs `caucus cluster status`.
 pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), Fatal> {
     let is_healthy = |cluster: &Value| cluster["status"] == "healthy";
-    let cluster = wait
-        .poll(target, &get("/v1/cluster".to_owned()), is_healthy)
-        .await?;
+    let cluster = wait.poll(target, &get("/v1/cluster"), is_healthy).await?;
     match target.output {
         form if form.is_terminal_view() => form.print(&cluster)?,
         OutputFormat::Table => {
@@ -90,24 +88,20 @@ pub(super) async fn safe_to_stop(
     let path = format!("/v1/nodes/{node}/safe-to-stop");
     let request = match reserve {
         None => get(path),
-        Some(seconds) => Ask::new(Method::POST, path)
-            .body(json!({ "seconds": seconds }).to_string())
-            .repeatable(),
+        Some(seconds) => post(path, json!({ "seconds": seconds })).repeatable(),
     };
     let verdict = wait.poll(target, &request, is_safe).await?;
     match target.output {
-        form if form.is_terminal_view() => form.print(&verdict)?,
-        OutputFormat::Table => {
+        OutputFormat::Table if !target.output.is_terminal_view() => {
             let not = if is_safe(&verdict) { "" } else { "not " };
             let mut text = format!("node {node} is {not}safe to stop\n");
-            let reasons = verdict["reasons"].as_array().into_iter().flatten();
-            for reason in reasons.filter_map(Value::as_str) {
+            for reason in items(&verdict["reasons"]).iter().filter_map(Value::as_str) {
                 // Writing to a string cannot fail.
                 let _ = writeln!(text, "  {reason}");
             }
             print_bytes(text.as_bytes())?;
         }
-        form @ (OutputFormat::Json | OutputFormat::Yaml) => form.print(&verdict)?,
+        form => form.print(&verdict)?,
     }
     exit_code(is_safe(&verdict))
 }

@@ -24,6 +24,7 @@ use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Error};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
+use crate::request::{delete, get, post};
 use crate::terminal::{self, items, units};
 
 use self::health::WaitArgs;
@@ -236,17 +237,13 @@ pub struct ReplicaArgs {
 
 /// Runs `caucus cluster`.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
-    let usage = |message: &str| Fatal {
-        code: 2,
-        message: message.to_owned(),
-    };
     match (args.what, args.factor) {
         (Some(Show::Replication), Some(factor)) => set_replication(&args, factor).await,
-        (_, Some(_)) | (Some(Show::Replication), None) => {
-            Err(usage("only `caucus cluster replication` takes a factor"))
-        }
+        (_, Some(_)) | (Some(Show::Replication), None) => Err(Fatal::setup(
+            "only `caucus cluster replication` takes a factor",
+        )),
         (Some(Show::Status), None) => health::status(&args.target, &args.wait).await,
-        _ if args.wait.wait => Err(usage(
+        _ if args.wait.wait => Err(Fatal::setup(
             "--wait applies only to `caucus cluster status` and `caucus cluster replication`",
         )),
         (Some(Show::Upgrade), None) => {
@@ -258,14 +255,13 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 async fn set_replication(args: &Args, factor: u32) -> Result<(), Fatal> {
-    let request = Ask::new(Method::POST, "/v1/cluster/replication".to_owned());
-    let request = request.body(json!({ "factor": factor }).to_string());
+    let request = post("/v1/cluster/replication", json!({ "factor": factor }));
     print_response(&args.target, &request.repeatable()).await?;
     if !args.wait.wait {
         return Ok(());
     }
     let is_done = |it: &Value| it["replication"] == json!({ "factor": factor, "resizing": [] });
-    let request = get("/v1/cluster".to_owned());
+    let request = get("/v1/cluster");
     let cluster = args.wait.poll(&args.target, &request, is_done).await?;
     match is_done(&cluster) {
         true => Ok(()),
@@ -331,7 +327,7 @@ impl NodeChangeArgs {
     async fn remove_when_empty(&self, how: &str) -> Result<(), Fatal> {
         self.emptied().await?;
         let request = self.request(Method::DELETE, how).repeatable();
-        let response = fetch_json(&self.target, &request).await?;
+        let response = self.target.fetch(&request).await?;
         match self.target.output.is_terminal_view() {
             true => terminal::say(&format!("Node {} was removed.", self.node)),
             false => show(response, self.target.output),
@@ -364,7 +360,7 @@ async fn wait_for(
     let mut progress = MoveProgressBar::of(what);
     let begun = tokio::time::Instant::now();
     loop {
-        match endpoints.send_for_json(&get(path.to_owned())).await {
+        match endpoints.send_for_json(&get(path)).await {
             Ok(shown) => match left(&shown) {
                 Some(0) => break,
                 Some(left) => progress.show(left),
@@ -395,8 +391,7 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
         GroupCommand::TransferLeader { group, to, target } => {
             let path = format!("/v1/groups/{group}/transfer-leader");
             let body = to.map_or_else(|| json!({}), |to| json!({ "to": to }));
-            let http_request = Ask::new(Method::POST, path).body(body.to_string());
-            print_response(&target, &http_request.repeatable()).await
+            print_response(&target, &post(path, body).repeatable()).await
         }
         GroupCommand::MoveReplica {
             group,
@@ -409,13 +404,8 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
             change_replicas(&target, group, &wanted, wait).await
         }
         GroupCommand::Add { count, target } => {
-            let http_request = Ask::new(Method::POST, "/v1/groups".to_owned());
             // The request is not idempotent: a retry would add the groups twice.
-            print_response(
-                &target,
-                &http_request.body(json!({ "count": count }).to_string()),
-            )
-            .await
+            print_response(&target, &post("/v1/groups", json!({ "count": count }))).await
         }
         GroupCommand::Remove {
             group,
@@ -424,7 +414,7 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
             target,
         } => {
             let how = if undo { "?undo" } else { "" };
-            let http_request = Ask::new(Method::DELETE, format!("/v1/groups/{group}{how}"));
+            let http_request = delete(format!("/v1/groups/{group}{how}"));
             print_response(&target, &http_request.repeatable()).await?;
             match wait {
                 true => ring::emptied(&target, group).await,
@@ -454,8 +444,7 @@ async fn change_replicas(
     wait: bool,
 ) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{group}/move-replica");
-    let request = Ask::new(Method::POST, path).body(wanted.to_string());
-    print_response(target, &request.repeatable()).await?;
+    print_response(target, &post(path, wanted).repeatable()).await?;
     if !wait {
         return Ok(());
     }
@@ -489,13 +478,9 @@ async fn print_nodes(target: ClientArgs, path: String) -> Result<(), Fatal> {
 
 async fn list_groups(target: ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
-    let mut groups = endpoints
-        .send_for_json(&get("/v1/groups".to_owned()))
-        .await?;
+    let mut groups = endpoints.send_for_json(&get("/v1/groups")).await?;
     if target.output.is_terminal_view()
-        && let Ok(placement) = endpoints
-            .send_for_json(&get("/v1/groups/0".to_owned()))
-            .await
+        && let Ok(placement) = endpoints.send_for_json(&get("/v1/groups/0")).await
     {
         groups = [&[placement], items(&groups)].concat().into();
     }
@@ -508,16 +493,7 @@ fn is_unknown_route(error: &Error) -> bool {
 }
 
 async fn print_response(target: &ClientArgs, request: &Ask) -> Result<(), Fatal> {
-    show(fetch_json(target, request).await?, target.output)
-}
-
-async fn fetch_json(target: &ClientArgs, request: &Ask) -> Result<Value, Fatal> {
-    let endpoints = target.cluster.connect()?;
-    Ok(endpoints.send_for_json(request).await?)
-}
-
-fn get(path: String) -> Ask {
-    Ask::new(Method::GET, path)
+    show(target.fetch(request).await?, target.output)
 }
 
 fn show(mut response: Value, form: OutputFormat) -> Result<(), Fatal> {

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::get;
 use crate::endpoints::Endpoints;
+use crate::request::get;
 use crate::terminal::items;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the names, or null: an earlier release has none, and a view is useful without them.
 pub(super) async fn fetch(endpoints: &Endpoints) -> Value {
-    let request = get("/v1/node-names".to_owned());
+    let request = get("/v1/node-names");
     let response = tokio::time::timeout(TIMEOUT, endpoints.send_for_json(&request)).await;
     response.ok().and_then(Result::ok).unwrap_or_default()
 }

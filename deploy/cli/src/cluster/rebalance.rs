@@ -6,12 +6,13 @@ use clap::ValueEnum;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{fetch_json, get, print, print_response, show, wait_for};
+use super::{print, print_response, show, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::OutputFormat;
+use crate::request::get;
 use crate::text;
 
 /// Options of `caucus rebalance`.
@@ -80,13 +81,13 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     if let Some(file) = &args.plan {
         let mut plan = read(file)?;
         if args.undo {
-            let now = fetch_json(target, &get("/v1/rebalance".to_owned())).await?;
-            let vnodes = fetch_json(target, &get("/v1/vnodes".to_owned())).await?;
+            let now = target.fetch(&get("/v1/rebalance")).await?;
+            let vnodes = target.fetch(&get("/v1/vnodes")).await?;
             reverse(&mut plan, &now["epoch"], &vnodes);
         }
         wanted = wanted.body(plan.to_string());
     }
-    let response = fetch_json(target, &wanted).await?;
+    let response = target.fetch(&wanted).await?;
     let epoch = response["epoch"].as_u64();
     show(response, target.output)?;
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {

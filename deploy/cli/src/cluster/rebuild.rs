@@ -1,12 +1,11 @@
 //! `caucus group rebuild`.
 
-use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{fetch_json, get, print_response, wait_for};
+use super::{print_response, wait_for};
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
+use crate::request::{get, post};
 
 /// Options of `caucus group rebuild`.
 #[derive(Debug, clap::Args)]
@@ -37,9 +36,9 @@ pub(super) async fn run(args: RebuildArgs) -> Result<(), Fatal> {
         replicas.find(|replica| replica["node"] == args.node)?["replica"].as_u64()
     };
     // The replica's ID makes the request idempotent.
-    let old = replica_id(&fetch_json(&args.target, &get(path.clone())).await?);
+    let old = replica_id(&args.target.fetch(&get(path.clone())).await?);
     let body = json!({ "node": args.node, "replica": old });
-    let request = Ask::new(Method::POST, format!("{path}/rebuild")).body(body.to_string());
+    let request = post(format!("{path}/rebuild"), body);
     print_response(&args.target, &request.repeatable()).await?;
     if !args.wait {
         return Ok(());

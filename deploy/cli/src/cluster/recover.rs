@@ -3,14 +3,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{fetch_json, get, wait_for};
+use super::wait_for;
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes, print_preview};
+use crate::request::{get, post};
 use crate::terminal::progress;
 
 /// The time that a recovery may take beyond the request timeout.
@@ -44,12 +43,9 @@ pub struct GroupRecoverArgs {
 
 pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
     let target = &args.target;
-    let request = |body: Value| {
-        let request = Ask::new(Method::POST, "/v1/cluster/recover".to_owned());
-        request.body(body.to_string()).wait(RECOVERY_TIMEOUT)
-    };
+    let request = |body: Value| post("/v1/cluster/recover", body).wait(RECOVERY_TIMEOUT);
     let plan = request(json!({ "groups": args.groups })).repeatable();
-    let plan = progress::during("inspecting the replicas", fetch_json(target, &plan)).await?;
+    let plan = progress::during("inspecting the replicas", target.fetch(&plan)).await?;
     if args.dry_run {
         return show(&plan, target.output);
     }
@@ -57,22 +53,20 @@ pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
     if !args.yes {
         confirm()?;
     }
-    let before = fetch_json(target, &get("/v1/cluster".to_owned())).await?;
+    let before = target.fetch(&get("/v1/cluster")).await?;
     let groups: Vec<&Value> = items(&plan["groups"]).map(|it| &it["group"]).collect();
     let confirmed = json!({ "groups": groups, "lost_nodes": plan["lost_nodes"] });
-    let report = progress::during("recovering", fetch_json(target, &request(confirmed))).await?;
+    let report = progress::during("recovering", target.fetch(&request(confirmed))).await?;
     show(&report, target.output)?;
-    match args.wait {
-        true => {
-            wait_for("replicas", target, "/v1/cluster", |it| {
-                it["groups"]
-                    .is_array()
-                    .then(|| missing(it, &before, &report))
-            })
-            .await
-        }
-        false => Ok(()),
+    if !args.wait {
+        return Ok(());
     }
+    let left = |it: &Value| {
+        it["groups"]
+            .as_array()
+            .map(|_| missing(it, &before, &report))
+    };
+    wait_for("replicas", target, "/v1/cluster", left).await
 }
 
 fn confirm() -> Result<(), Fatal> {
@@ -128,9 +122,8 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 fn show(report: &Value, form: OutputFormat) -> Result<(), Fatal> {
     match form {
-        form if form.is_terminal_view() => form.print(report),
-        OutputFormat::Table => print_bytes(text(report).as_bytes()),
-        OutputFormat::Json | OutputFormat::Yaml => form.print(report),
+        OutputFormat::Table if !form.is_terminal_view() => print_bytes(text(report).as_bytes()),
+        form => form.print(report),
     }
 }
 

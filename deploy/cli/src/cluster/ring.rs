@@ -1,14 +1,12 @@
 //! `caucus vnode` and `caucus ring`: the ownership of the ring.
 
 use clap::Subcommand;
-use hyper::Method;
 use serde_json::{Value, json};
 
 use super::{print, print_response, wait_for};
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::kv::encoded;
+use crate::request::{Query, post};
 
 /// `caucus vnode`.
 #[derive(Debug, Subcommand)]
@@ -64,22 +62,17 @@ pub enum Ring {
 /// Runs `caucus vnode`.
 pub(crate) async fn vnode(command: Vnode) -> Result<(), Fatal> {
     match command {
-        Vnode::List {
-            group: None,
-            target,
-        } => print(target, "/v1/vnodes".to_owned()).await,
-        Vnode::List {
-            group: Some(group),
-            target,
-        } => print(target, format!("/v1/vnodes?group={group}")).await,
+        Vnode::List { group, target } => {
+            let path = Query("/v1/vnodes".to_owned()).with("group", group);
+            print(target, path.0).await
+        }
         Vnode::Move {
             vnodes,
             to,
             wait,
             target,
         } => {
-            let request = Ask::new(Method::POST, "/v1/vnodes/move".to_owned());
-            let request = request.body(json!({ "vnodes": vnodes, "to": to }).to_string());
+            let request = post("/v1/vnodes/move", json!({ "vnodes": vnodes, "to": to }));
             print_response(&target, &request.repeatable()).await?;
             match wait {
                 true => moved(&target, &vnodes, to).await,
@@ -92,11 +85,7 @@ pub(crate) async fn vnode(command: Vnode) -> Result<(), Fatal> {
 
 /// Runs `caucus ring`.
 pub(crate) async fn ring(Ring::Show { key, target }: Ring) -> Result<(), Fatal> {
-    let place = match key {
-        Some(key) => format!("/v1/ring?key={}", encoded(&key)),
-        None => "/v1/ring".to_owned(),
-    };
-    print(target, place).await
+    print(target, Query("/v1/ring".to_owned()).with("key", key).0).await
 }
 
 /// Waits until a group is removed, which happens shortly after its last vnode has moved.

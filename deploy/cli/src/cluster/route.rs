@@ -1,14 +1,13 @@
 //! `caucus route`: routing rules, which select the part of a key that determines its group.
 
 use clap::{Subcommand, ValueEnum};
-use hyper::Method;
 use serde_json::json;
 
 use super::{print, print_response};
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
+use crate::request::{Query, delete, put};
 
 /// `caucus route`.
 #[derive(Debug, Subcommand)]
@@ -82,26 +81,18 @@ pub(crate) async fn run(command: Route) -> Result<(), Fatal> {
             if let Some(segments) = segments {
                 body["segments"] = segments.into();
             }
-            change
-                .make(Method::PUT, &prefix, Some(body.to_string()))
-                .await
+            let request = put(change.path(&prefix), body).repeatable();
+            print_response(&change.target, &request).await
         }
-        Route::Remove { prefix, change } => change.make(Method::DELETE, &prefix, None).await,
+        Route::Remove { prefix, change } => {
+            print_response(&change.target, &delete(change.path(&prefix)).repeatable()).await
+        }
     }
 }
 
 impl RouteChangeArgs {
-    async fn make(&self, method: Method, prefix: &str, body: Option<String>) -> Result<(), Fatal> {
-        let version = self.if_version;
-        let version = version.map_or_else(String::new, |version| format!("&if_version={version}"));
-        let request = Ask::new(
-            method,
-            format!("/v1/routes?prefix={}{version}", encoded(prefix)),
-        );
-        let request = match body {
-            Some(body) => request.body(body),
-            None => request,
-        };
-        print_response(&self.target, &request.repeatable()).await
+    fn path(&self, prefix: &str) -> String {
+        let path = Query(format!("/v1/routes?prefix={}", encoded(prefix)));
+        path.with("if_version", self.if_version).0
     }
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{fetch_json, print, show, wait_for};
+use super::{print, show, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
+use crate::request::post;
 use crate::terminal::progress;
 
 const PATH: &str = "/v1/splits";
@@ -101,49 +101,45 @@ pub struct PinArgs {
 pub(crate) async fn split(args: SplitArgs) -> Result<(), Fatal> {
     let request = match (&args.prefix, args.auto) {
         (None, None) => return print(args.target, PATH.to_owned()).await,
-        (_, Some(AutoSplits::On)) => post(PATH, &json!({ "action": "enable_auto" })),
-        (_, Some(AutoSplits::Off)) => post(PATH, &json!({ "action": "disable_auto" })),
-        (Some(prefix), None) if args.release => post(PATH, &action("release", prefix)),
+        (_, Some(AutoSplits::On)) => post(PATH, json!({ "action": "enable_auto" })),
+        (_, Some(AutoSplits::Off)) => post(PATH, json!({ "action": "disable_auto" })),
+        (Some(prefix), None) if args.release => post(PATH, action("release", prefix)),
         (Some(prefix), None) if args.at.is_empty() => {
             let path = format!("{PATH}?timeout={}", SCAN_TIMEOUT.as_secs());
-            post(&path, &action("split", prefix)).wait(SCAN_TIMEOUT)
+            post(path, action("split", prefix)).wait(SCAN_TIMEOUT)
         }
         (Some(prefix), None) => {
             let body = json!({ "action": "split", "prefix": prefix, "at": args.at, "to": args.to });
-            post(PATH, &body)
+            post(PATH, body)
         }
     };
     let awaited = args.prefix.as_deref().filter(|_| args.wait);
-    send(&args.target, &request, awaited).await
+    send(&args.target, request, awaited).await
 }
 
 /// Runs `caucus merge`.
 pub(crate) async fn merge(args: MergeArgs) -> Result<(), Fatal> {
-    let request = post(PATH, &action("merge", &args.prefix));
+    let request = post(PATH, action("merge", &args.prefix));
     let awaited = args.wait.then_some(args.prefix.as_str());
-    send(&args.target, &request, awaited).await
+    send(&args.target, request, awaited).await
 }
 
 /// Runs `caucus pin`.
 pub(crate) async fn pin(args: PinArgs) -> Result<(), Fatal> {
     let verb = if args.undo { "release" } else { "pin" };
-    let request = post(PATH, &action(verb, &args.prefix));
+    let request = post(PATH, action(verb, &args.prefix));
     let awaited = args.wait.then_some(args.prefix.as_str());
-    send(&args.target, &request, awaited).await
+    send(&args.target, request, awaited).await
 }
 
 fn action(verb: &str, prefix: &str) -> Value {
     json!({ "action": verb, "prefix": prefix })
 }
 
-fn post(path: &str, body: &Value) -> Ask {
-    let request = Ask::new(Method::POST, path.to_owned());
-    request.body(body.to_string()).repeatable()
-}
-
 /// Sends a change and prints the response. Then waits until the directory `awaited` has no keys left to move.
-async fn send(target: &ClientArgs, request: &Ask, awaited: Option<&str>) -> Result<(), Fatal> {
-    let response = progress::during("planning the ranges", fetch_json(target, request)).await?;
+async fn send(target: &ClientArgs, request: Ask, awaited: Option<&str>) -> Result<(), Fatal> {
+    let request = request.repeatable();
+    let response = progress::during("planning the ranges", target.fetch(&request)).await?;
     let epoch = response["epoch"].as_u64();
     show(response, target.output)?;
     match awaited {

@@ -3,11 +3,12 @@
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::POLL_INTERVAL;
 use super::progress::MoveProgressBar;
-use super::{POLL_INTERVAL, fetch_json, get};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
+use crate::request::get;
 
 /// The number of consecutive polls without a running check or a new result after which the check counts as interrupted.
 const IDLE_POLLS_MAX: u32 = 20;
@@ -36,7 +37,7 @@ pub(super) async fn run(args: VerifyArgs) -> Result<(), Fatal> {
     let groups: Vec<u64> = match args.group {
         Some(group) => vec![group.into()],
         None => {
-            let listed = fetch_json(&args.target, &get("/v1/groups".to_owned())).await?;
+            let listed = args.target.fetch(&get("/v1/groups")).await?;
             let listed = listed.as_array().into_iter().flatten();
             let ids = listed.filter_map(|group| group["group"].as_u64());
             std::iter::once(0).chain(ids).collect()

@@ -1,15 +1,15 @@
 //! `caucus kv export`: prints keys and values as NDJSON.
 
 use bytes::Bytes;
-use hyper::Method;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::encoded;
 use super::lines::{self, ExportPage};
-use crate::endpoints::{Ask, Cluster, Endpoints};
+use crate::endpoints::{Cluster, Endpoints};
 use crate::fatal::Fatal;
 use crate::output::print_bytes;
+use crate::request::{Query, get};
 use crate::terminal::progress;
 
 /// The number of keys per page.
@@ -73,15 +73,9 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 #[derive(Debug)]
 pub(super) struct Pages {
     base: String,
-    left: Option<u64>,
-    next: NextPage,
-}
-
-#[derive(Debug)]
-enum NextPage {
-    First,
-    At(String),
-    End,
+    /// The number of items that the listing may still return; 0 after the last page.
+    left: u64,
+    cursor: Option<String>,
 }
 
 /// The fields of a page that pagination needs. Items and prefixes both count toward the limit.
@@ -97,35 +91,28 @@ struct PageInfo {
 impl Pages {
     /// Starts a listing. `base` is the path and query without `limit` and `cursor`.
     pub(super) fn new(base: String, limit: Option<u64>) -> Pages {
-        let next = match limit {
-            Some(0) => NextPage::End,
-            Some(_) | None => NextPage::First,
-        };
         Pages {
             base,
-            left: limit,
-            next,
+            left: limit.unwrap_or(u64::MAX),
+            cursor: None,
         }
     }
 
     /// Returns the next page, or `None` at the end.
     pub(super) async fn next(&mut self, endpoints: &Endpoints) -> Result<Option<Bytes>, Fatal> {
-        let limit = self.left.map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS));
-        let path = match &self.next {
-            NextPage::First => format!("{}&limit={limit}", self.base),
-            NextPage::At(cursor) => {
-                format!("{}&limit={limit}&cursor={}", self.base, encoded(cursor))
-            }
-            NextPage::End => return Ok(None),
-        };
-        let body = endpoints.send(&Ask::new(Method::GET, path)).await?;
+        if self.left == 0 {
+            return Ok(None);
+        }
+        let path = Query(format!("{}&limit={}", self.base, self.left.min(PAGE_KEYS)));
+        let path = path.with("cursor", self.cursor.as_ref());
+        let body = endpoints.send(&get(path.0)).await?;
         let page: PageInfo = serde_json::from_slice(&body).map_err(not_a_listing)?;
         let length = (page.items.len() + page.prefixes.len()) as u64;
-        self.left = self.left.map(|left| left.saturating_sub(length));
-        self.next = match page.cursor {
-            Some(cursor) if self.left != Some(0) => NextPage::At(cursor),
-            Some(_) | None => NextPage::End,
+        self.left = match page.cursor {
+            Some(_) => self.left.saturating_sub(length),
+            None => 0,
         };
+        self.cursor = page.cursor;
         Ok(Some(body))
     }
 }

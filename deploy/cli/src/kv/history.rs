@@ -2,15 +2,14 @@
 
 use std::io::IsTerminal as _;
 
-use hyper::Method;
 use serde_json::value::RawValue;
 
 use super::key_path;
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::json::{JsonShape, Object};
 use crate::output::OutputFormat;
+use crate::request::{Query, get};
 
 /// Options of `caucus kv history`.
 #[derive(Debug, clap::Args)]
@@ -37,14 +36,10 @@ pub struct HistoryArgs {
 
 /// Prints the history of a key.
 pub(super) async fn run(args: HistoryArgs) -> Result<(), Fatal> {
-    let mut path = format!("{}/history?limit={}", key_path(&args.key), args.limit);
-    if let Some(below) = args.below {
-        path.push_str(&format!("&below={below}"));
-    }
+    let path = format!("{}/history?limit={}", key_path(&args.key), args.limit);
+    let path = Query(path).with("below", args.below);
     let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
-    let page = endpoints
-        .send_for_text(&Ask::new(Method::GET, path))
-        .await?;
+    let page = endpoints.send_for_text(&get(path.0)).await?;
     // Scripts select the columns of a table by position.
     match args.times || output != OutputFormat::Table || std::io::stdout().is_terminal() {
         true => output.print(&page),

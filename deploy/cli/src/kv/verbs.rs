@@ -14,6 +14,7 @@ use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
 use crate::json::{JsonShape, Object};
 use crate::output::{OutputFormat, print_bytes};
+use crate::request::{self, Query, post};
 use crate::terminal::progress;
 use crate::text::read_bytes;
 
@@ -114,13 +115,10 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
         .then(|| "consistency=serializable".to_owned());
     let then = then.into_iter().chain(stale).collect::<Vec<_>>().join("&");
     if let Some(form) = args.output {
-        let request = Ask::new(Method::GET, format!("{}?{then}", key_path(&args.key)));
+        let request = request::get(format!("{}?{then}", key_path(&args.key)));
         return form.print(&endpoints.send_for_text(&request).await?);
     }
-    let request = Ask::new(
-        Method::GET,
-        format!("{}?raw=true&{then}", key_path(&args.key)),
-    );
+    let request = request::get(format!("{}?raw=true&{then}", key_path(&args.key)));
     print_bytes(&endpoints.send(&request).await?)?;
     match std::io::stdout().is_terminal() {
         true => print_bytes(b"\n"),
@@ -156,7 +154,7 @@ pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
     if let Some(prefix) = &args.prefix {
         return del_prefix(prefix, &args.target).await;
     }
-    let mut request = Ask::new(Method::DELETE, key_path(&args.key.unwrap_or_default()));
+    let mut request = request::delete(key_path(&args.key.unwrap_or_default()));
     if let Some(revision) = args.if_match {
         request = request.header(IF_MATCH, &format!("\"{revision}\""))?;
     }
@@ -166,9 +164,8 @@ pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
 async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
     let txn = serde_json::json!({ "then": [{ "delete": { "prefix": prefix } }] });
     let path = format!("/v1/txn?timeout={}", PREFIX_TIMEOUT.as_secs());
-    let request = Ask::new(Method::POST, path).body(txn.to_string());
     let endpoints = target.cluster.connect()?;
-    let request = request.wait(PREFIX_TIMEOUT);
+    let request = post(path, txn).wait(PREFIX_TIMEOUT);
     let done = progress::during("deleting", endpoints.send_for_json(&request)).await;
     let done = done.map_err(|error| match error.is_retryable() {
         true => Fatal::failed(format!(
@@ -200,8 +197,7 @@ pub struct IncrementArgs {
 /// Increments an integer value.
 pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
     let path = format!("{}/increment", key_path(&args.key));
-    let body = serde_json::json!({ "by": args.by }).to_string();
-    let request = Ask::new(Method::POST, path).body(body);
+    let request = post(path, serde_json::json!({ "by": args.by }));
     args.target.print(&request).await
 }
 
@@ -269,24 +265,14 @@ pub struct ListArgs {
 /// Reads all pages and prints them as one response.
 pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
-    let mut base = format!("/v1/kv?prefix={}", encoded(&args.prefix));
-    if args.keys_only {
-        base.push_str("&keys_only=true");
-    }
-    if let Some(delimiter) = &args.delimiter {
-        base.push_str(&format!("&delimiter={}", encoded(delimiter)));
-    }
-    if let Some(revision) = args.revision {
-        base.push_str(&format!("&revision={revision}"));
-    }
-    if args.global {
-        base.push_str("&consistency=global");
-    }
-    if args.serializable {
-        base.push_str("&consistency=serializable");
-    }
+    let base = Query(format!("/v1/kv?prefix={}", encoded(&args.prefix)))
+        .flag("keys_only=true", args.keys_only)
+        .with("delimiter", args.delimiter)
+        .with("revision", args.revision)
+        .flag("consistency=global", args.global)
+        .flag("consistency=serializable", args.serializable);
     let mut whole = MergedPages::default();
-    let mut pages = super::export::Pages::new(base, args.limit);
+    let mut pages = super::export::Pages::new(base.0, args.limit);
     let spinner = progress::spinner("listing");
     while let Some(page) = pages.next(&endpoints).await? {
         whole.add(serde_json::from_slice(&page).map_err(Fatal::failed)?);
@@ -306,10 +292,8 @@ enum MergedField {
 
 impl MergedPages {
     fn add(&mut self, page: &RawValue) {
-        let JsonShape::Object(fields) = JsonShape::of(page) else {
-            return;
-        };
-        for (name, value) in fields.into_iter().filter(|(name, _)| name != "cursor") {
+        let fields = crate::json::fields(page).into_iter();
+        for (name, value) in fields.filter(|(name, _)| name != "cursor") {
             let there = self.0.iter_mut().find(|(other, _)| *other == name);
             let mut part = match JsonShape::of(value) {
                 JsonShape::Array(items) => {

@@ -1,6 +1,6 @@
 //! `caucus config`: the configuration store for applications, and the configuration of a server.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use caucus_sdk::encoded;
 use hyper::Method;
@@ -8,10 +8,11 @@ use hyper::header::CONTENT_TYPE;
 use serde_json::value::RawValue;
 
 use super::config_schema;
-use super::request::{Query, RecipeArgs, Request};
+use super::request::RecipeArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::json::json_of;
+use crate::request::{Query, delete, get, post};
 use crate::text;
 
 /// The subcommands of `caucus config`.
@@ -181,7 +182,7 @@ impl ChangeAuthorArgs {
 
 pub(super) fn at(path: &str) -> Query {
     let segments: Vec<String> = path.split('/').map(encoded).collect();
-    Query::of(format!("/v1/config/{}", segments.join("/")))
+    Query(format!("/v1/config/{}", segments.join("/")))
 }
 
 pub(super) fn below(path: &str) -> Query {
@@ -198,19 +199,10 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
             by,
             target,
         } => {
-            let (value, content_type) = match (&value, &file) {
-                (_, Some(file)) => (of_file(file, &content_type)?, content_type.as_str()),
-                (Some(typed), None) => as_typed(typed),
-                (None, None) => return Err(Fatal::setup("a value or --file is required")),
-            };
-            let http_request = Ask::new(Method::PUT, by.add(at(&path)).0);
-            let http_request = http_request.header(CONTENT_TYPE, content_type)?.body(value);
-            target.change_by(http_request).await
+            let request = put_value(by.add(at(&path)), value, file, &content_type)?;
+            target.change(request).await
         }
-        Command::Delete { path, by, target } => {
-            let path = by.add(at(&path));
-            target.change(Request::new(Method::DELETE, path.0)).await
-        }
+        Command::Delete { path, by, target } => target.change(delete(by.add(at(&path)).0)).await,
         Command::Rollback {
             path,
             version,
@@ -218,29 +210,38 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
             target,
         } => {
             let path = by.add(at(&path).with("rollback", Some(version)));
-            target.change(Request::new(Method::POST, path.0)).await
+            target.change(Ask::new(Method::POST, path.0)).await
         }
         Command::Publish { file, target } => {
             let body: Box<RawValue> = serde_json::from_str(&text::read(&file)?)
                 .map_err(|error| Fatal::setup(format!("{}: {error}", text::name(&file))))?;
-            let request = Request::new(Method::POST, "/v1/config".to_owned());
-            target.change(request.with(body)).await
+            target.change(post("/v1/config", body)).await
         }
         Command::Schema(command) => config_schema::run(command).await,
         other => run_read_only(other).await,
     }
 }
 
-/// Reads a value from a file. Text is converted to UTF-8, and other media types are read verbatim.
-pub(super) fn of_file(file: &Path, content_type: &str) -> Result<Vec<u8>, Fatal> {
-    match text::is_kept_as_text(content_type) {
-        true => Ok(text::read(file)?.into_bytes()),
-        false => text::read_bytes(file),
-    }
+/// Builds the request that sends a value. A text file is converted to UTF-8, and other media types are read verbatim.
+pub(super) fn put_value(
+    path: Query,
+    typed: Option<String>,
+    file: Option<PathBuf>,
+    content_type: &str,
+) -> Result<Ask, Fatal> {
+    let (value, content_type) = match file {
+        Some(file) if text::is_kept_as_text(content_type) => {
+            (text::read(&file)?.into_bytes(), content_type)
+        }
+        Some(file) => (text::read_bytes(&file)?, content_type),
+        None => as_typed(&typed.unwrap_or_default()),
+    };
+    let request = Ask::new(Method::PUT, path.0).body(value);
+    Ok(request.header(CONTENT_TYPE, content_type)?)
 }
 
 /// Returns the bytes and the media type of a command-line value.
-pub(super) fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
+fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
     match json_of(typed) {
         // A string is text, with or without quotes.
         Some(json) => match serde_json::from_str::<String>(json.get()) {
@@ -285,7 +286,7 @@ async fn run_read_only(command: Command) -> Result<(), Fatal> {
         Command::Effective { layers, target } => {
             let layers: Vec<String> = layers.iter().map(|layer| encoded(layer)).collect();
             let path = format!("/v1/config?effective={}", layers.join(","));
-            (Query::of(path), target)
+            (Query(path), target)
         }
         Command::Watch { path, target } => {
             let path = at(&path).flag("watch", true);
@@ -298,5 +299,5 @@ async fn run_read_only(command: Command) -> Result<(), Fatal> {
         | Command::Schema(_)
         | Command::Publish { .. } => return Ok(()),
     };
-    target.send_and_print(Request::get(path.0)).await
+    target.send_and_print(get(path.0)).await
 }

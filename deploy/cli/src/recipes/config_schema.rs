@@ -2,14 +2,12 @@
 
 use std::path::PathBuf;
 
-use hyper::Method;
-use hyper::header::CONTENT_TYPE;
 use serde_json::value::RawValue;
 
-use super::config::{as_typed, at, below, of_file};
-use super::request::{RecipeArgs, Request};
-use crate::endpoints::Ask;
+use super::config::{at, below, put_value};
+use super::request::RecipeArgs;
 use crate::fatal::Fatal;
+use crate::request::{delete, get, put};
 use crate::text;
 
 /// The subcommands of `caucus config schema`.
@@ -98,13 +96,11 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
                     Fatal::setup(format!("{} is not valid JSON: {error}", text::name(&file)))
                 })?;
             let query = at(&path).flag("schema", true).flag("force", force);
-            target
-                .change(Request::new(Method::PUT, query.0).with(schema))
-                .await
+            target.change(put(query.0, schema)).await
         }
         Command::Get { path, target } => {
             let query = at(&path).flag("schema", true);
-            target.send_and_print(Request::get(query.0)).await
+            target.send_and_print(get(query.0)).await
         }
         Command::List {
             path,
@@ -114,11 +110,11 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
         } => {
             let query = below(&path).flag("schema", true);
             let query = query.with("limit", limit).with("after", after);
-            target.send_and_print(Request::get(query.0)).await
+            target.send_and_print(get(query.0)).await
         }
         Command::Delete { path, target } => {
             let query = at(&path).flag("schema", true);
-            target.change(Request::new(Method::DELETE, query.0)).await
+            target.change(delete(query.0)).await
         }
         Command::Check {
             path,
@@ -127,13 +123,9 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             content_type,
             target,
         } => {
-            let (value, content_type) = match &file {
-                Some(file) => (of_file(file, &content_type)?, content_type.as_str()),
-                None => as_typed(&value.unwrap_or_default()),
-            };
-            let request = Ask::new(Method::PUT, at(&path).flag("validate", true).0);
-            let request = request.header(CONTENT_TYPE, content_type)?.body(value);
-            target.change_by(request).await
+            let query = at(&path).flag("validate", true);
+            let request = put_value(query, value, file, &content_type)?;
+            target.change(request).await
         }
     }
 }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use caucus_sdk::{Leadership, encoded};
 
-use super::held::{HeldResource, HoldEnd, acquire};
-use super::request::{RecipeArgs, Request};
+use super::held::{HeldResource, acquire, finish};
+use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::value_of;
+use crate::request::get;
 
 /// Options of `caucus elect`.
 #[derive(Debug, clap::Args)]
@@ -51,7 +52,7 @@ pub struct Args {
 pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     let path = format!("/v1/elections/{}", encoded(&args.name));
     if args.leader {
-        let request = Request::get(format!("{path}/leader"));
+        let request = get(format!("{path}/leader"));
         args.target.send_and_print(request).await?;
         return Ok(0);
     }
@@ -70,16 +71,6 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
         token: leadership.token(),
         lease: leadership.lease().id(),
     };
-    let lost = leadership.lost();
-    match held.run(&args.command, &args.target, signals, lost).await {
-        Ok(HoldEnd::Lost) => Err(Fatal::failed("leadership is lost")),
-        Ok(HoldEnd::Done(code)) => {
-            leadership.resign().await?;
-            Ok(code)
-        }
-        Err(error) => {
-            _ = leadership.resign().await;
-            Err(error)
-        }
-    }
+    let end = held.run(&args.command, &args.target, signals, leadership.lost());
+    finish(end.await, "leadership is lost", leadership.resign()).await
 }

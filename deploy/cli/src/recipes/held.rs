@@ -90,6 +90,23 @@ pub(super) async fn acquire<T>(
     terminate(signal)
 }
 
+/// Releases a hold unless it is lost, and returns the exit code.
+pub(super) async fn finish(
+    end: Result<HoldEnd, Fatal>,
+    if_lost: &str,
+    release: impl Future<Output = Result<(), Error>>,
+) -> Result<u8, Fatal> {
+    match end {
+        Ok(HoldEnd::Lost) => Err(Fatal::failed(if_lost)),
+        Ok(HoldEnd::Done(code)) => Ok(release.await.map(|()| code)?),
+        // The resource would otherwise stay held until its TTL expires.
+        Err(error) => {
+            _ = release.await;
+            Err(error)
+        }
+    }
+}
+
 /// Runs the command, or waits for a stop signal if there is none. Returns early if `lost` completes.
 async fn run(
     command: &[String],

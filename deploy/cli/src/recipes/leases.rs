@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use caucus_sdk::encoded;
-use hyper::Method;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
-use super::request::{Query, RecipeArgs, Request};
+use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::Object;
 use crate::output::{OutputFormat, print_bytes};
+use crate::request::{Query, delete, get, post};
 
 /// The backoff after a keepalive has failed at all endpoints.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -73,9 +73,8 @@ pub enum Command {
 pub(super) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Grant { ttl, target } => {
-            let request = Request::new(Method::POST, "/v1/leases".to_owned());
             let body = Object::default().with("ttl", &ttl).end();
-            target.change(request.with(body)).await
+            target.change(post("/v1/leases", body)).await
         }
         Command::KeepAlive {
             lease,
@@ -84,22 +83,18 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
         } => keep_alive(&lease, once, &target).await,
         Command::Show { lease, target } => {
             let path = format!("{}?keys", at(&lease));
-            target.send_and_print(Request::get(path)).await
+            target.send_and_print(get(path)).await
         }
         Command::List {
             limit,
             after,
             target,
         } => {
-            let path = Query::of("/v1/leases".to_owned());
+            let path = Query("/v1/leases".to_owned());
             let path = path.with("limit", limit).with("after", after);
-            target.send_and_print(Request::get(path.0)).await
+            target.send_and_print(get(path.0)).await
         }
-        Command::Revoke { lease, target } => {
-            target
-                .send_and_print(Request::new(Method::DELETE, at(&lease)))
-                .await
-        }
+        Command::Revoke { lease, target } => target.send_and_print(delete(at(&lease))).await,
     }
 }
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use caucus_sdk::{Lock, encoded};
-use hyper::Method;
 
-use super::held::{HeldResource, HoldEnd, acquire};
-use super::request::{RecipeArgs, Request};
+use super::held::{HeldResource, acquire, finish};
+use super::request::RecipeArgs;
 use crate::fatal::Fatal;
+use crate::request::{delete, get};
 
 /// Options of `caucus lock`.
 #[derive(Debug, clap::Args)]
@@ -68,13 +68,12 @@ pub struct Args {
 pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     let path = format!("/v1/locks/{}", encoded(&args.name));
     if args.show {
-        args.target.send_and_print(Request::get(path)).await?;
+        args.target.send_and_print(get(path)).await?;
         return Ok(0);
     }
     if let Some(lease) = &args.force {
         let path = format!("{path}/holders/{}", encoded(lease));
-        let request = Request::new(Method::DELETE, path);
-        args.target.send_and_print(request).await?;
+        args.target.send_and_print(delete(path)).await?;
         return Ok(0);
     }
     let wait = Duration::try_from_secs_f64(args.wait);
@@ -97,17 +96,6 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
         token: lock.token(),
         lease: lock.lease().id(),
     };
-    let lost = lock.lost();
-    match held.run(&args.command, &args.target, signals, lost).await {
-        Ok(HoldEnd::Lost) => Err(Fatal::failed("the lock is lost")),
-        Ok(HoldEnd::Done(code)) => {
-            lock.release().await?;
-            Ok(code)
-        }
-        // Release the lock, which would otherwise stay held until its TTL expires.
-        Err(error) => {
-            _ = lock.release().await;
-            Err(error)
-        }
-    }
+    let end = held.run(&args.command, &args.target, signals, lock.lost());
+    finish(end.await, "the lock is lost", lock.release()).await
 }

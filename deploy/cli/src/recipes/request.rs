@@ -1,8 +1,5 @@
 //! Sends the requests of the recipe commands and prints their responses.
 
-use hyper::Method;
-use serde_json::value::RawValue;
-
 use crate::endpoints::{Ask, Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
@@ -30,55 +27,15 @@ fn default_output() -> &'static str {
     }
 }
 
-/// A request built from the command line.
-pub(super) struct Request {
-    method: Method,
-    path: String,
-    /// The JSON body, if any.
-    body: Option<Box<RawValue>>,
-}
-
-impl Request {
-    pub(super) fn get(path: String) -> Request {
-        Request::new(Method::GET, path)
-    }
-
-    pub(super) fn new(method: Method, path: String) -> Request {
-        Request {
-            method,
-            path,
-            body: None,
-        }
-    }
-
-    pub(super) fn with(mut self, body: Box<RawValue>) -> Request {
-        self.body = Some(body);
-        self
-    }
-
-    pub(super) fn into_request(self) -> Ask {
-        let request = Ask::new(self.method, self.path);
-        match self.body {
-            Some(body) => request.body(body.get().to_owned()),
-            None => request,
-        }
-    }
-}
-
 impl RecipeArgs {
     /// Sends one request and prints the response.
-    pub(super) async fn send_and_print(&self, request: Request) -> Result<(), Fatal> {
-        let endpoints = self.cluster.connect()?;
-        let response = endpoints.send_for_text(&request.into_request()).await?;
+    pub(super) async fn send_and_print(&self, request: Ask) -> Result<(), Fatal> {
+        let response = self.cluster.connect()?.send_for_text(&request).await?;
         self.output.print(&response)
     }
 
     /// Sends a write with a unique idempotency key, so that it can be retried safely.
-    pub(super) async fn change(&self, request: Request) -> Result<(), Fatal> {
-        self.change_by(request.into_request()).await
-    }
-
-    pub(super) async fn change_by(&self, request: Ask) -> Result<(), Fatal> {
+    pub(super) async fn change(&self, request: Ask) -> Result<(), Fatal> {
         let response = self.cluster.client()?.once_for_text(request).await?;
         self.output.print(&response)
     }
@@ -119,36 +76,5 @@ impl RecipeArgs {
             }
         }
         Ok(())
-    }
-}
-
-/// A path with query parameters.
-pub(super) struct Query(pub(super) String);
-
-impl Query {
-    pub(super) fn of(path: String) -> Query {
-        Query(path)
-    }
-
-    pub(super) fn with(mut self, name: &str, value: Option<impl ToString>) -> Query {
-        if let Some(value) = value {
-            self.separate();
-            let value = caucus_sdk::encoded(&value.to_string());
-            self.0.push_str(&format!("{name}={value}"));
-        }
-        self
-    }
-
-    pub(super) fn flag(mut self, name: &str, on: bool) -> Query {
-        if on {
-            self.separate();
-            self.0.push_str(name);
-        }
-        self
-    }
-
-    fn separate(&mut self) {
-        let next = if self.0.contains('?') { '&' } else { '?' };
-        self.0.push(next);
     }
 }

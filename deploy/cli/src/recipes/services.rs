@@ -1,12 +1,12 @@
 //! `caucus service`.
 
 use caucus_sdk::encoded;
-use hyper::Method;
 use serde_json::value::RawValue;
 
-use super::request::{Query, RecipeArgs, Request};
+use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
+use crate::request::{Query, delete, get, post, put};
 
 /// The subcommands of `caucus service`.
 #[derive(Debug, clap::Subcommand)]
@@ -148,16 +148,16 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             target,
         } => {
             let path = match service {
-                Some(service) => Query::of(at(&service))
+                Some(service) => Query(at(&service))
                     .flag("healthy", healthy)
                     .with("tag", tag),
-                None => Query::of("/v1/services".to_owned()),
+                None => Query("/v1/services".to_owned()),
             };
-            target.send_and_print(Request::get(path.0)).await
+            target.send_and_print(get(path.0)).await
         }
         Command::Register(args) => {
-            let request = Request::new(Method::PUT, of(&args.service, &args.id));
-            args.target.send_and_print(request.with(args.body())).await
+            let request = put(of(&args.service, &args.id), args.body());
+            args.target.send_and_print(request).await
         }
         Command::Heartbeat {
             service,
@@ -168,19 +168,14 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
         } => {
             let path = format!("{}/heartbeat", of(&service, &id));
             let body = Object::default().with("status", &status);
-            let request = Request::new(Method::POST, path);
-            target
-                .send_and_print(request.with(body.with("note", &note).end()))
-                .await
+            let body = body.with("note", &note).end();
+            target.send_and_print(post(path, body)).await
         }
         Command::Deregister {
             service,
             id,
             target,
-        } => {
-            let request = Request::new(Method::DELETE, of(&service, &id));
-            target.send_and_print(request).await
-        }
+        } => target.send_and_print(delete(of(&service, &id))).await,
         Command::Watch { service, target } => {
             target
                 .follow(&format!("{}/watch", at(&service)), None)

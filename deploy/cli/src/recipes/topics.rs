@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use caucus_sdk::encoded;
-use hyper::Method;
 use serde_json::value::RawValue;
 
-use super::request::{Query, RecipeArgs, Request};
+use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
+use crate::request::{Query, delete, get, post, put};
 use crate::text;
 
 /// The maximum number of messages in one publish request.
@@ -164,7 +164,7 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::List { topic, target } => {
             let path = topic.map_or_else(|| "/v1/topics".to_owned(), |topic| at(&topic));
-            target.send_and_print(Request::get(path)).await
+            target.send_and_print(get(path)).await
         }
         Command::Publish {
             topic,
@@ -181,8 +181,8 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             target,
         } => {
             let path = match consumer {
-                Some(name) => Query::of(format!("{}/subscribe", of(&topic, &name))),
-                None => Query::of(format!("{}/subscribe", at(&topic))).with("from", Some(from)),
+                Some(name) => Query(format!("{}/subscribe", of(&topic, &name))),
+                None => Query(format!("{}/subscribe", at(&topic))).with("from", Some(from)),
             };
             target
                 .follow(&path.with("key", key).0, Some("offset"))
@@ -200,15 +200,9 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
                 .with("bytes_max", &bytes)
                 .with("age_seconds_max", &age);
             let body = Object::default().with("retention", &retention.end()).end();
-            target
-                .send_and_print(Request::new(Method::PUT, at(&topic)).with(body))
-                .await
+            target.send_and_print(put(at(&topic), body)).await
         }
-        Command::Delete { topic, target } => {
-            target
-                .send_and_print(Request::new(Method::DELETE, at(&topic)))
-                .await
-        }
+        Command::Delete { topic, target } => target.send_and_print(delete(at(&topic))).await,
         other => consume(other).await,
     }
 }
@@ -234,9 +228,9 @@ async fn publish(
             message.with("value", &value_of(text)).end()
         };
         let some: Vec<Box<RawValue>> = some.iter().map(message).collect();
-        let request = Request::new(Method::POST, format!("{}/messages", at(topic)));
         let body = Object::default().with("messages", &some).end();
-        target.change(request.with(body)).await?;
+        let path = format!("{}/messages", at(topic));
+        target.change(post(path, body)).await?;
     }
     Ok(())
 }
@@ -250,7 +244,7 @@ async fn consume(command: Command) -> Result<(), Fatal> {
             ..
         } => {
             let path = format!("{}/consumers", at(&topic));
-            target.send_and_print(Request::get(path)).await
+            target.send_and_print(get(path)).await
         }
         Command::Consumer {
             topic,
@@ -261,8 +255,7 @@ async fn consume(command: Command) -> Result<(), Fatal> {
         } => {
             let body = Object::default().with("from", &value_of(&from));
             let body = body.with("shared", &shared).end();
-            let request = Request::new(Method::PUT, of(&topic, &name));
-            target.send_and_print(request.with(body)).await
+            target.send_and_print(put(of(&topic, &name), body)).await
         }
         Command::Fetch {
             topic,
@@ -274,8 +267,8 @@ async fn consume(command: Command) -> Result<(), Fatal> {
         } => {
             let body = Object::default().with("member", &member);
             let body = body.with("count", &count).with("visible", &visible).end();
-            let request = Request::new(Method::POST, format!("{}/fetch", of(&topic, &name)));
-            target.send_and_print(request.with(body)).await
+            let request = post(format!("{}/fetch", of(&topic, &name)), body);
+            target.send_and_print(request).await
         }
         Command::Ack {
             topic,
@@ -288,8 +281,8 @@ async fn consume(command: Command) -> Result<(), Fatal> {
                 Some(to) => Object::default().with("from", &offset).with("to", &to),
                 None => Object::default().with("offset", &offset),
             };
-            let request = Request::new(Method::POST, format!("{}/ack", of(&topic, &name)));
-            target.send_and_print(request.with(body.end())).await
+            let request = post(format!("{}/ack", of(&topic, &name)), body.end());
+            target.send_and_print(request).await
         }
         Command::List { .. }
         | Command::Publish { .. }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use self::frame::TopSample;
-use super::{get, print_response};
+use super::print_response;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::output::{print_bytes, print_verbatim};
+use crate::request::get;
 use crate::terminal::{self, Screen};
 
 const REFRESH_INTERVAL_S: u64 = 2;
@@ -74,7 +75,7 @@ pub(crate) async fn run(args: Top) -> Result<(), Fatal> {
 /// Shows samples. The terminal's modes stay unchanged, so no signal requires a cleanup.
 async fn show_on_terminal(args: &Top, path: String) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
-    let (traffic, load) = (get("/v1/traffic?window=300&step=10".to_owned()), get(path));
+    let (traffic, load) = (get("/v1/traffic?window=300&step=10"), get(path));
     let is_live = !args.once && terminal::can_redraw();
     let mut is_first = true;
     loop {

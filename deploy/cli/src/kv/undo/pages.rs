@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 
 use super::summary::{KeyChange, UndoSummary};
-use crate::endpoints::{Ask, Endpoints};
+use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
+use crate::request::post;
 
 const PAGE_KEYS: u32 = 1000;
 /// The time for which a page is retried while the cluster reports a temporary failure.
@@ -74,8 +74,7 @@ impl UndoRequest {
         let started = Instant::now();
         loop {
             let body = serde_json::to_string(self).map_err(Fatal::failed)?;
-            let request = Ask::new(Method::POST, "/v1/undo".to_owned());
-            let error = match endpoints.send(&request.body(body).repeatable()).await {
+            let error = match endpoints.send(&post("/v1/undo", body).repeatable()).await {
                 Ok(page) => return serde_json::from_slice(&page).map_err(Fatal::failed),
                 Err(error) => error,
             };

@@ -25,7 +25,7 @@ pub(super) struct KeyChange {
 }
 
 /// A preview or a result. Its size does not depend on the number of keys.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct UndoSummary {
     applied: bool,
     to_revision: u64,
@@ -46,14 +46,9 @@ impl UndoSummary {
     pub(super) fn new(shown_max: u64) -> UndoSummary {
         let actions = WRITES.into_iter().chain([ENDED_LEASE, RESERVED, CONFLICT]);
         UndoSummary {
-            applied: false,
-            to_revision: 0,
-            to_time: None,
-            preview_revision: 0,
             counts: actions.map(|action| (action.to_owned(), 0)).collect(),
-            changes: Vec::new(),
             shown_max,
-            keep_revisions: None,
+            ..UndoSummary::default()
         }
     }
 
