@@ -2,6 +2,7 @@
 
 mod environment;
 
+use std::fmt::Display;
 use std::path::Path;
 
 use caucus_process::text;
@@ -12,44 +13,18 @@ use super::{Config, REFERENCE, ValidatedConfig};
 
 /// An error in a configuration. The message is always one line.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    /// The file cannot be read.
-    #[error("cannot read configuration {path}: {cause}")]
-    Read {
-        /// The file.
-        path: String,
-        /// The underlying I/O error.
-        cause: std::io::Error,
-    },
-    /// A source is not valid TOML.
-    #[error("{source_name}: {message}")]
-    Syntax {
-        /// The name of the source.
-        source_name: String,
-        /// The error message, without line breaks.
-        message: String,
-    },
-    /// A field does not exist.
-    #[error("{source_name}: unknown field `{field}`{hint}")]
-    Unknown {
-        /// The name of the source.
-        source_name: String,
-        /// The full name of the field.
-        field: String,
-        /// A suggestion for the intended name.
-        hint: String,
-    },
-    /// A value has the wrong type.
-    #[error("{source_name}: {message}")]
-    Type {
-        /// The name of the source.
-        source_name: String,
-        /// The error message, without line breaks.
-        message: String,
-    },
-    /// Values are out of range or inconsistent.
-    #[error("configuration: {0}")]
-    Invalid(String),
+#[error("{0}")]
+pub(crate) struct Error(String);
+
+impl Error {
+    fn new(source_name: &str, message: impl Display) -> Error {
+        Error(format!("{source_name}: {message}"))
+    }
+
+    /// `hint` suggests the intended name.
+    fn unknown(source_name: &str, field: &str, hint: &str) -> Error {
+        Error::new(source_name, format!("unknown field `{field}`{hint}"))
+    }
 }
 
 /// The merged sources of a configuration. Later sources override earlier ones.
@@ -82,18 +57,13 @@ impl Layers {
     /// Merges a file over the existing layers.
     pub(crate) fn file(self, path: &Path) -> Result<Self, Error> {
         let source_name = path.display().to_string();
-        let bytes = std::fs::read(path).map_err(|cause| Error::Read {
-            path: source_name.clone(),
-            cause,
-        })?;
-        let text = text::decode(&bytes).map_err(|(line, wrong)| Error::Syntax {
-            message: format!("line {line}: {wrong}"),
-            source_name: source_name.clone(),
-        })?;
-        let table = text.parse::<Table>().map_err(|error| Error::Syntax {
-            message: syntax_message(&error, &text),
-            source_name: source_name.clone(),
-        })?;
+        let bytes = std::fs::read(path)
+            .map_err(|cause| Error(format!("cannot read configuration {source_name}: {cause}")))?;
+        let text = text::decode(&bytes)
+            .map_err(|(line, wrong)| Error::new(&source_name, format!("line {line}: {wrong}")))?;
+        let table = text.parse::<Table>();
+        let table =
+            table.map_err(|error| Error::new(&source_name, syntax_message(&error, &text)))?;
         self.over(table, &source_name)
     }
 
@@ -141,22 +111,16 @@ impl Layers {
 
     /// Merges one `section.field=value` assignment over the existing layers.
     pub(crate) fn assignment(self, assignment: &str) -> Result<Self, Error> {
+        let source_name = format!("--set {assignment}");
         let Some((field, text)) = assignment.split_once('=') else {
-            return Err(Error::Syntax {
-                source_name: format!("--set {assignment}"),
-                message: "expected section.field=value".to_owned(),
-            });
+            return Err(Error::new(&source_name, "expected section.field=value"));
         };
-        self.set(field.trim(), text.trim(), &format!("--set {assignment}"))
+        self.set(field.trim(), text.trim(), &source_name)
     }
 
     /// Sets one field. `text` is a TOML value, and a bare word counts as a string.
     pub(crate) fn set(self, field: &str, text: &str, source_name: &str) -> Result<Self, Error> {
-        let unknown = || Error::Unknown {
-            source_name: source_name.to_owned(),
-            field: field.to_owned(),
-            hint: String::new(),
-        };
+        let unknown = || Error::unknown(source_name, field, "");
         let (section, name) = field.split_once('.').ok_or_else(unknown)?;
         let current = self.merged.get(section).and_then(|table| table.get(name));
         let value = read_value(text, current);
@@ -167,63 +131,43 @@ impl Layers {
 
     /// Returns the merged and validated configuration.
     pub(crate) fn check(self) -> Result<ValidatedConfig, Error> {
-        self.read()?.validate().map_err(Error::Invalid)
+        let validated = self.read()?.validate();
+        validated.map_err(|why| Error::new("configuration", why))
     }
 
     /// Returns the merged configuration without validating it.
     pub(crate) fn read(self) -> Result<Config, Error> {
-        self.merged.try_into().map_err(|error| Error::Type {
-            source_name: "configuration".to_owned(),
-            message: one_line(&format!("{error}")),
-        })
+        typed(self.merged, "configuration")
     }
 
     fn over(mut self, table: Table, source_name: &str) -> Result<Self, Error> {
         for (section, fields) in table {
             let Some(Value::Table(known)) = self.merged.get_mut(&section) else {
-                return Err(Error::Unknown {
-                    source_name: source_name.to_owned(),
-                    hint: hint(&section, self.merged.keys().map(String::as_str)),
-                    field: section,
-                });
+                let hint = hint(&section, self.merged.keys().map(String::as_str));
+                return Err(Error::unknown(source_name, &section, &hint));
             };
             let Value::Table(fields) = fields else {
-                return Err(Error::Type {
-                    source_name: source_name.to_owned(),
-                    message: format!(
-                        "`{section}` is a section: write [{section}] above its fields"
-                    ),
-                });
+                let why = format!("`{section}` is a section: write [{section}] above its fields");
+                return Err(Error::new(source_name, why));
             };
             for (field, value) in fields {
                 if !known.contains_key(&field) {
-                    return Err(Error::Unknown {
-                        source_name: source_name.to_owned(),
-                        hint: hint(&field, known.keys().map(String::as_str)),
-                        field: format!("{section}.{field}"),
-                    });
+                    let hint = hint(&field, known.keys().map(String::as_str));
+                    let name = format!("{section}.{field}");
+                    return Err(Error::unknown(source_name, &name, &hint));
                 }
                 known.insert(field, value);
             }
         }
         // Types are checked at every layer, so that the message can name the source.
-        if let Err(error) = Config::try_from_table(&self.merged) {
-            return Err(Error::Type {
-                source_name: source_name.to_owned(),
-                message: error,
-            });
-        }
+        typed(self.merged.clone(), source_name)?;
         Ok(self)
     }
 }
 
-impl Config {
-    fn try_from_table(table: &Table) -> Result<Config, String> {
-        table
-            .clone()
-            .try_into()
-            .map_err(|error: toml::de::Error| one_line(&error.to_string()))
-    }
+fn typed(table: Table, source_name: &str) -> Result<Config, Error> {
+    let config: Result<Config, toml::de::Error> = table.try_into();
+    config.map_err(|error| Error::new(source_name, one_line(&error.to_string())))
 }
 
 /// Returns the defaults, overridden by the `--config` file, if any, and then by the environment.
@@ -238,10 +182,8 @@ pub(crate) fn file_and_environment(file: Option<&Path>) -> Result<Layers, Error>
         let text = value.to_string_lossy().into_owned();
         let meaning = environment::meaning(&name, &text, &layers.merged);
         if value.to_str().is_none() && matches!(meaning, Meaning::Field(_)) {
-            return Err(Error::Syntax {
-                source_name: format!("environment variable {name}"),
-                message: "the value is not UTF-8".to_owned(),
-            });
+            let source_name = format!("environment variable {name}");
+            return Err(Error::new(&source_name, "the value is not UTF-8"));
         }
         variables.push((name, text));
     }
