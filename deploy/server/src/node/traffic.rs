@@ -1,14 +1,12 @@
 //! Metrics of the traffic between nodes.
 
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::io;
 
 use caucus_peer::{Listener, Net, Socket};
 use futures::future::BoxFuture;
-use metrics::{Counter, counter, histogram};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use metrics::{counter, histogram};
 use tokio::time::Instant;
+use tokio_util::io::{InspectReader, InspectWriter};
 
 caucus_metrics::table! {
     /// Bytes sent to other nodes
@@ -19,99 +17,43 @@ caucus_metrics::table! {
     CONNECT = describe_histogram "caucus_peer_connect_seconds" in Seconds by "result";
 }
 
-/// A network, listener or socket whose bytes are counted.
-pub(super) struct ByteCounting<T> {
-    inner: T,
-    sent: Counter,
-    received: Counter,
-}
+/// A network or listener whose sockets count their bytes.
+pub(super) struct ByteCounting<T>(T);
 
 impl<T> ByteCounting<T> {
+    /// Also registers the counters, so that a node without peers reports them.
     pub(super) fn new(inner: T) -> ByteCounting<T> {
-        ByteCounting {
-            inner,
-            sent: counter!(SENT),
-            received: counter!(RECEIVED),
-        }
+        _ = (counter!(SENT), counter!(RECEIVED));
+        ByteCounting(inner)
     }
+}
+
+fn counted(socket: Box<dyn Socket>) -> Box<dyn Socket> {
+    let (sent, received) = (counter!(SENT), counter!(RECEIVED));
+    let socket = InspectReader::new(socket, move |bytes| received.increment(bytes.len() as u64));
+    let socket = InspectWriter::new(socket, move |bytes| sent.increment(bytes.len() as u64));
+    Box::new(socket)
 }
 
 impl<T: Net> Net for ByteCounting<T> {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
-        let connected = self.inner.connect(addr);
+        let connected = self.0.connect(addr);
         Box::pin(async move {
             let begun = Instant::now();
             let connected = connected.await;
             let result = if connected.is_ok() { "done" } else { "failed" };
             histogram!(CONNECT, "result" => result).record(begun.elapsed().as_secs_f64());
-            Ok(Box::new(ByteCounting::new(connected?)) as Box<dyn Socket>)
+            connected.map(counted)
         })
     }
 }
 
 impl<T: Listener> Listener for ByteCounting<T> {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, String)>> {
-        let accepted = self.inner.accept();
+        let accepted = self.0.accept();
         Box::pin(async move {
             let (socket, from) = accepted.await?;
-            Ok((Box::new(ByteCounting::new(socket)) as Box<dyn Socket>, from))
+            Ok((counted(socket), from))
         })
-    }
-}
-
-impl<T: AsyncRead + Unpin> AsyncRead for ByteCounting<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.inner).poll_read(context, buffer);
-        let bytes = buffer.filled().len() - before;
-        if bytes > 0 {
-            self.received.increment(bytes as u64);
-        }
-        read
-    }
-}
-
-impl<T: AsyncWrite + Unpin> ByteCounting<T> {
-    fn written(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(Ok(bytes)) = &written {
-            self.sent.increment(*bytes as u64);
-        }
-        written
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for ByteCounting<T> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.inner).poll_write(context, bytes);
-        self.written(written)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.inner).poll_write_vectored(context, parts);
-        self.written(written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.inner.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(context)
     }
 }
