@@ -33,5 +33,5 @@ mod topology;
 
 pub use activity::ActivityChannel;
 pub use consistency::{ConsistencyOptions, describe as describe_metrics};
-pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource, Roles};
+pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource};
 pub use running::{RunningNode, Serving};

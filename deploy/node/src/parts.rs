@@ -11,6 +11,7 @@ use caucus_peer::{Listener, Net};
 use caucus_placement::planner::PlannerLimits;
 use caucus_placement::{Bootstrap, Voter, liveness};
 use caucus_raft::HostError;
+use caucus_ring::Roles;
 use caucus_router::{Retention, RouterOptions};
 use tokio_util::sync::CancellationToken;
 
@@ -26,17 +27,6 @@ pub enum Error {
     /// The system failed to provide random bytes, or the placement group failed to initialize.
     #[error("cannot start: {0}")]
     System(String),
-}
-
-/// The roles of a process in its cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Roles {
-    /// Whether the node may hold replicas of data groups.
-    pub shard: bool,
-    /// Whether the node serves client requests.
-    pub router: bool,
-    /// Whether the node may hold a replica of the placement group.
-    pub placement: bool,
 }
 
 /// The operator's settings.

@@ -157,11 +157,7 @@ impl DataDir {
     /// Locks the directory and reads or creates its identity.
     pub(crate) fn open(config: &ValidatedConfig) -> Result<DataDir, Error> {
         let path = config.node.data_dir.clone();
-        let system = |cause| Error::System {
-            dir: path.clone(),
-            cause,
-        };
-        make(&path).map_err(system)?;
+        make(&path).map_err(system(&path))?;
         let lock = lock(&path)?;
         set_aside::rejoin_if_requested(&path, config)?;
         let identity = match read(&path)? {
@@ -211,15 +207,10 @@ impl DataDir {
 
     /// Records that the directory may contain data of this format level.
     pub(crate) fn raise(&mut self, level: u32) -> Result<(), Error> {
-        let next = DataDirIdentity {
+        self.replace(DataDirIdentity {
             format: level.max(self.identity.format),
             ..self.identity.clone()
-        };
-        if next != self.identity {
-            write(&self.path, &next)?;
-            self.identity = next;
-        }
-        Ok(())
+        })
     }
 
     /// Persists the result of the registration. Fails if different IDs are already stored.
@@ -242,11 +233,14 @@ impl DataDir {
                 expected: cluster_id,
             });
         }
-        let next = DataDirIdentity {
+        self.replace(DataDirIdentity {
             node: Some(node),
             cluster_id: Some(cluster_id),
             ..self.identity.clone()
-        };
+        })
+    }
+
+    fn replace(&mut self, next: DataDirIdentity) -> Result<(), Error> {
         if next != self.identity {
             write(&self.path, &next)?;
             self.identity = next;
@@ -255,22 +249,25 @@ impl DataDir {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, Error> {
-    let system = |cause| Error::System {
+fn system(dir: &Path) -> impl Fn(io::Error) -> Error {
+    move |cause| Error::System {
         dir: dir.to_owned(),
         cause,
-    };
+    }
+}
+
+fn lock(dir: &Path) -> Result<File, Error> {
     let mut options = OpenOptions::new();
     let file = options
         .create(true)
         .truncate(false)
         .write(true)
         .open(dir.join(LOCK));
-    let file = file.map_err(system)?;
+    let file = file.map_err(system(dir))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(Error::InUse(dir.to_owned())),
-        Err(TryLockError::Error(cause)) => Err(system(cause)),
+        Err(TryLockError::Error(cause)) => Err(system(dir)(cause)),
     }
 }
 
@@ -285,12 +282,7 @@ fn read(dir: &Path) -> Result<Option<DataDirIdentity>, Error> {
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(cause) => {
-            return Err(Error::System {
-                dir: dir.to_owned(),
-                cause,
-            });
-        }
+        Err(cause) => return Err(system(dir)(cause)),
     };
     let corrupt = |message: String| Error::Corrupt {
         path: path.clone(),
@@ -361,6 +353,8 @@ fn create(
     if dir.join(STORE).exists() {
         return Err(Error::Missing(dir.to_owned()));
     }
+    let mut storage_id = [0; 16];
+    fill_random(&mut storage_id).map_err(system(dir))?;
     let identity = DataDirIdentity {
         format: FIRST_FORMAT,
         engine: config.storage.engine,
@@ -368,10 +362,7 @@ fn create(
         cluster_id: None,
         node: config.node_id().filter(|_| rejoin.is_none()),
         rejoin,
-        storage_id: draw().map_err(|cause| Error::System {
-            dir: dir.to_owned(),
-            cause,
-        })?,
+        storage_id: HEXLOWER.encode(&storage_id),
     };
     write(dir, &identity)?;
     Ok(identity)
@@ -384,35 +375,37 @@ fn make(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     for dir in missing {
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+        sync(parent.unwrap_or(Path::new(".")))?;
     }
     Ok(())
 }
 
-/// Replaces the identity file atomically and durably.
-fn write(dir: &Path, identity: &DataDirIdentity) -> Result<(), Error> {
-    let attempt = || -> io::Result<()> {
-        let temporary = dir.join("IDENTITY.new");
-        let mut file = File::create(&temporary)?;
-        let text = serde_json::to_string_pretty(identity)?;
-        writeln!(file, "{text}")?;
-        file.sync_all()?;
-        fs::rename(&temporary, dir.join(IDENTITY))?;
-        File::open(dir)?.sync_all()
-    };
-    attempt().map_err(|cause| Error::System {
-        dir: dir.to_owned(),
-        cause,
-    })
+fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
-fn draw() -> io::Result<String> {
-    let mut bytes = [0; 16];
-    let drawn = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
+fn write(dir: &Path, identity: &DataDirIdentity) -> Result<(), Error> {
+    let text = serde_json::to_string_pretty(identity).expect("every field serializes to JSON");
+    write_lines(dir, IDENTITY, &[text]).map_err(system(dir))
+}
+
+/// Replaces a file atomically and durably.
+fn write_lines(dir: &Path, name: &str, lines: &[String]) -> io::Result<()> {
+    let temporary = dir.join(format!("{name}.new"));
+    let mut file = File::create(&temporary)?;
+    lines.iter().try_for_each(|line| writeln!(file, "{line}"))?;
+    file.sync_all()?;
+    fs::rename(&temporary, dir.join(name))?;
+    sync(dir)
+}
+
+/// Fills a buffer with random bytes from the operating system.
+pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
+    let drawn = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty())?;
     // The kernel serves requests of up to 256 bytes in full.
     match drawn == bytes.len() {
-        true => Ok(HEXLOWER.encode(&bytes)),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
+        true => Ok(()),
+        false => Err(io::Error::other("the system returned too few random bytes")),
     }
 }
 

@@ -161,23 +161,15 @@ pub fn join(args: JoinArgs, commit: &'static str) -> Result<(), Fatal> {
 /// Runs `caucus config reference` or `caucus config check`.
 pub fn config(command: ConfigCommand) -> Result<(), Fatal> {
     match command {
-        ConfigCommand::Reference => reference(),
-        ConfigCommand::Check(args) => check(args),
+        ConfigCommand::Reference => print_bytes(config::REFERENCE.as_bytes()),
+        ConfigCommand::Check(args) => {
+            let (config, warnings) = layers(args)?.check_with_warnings()?;
+            for warning in warnings {
+                eprintln!("warning: {warning}");
+            }
+            print_bytes(config.redacted().to_toml().as_bytes())
+        }
     }
-}
-
-/// Prints the reference configuration.
-fn reference() -> Result<(), Fatal> {
-    print_bytes(config::REFERENCE.as_bytes())
-}
-
-/// Validates and prints the effective configuration.
-fn check(args: ConfigArgs) -> Result<(), Fatal> {
-    let (config, warnings) = layers(args)?.check_with_warnings()?;
-    for warning in warnings {
-        eprintln!("warning: {warning}");
-    }
-    print_bytes(config.redacted().to_toml().as_bytes())
 }
 
 fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {

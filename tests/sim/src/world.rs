@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use caucus_node::{NodeSettings, Roles};
+use caucus_node::NodeSettings;
 use caucus_placement::{Bootstrap, Voter};
 use caucus_router::{Retention, Router, RouterOptions};
 
@@ -244,7 +244,7 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
         consistency: caucus_node::ConsistencyOptions::default(),
         node: number,
         rejoin_after_data_loss: false,
-        roles: Roles {
+        roles: caucus_ring::Roles {
             shard: is_node,
             router: !is_node,
             placement: is_node,

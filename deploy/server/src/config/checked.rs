@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::ops::Deref;
-use std::time::Duration;
 
 use super::{Config, NodeRole};
 
@@ -34,14 +33,12 @@ impl ValidatedConfig {
 
     /// The node's address for clients, `host:port`.
     pub(crate) fn advertise_client(&self) -> String {
-        or_else(&self.listen.advertise_client, || {
-            self.listen.client.to_string()
-        })
+        advertised(&self.listen.advertise_client, self.listen.client)
     }
 
     /// The node's address for other nodes, `host:port`.
     pub(crate) fn advertise_peer(&self) -> String {
-        or_else(&self.listen.advertise_peer, || self.listen.peer.to_string())
+        advertised(&self.listen.advertise_peer, self.listen.peer)
     }
 
     /// The address of the plain port for probes and metrics, if there is one.
@@ -77,16 +74,6 @@ impl ValidatedConfig {
             Some(_) => members.chain(&self.cluster.seeds).cloned().collect(),
         }
     }
-
-    /// The timeout of a client request.
-    pub(crate) fn request_timeout(&self) -> Duration {
-        Duration::from_millis(self.http.request_timeout_ms)
-    }
-
-    /// The grace period for requests in flight when the node stops.
-    pub(crate) fn shutdown_timeout(&self) -> Duration {
-        Duration::from_millis(self.http.shutdown_timeout_ms)
-    }
 }
 
 impl Deref for ValidatedConfig {
@@ -97,9 +84,9 @@ impl Deref for ValidatedConfig {
     }
 }
 
-fn or_else(text: &str, other: impl FnOnce() -> String) -> String {
+fn advertised(text: &str, listen: SocketAddr) -> String {
     match text {
-        "" => other(),
+        "" => listen.to_string(),
         text => text.to_owned(),
     }
 }

@@ -78,7 +78,7 @@ fn read_file(path: &Path) -> Option<String> {
 /// The lowest of the physical memory and the limits of the process's cgroup and its ancestors.
 fn detect(read: ReadFile<'_>) -> Option<u64> {
     let text = |path: &Path| read(path).unwrap_or_default();
-    let physical = field(&text(Path::new("/proc/meminfo")), "MemTotal:");
+    let physical = number_after(&text(Path::new("/proc/meminfo")), "MemTotal:");
     let mut limits = Vec::from_iter(physical.map(|kib| kib.saturating_mul(1024)));
     let cgroups = text(Path::new("/proc/self/cgroup"));
     for mount in text(Path::new("/proc/self/mountinfo")).lines() {
@@ -89,14 +89,14 @@ fn detect(read: ReadFile<'_>) -> Option<u64> {
             }
             // In v1 this figure includes ancestors that a container cannot see.
             let stat = text(&directory.join("memory.stat"));
-            limits.extend(field(&stat, "hierarchical_memory_limit "));
+            limits.extend(number_after(&stat, "hierarchical_memory_limit "));
         }
     }
     limits.into_iter().min()
 }
 
 /// The first number on the line that starts with `name`.
-fn field(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn number_after(text: &str, name: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()
 }

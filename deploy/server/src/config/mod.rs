@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use checked::ValidatedConfig;
 pub(crate) use load::{Error, Layers, file_and_environment};
-pub(crate) use memory::{MemoryPlan, memory_share};
+pub(crate) use memory::{MemoryPlan, memory_share, number_after};
 pub(crate) use tls::{PeerTls, Tls};
 
 /// The commented reference file.

@@ -7,11 +7,12 @@
 //! No data is deleted: `set-aside-N` is a complete data directory. `REJOIN` stays until the last step, so a start after a
 //! crash resumes the steps. `IDENTITY` moves first, so that the old identity never runs without its store.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use super::{Error, IDENTITY, MARKS, Rejoined, STORE, create, lock, read};
+use super::{
+    Error, IDENTITY, MARKS, Rejoined, STORE, create, lock, read, sync, system, write_lines,
+};
 use crate::config::ValidatedConfig;
 
 /// The request. The file has one additional seed address per line.
@@ -21,17 +22,6 @@ const PREFIX: &str = "set-aside-";
 const PART: &str = "set-aside.part";
 /// A store that never held a replica, while it is being deleted.
 const UNUSED: &str = "store.unused";
-
-fn system(dir: &Path) -> impl Fn(io::Error) -> Error {
-    move |cause| Error::System {
-        dir: dir.to_owned(),
-        cause,
-    }
-}
-
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
 
 /// Treats a missing file as success.
 fn if_present(result: io::Result<()>) -> io::Result<()> {
@@ -43,15 +33,7 @@ fn if_present(result: io::Result<()>) -> io::Result<()> {
 
 /// Makes the next start set the data aside and rejoin.
 pub(crate) fn request_rejoin(dir: &Path, seeds: &[String]) -> Result<(), Error> {
-    let attempt = || {
-        let temporary = dir.join("REJOIN.new");
-        let mut file = File::create(&temporary)?;
-        seeds.iter().try_for_each(|seed| writeln!(file, "{seed}"))?;
-        file.sync_all()?;
-        fs::rename(&temporary, dir.join(REJOIN))?;
-        sync(dir)
-    };
-    attempt().map_err(system(dir))
+    write_lines(dir, REJOIN, seeds).map_err(system(dir))
 }
 
 /// Fails if a process uses the directory.

@@ -80,21 +80,13 @@ struct Term {
 
 impl BackupSchedule {
     /// Returns `None` if no destination is configured. Performs no I/O.
-    ///
-    /// # Errors
-    ///
-    /// The address is malformed.
-    pub(super) fn open(config: &config::Backup) -> Result<Option<BackupSchedule>, String> {
-        if config.to.is_empty() {
-            return Ok(None);
-        }
-        Destination::check(&config.to).map_err(|error| format!("backup.to: {error}"))?;
-        Ok(Some(BackupSchedule {
+    pub(super) fn new(config: &config::Backup) -> Option<BackupSchedule> {
+        (!config.to.is_empty()).then(|| BackupSchedule {
             config: config.clone(),
             cluster: Arc::default(),
             failure: watch::Sender::new(None),
             activity: None,
-        }))
+        })
     }
 
     /// Returns the cause of the last failed attempt; `None` after a success, and while another node creates the

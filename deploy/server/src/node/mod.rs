@@ -31,11 +31,11 @@ use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, MetricsText, ServingNode, serve};
 use caucus_frontend::recipes::services;
-use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, Roles, RunningNode, Serving};
+use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
 use caucus_process::clock::unix_ms;
-use caucus_ring::NodeId;
+use caucus_ring::{NodeId, Roles};
 use caucus_router::{Retention, RouterOptions};
 use caucus_tls::{Acceptor, ClientAcceptor};
 use futures::future::OptionFuture;
@@ -86,9 +86,6 @@ pub(crate) enum NodeError {
         /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// The backup destination is invalid.
-    #[error("{0}")]
-    Backup(String),
     /// The storage engine cannot be opened.
     #[error("cannot open the storage: {0}")]
     Storage(#[from] caucus_engine::Error),
@@ -117,10 +114,9 @@ impl NodeError {
     pub(crate) fn is_setup(&self) -> bool {
         match self {
             NodeError::DataDir(error) => error.is_setup(),
-            NodeError::Listen(error) => error.is_setup(),
+            NodeError::Listen(error) => error.is_setup,
             NodeError::Tls(_)
             | NodeError::Audit { .. }
-            | NodeError::Backup(_)
             | NodeError::RunningNode(caucus_node::Error::Refused(_)) => true,
             NodeError::Storage(error) => matches!(error, caucus_engine::Error::Format { .. }),
             NodeError::RunningNode(_)
@@ -145,7 +141,11 @@ pub(crate) async fn run(
     let client_port = listen("listen.client", config.listen.client).await?;
     let peer_port = listen("listen.peer", config.listen.peer).await?;
     let dns_port = dns::Port::open(&config).await?;
-    let (acceptor, peer_acceptor, audit, schedule, zookeeper) = open_acceptors(&config).await?;
+    let audit = open_audit(&config)?;
+    let schedule = BackupSchedule::new(&config.backup);
+    let peer_acceptor = peer_tls::acceptor(&config.tls)?;
+    let acceptor = client_acceptor(&config)?;
+    let zookeeper = zookeeper::Port::open(&config, &acceptor).await?;
     let acceptors = [acceptor.acceptor().cloned(), peer_acceptor.clone()];
     let telemetry = telemetry::install(unix_ms(), acceptors, commit).map_err(NodeError::System)?;
     let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
@@ -166,16 +166,12 @@ pub(crate) async fn run(
     })
     .await?;
     let failure = watch_for_failure(&node, engine.clone(), shutdown.clone());
-    let joined = tokio::select! {
-        joined = node.join() => Some(joined?),
-        () = shutdown.cancelled() => None,
-    };
+    let joined = shutdown.run_until_cancelled(node.join()).await;
     let mut serving = None;
-    if let Some((number, cluster_id)) = joined {
-        let number = NonZeroU32::new(number.0).expect("a registered node has a nonzero ID");
+    if let Some((number, cluster_id)) = joined.transpose()? {
+        let id = NonZeroU32::new(number.0).expect("a registered node has a nonzero ID");
         let is_new = data_dir.cluster_id().is_none();
-        data_dir.remember(number, &cluster_id)?;
-        let number = NodeId(number.get());
+        data_dir.remember(id, &cluster_id)?;
         caucus_planted::node_started(number.0).map_err(NodeError::System)?;
         let roles = node.start_serving(number).await?;
         let identity = (number, &cluster_id[..], is_new);
@@ -236,17 +232,11 @@ async fn back_up(
     }
 }
 
-/// Opens the acceptors for clients and for TLS peers, the audit log, the backup schedule and the ZooKeeper port.
-async fn open_acceptors(config: &ValidatedConfig) -> Result<NodeResources, NodeError> {
-    let audit = audit::AuditFile::open(&config.audit.file).map_err(|error| NodeError::Audit {
+fn open_audit(config: &ValidatedConfig) -> Result<Option<audit::AuditFile>, NodeError> {
+    audit::AuditFile::open(&config.audit.file).map_err(|error| NodeError::Audit {
         file: config.audit.file.clone(),
         error,
-    })?;
-    let schedule = BackupSchedule::open(&config.backup).map_err(NodeError::Backup)?;
-    let peers = peer_tls::acceptor(&config.tls)?;
-    let acceptor = client_acceptor(config)?;
-    let zookeeper = zookeeper::Port::open(config, &acceptor).await?;
-    Ok((acceptor, peers, audit, schedule, zookeeper))
+    })
 }
 
 /// The client listener with its acceptor, the audit log and the ZooKeeper port.
@@ -254,14 +244,6 @@ type Ports = (
     TcpListener,
     ClientAcceptor,
     Option<audit::AuditFile>,
-    Option<zookeeper::Port>,
-);
-
-type NodeResources = (
-    ClientAcceptor,
-    Option<Arc<Acceptor>>,
-    Option<audit::AuditFile>,
-    Option<BackupSchedule>,
     Option<zookeeper::Port>,
 );
 
@@ -415,7 +397,7 @@ async fn serve_clients(
         connections_max: config.http.connections_max,
         header_read_timeout: Duration::from_millis(config.http.header_timeout_ms),
         body_timeout: Duration::from_millis(config.http.body_timeout_ms),
-        shutdown_grace: config.shutdown_timeout(),
+        shutdown_grace: Duration::from_millis(config.http.shutdown_timeout_ms),
         origins: config.http.origins.clone(),
         acceptor,
         etcd: EtcdOptions {
@@ -479,7 +461,7 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
             ..caucus_shard::Options::default()
         },
         router: RouterOptions {
-            timeout: config.request_timeout(),
+            timeout: Duration::from_millis(config.http.request_timeout_ms),
             unix_ms,
             ..RouterOptions::default()
         },
@@ -508,22 +490,12 @@ fn hooks(
     let is_expired = |it: &Acceptor| it.expires_at() < (unix_ms() / 1000) as i64;
     NodeHooks {
         commit,
-        random: Arc::new(fill_random),
+        random: Arc::new(|bytes| identity::fill_random(bytes).map_err(|error| error.to_string())),
         on_stats: Arc::new(telemetry::gauge),
         on_health: Arc::new(telemetry::health::record),
         rejoin: Some(rejoin),
         backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
         is_certificate_expired: Arc::new(move || acceptor.as_deref().is_some_and(is_expired)),
-    }
-}
-
-/// Fills a buffer with random bytes from the operating system.
-fn fill_random(bytes: &mut [u8]) -> Result<(), String> {
-    let flags = rustix::rand::GetRandomFlags::empty();
-    match rustix::rand::getrandom(&mut *bytes, flags) {
-        Ok(drawn) if drawn == bytes.len() => Ok(()),
-        Ok(_) => Err("the system returned too few random bytes".to_owned()),
-        Err(error) => Err(error.to_string()),
     }
 }
 

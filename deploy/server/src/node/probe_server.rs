@@ -124,28 +124,16 @@ impl ProbeServer {
         }
         let is_read = head.method == Method::GET || head.method == Method::HEAD;
         match head.uri.path() {
-            "/healthz" | "/livez" if is_read => text(StatusCode::OK, "ok\n".to_owned()),
-            "/metrics" if is_read => text(StatusCode::OK, (self.metrics_text)()),
+            "/healthz" | "/livez" if is_read => text("ok\n".to_owned()),
+            "/metrics" if is_read => text((self.metrics_text)()),
             "/readyz" if is_read => match self.unready(Router::node_readiness).await {
-                None => response(StatusCode::OK, "application/json", json!({"ready": true})),
-                Some(reason) => response(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "application/json",
-                    json!({"ready": false, "reason": reason}),
-                ),
+                None => probe(true, json!({"ready": true})),
+                Some(reason) => probe(false, json!({"ready": false, "reason": reason})),
             },
             // The response has etcd's format.
             "/health" if is_read => match self.unready(Router::readiness).await {
-                None => response(
-                    StatusCode::OK,
-                    "application/json",
-                    json!({"health": "true", "reason": ""}),
-                ),
-                Some(reason) => response(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "application/json",
-                    json!({"health": "false", "reason": reason}),
-                ),
+                None => probe(true, json!({"health": "true", "reason": ""})),
+                Some(reason) => probe(false, json!({"health": "false", "reason": reason})),
             },
             _ => self.refusal(&head),
         }
@@ -215,8 +203,16 @@ async fn accept(
     Ok((port.accept().await?.0, permit))
 }
 
-fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
-    response(status, "text/plain; version=0.0.4; charset=utf-8", text)
+fn text(text: String) -> Response<Full<Bytes>> {
+    let kind = "text/plain; version=0.0.4; charset=utf-8";
+    response(StatusCode::OK, kind, text)
+}
+
+fn probe(is_passed: bool, body: serde_json::Value) -> Response<Full<Bytes>> {
+    match is_passed {
+        true => response(StatusCode::OK, "application/json", body),
+        false => response(StatusCode::SERVICE_UNAVAILABLE, "application/json", body),
+    }
 }
 
 fn response(status: StatusCode, kind: &'static str, body: impl ToString) -> Response<Full<Bytes>> {

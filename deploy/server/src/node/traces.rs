@@ -257,8 +257,8 @@ fn attribute(key: &str, value: Value) -> KeyValue {
 /// Returns a random ID. If the system provides no random bytes, the ID is all zeros, which collectors reject.
 fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut id = [0; BYTES];
-    if let Err(error) = super::fill_random(&mut id) {
-        tracing::debug!(error, "failed to generate a trace ID");
+    if let Err(error) = crate::identity::fill_random(&mut id) {
+        tracing::debug!(error = error.to_string(), "failed to generate a trace ID");
     }
     id
 }

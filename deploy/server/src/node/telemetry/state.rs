@@ -13,6 +13,7 @@ use caucus_state::live_value_bytes;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::config::number_after;
 use crate::node::facts::database;
 
 /// The components of a node that provide metrics once its storage is open.
@@ -106,7 +107,7 @@ impl MetricsPage {
         self.add(STARTED, started_at);
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         for (name, field) in [(RESIDENT, "VmRSS:"), (VIRTUAL, "VmSize:")] {
-            if let Some(kib) = kib_of(&status, field) {
+            if let Some(kib) = number_after(&status, field) {
                 self.add(name, kib * 1024);
             }
         }
@@ -212,12 +213,6 @@ fn failed_proposals(counted: &str) -> u64 {
         (result != "applied").then(|| count.parse::<u64>().ok())?
     });
     results.sum()
-}
-
-/// Returns a field of `/proc/self/status`, in KiB.
-fn kib_of(status: &str, field: &str) -> Option<u64> {
-    let rest = status.lines().find_map(|line| line.strip_prefix(field))?;
-    rest.trim().strip_suffix("kB")?.trim().parse().ok()
 }
 
 #[cfg(test)]
