@@ -88,9 +88,7 @@ impl Dispatch {
             "the shard server is set only once"
         );
     }
-}
 
-impl Dispatch {
     /// Handles a frame of the placement service, which also carries greetings, consistency checks and activity queries.
     fn placement_frame(&self, link: &Arc<Link>, frame: Frame) {
         let request = NodeRequest::decode(&frame.body[..]).unwrap_or_default();
@@ -138,12 +136,7 @@ impl Dispatch {
         };
         tokio::spawn(async move {
             let answer = Box::new(checker.handle(step).await);
-            let response = Response {
-                body: Some(PlacementResponseBody::Consistency(answer)),
-                ..Response::default()
-            };
-            // A send fails only if the requester has already closed the link.
-            let _ = link.send_now(frame.reply(response.encode_to_vec().into()));
+            respond(&link, &frame, PlacementResponseBody::Consistency(answer));
             drop(permit);
         });
     }
@@ -211,8 +204,12 @@ fn fail(link: &Link, question: &Frame, code: Code, message: String, leader_addr:
         message,
         leader_addr,
     };
+    respond(link, question, PlacementResponseBody::Error(error));
+}
+
+fn respond(link: &Link, question: &Frame, body: PlacementResponseBody) {
     let response = Response {
-        body: Some(PlacementResponseBody::Error(error)),
+        body: Some(body),
         ..Response::default()
     };
     // A send fails only if the requester has already closed the link.

@@ -166,7 +166,7 @@ impl PlacementLifecycle {
     /// Removes each local replica that the map no longer lists, once the group confirms that it is not a member.
     /// Returns `false` if a retry is needed.
     async fn remove_departed(&self, map: &ClusterMap, end: &CancellationToken) -> bool {
-        for replica in self.stored() {
+        for replica in stored(&self.host) {
             if !map.has_lost(GroupId::PLACEMENT, ReplicaId(replica)) {
                 continue;
             }
@@ -215,7 +215,7 @@ impl PlacementLifecycle {
         let change = map.pending().replicas.get(&GroupId::PLACEMENT);
         let is_joining = change.is_some_and(|change| change.joins == Some(replica));
         // A replica that may have voted and has lost its state must not vote again.
-        if !is_joining && !self.stored().contains(&replica.0) {
+        if !is_joining && !stored(&self.host).contains(&replica.0) {
             return true;
         }
         *end = self.shutdown.child_token();
@@ -234,10 +234,6 @@ impl PlacementLifecycle {
                 false
             }
         }
-    }
-
-    fn stored(&self) -> Vec<u64> {
-        stored(&self.host)
     }
 }
 

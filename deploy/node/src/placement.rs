@@ -30,7 +30,6 @@ use crate::{Error, NodeHooks, NodeSettings};
 
 /// The timeout of a revision request. The waiting batch retries much sooner.
 const ORACLE_TIMEOUT: Duration = Duration::from_millis(500);
-const ACTIVATE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for reporting a step of a move. The vnodes are frozen in the meantime.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -214,9 +213,7 @@ impl RevisionSource for PlacementProxy {
 
 impl PlacementReporter for PlacementProxy {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
-        let question = PlacementRequestBody::Activate(Activate { group });
-        let response = self.call_placement(question, ACTIVATE_TIMEOUT);
-        Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
+        self.note(PlacementRequestBody::Activate(Activate { group }))
     }
 
     fn wants_change(&self, group: u32, number: u64) -> BoxFuture<'static, bool> {
