@@ -16,13 +16,16 @@ use crate::report::{MissingGroup, RecoveryReport};
 use crate::selection::{CheckProgress, SelectedReplicas, Survivor};
 
 /// The choices of the operator.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct RecoveryOptions {
-    /// Discards all changes after this revision.
+    /// Discard all changes after this revision.
+    #[arg(long, value_name = "REVISION")]
     pub to_revision: Option<u64>,
-    /// Continues without the groups that have no usable replica.
+    /// Continue without the groups that have no usable replica. Their data is lost.
+    #[arg(long)]
     pub allow_missing_groups: bool,
-    /// Keeps all surviving writes, even if some cross-group transactions are then half applied.
+    /// Keep every surviving write, even if cross-group transactions are then half applied.
+    #[arg(long)]
     pub allow_partial_transactions: bool,
 }
 

@@ -53,15 +53,8 @@ pub struct RecoverArgs {
     /// A file with the encryption key, at least 32 characters. The backup cannot be read without it.
     #[arg(long, value_name = "FILE", env = "CAUCUS_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
-    /// Discard all changes after this revision.
-    #[arg(long, value_name = "REVISION")]
-    to_revision: Option<u64>,
-    /// Continue without the groups that have no usable replica. Their data is lost.
-    #[arg(long)]
-    allow_missing_groups: bool,
-    /// Keep every surviving write, even if cross-group transactions are then half applied.
-    #[arg(long)]
-    allow_partial_transactions: bool,
+    #[command(flatten)]
+    options: RecoveryOptions,
     /// The directory for temporary files [default: $TMPDIR or /tmp].
     #[arg(long, value_name = "DIR")]
     scratch_dir: Option<PathBuf>,
@@ -158,11 +151,7 @@ async fn check_destination(to: &str, cluster: &str) -> Result<(), Fatal> {
         return Err(Fatal::setup("--to: give a folder or s3://BUCKET/PREFIX"));
     }
     let inventory = Destination::open(to)?.list().await?;
-    match inventory
-        .backups()
-        .iter()
-        .rfind(|one| one.cluster == cluster)
-    {
+    match inventory.of(cluster).last() {
         Some(existing) => Err(Fatal::setup(format!(
             "--to: the destination already contains the backup {} of this cluster; choose a new destination",
             existing.id
@@ -193,13 +182,8 @@ fn plan(
     }
     let engine = RocksEngine::open(scratch.join("replay"), engine_options);
     let engine: Arc<dyn Engine> = Arc::new(engine.map_err(Fatal::failed)?);
-    let options = RecoveryOptions {
-        to_revision: args.to_revision,
-        allow_missing_groups: args.allow_missing_groups,
-        allow_partial_transactions: args.allow_partial_transactions,
-    };
     let bar = bar(1, "checking {bar:30} {pos}/{len} groups, {msg}");
-    let planned = OfflineRecovery::plan(&survivors, &engine, options, &|progress| {
+    let planned = OfflineRecovery::plan(&survivors, &engine, args.options, &|progress| {
         if !bar.is_hidden() {
             bar.update(|state| {
                 state.set_len(progress.groups as u64);
