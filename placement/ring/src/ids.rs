@@ -1,9 +1,8 @@
 //! Identifier types. Each is a newtype, so that ids of different kinds cannot be mixed up.
 
 use std::fmt;
-use std::str::FromStr;
 
-use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 macro_rules! number {
@@ -82,14 +81,8 @@ impl Epoch {
 
 /// The id of a cluster, generated randomly at creation so that nodes of different clusters never mix. Formatted as 32
 /// hexadecimal digits.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
-
-/// A cluster id that isn't 32 hexadecimal digits.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid cluster id {0:?}: expected 32 hexadecimal digits")]
-pub struct InvalidClusterId(String);
 
 impl ClusterId {
     /// Returns the first eight bytes, for protocols with a 64-bit cluster id.
@@ -111,32 +104,6 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-impl FromStr for ClusterId {
-    type Err = InvalidClusterId;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok();
-        let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
-        bytes
-            .map(ClusterId)
-            .ok_or_else(|| InvalidClusterId(text.to_owned()))
-    }
-}
-
-impl TryFrom<String> for ClusterId {
-    type Error = InvalidClusterId;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<ClusterId> for String {
-    fn from(id: ClusterId) -> String {
-        id.to_string()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,17 +119,8 @@ mod tests {
     }
 
     #[test]
-    fn cluster_id_round_trips_as_text() {
+    fn cluster_id_formats_as_hexadecimal() {
         let id = ClusterId(*b"\x00\x01\xfe\xffabcdefghijkl");
         assert_eq!(id.to_string(), "0001feff6162636465666768696a6b6c");
-        assert_eq!(id.to_string().parse(), Ok(id));
-        for wrong in [
-            "",
-            "12",
-            "+001feff6162636465666768696a6b6",
-            "zz01feff6162636465666768696a6b6c",
-        ] {
-            assert!(wrong.parse::<ClusterId>().is_err(), "{wrong}");
-        }
     }
 }

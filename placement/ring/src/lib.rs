@@ -36,7 +36,7 @@ mod vnode_ranges;
 mod vnode_set;
 
 pub use format_level::FormatLevel;
-pub use ids::{ClusterId, Epoch, GroupId, InvalidClusterId, NodeId, ReplicaId, Revision, Vnode};
+pub use ids::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, Revision, Vnode};
 pub use lease::{lease_key, parse_lease_key};
 pub use map::wire;
 pub use map::{

@@ -103,8 +103,7 @@ fn fuzz_vnode_sets() {
 
 #[test]
 fn fuzz_names_and_networks() {
-    let id = ClusterId([7; 16]).to_string();
-    let corpus = ["app/prod/db/", "10.0.0.0/8", "fd00::/8", "[::1]", &id];
+    let corpus = ["app/prod/db/", "10.0.0.0/8", "fd00::/8", "[::1]"];
     let lease = lease_key(7).to_vec();
     Fuzzer::new(corpus.map(Vec::from).into_iter().chain([lease])).run(|bytes| {
         let text = String::from_utf8_lossy(bytes);
@@ -112,7 +111,6 @@ fn fuzz_names_and_networks() {
         let parsed = [
             Path::parse(&text).is_some(),
             text.parse::<Network>().is_ok(),
-            text.parse::<ClusterId>().is_ok(),
             parse_lease_key(bytes).is_some(),
         ];
         parsed.contains(&true)
