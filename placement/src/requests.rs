@@ -247,17 +247,13 @@ impl Placement {
                 }))
             }
             (
-                CommandOutput::Initialized { .. }
-                | CommandOutput::Registered { .. }
-                | CommandOutput::GroupsCreated
-                | CommandOutput::GroupActivated
+                CommandOutput::Registered { .. }
                 | CommandOutput::RulesSet { .. }
                 | CommandOutput::Done
                 | CommandOutput::Changing(_)
                 | CommandOutput::Moving(_)
                 | CommandOutput::MoveStatus(_)
-                | CommandOutput::Accounts { .. }
-                | CommandOutput::Ceiling { .. },
+                | CommandOutput::Accounts { .. },
                 _,
             ) => unavailable("the catalog returned an unexpected result type"),
         }

@@ -6,9 +6,9 @@ use caucus_ring::FormatLevel;
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{
-    Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Effect, Refusal, ceiling,
-    groups, init, leaving, level, moves, nodes, plan, rebuilds, replicas, replication, rules,
-    scaling, splits, stops,
+    Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Refusal, ceiling, groups,
+    init, leaving, level, moves, nodes, plan, rebuilds, replicas, replication, rules, scaling,
+    splits, stops,
 };
 
 impl Catalog {
@@ -35,13 +35,9 @@ impl Catalog {
             Command::StepMove(number, step) => self.on_cluster(|c| moves::step(c, number, step)),
             Command::EmptyGroup(id, emptied) => self.resize(|c| moves::empty(c, id, emptied)),
             Command::RetireGroup(retire) => {
-                let epoch = self.epoch;
-                self.on_cluster(|c| moves::retire(c, retire, epoch))
+                self.on_cluster(|c| moves::retire(c, retire, epoch_before))
             }
-            Command::Plan(made) => {
-                let epoch = self.epoch;
-                self.on_cluster(|c| plan::replace(c, made, epoch))
-            }
+            Command::Plan(made) => self.on_cluster(|c| plan::replace(c, made, epoch_before)),
             Command::Pause(paused) => self.on_cluster(|c| moves::pause(c, paused)),
             Command::ChangeNode(node, change) => {
                 self.on_cluster(|c| leaving::change(c, node, change))
@@ -52,14 +48,11 @@ impl Catalog {
             Command::ReserveStop(node, time) => self.on_cluster(|c| stops::reserve(c, node, time)),
             Command::ReleaseStop(number) => self.on_cluster(|c| stops::release(c, number)),
         };
-        let outcome = match verdict {
-            Ok((answer, change)) => self.record(answer, change),
-            Err(refusal) => CatalogOutcome {
-                answer: Err(refusal),
-                changed: ChangedRecords::default(),
-                effects: Vec::new(),
-            },
+        let (answer, change) = match verdict {
+            Ok((answer, change)) => (Ok(answer), change),
+            Err(refusal) => (Err(refusal), Change::Nothing),
         };
+        let changed = self.record(change);
         assert!(
             self.ceiling >= ceiling_before,
             "the ceiling must never decrease (protocols.md §1)"
@@ -73,32 +66,19 @@ impl Catalog {
             "the catalog must stay consistent (protocols.md §10, §11): {:?}",
             self.check()
         );
-        outcome
+        CatalogOutcome { answer, changed }
     }
 
     /// The only place where the epoch advances.
-    fn record(&mut self, answer: CommandOutput, change: Change) -> CatalogOutcome {
-        let (changed, effects) = match change {
-            Change::Nothing => (ChangedRecords::default(), Vec::new()),
-            Change::Map | Change::MapAndAccounts => {
-                self.epoch = self.epoch.next();
-                let effect = Effect::MapChanged { epoch: self.epoch };
-                let mut changed = ChangedRecords::CATALOG;
-                changed.accounts = change == Change::MapAndAccounts;
-                (changed, vec![effect])
-            }
-            Change::Hidden => (ChangedRecords::CATALOG, Vec::new()),
-            Change::Ceiling => {
-                let ceiling = self.ceiling;
-                let effect = Effect::CeilingRaised { ceiling };
-                (ChangedRecords::CEILING, vec![effect])
-            }
-            Change::Accounts => (ChangedRecords::ACCOUNTS, Vec::new()),
-        };
-        CatalogOutcome {
-            answer: Ok(answer),
-            changed,
-            effects,
+    fn record(&mut self, change: Change) -> ChangedRecords {
+        let has_new_map = matches!(change, Change::Map | Change::MapAndAccounts);
+        if has_new_map {
+            self.epoch = self.epoch.next();
+        }
+        ChangedRecords {
+            catalog: has_new_map || change == Change::Hidden,
+            ceiling: change == Change::Ceiling,
+            accounts: matches!(change, Change::Accounts | Change::MapAndAccounts),
         }
     }
 

@@ -14,5 +14,5 @@ pub(super) fn raise(ceiling: &mut Revision, to: Revision) -> HandlerResult {
         // A late proposal from a deposed leader. Lowering the ceiling would grant revisions twice.
         Change::Nothing
     };
-    Ok((CommandOutput::Ceiling { ceiling: *ceiling }, change))
+    Ok((CommandOutput::Done, change))
 }

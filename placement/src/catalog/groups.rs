@@ -30,7 +30,7 @@ pub(super) fn create(cluster: &mut CatalogCluster, records: Vec<GroupRecord>) ->
         cluster.groups.insert(record.id, group);
     }
     (cluster.next_group, cluster.next_replica) = next;
-    Ok((CommandOutput::GroupsCreated, Change::Map))
+    Ok((CommandOutput::Done, Change::Map))
 }
 
 pub(super) fn activate(cluster: &mut CatalogCluster, id: GroupId) -> HandlerResult {
@@ -43,7 +43,7 @@ pub(super) fn activate(cluster: &mut CatalogCluster, id: GroupId) -> HandlerResu
         GroupState::Active => Change::Nothing,
     };
     group.state = GroupState::Active;
-    Ok((CommandOutput::GroupActivated, change))
+    Ok((CommandOutput::Done, change))
 }
 
 /// Validates all records and returns the next free ids.
@@ -96,11 +96,7 @@ fn check_one(
         next_replica = ReplicaId(id.0.checked_add(1).ok_or(taken)?);
     }
     for replica in &record.replicas {
-        let shard = cluster
-            .nodes
-            .get(&replica.node)
-            .is_some_and(|record| record.node.roles.shard);
-        if !shard {
+        if !cluster.can_hold(GroupId(1), replica.node) {
             return Err(GroupFault::NoShardNode(replica.node));
         }
     }

@@ -20,19 +20,17 @@ pub(super) fn init_cluster(
     cluster: &mut Option<CatalogCluster>,
     init: InitCluster,
 ) -> HandlerResult {
-    let cluster_id = init.settings.cluster_id;
-    let answer = CommandOutput::Initialized { cluster_id };
     if let Some(existing) = cluster {
         // Compare only the immutable settings. A repeated proposal is not an error.
         if existing.settings == init.settings {
-            return Ok((answer, Change::Nothing));
+            return Ok((CommandOutput::Done, Change::Nothing));
         }
         return Err(Refusal::AlreadyInitialized {
             cluster_id: existing.settings.cluster_id,
         });
     }
     *cluster = Some(create(init)?);
-    Ok((answer, Change::Map))
+    Ok((CommandOutput::Done, Change::Map))
 }
 
 fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
@@ -94,10 +92,9 @@ fn check_settings(settings: &ClusterSettings) -> Result<(), Refusal> {
 }
 
 fn check_placement(replicas: &[Replica]) -> Result<(), Refusal> {
-    members(replicas).map_err(|fault| Refusal::Group {
-        group: GroupId::PLACEMENT,
-        fault,
-    })?;
+    let group = GroupId::PLACEMENT;
+    let refusal = |fault| Refusal::Group { group, fault };
+    members(replicas).map_err(refusal)?;
     let mut ids = BTreeSet::new();
     for replica in replicas {
         bounds("a node id", replica.node.0.into(), 1, NODE_ID_MAX.into())?;
@@ -107,10 +104,7 @@ fn check_placement(replicas: &[Replica]) -> Result<(), Refusal> {
                 id: replica.id,
                 next: ReplicaId(1),
             };
-            return Err(Refusal::Group {
-                group: GroupId::PLACEMENT,
-                fault,
-            });
+            return Err(refusal(fault));
         }
     }
     Ok(())

@@ -65,11 +65,7 @@ impl CatalogCluster {
             })?;
             self.check_members(*id, &group.replicas, &mut ids)?;
             for replica in &group.replicas {
-                let shard = self
-                    .nodes
-                    .get(&replica.node)
-                    .is_some_and(|r| r.node.roles.shard);
-                must(shard, || {
+                must(self.can_hold(*id, replica.node), || {
                     format!(
                         "group {id} has a replica on node {}, which lacks the shard role",
                         replica.node

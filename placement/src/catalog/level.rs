@@ -34,15 +34,6 @@ pub(super) fn admit_times(cluster: &mut CatalogCluster) -> HandlerResult {
     Ok((CommandOutput::Done, Change::Nothing))
 }
 
-/// Rejects a node whose release does not support the cluster's level.
-pub(super) fn needed(cluster: &CatalogCluster, can: u32) -> Result<(), Refusal> {
-    let level = cluster.pending.level;
-    match can >= level {
-        true => Ok(()),
-        false => Err(Refusal::OlderRelease { level, can }),
-    }
-}
-
 /// Rejects a command that needs a higher level than the cluster's.
 pub(super) fn needs(cluster: &CatalogCluster, needed: FormatLevel) -> Result<(), Refusal> {
     let (needed, level) = (needed.number(), cluster.pending.level);

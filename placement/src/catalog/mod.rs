@@ -1,7 +1,7 @@
 //! The catalog: the replicated state of the placement group.
 //!
 //! ```text
-//!  Command ──▶ Catalog::apply ──▶ outcome { answer, changed, effects }
+//!  Command ──▶ Catalog::apply ──▶ outcome { answer, changed }
 //!                   │
 //!                   └──▶ cluster_map(): the view that routers and nodes follow
 //! ```
@@ -46,9 +46,7 @@ pub use init::{GROUPS_MAX, REPLICAS_PER_GROUP_MAX};
 pub use invariants::Violation;
 pub use moves::MOVED_VNODES_MAX;
 pub use nodes::{ADDRESS_BYTES_MAX, NODE_ID_MAX, NODES_MAX, ZONE_BYTES_MAX};
-pub use outcome::{
-    CatalogOutcome, ChangedRecords, CommandOutput, Effect, GroupFault, MoveState, Refusal,
-};
+pub use outcome::{CatalogOutcome, ChangedRecords, CommandOutput, GroupFault, MoveState, Refusal};
 pub use rebuilds::{AUTOMATIC_REBUILDS_MAX, Rebuild};
 pub use records::{ClusterSettings, GroupRecord, NodeRecord, StorageUuid};
 pub use scaling::{GroupRatio, ScaleGroups};

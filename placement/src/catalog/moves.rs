@@ -9,7 +9,7 @@
 //! after the flip, only the destination can serve the vnodes. A duplicate or late step returns the move's current
 //! state. A restarted move gets a new number, so that a delayed flip cannot take effect.
 
-use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeMove, VnodeRanges};
+use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, VnodeMove, VnodeRanges};
 
 use super::change::{Change, HandlerResult, bounds};
 use super::command::{MoveStep, RetireGroup};
@@ -24,12 +24,8 @@ pub(super) fn begin(
     PlannedMove { from, to, vnodes }: PlannedMove,
 ) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
-    for id in [from, to] {
-        let group = cluster.groups.get(&id).ok_or(Refusal::UnknownGroup(id))?;
-        if group.state != GroupState::Active {
-            return Err(Refusal::Changing(id));
-        }
-    }
+    cluster.check_active(from)?;
+    cluster.check_active(to)?;
     bounds(
         "the number of vnodes",
         vnodes.len() as u64,
@@ -70,8 +66,7 @@ pub(super) fn start(
     if cluster.pending.rules.change.is_some() {
         return Err(Refusal::OtherRules);
     }
-    let number = cluster.next_change;
-    cluster.next_change += 1;
+    let number = cluster.take_change_number();
     let begun = VnodeMove {
         from,
         to,
@@ -86,35 +81,29 @@ pub(super) fn step(cluster: &mut CatalogCluster, number: u64, step: MoveStep) ->
     let Some(known) = cluster.pending.moves.get_mut(&number) else {
         return Ok((CommandOutput::MoveStatus(MoveState::Over), Change::Nothing));
     };
-    match (step, known.is_flipped) {
+    let (state, change) = match (step, known.is_flipped) {
         (MoveStep::Flip, false) => {
             known.is_flipped = true;
             let (to, vnodes) = (known.to, known.vnodes.clone());
             own(cluster, to, &vnodes);
-            Ok((CommandOutput::MoveStatus(MoveState::Flipped), Change::Map))
+            (MoveState::Flipped, Change::Map)
         }
         (MoveStep::Abort, false) | (MoveStep::End, true) => {
             cluster.pending.moves.remove(&number);
-            Ok((CommandOutput::MoveStatus(MoveState::Over), Change::Map))
+            (MoveState::Over, Change::Map)
         }
         (MoveStep::Again, false) => {
-            let next = cluster.next_change;
-            cluster.next_change += 1;
-            let known = cluster.pending.moves.remove(&number);
-            cluster
-                .pending
-                .moves
-                .extend(known.map(|known| (next, known)));
-            Ok((CommandOutput::MoveStatus(MoveState::Over), Change::Map))
+            let (known, next) = (known.clone(), cluster.take_change_number());
+            cluster.pending.moves.remove(&number);
+            cluster.pending.moves.insert(next, known);
+            (MoveState::Over, Change::Map)
         }
-        (MoveStep::Flip | MoveStep::Abort | MoveStep::Again, true) => Ok((
-            CommandOutput::MoveStatus(MoveState::Flipped),
-            Change::Nothing,
-        )),
-        (MoveStep::End, false) => {
-            Ok((CommandOutput::MoveStatus(MoveState::Begun), Change::Nothing))
+        (MoveStep::Flip | MoveStep::Abort | MoveStep::Again, true) => {
+            (MoveState::Flipped, Change::Nothing)
         }
-    }
+        (MoveStep::End, false) => (MoveState::Begun, Change::Nothing),
+    };
+    Ok((CommandOutput::MoveStatus(state), change))
 }
 
 fn own(cluster: &mut CatalogCluster, group: GroupId, keys: &VnodeRanges) {
@@ -166,8 +155,7 @@ pub(super) fn retire(
     if is_retired(cluster, group) {
         return Ok((CommandOutput::Done, Change::Nothing));
     }
-    let state = cluster.groups.get(&group).map(|group| group.state);
-    let is_free = state == Some(GroupState::Active)
+    let is_free = cluster.check_active(group).is_ok()
         && cluster
             .pending
             .is_emptied(group, &cluster.owners, &cluster.splits);

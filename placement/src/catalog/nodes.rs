@@ -4,7 +4,7 @@ use caucus_ring::{Node, NodeId};
 
 use super::change::{Change, HandlerResult, bounds};
 use super::state::CatalogCluster;
-use super::{CommandOutput, NodeRecord, Refusal, RegisterNode, StorageUuid, level, stops};
+use super::{CommandOutput, NodeRecord, Refusal, RegisterNode, StorageUuid, stops};
 
 /// The maximum number of nodes.
 pub const NODES_MAX: usize = 1024;
@@ -19,7 +19,10 @@ pub(super) fn register(cluster: &mut CatalogCluster, register: RegisterNode) -> 
     if cluster.removed.contains(&register.id) || cluster.lost.contains(&register.id) {
         return Err(Refusal::Removed(register.id));
     }
-    level::needed(cluster, register.level)?;
+    let (level, can) = (cluster.pending.level, register.level);
+    if can < level {
+        return Err(Refusal::OlderRelease { level, can });
+    }
     let id = identify(cluster, register.id, register.storage)?;
     check_texts(&register)?;
     check_roles(cluster, id, &register)?;

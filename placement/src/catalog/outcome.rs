@@ -1,8 +1,6 @@
 //! The results of catalog commands.
 
-use caucus_ring::{
-    ClusterId, Epoch, GroupId, NodeId, ReplicaId, Revision, RingError, RulesError, Vnode,
-};
+use caucus_ring::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, RingError, RulesError, Vnode};
 
 use super::StorageUuid;
 
@@ -13,8 +11,6 @@ pub struct CatalogOutcome {
     pub answer: Result<CommandOutput, Refusal>,
     /// The stored values that have to be written.
     pub changed: ChangedRecords,
-    /// The effects for the leader to perform. Followers ignore them.
-    pub effects: Vec<Effect>,
 }
 
 /// The stored values that a command changed. They are stored separately because the ceiling changes constantly and the
@@ -29,47 +25,12 @@ pub struct ChangedRecords {
     pub accounts: bool,
 }
 
-impl ChangedRecords {
-    const NOTHING: ChangedRecords = ChangedRecords {
-        catalog: false,
-        ceiling: false,
-        accounts: false,
-    };
-    pub(super) const CATALOG: ChangedRecords = ChangedRecords {
-        catalog: true,
-        ..ChangedRecords::NOTHING
-    };
-    pub(super) const CEILING: ChangedRecords = ChangedRecords {
-        ceiling: true,
-        ..ChangedRecords::NOTHING
-    };
-    pub(super) const ACCOUNTS: ChangedRecords = ChangedRecords {
-        accounts: true,
-        ..ChangedRecords::NOTHING
-    };
-}
-
 impl std::ops::BitOrAssign for ChangedRecords {
     fn bitor_assign(&mut self, other: ChangedRecords) {
         self.catalog |= other.catalog;
         self.ceiling |= other.ceiling;
         self.accounts |= other.accounts;
     }
-}
-
-/// An effect of a change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// Routers and nodes must be notified of a new map.
-    MapChanged {
-        /// The new epoch.
-        epoch: Epoch,
-    },
-    /// The oracle may grant revisions up to the ceiling, if it was proposed in the oracle's own term.
-    CeilingRaised {
-        /// The new ceiling.
-        ceiling: Revision,
-    },
 }
 
 /// The result of a successful command.
@@ -80,20 +41,11 @@ pub enum CommandOutput {
         /// The resulting accounts version.
         version: u64,
     },
-    /// The cluster exists.
-    Initialized {
-        /// The cluster id.
-        cluster_id: ClusterId,
-    },
     /// The node is registered.
     Registered {
         /// The node's permanent id.
         node: NodeId,
     },
-    /// The groups are recorded in the catalog.
-    GroupsCreated,
-    /// The group is marked as active.
-    GroupActivated,
     /// The rules are in force or pending.
     RulesSet {
         /// The version of the rules.
@@ -107,11 +59,6 @@ pub enum CommandOutput {
     Moving(u64),
     /// The current state of a vnode move.
     MoveStatus(MoveState),
-    /// The ceiling is at least the requested revision.
-    Ceiling {
-        /// The current ceiling.
-        ceiling: Revision,
-    },
 }
 
 /// The state of a vnode move.

@@ -3,7 +3,7 @@
 //! A plan is committed once and survives leader changes. Each move starts when both of its groups are free. Moves that
 //! have become impossible are pruned automatically.
 
-use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeSet};
+use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, VnodeSet};
 
 use super::change::{Change, HandlerResult};
 use super::command::Plan;
@@ -34,12 +34,8 @@ pub(super) fn replace(cluster: &mut CatalogCluster, plan: Plan, now: Epoch) -> H
 fn check(cluster: &CatalogCluster, moves: &[PlannedMove]) -> Result<(), Refusal> {
     let mut seen = VnodeSet::new();
     for planned in moves {
-        for id in [planned.from, planned.to] {
-            let group = cluster.groups.get(&id).ok_or(Refusal::UnknownGroup(id))?;
-            if group.state != GroupState::Active {
-                return Err(Refusal::Changing(id));
-            }
-        }
+        cluster.check_active(planned.from)?;
+        cluster.check_active(planned.to)?;
         if planned.from == planned.to || cluster.pending.emptying.contains(&planned.to) {
             return Err(Refusal::NoTarget(planned.to));
         }

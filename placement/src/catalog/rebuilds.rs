@@ -7,7 +7,7 @@
 //! A node hosts one replica of a group, so the old replica leaves first. Both steps are ordinary membership changes: the
 //! node deletes the old data only after the other voters have committed the removal, and the new replica has a new id.
 
-use caucus_ring::{FormatLevel, GroupId, GroupState, NodeId, ReplicaChange, ReplicaId};
+use caucus_ring::{FormatLevel, GroupId, GroupState, NodeId, ReplicaId};
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
@@ -72,14 +72,7 @@ pub(super) fn begin(cluster: &mut CatalogCluster, wanted: Rebuild) -> HandlerRes
     if automatic > AUTOMATIC_REBUILDS_MAX {
         return Err(fault(GroupFault::RebuildLimit(old.node)));
     }
-    let number = cluster.next_change;
-    cluster.next_change += 1;
-    let removal = ReplicaChange {
-        number,
-        joins: None,
-        leaves: Some(old.id),
-    };
-    cluster.pending.replicas.insert(id, removal);
+    let number = replicas::begin_removal(cluster, id, old.id);
     prune(cluster);
     let change = if is_replaced { number } else { 0 };
     let record = RebuildRecord { automatic, change };

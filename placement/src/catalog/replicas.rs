@@ -58,11 +58,10 @@ pub(super) fn change(cluster: &mut CatalogCluster, wanted: ChangeReplicas) -> Ha
     replicas.extend(joins);
     members(&replicas).map_err(fault)?;
     let change = ReplicaChange {
-        number: cluster.next_change,
+        number: cluster.take_change_number(),
         joins: joins.map(|replica| replica.id),
         leaves,
     };
-    cluster.next_change += 1;
     if let Some(joins) = joins {
         // `joining` rules out an overflow.
         cluster.next_replica = ReplicaId(joins.id.0 + 1).max(cluster.next_replica);
@@ -104,23 +103,28 @@ pub(super) fn undo(
     cluster: &mut CatalogCluster,
     ChangeId { group, number }: ChangeId,
 ) -> HandlerResult {
-    let known = cluster.pending.replicas.get_mut(&group);
-    match known.filter(|known| known.number == number && known.joins.is_some()) {
-        Some(known) => {
-            *known = ReplicaChange {
-                number: cluster.next_change,
-                joins: None,
-                leaves: known.joins,
-            };
-            cluster.next_change += 1;
-            Ok((
-                CommandOutput::Changing(cluster.next_change - 1),
-                Change::Map,
-            ))
-        }
+    let known = cluster.pending.replicas.get(&group);
+    let Some(joins) = known.and_then(|known| known.joins.filter(|_| known.number == number)) else {
         // The change has already completed or been rolled back.
-        None => Ok((CommandOutput::Done, Change::Nothing)),
-    }
+        return Ok((CommandOutput::Done, Change::Nothing));
+    };
+    let removal = begin_removal(cluster, group, joins);
+    Ok((CommandOutput::Changing(removal), Change::Map))
+}
+
+/// Replaces the group's membership change with one that only removes a replica, and returns its number.
+pub(super) fn begin_removal(
+    cluster: &mut CatalogCluster,
+    group: GroupId,
+    replica: ReplicaId,
+) -> u64 {
+    let removal = ReplicaChange {
+        number: cluster.take_change_number(),
+        joins: None,
+        leaves: Some(replica),
+    };
+    cluster.pending.replicas.insert(group, removal);
+    removal.number
 }
 
 pub(super) fn end(

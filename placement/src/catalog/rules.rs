@@ -100,15 +100,12 @@ pub(super) fn step(cluster: &mut CatalogCluster, version: u64, step: RulesStep) 
         RulesStep::Found(key) => Some(key),
         RulesStep::GiveUp => Some(Vec::new()),
     };
-    let Some(change) = next.change.take() else {
-        return Ok((CommandOutput::Done, Change::Nothing));
-    };
     if refused.is_none() {
         next.since = change.since;
-        cluster.rules = change.rules;
+        cluster.rules = change.rules.clone();
     } else {
         cluster.rules = Rules::new(version, cluster.rules.entries().to_vec())?;
     }
-    next.refused = refused;
+    (next.change, next.refused) = (None, refused);
     Ok((CommandOutput::Done, Change::Map))
 }

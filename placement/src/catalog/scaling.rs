@@ -8,12 +8,15 @@ use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{Catalog, GroupRecord, groups, level, moves};
 
-/// The size of the cluster when it was created, or when an operator last added or removed a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The size of the cluster when it was created, or when an operator last added or removed a group. The catalog stores
+/// this message, so its tags must never change.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct GroupRatio {
     /// The number of data groups, without those that were being removed.
+    #[prost(uint32, tag = "1")]
     pub groups: u32,
     /// The number of shard nodes, without those that were draining.
+    #[prost(uint32, tag = "2")]
     pub nodes: u32,
 }
 

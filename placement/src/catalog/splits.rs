@@ -5,8 +5,8 @@
 //! a target without ranges.
 
 use caucus_ring::{
-    ALL_SPLIT_RANGES_MAX, FormatLevel, GroupId, GroupState, Ring, SPLIT_DIRECTORIES_MAX,
-    SPLIT_RANGES_MAX, SplitDirectory, SplitError, SplitMode, SplitRange, check_split,
+    ALL_SPLIT_RANGES_MAX, FormatLevel, GroupId, Ring, SPLIT_DIRECTORIES_MAX, SPLIT_RANGES_MAX,
+    SplitDirectory, SplitError, SplitMode, SplitRange, check_split,
 };
 
 use super::change::{Change, HandlerResult, bounds};
@@ -114,10 +114,7 @@ fn check_ranges(cluster: &CatalogCluster, target: &SplitTarget) -> Result<(), Re
         bounds(what, all + count, 0, ALL_SPLIT_RANGES_MAX as u64)?;
     }
     for SplitRange { group: id, .. } in &target.ranges {
-        let group = cluster.groups.get(id).ok_or(Refusal::UnknownGroup(*id))?;
-        if group.state != GroupState::Active {
-            return Err(Refusal::Changing(*id));
-        }
+        cluster.check_active(*id)?;
         if cluster.pending.emptying.contains(id) {
             return Err(Refusal::NoTarget(*id));
         }

@@ -9,7 +9,7 @@ use caucus_ring::{
 };
 
 use super::rebuilds::RebuildRecord;
-use super::{ClusterSettings, GroupRatio, NodeRecord};
+use super::{ClusterSettings, GroupRatio, NodeRecord, Refusal};
 
 /// The size of the placement group, unless there are fewer nodes, the replication factor is higher, or an operator adds members.
 const PLACEMENT_REPLICAS: usize = 3;
@@ -71,6 +71,20 @@ impl CatalogCluster {
             }),
             id => self.groups.get(&id).cloned(),
         }
+    }
+
+    /// Rejects a data group that does not exist or is still starting.
+    pub(super) fn check_active(&self, id: GroupId) -> Result<(), Refusal> {
+        match self.groups.get(&id).ok_or(Refusal::UnknownGroup(id))?.state {
+            GroupState::Active => Ok(()),
+            GroupState::Bootstrapping => Err(Refusal::Changing(id)),
+        }
+    }
+
+    /// Allocates the number of a membership change or a vnode move.
+    pub(super) fn take_change_number(&mut self) -> u64 {
+        self.next_change += 1;
+        self.next_change - 1
     }
 
     /// Partitions a set of keys by owner.

@@ -129,13 +129,7 @@ pub(super) fn apply(catalog: &mut Catalog, command: Command) -> CatalogOutcome {
     assert!(before.ceiling() <= catalog.ceiling());
     if outcome.answer.is_err() {
         assert_eq!(&before, catalog, "a rejected command changes nothing");
-        assert_eq!(outcome.effects, []);
     }
-    let notified = outcome
-        .effects
-        .iter()
-        .any(|effect| matches!(effect, Effect::MapChanged { .. }));
-    assert_eq!(notified, map_changed);
     assert_eq!(
         Catalog::decode(&catalog.encode(), catalog.ceiling()).as_ref(),
         Ok(&*catalog)

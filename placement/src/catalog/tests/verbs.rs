@@ -60,12 +60,7 @@ fn init_happens_once() {
     let mut catalog = registered();
     let epoch = catalog.epoch();
     let again = apply(&mut catalog, Command::InitCluster(init()));
-    assert_eq!(
-        again.answer,
-        Ok(CommandOutput::Initialized {
-            cluster_id: init().settings.cluster_id
-        })
-    );
+    assert_eq!(again.answer, Ok(CommandOutput::Done));
     assert_eq!(catalog.epoch(), epoch);
     let mut other = init();
     other.settings.vnodes = 16;
@@ -153,11 +148,10 @@ fn registering_again_updates_or_does_nothing() {
     moved.peer_address = "elsewhere:1".to_owned();
     let outcome = apply(&mut catalog, Command::RegisterNode(moved));
     assert_eq!(
-        outcome.effects,
-        [Effect::MapChanged {
-            epoch: epoch.next()
-        }]
+        outcome.answer,
+        Ok(CommandOutput::Registered { node: NodeId(2) })
     );
+    assert_eq!(catalog.epoch(), epoch.next());
     assert_eq!(
         catalog.node(NodeId(2)).unwrap().node.peer_address,
         "elsewhere:1"
@@ -333,10 +327,7 @@ fn new_groups_are_validated() {
 fn groups_become_active_once() {
     let mut catalog = grouped();
     let (epoch, first) = (catalog.epoch(), Command::ActivateGroup(GroupId(1)));
-    assert_eq!(
-        apply(&mut catalog, first).answer,
-        Ok(CommandOutput::GroupActivated)
-    );
+    assert_eq!(apply(&mut catalog, first).answer, Ok(CommandOutput::Done));
     assert_eq!(catalog.epoch(), epoch);
     assert!(
         apply(&mut catalog, Command::ActivateGroup(GroupId(2)))
@@ -454,12 +445,8 @@ fn ceiling_never_decreases() {
     let (epoch, bytes) = (catalog.epoch(), catalog.encode());
     for (to, expected) in [(100, 100), (50, 100), (100, 100), (u64::MAX, u64::MAX)] {
         let outcome = apply(&mut catalog, Command::RaiseCeiling(Revision(to)));
-        assert_eq!(
-            outcome.answer,
-            Ok(CommandOutput::Ceiling {
-                ceiling: Revision(expected)
-            })
-        );
+        assert_eq!(outcome.answer, Ok(CommandOutput::Done));
+        assert_eq!(catalog.ceiling(), Revision(expected));
     }
     assert_eq!((catalog.epoch(), catalog.encode()), (epoch, bytes));
 }

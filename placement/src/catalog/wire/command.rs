@@ -103,13 +103,6 @@ struct MarkTimesArgs {
     marks: Vec<TimeMark>,
 }
 
-impl From<&[TimeMark]> for MarkTimesArgs {
-    fn from(marks: &[TimeMark]) -> MarkTimesArgs {
-        let marks = marks.to_vec();
-        MarkTimesArgs { marks }
-    }
-}
-
 #[derive(Clone, PartialEq, Message)]
 struct MoveStepArgs {
     #[prost(uint64, tag = "1")]
@@ -252,7 +245,9 @@ impl Command {
             }),
             Command::RaiseCeiling(to) => Verb::RaiseCeiling(to.0),
             Command::RaiseLevel(to) => Verb::RaiseLevel(*to),
-            Command::MarkTimes(marks) => Verb::MarkTimes(marks[..].into()),
+            Command::MarkTimes(marks) => Verb::MarkTimes(MarkTimesArgs {
+                marks: marks.clone(),
+            }),
             Command::ChangeReplicas(change) => Verb::ChangeReplicas(ChangeReplicasArgs {
                 group: change.group.0,
                 to: change.to.map_or(0, |node| node.0),

@@ -62,19 +62,11 @@ struct State {
     #[prost(message, optional, tag = "24")]
     splits: Option<wire::WireSplits>,
     #[prost(message, optional, tag = "25")]
-    group_ratio: Option<StoredRatio>,
+    group_ratio: Option<GroupRatio>,
     #[prost(uint32, repeated, packed = "true", tag = "26")]
     resizing: Vec<u32>,
     #[prost(message, optional, tag = "27")]
     stop: Option<wire::WireStop>,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct StoredRatio {
-    #[prost(uint32, tag = "1")]
-    groups: u32,
-    #[prost(uint32, tag = "2")]
-    nodes: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -128,22 +120,20 @@ impl From<&CatalogCluster> for State {
             next_replica: cluster.next_replica.0,
             changes: wire::changes(&cluster.pending),
             level: wire::level_number(&cluster.pending),
-            draining: wire::draining(&cluster.pending),
+            draining: wire::ids(&cluster.pending.draining),
             last_change: cluster.next_change.saturating_sub(1),
             rebuilds: rebuilds::encode(&cluster.rebuilds),
-            removed: cluster.removed.iter().map(|node| node.0).collect(),
-            lost: cluster.lost.iter().map(|node| node.0).collect(),
+            removed: wire::ids(&cluster.removed),
+            lost: wire::ids(&cluster.lost),
             heirs: wire::heirs(&cluster.pending),
             moves: wire::moves(&cluster.pending),
-            emptying: wire::emptying(&cluster.pending),
+            emptying: wire::ids(&cluster.pending.emptying),
             is_paused: cluster.pending.is_paused,
-            resizing: cluster.pending.resizing.iter().map(|id| id.0).collect(),
+            resizing: wire::ids(&cluster.pending.resizing),
             stop: cluster.pending.stop.map(Into::into),
             planned: wire::planned(&cluster.pending.planned),
             splits: wire::splits(&cluster.splits),
-            group_ratio: cluster
-                .group_ratio
-                .map(|GroupRatio { groups, nodes }| StoredRatio { groups, nodes }),
+            group_ratio: cluster.group_ratio,
             next_rules: wire::next_rules(&cluster.pending),
         }
     }
@@ -169,9 +159,7 @@ impl TryFrom<State> for CatalogCluster {
             placement: all(state.placement)?,
             owners: state.owners.into_iter().map(GroupId).collect(),
             splits: wire::decode_splits(state.splits)?,
-            group_ratio: state
-                .group_ratio
-                .map(|StoredRatio { groups, nodes }| GroupRatio { groups, nodes }),
+            group_ratio: state.group_ratio,
             next_node: NodeId(state.next_node),
             next_group: GroupId(state.next_group),
             next_replica: ReplicaId(state.next_replica),

@@ -12,8 +12,8 @@ mod splits;
 use prost::Message;
 
 pub use self::pending::{
-    WireStop, changes, decode_heirs, decode_moves, decode_next_rules, decode_planned, draining,
-    emptying, heirs, level_number, moves, next_rules, pending, planned,
+    WireStop, changes, decode_heirs, decode_moves, decode_next_rules, decode_planned, heirs, ids,
+    level_number, moves, next_rules, pending, planned,
 };
 pub use self::splits::{
     WireSplitRange, WireSplits, decode_split_mode, decode_split_ranges, decode_splits, split_mode,
@@ -291,15 +291,15 @@ impl ClusterMap {
             owners: content.owners.iter().map(|group| group.0).collect(),
             level: level_number(&content.pending),
             changes: changes(&content.pending),
-            draining: draining(&content.pending),
+            draining: ids(&content.pending.draining),
             next_replica: content.pending.next_replica.0,
             heirs: heirs(&content.pending),
             moves: moves(&content.pending),
             next_rules: next_rules(&content.pending),
-            emptying: emptying(&content.pending),
+            emptying: ids(&content.pending.emptying),
             is_paused: content.pending.is_paused,
             replication: content.pending.replication,
-            resizing: content.pending.resizing.iter().map(|id| id.0).collect(),
+            resizing: ids(&content.pending.resizing),
             stop: content.pending.stop.map(Into::into),
             next_group: content.pending.next_group.0,
             planned: planned(&content.pending.planned),

@@ -1,6 +1,6 @@
 //! The encoding of changes in progress, shared by the map and the catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DecodeError, Move, NextRules, NodeReplacement, WireReplicaChange, unknown};
 use crate::{
@@ -61,9 +61,9 @@ pub fn changes(pending: &PendingChanges) -> Vec<WireReplicaChange> {
         .collect()
 }
 
-/// Encodes the draining nodes.
-pub fn draining(pending: &PendingChanges) -> Vec<u32> {
-    pending.draining.iter().map(|node| node.0).collect()
+/// Encodes a set of node or group ids.
+pub fn ids<T: Copy + Into<u32>>(ids: &BTreeSet<T>) -> Vec<u32> {
+    ids.iter().map(|id| (*id).into()).collect()
 }
 
 /// Encodes the replacements of draining nodes.
@@ -97,11 +97,6 @@ pub fn moves(pending: &PendingChanges) -> Vec<Move> {
         .collect()
 }
 
-/// Encodes the groups that are being emptied.
-pub fn emptying(pending: &PendingChanges) -> Vec<u32> {
-    pending.emptying.iter().map(|group| group.0).collect()
-}
-
 /// Decodes the output of [`moves`].
 pub fn decode_moves(moves: Vec<Move>) -> Result<BTreeMap<u64, VnodeMove>, DecodeError> {
     let known = moves.into_iter().map(|encoded| {
@@ -127,7 +122,7 @@ pub fn next_rules(pending: &PendingChanges) -> Option<NextRules> {
         rules: Some((&change.rules).into()),
         vnodes: change.vnodes.to_packed(),
         is_closing: change.is_closing,
-        done: change.done.iter().map(|group| group.0).collect(),
+        done: ids(&change.done),
         closed_at: change.since.0,
         ..NextRules::default()
     });
@@ -192,7 +187,7 @@ impl TryFrom<Move> for PlannedMove {
     }
 }
 
-/// Decodes the output of [`level_number`], `changes` and `draining`.
+/// Decodes the output of [`level_number`] and `changes`, and the draining nodes.
 pub fn pending(level: u32, changes: Vec<WireReplicaChange>, draining: Vec<u32>) -> PendingChanges {
     let replica = |id: u64| Some(ReplicaId(id)).filter(|id| id.0 != 0);
     let change = |change: WireReplicaChange| {
