@@ -93,6 +93,7 @@ pub(super) fn restore_operations() -> Vec<Operation> {
             .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
         openapi::post("restore", "/v1/restore", restore)
             .query(TIMEOUT)
+            .query(&["full", "zxids_up_to"])
             .param(
                 "full",
                 json!({ "type": "boolean" }),

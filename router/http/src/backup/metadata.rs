@@ -27,6 +27,7 @@ pub(super) fn operation() -> Operation {
     let (flag, offset) = (json!({ "type": "boolean" }), number());
     openapi::post("restore_metadata", PATH, summary)
         .query(TIMEOUT)
+        .query(&["dry_run", "sequence_offset"])
         .param(
             "dry_run",
             flag,
