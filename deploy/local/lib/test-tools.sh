@@ -80,14 +80,18 @@ caucus_install_java() {
 
 # Downloads the dependencies of a directory's pom.xml once per machine, and prints their location.
 caucus_jars() {
-    local place
+    local made place
     place=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/jars-$(cksum <"$1/pom.xml" | cut -d' ' -f1)
-    [ -e "$place" ] || caucus_fetch "$place" caucus_fetch_jars "$(realpath "$1/pom.xml")" || return
+    if [ ! -e "$place/done" ]; then
+        mkdir -p "${place%/*}"
+        made=$place-$$
+        (cd "$1" && mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies \
+            "-DoutputDirectory=$made") >&2 || return
+        touch "$made/done"
+        # A concurrent run may have finished first.
+        mv -T "$made" "$place" 2>/dev/null || rm -rf "$made"
+    fi
     echo "$place"
-}
-
-caucus_fetch_jars() {
-    mvn -q -B -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies "-DoutputDirectory=$PWD/files" >&2
 }
 
 # The deployment tests install the Debian package into a temporary root.
