@@ -25,8 +25,8 @@ def turn(options: argparse.Namespace, system: System) -> float:
     common = ["--target", "etcd-grpc", "--duration", f"{TURN_S}s", "--warmup", "0s", "--skip-preload"]
     hot = ["--key-prefix", HOT, "--directories", 1, "--keys", 2000, "--rate", HOT_WRITES_PER_S]
     with load.started(options.caucus, system.endpoints, "put", *common, *hot) as writes:
-        measured = load.run(options.caucus, system.endpoints, "txn2", *common, "--directories", 2, "--keys", 64, "--clients", 64,
-                            timeout_s=MARGIN_S, check=False)
+        measured = load.run(options.caucus, system.endpoints, "txn2", *common, "--directories", 2, "--keys", 64,
+                            "--clients", 64, timeout_s=MARGIN_S, check=False)
         load.result(writes, MARGIN_S, check=False)
     return float(measured["operations_per_s"])
 

@@ -38,7 +38,7 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
     };
     let (mut future, mut replicas) = (settled(catalog), Vec::new());
     let mut moves = BTreeMap::<(GroupId, GroupId), VnodeSet>::new();
-    while let Some(command) = decisions(&future, &unhindered, PlannerLimits::default())
+    while let Some(command) = decisions(&future, &future, &unhindered, PlannerLimits::default())
         .iter()
         .find_map(Decision::command)
     {
@@ -57,7 +57,8 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
     }
     let moves = moves.into_iter();
     let moves = Vec::from_iter(moves.map(|((from, to), vnodes)| PlannedMove { from, to, vnodes }));
-    let current = decisions(catalog, health, limits);
+    // Groups that are still starting have no proposals yet.
+    let current = decisions(&settled(catalog), catalog, health, limits);
     let proceeds = current.iter().any(|it| it.hold.is_none_or(Hold::is_queued));
     let has_changes = !moves.is_empty() || !replicas.is_empty();
     let held = current.first().filter(|_| has_changes && !proceeds);
@@ -74,8 +75,14 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
     }
 }
 
-fn decisions(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Vec<Decision> {
-    let mut proposals = proposals::propose(catalog, health);
+/// Decides on the proposals for `future` under the constraints of `catalog`.
+fn decisions(
+    future: &Catalog,
+    catalog: &Catalog,
+    health: &Health,
+    limits: PlannerLimits,
+) -> Vec<Decision> {
+    let mut proposals = proposals::propose(future, health);
     proposals.retain(|proposal| FORECAST.contains(&proposal.policy));
     admit(proposals, &Constraints::new(catalog, health, limits))
 }

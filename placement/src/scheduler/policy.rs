@@ -43,7 +43,7 @@ pub(crate) enum Policy {
 pub(crate) struct Proposal {
     pub(crate) policy: Policy,
     pub(crate) action: Action,
-    /// The subject of the change, for operators.
+    /// The subject of the change, for operators. A directory comes last, in backticks, so that routers can hide its name.
     pub(crate) what: String,
     /// The policy's delay passes while it keeps proposing with the same key. Without a key, the delay does not pass.
     pub(crate) delay_key: Option<u64>,

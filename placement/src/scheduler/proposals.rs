@@ -64,7 +64,7 @@ fn of_ranges(catalog: &Catalog, health: &Health) -> impl Iterator<Item = Proposa
             false => Policy::Ranges,
         };
         let directory = prefix.escape_ascii();
-        let what = format!("the move of a range of `{directory}` from group {from} to group {to}");
+        let what = format!("the move from group {from} to group {to} of a range of `{directory}`");
         let command = Command::Split(SplitCommand::BeginMove { prefix, from, to });
         Proposal::new(policy, what, command)
     })
