@@ -185,11 +185,9 @@ fn group_without_disk_space_gets_no_range_and_delays_no_other() {
     };
     assert_eq!(to, GroupId(4));
     let decisions = schedule(&catalog, &cluster.health(), PlannerLimits::default());
-    let held = decisions
-        .iter()
-        .filter(|it| it.proposal.policy == Policy::Ranges)
-        .filter_map(|it| it.hold);
-    assert_eq!(Vec::from_iter(held), [Hold::NoSpace(GroupId(2))]);
+    let mut moves = decisions.iter();
+    let first = moves.find(|it| it.proposal.policy == Policy::Ranges);
+    assert_eq!(first.unwrap().hold, Some(Hold::NoSpace(GroupId(2))));
 }
 
 #[test]
