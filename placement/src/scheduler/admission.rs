@@ -6,7 +6,7 @@ use caucus_ring::{FormatLevel, GroupId, GroupState, NodeId, PendingChanges, Spli
 
 use super::policy::{Condition, StoppedBy};
 use super::{Action, Health, Hold, Policy, Proposal};
-use crate::catalog::{Catalog, Command, SplitCommand};
+use crate::catalog::{Catalog, Command};
 use crate::planner::PlannerLimits;
 
 /// A proposal, and the reason why it is not admitted.
@@ -94,10 +94,7 @@ impl<'a> Constraints<'a> {
 
     /// Protects the layout of a directory that an operator has chosen, or that its transactions need.
     fn pin(&self, proposal: &Proposal) -> Option<Hold> {
-        let Action::Command(Command::Split(SplitCommand::SetTarget(target))) = &proposal.action
-        else {
-            return None;
-        };
+        let target = proposal.action.split_target()?;
         let splits = self.catalog.splits();
         let is_split = !target.ranges.is_empty();
         match splits.directory(&target.prefix).map(|known| known.mode) {
@@ -123,7 +120,7 @@ impl<'a> Constraints<'a> {
 
     /// A change that cannot finish would hold up the other changes of its groups.
     fn fitness(&self, action: &Action) -> Option<Hold> {
-        if let Some((from, to)) = moved_between(action) {
+        if let Some((from, to)) = action.moved_between() {
             let mut groups = [from, to].into_iter();
             let lacking = groups.find(|group| self.health.without_quorum.contains(group));
             let is_full = self.health.unready.contains(&to);
@@ -158,7 +155,7 @@ impl<'a> Constraints<'a> {
 
     fn concurrency(&self, action: &Action) -> Option<Hold> {
         let (pending, limits) = (&self.pending, self.limits);
-        if let Some((from, to)) = moved_between(action) {
+        if let Some((from, to)) = action.moved_between() {
             let busy = [from, to]
                 .into_iter()
                 .find(|it| pending.move_of(*it).is_some());
@@ -170,16 +167,5 @@ impl<'a> Constraints<'a> {
         let is_change = matches!(action, Action::Command(Command::ChangeReplicas(_)));
         (is_change && pending.replicas.len() >= limits.replica_changes)
             .then_some(Hold::Limit("balance.replica_changes"))
-    }
-}
-
-/// Returns the source and the destination of an action that starts a move.
-fn moved_between(action: &Action) -> Option<(GroupId, GroupId)> {
-    match action {
-        Action::Command(Command::BeginMove(begun)) => Some((begun.from, begun.to)),
-        Action::Command(Command::Split(SplitCommand::BeginMove { from, to, .. })) => {
-            Some((*from, *to))
-        }
-        Action::Command(_) | Action::Transfer { .. } => None,
     }
 }

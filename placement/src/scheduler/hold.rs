@@ -6,7 +6,7 @@ use caucus_ring::{GroupId, NodeId};
 
 use super::policy::Condition;
 use super::{Action, Decision, Policy};
-use crate::catalog::{Command, ScaleGroups, SplitCommand};
+use crate::catalog::{Command, ScaleGroups};
 use crate::planner::Blocker;
 
 /// The reason why a proposal is not admitted.
@@ -95,8 +95,9 @@ impl Decision {
 
     /// Whether a directory overloads its groups, and its split is held back.
     pub(crate) fn is_skew(&self) -> bool {
-        let is_split = matches!(&self.proposal.action, Action::Command(Command::Split(SplitCommand::SetTarget(target))) if !target.ranges.is_empty());
-        is_split && self.hold.is_some_and(|hold| !hold.is_queued())
+        let target = self.proposal.action.split_target();
+        target.is_some_and(|it| !it.ranges.is_empty())
+            && self.hold.is_some_and(|hold| !hold.is_queued())
     }
 
     fn remedy(&self, hold: Hold) -> String {

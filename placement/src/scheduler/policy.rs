@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use caucus_ring::{GroupId, NodeId};
 
-use crate::catalog::Command;
+use crate::catalog::{Command, SplitCommand, SplitTarget};
 
 /// The origin of a proposal, highest priority first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +59,27 @@ pub(crate) enum Action {
         from: NodeId,
         to: NodeId,
     },
+}
+
+impl Action {
+    /// Returns the source and the destination of an action that starts a move.
+    pub(super) fn moved_between(&self) -> Option<(GroupId, GroupId)> {
+        match self {
+            Action::Command(Command::BeginMove(begun)) => Some((begun.from, begun.to)),
+            Action::Command(Command::Split(SplitCommand::BeginMove { from, to, .. })) => {
+                Some((*from, *to))
+            }
+            Action::Command(_) | Action::Transfer { .. } => None,
+        }
+    }
+
+    /// Returns the target of an action that splits, merges or pins a directory.
+    pub(super) fn split_target(&self) -> Option<&SplitTarget> {
+        match self {
+            Action::Command(Command::Split(SplitCommand::SetTarget(target))) => Some(target),
+            Action::Command(_) | Action::Transfer { .. } => None,
+        }
+    }
 }
 
 impl Proposal {

@@ -17,6 +17,8 @@ use crate::txn;
 pub const SAMPLE: u32 = 64;
 /// The maximum number of tracked keys. A new key then evicts the least frequent key and inherits its count.
 const KEYS_MAX: usize = 256;
+/// The maximum number of samples of one transaction. Each costs a pass over its keys.
+const TXN_DIRECTORIES_MAX: usize = 8;
 /// The number of vnodes whose counters are allocated together.
 const CHUNK: usize = 256;
 
@@ -70,7 +72,7 @@ impl RequestCounters {
         self.count(&self.counts(vnode).writes, SampleKind::Write, key);
     }
 
-    /// Counts a transaction that has written keys. A sample of each written directory ends at a key of another directory
+    /// Counts a transaction that has written keys. A sample of each written directory ends at a key of another vnode
     /// that the transaction accesses, or else at its last key in this one.
     pub(crate) fn transacted(
         &self,
@@ -88,13 +90,11 @@ impl RequestCounters {
                 .or_default() += 1;
         }
         let accessed = txn::read_write_set(tree);
-        for (prefix, keys) in directories {
+        for (prefix, keys) in directories.into_iter().take(TXN_DIRECTORIES_MAX) {
             let Some((first, last)) = accessed.extent(prefix) else {
                 continue;
             };
-            let others = accessed.keys().map(|key| &key[..]);
-            let others = others.filter(|key| routing.rules.routing_key(key).as_bytes() != prefix);
-            let last = others.min().unwrap_or(&last);
+            let last = txn::key_outside(tree, routing, routing.vnode(&first)).unwrap_or(&last);
             if first != last {
                 let kind = SampleKind::Transaction(truncated(last));
                 self.samples()
@@ -175,7 +175,56 @@ fn is_sampled(counter: &AtomicU32) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use caucus_api::TxnOp;
+    use caucus_api::shard::{Operation, Place, Put};
+    use caucus_ring::Ring;
+
     use super::*;
+
+    /// Returns the first and the last key of the samples of a transaction that puts keys with a lease.
+    fn sampled(keys: &[&'static str]) -> Vec<(Bytes, SampleKind)> {
+        let routing = Routing {
+            ring: Ring::shared(4096).unwrap(),
+            rules: Default::default(),
+        };
+        let keys = keys.iter().map(|key| Bytes::from(*key));
+        let put = Some(Put {
+            lease: 7,
+            ..Put::default()
+        });
+        let then = keys.clone().map(|key| Operation {
+            operation: Some(TxnOp::Place(Place {
+                key,
+                put: put.clone(),
+                ..Place::default()
+            })),
+            ..Operation::default()
+        });
+        let tree = Txn {
+            then: then.collect(),
+            ..Txn::default()
+        };
+        let (load, written) = (
+            RequestCounters::default(),
+            keys.map(|key| (key, None)).collect(),
+        );
+        (0..SAMPLE).for_each(|_| load.transacted(&routing, &tree, &written));
+        load.take_samples()
+            .into_iter()
+            .map(|it| (it.key, it.kind))
+            .collect()
+    }
+
+    #[test]
+    fn transactions_are_sampled_with_their_reach_and_without_their_leases() {
+        let reach = |first: &'static str, last: &'static str| {
+            (Bytes::from(first), SampleKind::Transaction(last.into()))
+        };
+        assert_eq!(sampled(&["/a/b/1"]), []);
+        assert_eq!(sampled(&["/a/b/1", "/a/b/2"]), [reach("/a/b/1", "/a/b/2")]);
+        let both = [reach("/a/b/1", "/a/c/1"), reach("/a/c/1", "/a/b/1")];
+        assert_eq!(sampled(&["/a/b/1", "/a/c/1"]), both);
+    }
 
     #[test]
     fn hot_keys_are_sampled_and_counts_reset() {

@@ -37,7 +37,7 @@ pub use locks::{Holder, ReadWriteSet};
 pub use merge::{known, merge_answers, merge_parts};
 pub use series::revision_count;
 pub use share::{for_owner, share, without_tree};
-pub(crate) use tree::{attaching, touches};
+pub(crate) use tree::{attaching, key_outside, touches};
 pub use tree::{check, chosen, has_compares, path, read_write_set, vnodes};
 pub(crate) use trial::trial_problems;
 pub use view::{ExecError, LocalStore, View};

@@ -241,6 +241,20 @@ fn accesses<'a>(
     result
 }
 
+/// Returns the first key that a transaction accesses in another vnode. Leases and ranges do not count.
+pub(crate) fn key_outside<'a>(txn: &'a Txn, routing: &Routing, vnode: Vnode) -> Option<&'a [u8]> {
+    let mut found = None;
+    let visited = accesses(txn, routing, &mut |access| {
+        if let TxnAccess::Key(other, key) = access
+            && other != vnode
+            && !key.is_empty()
+        {
+            found.get_or_insert(key);
+        }
+    });
+    visited.ok().and(found)
+}
+
 /// Returns the vnodes that a transaction accesses. They are restricted to `owned` if that has all accessed keys, so the
 /// result is a subset of `owned` exactly if its group can execute the transaction alone.
 pub fn vnodes(
