@@ -22,8 +22,8 @@ HOT = "/hot"
 
 def turn(options: argparse.Namespace, system: System) -> float:
     """Returns the rate of the transactions."""
-    common = ["--target", "etcd-grpc", "--duration", f"{TURN_S}s", "--warmup", "0s", "--skip-preload"]
-    hot = ["--key-prefix", HOT, "--directories", 1, "--keys", 2000, "--rate", HOT_WRITES_PER_S]
+    common = ["--target", "etcd-grpc", "--duration", f"{TURN_S}s", "--warmup", "0s"]
+    hot = ["--key-prefix", HOT, "--directories", 1, "--keys", 2000, "--rate", HOT_WRITES_PER_S, "--skip-preload"]
     with load.started(options.caucus, system.endpoints, "put", *common, *hot) as writes:
         measured = load.run(options.caucus, system.endpoints, "txn2", *common, "--directories", 2, "--keys", 64,
                             "--clients", 64, timeout_s=MARGIN_S, check=False)
