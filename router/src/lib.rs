@@ -9,13 +9,13 @@
 //! ```
 //! # use std::{sync::Arc, time::Duration};
 //! # use caucus_api::shard::Write;
-//! # use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions};
+//! # use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 //! # use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 //! # use caucus_router::{Outcome, Router, RouterOptions};
 //! # tokio::runtime::Runtime::new().unwrap().block_on(async {
 //! # let peers = Peers::new(Arc::new(TcpNet::default()), Hello::default(), PeersOptions::default());
 //! let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 1, None);
-//! let placement = PlacementClient::new(peers, PlacementOptions::default(), Vec::new());
+//! let placement = PlacementClient::new(peers, Vec::new());
 //! let router = Router::new(RouterOptions::default(), links, placement, Maps::default());
 //!
 //! // There is no cluster map, so the write was never sent.

@@ -1,59 +1,46 @@
 //! The last phase of a node's startup: waiting until every local voter has caught up with its leader.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_raft::Host;
 use caucus_ring::{ClusterMap, Group, NodeId};
-use tokio::sync::watch;
 
-use crate::registration::Registration;
+use crate::Serving;
+use crate::context::NodeContext;
 
 /// The initial interval between checks. It is short because most startups are, and it grows up to the maximum.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
+/// Completes when the node has registered and caught up; never, if one of its voters cannot run.
+pub(crate) async fn wait(node: NodeId, context: &NodeContext, serving: &Serving) {
+    context.registration.registered().await;
+    let mut catch_up = CatchUp {
+        node,
+        host: &context.host,
+        targets: BTreeMap::new(),
+    };
+    let mut interval = CHECK_INTERVAL_MIN;
+    loop {
+        let map = serving.maps.borrow().clone();
+        if map.is_some_and(|map| catch_up.is_done(&map)) {
+            return;
+        }
+        tokio::time::sleep(interval).await;
+        interval = (interval + Duration::from_millis(1)).min(CHECK_INTERVAL_MAX);
+    }
+}
+
 /// Tracks the replicas of a starting node.
-pub(crate) struct CatchUp {
+struct CatchUp<'a> {
     node: NodeId,
-    registration: Arc<Registration>,
-    host: Arc<Host>,
-    maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+    host: &'a Host,
     /// The first commit index that each replica has received. A busy leader's latest one is always ahead.
     targets: BTreeMap<u64, u64>,
 }
 
-impl CatchUp {
-    pub(crate) fn new(
-        node: NodeId,
-        registration: Arc<Registration>,
-        host: Arc<Host>,
-        maps: watch::Receiver<Option<Arc<ClusterMap>>>,
-    ) -> CatchUp {
-        CatchUp {
-            node,
-            registration,
-            host,
-            maps,
-            targets: BTreeMap::new(),
-        }
-    }
-
-    /// Completes when the node has registered and caught up; never, if one of its voters cannot run.
-    pub(crate) async fn wait(mut self) {
-        self.registration.registered().await;
-        let mut interval = CHECK_INTERVAL_MIN;
-        loop {
-            let map = self.maps.borrow().clone();
-            if map.is_some_and(|map| self.is_done(&map)) {
-                return;
-            }
-            tokio::time::sleep(interval).await;
-            interval = (interval + Duration::from_millis(1)).min(CHECK_INTERVAL_MAX);
-        }
-    }
-
+impl CatchUp<'_> {
     fn is_done(&mut self, map: &ClusterMap) -> bool {
         let Some(this) = map.node(self.node).filter(|_| map.has_owners()) else {
             return false;

@@ -17,7 +17,6 @@ use caucus_raft::Directory;
 use caucus_ring::ClusterMap;
 use prost::Message;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::NodeSettings;
 
@@ -175,7 +174,6 @@ impl AddressBook {
         self: Arc<Self>,
         mut maps: watch::Receiver<Option<Arc<ClusterMap>>>,
         client: PlacementClient,
-        shutdown: CancellationToken,
     ) {
         loop {
             let map = maps.borrow_and_update().clone();
@@ -192,9 +190,8 @@ impl AddressBook {
                 // The client has just taken the addresses of the map, which lack the announced ones.
                 self.teach(&client);
             }
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                changed = maps.changed() => if changed.is_err() { return },
+            if maps.changed().await.is_err() {
+                return;
             }
         }
     }

@@ -6,19 +6,16 @@ use bytes::Bytes;
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{ConsistencyRequest, Error, Register, Response};
-use caucus_client::PlacementClient;
 use caucus_peer::{Fence, Frame, Handler, Link, Peers, Service};
 use caucus_raft::Inbox;
 use caucus_shard::Server;
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use crate::activity::ActivityInbox;
 use crate::consistency::Checker;
+use crate::context::NodeContext;
 use crate::greeting::{Greeter, Greeting};
-use crate::own_placement::OwnPlacement;
 use crate::recovery::RecoveryService;
-use crate::registration::Registration;
 
 /// The maximum number of address changes that are verified at once.
 const VERIFICATIONS_MAX: usize = 64;
@@ -41,40 +38,27 @@ struct NodeRequest {
 /// Routes each frame to the component that handles its service. Components are added as they start; until then their
 /// requests are not served, and the senders retry.
 pub(crate) struct Dispatch {
+    context: Arc<NodeContext>,
     raft: Arc<Inbox>,
-    peers: Arc<Peers>,
     shard: OnceLock<Arc<Server>>,
-    placement: PlacementInbox,
-    greeter: Arc<Greeter>,
-    registration: Arc<Registration>,
+    pub(crate) greeter: Arc<Greeter>,
     verifications: Arc<Semaphore>,
     checker: OnceLock<Weak<Checker>>,
     check_requests: Arc<Semaphore>,
-    pub(crate) recovery: Arc<RecoveryService>,
-    pub(crate) activity: Arc<ActivityInbox>,
+    recovery: Arc<RecoveryService>,
 }
 
 impl Dispatch {
-    pub(crate) fn new(
-        raft: Arc<Inbox>,
-        peers: Arc<Peers>,
-        client: PlacementClient,
-        own: Arc<OwnPlacement>,
-        (greeter, registration): (Arc<Greeter>, Arc<Registration>),
-        recovery: Arc<RecoveryService>,
-    ) -> Dispatch {
+    pub(crate) fn new(context: &Arc<NodeContext>) -> Dispatch {
         Dispatch {
-            raft,
-            peers,
+            context: context.clone(),
+            raft: context.host.inbox(),
             shard: OnceLock::new(),
-            placement: PlacementInbox { own, client },
-            greeter,
-            registration,
+            greeter: Greeter::new(context.clone()),
             verifications: Arc::new(Semaphore::new(VERIFICATIONS_MAX)),
             checker: OnceLock::new(),
             check_requests: Arc::new(Semaphore::new(CHECK_REQUESTS_MAX)),
-            recovery,
-            activity: ActivityInbox::new(),
+            recovery: RecoveryService::new(context.clone()),
         }
     }
 
@@ -96,34 +80,33 @@ impl Dispatch {
             return self.check_frame(link.clone(), frame, step);
         }
         if let Some(query) = request.activity {
-            return self.activity.frame(link.clone(), frame, query);
+            return self.context.activity.frame(link.clone(), frame, query);
         }
         // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it
         // claims to be.
         let is_member = || {
             link.hello().is_some_and(|hello| {
-                !hello.cluster_id.is_empty() && hello.cluster_id == self.peers.cluster_id()
+                !hello.cluster_id.is_empty() && hello.cluster_id == self.cluster_id()
             })
         };
-        let is_known = || !self.peers.cluster_id().is_empty();
-        let proxy = &self.placement;
+        let is_known = || !self.cluster_id().is_empty();
         match (request.register, request.greeting) {
             (Some(register), _) if is_member() => {
-                let (proxy, link) = (proxy.clone(), link.clone());
+                let (context, link) = (self.context.clone(), link.clone());
                 let claim = (register.node, register.peer_addr);
                 self.verify(claim, link.clone(), move |verdict| match verdict {
-                    Ok(()) => proxy.frame(&link, frame),
+                    Ok(()) => to_placement(&context, &link, frame),
                     Err(reason) => fail(&link, &frame, Code::Refused, reason, String::new()),
                 });
             }
             // A link that predates the caller's first registration carries no cluster ID, and may only ask who this is.
             (None, Some(greeting)) if is_member() || (greeting.is_anonymous() && is_known()) => {
-                let response = self.greeter.respond(&greeting, self.registration.node());
+                let response = self.greeter.respond(&greeting);
                 // A send fails only if the requester has already closed the link.
                 let _ = link.send_now(frame.reply(response));
                 self.verify((greeting.node, greeting.peer_addr), link.clone(), drop);
             }
-            _ => proxy.frame(link, frame),
+            _ => to_placement(&self.context, link, frame),
         }
     }
 
@@ -164,37 +147,24 @@ impl Dispatch {
     }
 }
 
-/// Passes requests to the local placement replica, or redirects them.
-#[derive(Clone)]
-struct PlacementInbox {
-    own: Arc<OwnPlacement>,
-    client: PlacementClient,
-}
-
-impl PlacementInbox {
-    fn frame(&self, link: &Arc<Link>, frame: Frame) {
-        match &*self.own.now() {
-            Some(placement) => placement.frame(link, frame),
-            None => self.redirect_to_placement(link, &frame),
-        }
+/// Passes a request to the local placement replica. A node without one redirects the request, so that any node can serve
+/// as the seed for a joining node.
+fn to_placement(context: &NodeContext, link: &Arc<Link>, frame: Frame) {
+    if let Some(placement) = &*context.own.now() {
+        return placement.frame(link, frame);
     }
-
-    /// Redirects a request to a node with a placement replica. Nodes without such a replica do this so that any node
-    /// can serve as the seed for a joining node.
-    fn redirect_to_placement(&self, link: &Arc<Link>, question: &Frame) {
-        let known = self.client.addrs();
-        // Rotate through the addresses, because one of the nodes may be down.
-        let count = known.len().max(1) as u64;
-        let named = known.get((question.id % count) as usize).cloned();
-        let message = "this node has no replica of the placement group".to_owned();
-        fail(
-            link,
-            question,
-            Code::NotLeader,
-            message,
-            named.unwrap_or_default(),
-        );
-    }
+    let known = context.client.addrs();
+    // Rotate through the addresses, because one of the nodes may be down.
+    let count = known.len().max(1) as u64;
+    let named = known.get((frame.id % count) as usize).cloned();
+    let message = "this node has no replica of the placement group".to_owned();
+    fail(
+        link,
+        &frame,
+        Code::NotLeader,
+        message,
+        named.unwrap_or_default(),
+    );
 }
 
 /// Responds to a request of the placement service with an error.
@@ -218,22 +188,22 @@ fn respond(link: &Link, question: &Frame, body: PlacementResponseBody) {
 
 impl Handler for Dispatch {
     fn cluster_id(&self) -> Bytes {
-        self.peers.cluster_id()
+        self.context.peers.cluster_id()
     }
 
     fn fence(&self) -> Option<&Fence> {
-        Some(self.peers.fence())
+        Some(self.context.peers.fence())
     }
 
     fn peers(&self) -> Option<&Peers> {
-        Some(&self.peers)
+        Some(&self.context.peers)
     }
 
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         match Service::from_number(frame.service) {
             // A registered node proves that the placement group has committed entries, even if it does not hold the
             // requested replica: it may have replaced that member at its address. The empty response means "not blank".
-            Some(Service::RaftBlank) if !self.peers.cluster_id().is_empty() => {
+            Some(Service::RaftBlank) if !self.cluster_id().is_empty() => {
                 let _ = link.send_now(frame.reply(Bytes::new()));
             }
             Some(

@@ -15,16 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_client::PlacementClient;
-use caucus_peer::{Link, Peers, Service};
+use caucus_peer::{Link, Service};
 use futures::StreamExt as _;
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::directory::AddressBook;
-use crate::last_known::LastKnown;
-use crate::registration::Registration;
-use crate::{Error, NodeSettings};
+use crate::Error;
+use crate::context::NodeContext;
 
 /// The pause between rounds. An ordinary restart registers sooner, and sends no greeting.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,30 +66,13 @@ struct GreetingEnvelope {
 pub(crate) struct Greeter {
     /// This node's ID; 0 if the cluster has not assigned it before this start.
     node: u32,
-    peer_addr: String,
-    seeds: Vec<String>,
-    peers: Arc<Peers>,
-    client: PlacementClient,
-    book: Arc<AddressBook>,
-    last_known: Arc<LastKnown>,
+    context: Arc<NodeContext>,
 }
 
 impl Greeter {
-    pub(crate) fn new(
-        settings: &NodeSettings,
-        (peers, client): (&Arc<Peers>, &PlacementClient),
-        book: &Arc<AddressBook>,
-        last_known: &Arc<LastKnown>,
-    ) -> Arc<Greeter> {
-        Arc::new(Greeter {
-            node: settings.node.map_or(0, |node| node.get()),
-            peer_addr: settings.peer_addr.clone(),
-            seeds: settings.seeds.clone(),
-            peers: peers.clone(),
-            client: client.clone(),
-            book: book.clone(),
-            last_known: last_known.clone(),
-        })
+    pub(crate) fn new(context: Arc<NodeContext>) -> Arc<Greeter> {
+        let node = context.settings.node.map_or(0, |node| node.get());
+        Arc::new(Greeter { node, context })
     }
 
     /// Fails if this node has a new address and still runs at its previous one. Call this before any replica starts.
@@ -100,21 +80,21 @@ impl Greeter {
         let Some(previous) = self.previous_addr() else {
             return Ok(());
         };
-        let checked = self.check_left(self.node, &previous, &self.peer_addr);
+        let checked = self.check_left(self.node, &previous, &self.context.settings.peer_addr);
         checked.await.map_err(Error::Refused)
     }
 
     /// Returns this node's address in its last map, if that differs from the configured one.
     fn previous_addr(&self) -> Option<String> {
-        let mut known = self.book.known_nodes().into_iter();
+        let mut known = self.context.book.known_nodes().into_iter();
         let (_, addr) = known.find(|(node, _)| *node == self.node)?;
-        Some(addr).filter(|addr| *addr != self.peer_addr)
+        Some(addr).filter(|addr| *addr != self.context.settings.peer_addr)
     }
 
     /// Greets other nodes until this node has registered.
-    pub(crate) async fn run(&self, registration: &Registration) {
+    pub(crate) async fn run(&self) {
         // A node without a cluster ID has not been a member.
-        if self.node == 0 || self.peers.cluster_id().is_empty() {
+        if self.node == 0 || self.context.peers.cluster_id().is_empty() {
             return;
         }
         let mut hints = BTreeSet::new();
@@ -122,7 +102,7 @@ impl Greeter {
         if self.previous_addr().is_some() {
             hints = self.greet_all(hints).await;
         }
-        let registered = || timeout(ROUND_INTERVAL, registration.registered());
+        let registered = || timeout(ROUND_INTERVAL, self.context.registration.registered());
         while registered().await.is_err() {
             hints = self.greet_all(hints).await;
         }
@@ -130,11 +110,11 @@ impl Greeter {
 
     /// Runs one round. Returns the addresses that the responses have listed.
     async fn greet_all(&self, mut addrs: BTreeSet<String>) -> BTreeSet<String> {
-        addrs.extend(self.seeds.iter().cloned());
-        let known = self.book.known_nodes().into_iter();
+        addrs.extend(self.context.settings.seeds.iter().cloned());
+        let known = self.context.book.known_nodes().into_iter();
         let others = known.filter(|(node, _)| *node != self.node);
-        addrs.extend(others.filter_map(|(node, _)| self.book.current(node)));
-        addrs.remove(&self.peer_addr);
+        addrs.extend(others.filter_map(|(node, _)| self.context.book.current(node)));
+        addrs.remove(&self.context.settings.peer_addr);
         let greetings = futures::stream::iter(addrs).map(|addr| self.greet(addr));
         let hints = greetings.buffer_unordered(GREETINGS_MAX);
         hints.flat_map(futures::stream::iter).collect().await
@@ -142,13 +122,13 @@ impl Greeter {
 
     async fn greet(&self, addr: String) -> Vec<String> {
         let request = Greeting {
-            accounts_version: self.last_known.accounts_version(),
+            accounts_version: self.context.last_known.accounts_version(),
             ..self.own_greeting()
         };
         let Some((response, link)) = self.call(&addr, request).await else {
             return Vec::new();
         };
-        self.last_known.adopt(response.accounts);
+        self.context.last_known.adopt(response.accounts);
         // The copy is refused when it registers.
         _ = self.accept(response.node, response.peer_addr, &link).await;
         response.announced
@@ -156,7 +136,7 @@ impl Greeter {
 
     async fn call(&self, addr: &str, request: Greeting) -> Option<(Greeting, Arc<Link>)> {
         let exchange = async {
-            let lane = self.peers.peer(addr).lane().await.ok()?;
+            let lane = self.context.peers.peer(addr).lane().await.ok()?;
             let response = lane.request(Service::Placement, encode(request)).ok()?;
             let response = GreetingEnvelope::decode(response.await.ok()?).ok()?;
             Some((response.greeting?, lane.link().clone()))
@@ -167,18 +147,18 @@ impl Greeter {
     fn own_greeting(&self) -> Greeting {
         Greeting {
             node: self.node,
-            peer_addr: self.peer_addr.clone(),
+            peer_addr: self.context.settings.peer_addr.clone(),
             ..Greeting::default()
         }
     }
 
-    /// Returns the encoded response to a member's greeting. `assigned` is this node's ID.
-    pub(crate) fn respond(&self, request: &Greeting, assigned: u32) -> Bytes {
+    /// Returns the encoded response to a member's greeting.
+    pub(crate) fn respond(&self, request: &Greeting) -> Bytes {
         let version = request.accounts_version;
-        let accounts = version.map(|version| self.last_known.accounts_after(version));
+        let accounts = version.map(|version| self.context.last_known.accounts_after(version));
         encode(Greeting {
-            node: assigned,
-            announced: self.book.announced(),
+            node: self.context.registration.node(),
+            announced: self.context.book.announced(),
             accounts: accounts.unwrap_or_default(),
             ..self.own_greeting()
         })
@@ -186,7 +166,10 @@ impl Greeter {
 
     /// Returns the address at which a node is believed to run, if that is not `claimed`.
     pub(crate) fn other_addr(&self, node: u32, claimed: &str) -> Option<String> {
-        self.book.current(node).filter(|addr| addr != claimed)
+        self.context
+            .book
+            .current(node)
+            .filter(|addr| addr != claimed)
     }
 
     /// Uses the address that a member has named on `link`, unless the member still runs at another address.
@@ -205,8 +188,8 @@ impl Greeter {
 
     /// Uses an address without verifying it.
     pub(crate) fn announce(&self, node: u32, peer_addr: String, link: &Arc<Link>) {
-        if self.book.announce(node, peer_addr, link) {
-            self.book.teach(&self.client);
+        if self.context.book.announce(node, peer_addr, link) {
+            self.context.book.teach(&self.context.client);
         }
     }
 

@@ -110,7 +110,7 @@ impl LastKnown {
     }
 
     /// Persists every new map and every version of the accounts. Never completes.
-    pub(crate) async fn follow(&self, maps: Maps, cache: AuthCache) {
+    pub(crate) async fn follow(self: Arc<Self>, maps: Maps, cache: AuthCache) {
         tokio::join!(self.follow_maps(maps), self.follow_accounts(cache));
     }
 

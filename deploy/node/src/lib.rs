@@ -16,22 +16,24 @@
 mod activity;
 mod catch_up;
 mod consistency;
+mod context;
 mod directory;
 mod dispatch;
 mod fencing;
 mod greeting;
 mod last_known;
-mod own_placement;
 mod parts;
 mod placement;
+mod placement_replica;
 mod recovery;
 mod registration;
-mod remote_groups;
 mod reports;
 mod running;
+mod serving;
 mod topology;
 
 pub use activity::ActivityChannel;
 pub use consistency::{ConsistencyOptions, describe as describe_metrics};
 pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource};
-pub use running::{RunningNode, Serving};
+pub use running::RunningNode;
+pub use serving::Serving;

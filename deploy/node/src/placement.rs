@@ -1,32 +1,28 @@
-//! Starting the local placement replica, and sending requests to the placement group.
+//! Requests to the placement group, which go to the local replica first.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use arc_swap::{ArcSwapOption, Guard};
 use bytes::Bytes;
 use caucus_accounts::Accounts;
 use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::placement::{
-    AccountsSince, Activate, ChangeReport, ChangeStatus, GrantRequest, MoveReport, Request, Retire,
-    RulesReport,
+    AccountsSince, Activate, Backing, ChangeReport, ChangeStatus, GrantRequest, MoveReport,
+    Request, Response, Retire, RulesReport,
 };
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{AuthCache, Leading, Maps, PlacementClient, PlacementError};
-use caucus_placement::{Placement, PlacementParts};
-use caucus_raft::Host;
-use caucus_ring::{FormatLevel, GroupId, NodeId};
+use caucus_client::{AuthCache, LocalPlacement, Maps, PlacementClient, PlacementError};
+use caucus_placement::Placement;
+use caucus_ring::{FormatLevel, NodeId};
 use caucus_shard::{PlacementReporter, RevisionSource};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use crate::last_known::LastKnown;
-use crate::own_placement::OwnPlacement;
-use crate::{Error, NodeHooks, NodeSettings};
 
 /// The timeout of a revision request. The waiting batch retries much sooner.
 const ORACLE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -35,93 +31,64 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 const MOVE_TIMEOUT: Duration = Duration::from_millis(500);
 const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts a placement replica on this node.
-pub(crate) async fn start(
-    settings: &NodeSettings,
-    hooks: &NodeHooks,
-    replica: u64,
-    host: &Arc<Host>,
-    shutdown: &CancellationToken,
-) -> Result<Arc<Placement>, Error> {
-    let (machine, view) = caucus_placement::machine();
-    let group = host
-        .start(GroupId::PLACEMENT.0, replica, Box::new(machine))
-        .await?;
-    let voters = settings.voters.clone();
-    // The first of the initial members initializes the group. This is a no-op if the group already has a log.
-    if voters.first().is_some_and(|first| first.replica == replica) {
-        let replicas: BTreeMap<u64, u32> = voters.iter().map(|v| (v.replica, v.node)).collect();
-        let begun = group.initialize(replicas).await;
-        begun.map_err(|error| Error::System(error.to_string()))?;
-    }
-    let mut random = [0; 16];
-    (hooks.random)(&mut random).map_err(Error::System)?;
-    Ok(Placement::start(PlacementParts {
-        group,
-        view,
-        voters,
-        bootstrap: settings.bootstrap.clone(),
-        random,
-        liveness: settings.liveness,
-        limits: settings.limits,
-        leader_zone: settings.leader_zone.clone(),
-        clock: monotonic(),
-        unix_ms: settings.router.unix_ms,
-        // A child token, because the replica may be removed before the node stops.
-        shutdown: shutdown.child_token(),
-    }))
-}
+/// The current placement replica on this node, if any.
+#[derive(Default)]
+pub(crate) struct OwnPlacement(ArcSwapOption<Placement>);
 
-/// Passes the leader to the node's client as soon as the local replica learns of it. Ends when the replica stops.
-pub(crate) async fn follow_leader(own: Arc<Placement>, client: PlacementClient) {
-    let mut leadership = own.watch_leadership();
-    loop {
-        let now = *leadership.borrow_and_update();
-        if let Some(node) = now.leader {
-            client.observe(Leading {
-                node,
-                term: now.term,
-            });
-        }
-        if leadership.changed().await.is_err() {
-            return;
-        }
+impl OwnPlacement {
+    pub(crate) fn now(&self) -> Guard<Option<Arc<Placement>>> {
+        self.0.load()
+    }
+
+    pub(crate) fn set(&self, placement: Option<Arc<Placement>>) {
+        self.0.store(placement);
+    }
+
+    /// Sends a request to the replica. Returns `None` if there is no replica or it cannot serve the request.
+    async fn call(&self, question: &PlacementRequestBody) -> Option<PlacementResponseBody> {
+        let is_for_leader = matches!(question, PlacementRequestBody::GrantRequest(_));
+        let own = self.0.load_full();
+        let own = own.filter(|own| !is_for_leader || own.group().leadership().here)?;
+        let body = Some(question.clone());
+        let response = own.handle(Request { body }).await.body;
+        response.filter(|it| !matches!(it, PlacementResponseBody::Error(_)))
     }
 }
 
-/// Returns a monotonic clock that starts at zero.
-pub(crate) fn monotonic() -> Arc<dyn Fn() -> Duration + Send + Sync> {
-    let origin = Instant::now();
-    Arc::new(move || origin.elapsed())
-}
+/// The client's reference to the local replica. It is weak, because the replica's tasks hold the client.
+struct WeakOwnPlacement(Weak<OwnPlacement>);
 
-/// Sends a request to the placement group. The local replica is tried first, and responds immediately if it is the
-/// leader.
-pub(crate) async fn call_placement(
-    own: &OwnPlacement,
-    client: &PlacementClient,
-    question: PlacementRequestBody,
-    limit: Duration,
-) -> Result<PlacementResponseBody, PlacementError> {
-    let deadline = Instant::now() + limit;
-    let here = own.now().clone();
-    if let Ok(Some(response)) = timeout_at(deadline, call_local(here.as_deref(), &question)).await {
-        return Ok(response);
+impl LocalPlacement for WeakOwnPlacement {
+    fn backing(&self) -> Option<Backing> {
+        self.0.upgrade()?.now().as_ref()?.backing()
     }
-    client.call(question, deadline).await
+
+    fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
+        self.0.upgrade()?.now().as_ref()?.unconfirmed_last_granted()
+    }
+
+    fn offer_early_grant(&self, may_grant: bool) -> Option<EarlyGrant> {
+        let own = self.0.upgrade()?.now().clone()?;
+        own.offer_early_grant(may_grant)
+    }
+
+    fn call_if_leader(&self, request: &Request) -> Option<BoxFuture<'static, Response>> {
+        let own = self.0.upgrade()?.now().clone();
+        let own = own.filter(|own| own.group().leadership().here)?;
+        let request = request.clone();
+        Some(Box::pin(async move { own.handle(request).await }))
+    }
 }
 
 /// Returns this node's cache of users and roles, which is fed by the placement group.
 pub(crate) fn auth_cache(
     node: NodeId,
-    own: Arc<OwnPlacement>,
-    client: PlacementClient,
+    proxy: Arc<PlacementProxy>,
     last_known: Arc<LastKnown>,
     maps: Maps,
 ) -> AuthCache {
     AuthCache::new(Arc::new(move |version, wait| {
-        let (own, client, last_known) = (own.clone(), client.clone(), last_known.clone());
-        let maps = maps.clone();
+        let (proxy, last_known, maps) = (proxy.clone(), last_known.clone(), maps.clone());
         Box::pin(async move {
             // The request acknowledges `version`.
             last_known.await_durable(version).await;
@@ -130,8 +97,7 @@ pub(crate) fn auth_cache(
                 node: node.0,
                 wait_ms: wait.as_millis() as u32,
             });
-            let limit = wait + ACCOUNTS_TIMEOUT;
-            let response = call_placement(&own, &client, question, limit).await;
+            let response = proxy.call(question, wait + ACCOUNTS_TIMEOUT).await;
             let level = maps.current().map(|map| map.pending().level);
             accounts_of(response, level, last_known.accounts_version())
         })
@@ -159,26 +125,10 @@ fn accounts_of(
     }
 }
 
-/// Sends a request to the local replica. Returns `None` if there is no replica or it cannot serve the request.
-async fn call_local(
-    own: Option<&Placement>,
-    question: &PlacementRequestBody,
-) -> Option<PlacementResponseBody> {
-    let is_for_leader = matches!(question, PlacementRequestBody::GrantRequest(_));
-    let own = own.filter(|own| !is_for_leader || own.group().leadership().here)?;
-    let request = Request {
-        body: Some(question.clone()),
-    };
-    match own.handle(request).await.body {
-        Some(PlacementResponseBody::Error(_)) | None => None,
-        Some(response) => Some(response),
-    }
-}
-
-/// The data groups' interface to the placement group.
+/// The node's interface to the placement group.
 pub(crate) struct PlacementProxy {
-    pub(crate) own: Arc<OwnPlacement>,
-    pub(crate) client: PlacementClient,
+    own: Arc<OwnPlacement>,
+    client: PlacementClient,
 }
 
 impl RevisionSource for PlacementProxy {
@@ -187,7 +137,7 @@ impl RevisionSource for PlacementProxy {
             count,
             ..GrantRequest::default()
         });
-        let response = self.call_placement(question, ORACLE_TIMEOUT);
+        let response = self.call(question, ORACLE_TIMEOUT);
         Box::pin(async move {
             match response.await {
                 Ok(PlacementResponseBody::Granted(granted)) if granted.count == count => {
@@ -242,7 +192,7 @@ impl PlacementReporter for PlacementProxy {
             r#move: number,
             step: step.into(),
         });
-        let response = self.call_placement(question, MOVE_TIMEOUT);
+        let response = self.call(question, MOVE_TIMEOUT);
         Box::pin(async move {
             match response.await {
                 Ok(PlacementResponseBody::MoveStatus(status)) => Some(status.state()),
@@ -253,9 +203,15 @@ impl PlacementReporter for PlacementProxy {
 }
 
 impl PlacementProxy {
+    /// Also makes the current local replica back the client's requests to the oracle.
+    pub(crate) fn new(own: Arc<OwnPlacement>, client: PlacementClient) -> Arc<PlacementProxy> {
+        client.set_local(WeakOwnPlacement(Arc::downgrade(&own)));
+        Arc::new(PlacementProxy { own, client })
+    }
+
     /// Sends a notification to the placement group, and returns whether it was acknowledged.
     fn note(&self, report: PlacementRequestBody) -> BoxFuture<'static, bool> {
-        let response = self.call_placement(report, CHANGE_TIMEOUT);
+        let response = self.call(report, CHANGE_TIMEOUT);
         Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
     }
 
@@ -270,7 +226,7 @@ impl PlacementProxy {
             number,
             is_done,
         });
-        let response = self.call_placement(question, CHANGE_TIMEOUT);
+        let response = self.call(question, CHANGE_TIMEOUT);
         async move {
             match response.await {
                 Ok(PlacementResponseBody::ChangeStatus(change)) => Some(change),
@@ -279,13 +235,21 @@ impl PlacementProxy {
         }
     }
 
-    fn call_placement(
+    /// Sends a request to the placement group. The local replica is tried first, and responds immediately if it is the
+    /// leader.
+    pub(crate) fn call(
         &self,
         question: PlacementRequestBody,
         limit: Duration,
     ) -> impl Future<Output = Result<PlacementResponseBody, PlacementError>> + Send + use<> {
         let (own, client) = (self.own.clone(), self.client.clone());
-        async move { call_placement(&own, &client, question, limit).await }
+        async move {
+            let deadline = Instant::now() + limit;
+            match timeout_at(deadline, own.call(&question)).await {
+                Ok(Some(response)) => Ok(response),
+                Ok(None) | Err(_) => client.call(question, deadline).await,
+            }
+        }
     }
 }
 

@@ -1,74 +1,42 @@
 //! Executes the steps of a group recovery on this node (protocols.md §13). A router decides which steps to take.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use caucus_api::recovery::{
     ForcedReplica, GroupMember, NodeSurvey, RecoveryRequest, RecoveryResponse, RecoveryStep,
     ReplicaSurvey, VoterSet,
 };
-use caucus_client::AuthCache;
-use caucus_peer::{Frame, Link, Peers};
+use caucus_peer::{Frame, Link};
 use caucus_planted as planted;
-use caucus_raft::{Group, Host};
+use caucus_raft::Group;
 use caucus_ring::{ClusterMap, GroupId};
-use caucus_router::Router;
 use caucus_shard::Shard;
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use crate::fencing::StoredFence;
-use crate::own_placement::OwnPlacement;
+use crate::context::NodeContext;
 
 /// The maximum number of steps in progress. A recovery sends one at a time.
 const STEPS_MAX: usize = 16;
 /// The time after which a step is abandoned. The router has given up by then.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The components that exist once the node serves.
-#[derive(Clone)]
-pub(crate) struct ServingParts {
-    pub(crate) router: Router,
-    pub(crate) auth_cache: AuthCache,
-    pub(crate) shard: Option<Shard>,
-}
-
 /// The handler of recovery requests.
 pub(crate) struct RecoveryService {
-    storage_id: Bytes,
-    peers: Arc<Peers>,
-    host: Arc<Host>,
-    placement: Arc<OwnPlacement>,
-    pub(crate) fence: Arc<StoredFence>,
-    serving: Mutex<Option<ServingParts>>,
+    context: Arc<NodeContext>,
     steps: Arc<Semaphore>,
     /// Held during a forced append, so that its precondition stays true.
     forcing: tokio::sync::Mutex<()>,
 }
 
 impl RecoveryService {
-    pub(crate) fn new(
-        storage_id: Bytes,
-        peers: Arc<Peers>,
-        host: Arc<Host>,
-        placement: Arc<OwnPlacement>,
-        fence: Arc<StoredFence>,
-    ) -> Arc<RecoveryService> {
+    pub(crate) fn new(context: Arc<NodeContext>) -> Arc<RecoveryService> {
         Arc::new(RecoveryService {
-            storage_id,
-            peers,
-            host,
-            placement,
-            fence,
-            serving: Mutex::new(None),
+            context,
             steps: Arc::new(Semaphore::new(STEPS_MAX)),
             forcing: tokio::sync::Mutex::new(()),
         })
-    }
-
-    pub(crate) fn serving(&self) -> MutexGuard<'_, Option<ServingParts>> {
-        self.serving.lock().expect("the mutex is not poisoned")
     }
 
     pub(crate) fn frame(self: &Arc<Self>, link: &Arc<Link>, frame: Frame) {
@@ -91,7 +59,7 @@ impl RecoveryService {
     }
 
     async fn execute(&self, request: RecoveryRequest) -> Result<RecoveryResponse, String> {
-        let node = self.peers.fence().member();
+        let node = self.context.peers.fence().member();
         if request.node != node {
             return Err(format!("the address belongs to another node ({node})"));
         }
@@ -99,7 +67,7 @@ impl RecoveryService {
         match request.step.ok_or("unknown recovery step")? {
             RecoveryStep::Inspect(epoch) => response.survey = Some(self.survey(node, epoch)),
             RecoveryStep::Fence(_) if planted::is(planted::NO_FENCING) => {}
-            RecoveryStep::Fence(lost) => self.fence.add(&lost.nodes).await,
+            RecoveryStep::Fence(lost) => self.context.fence.add(&lost.nodes).await,
             RecoveryStep::Seal(forced) => {
                 let _forcing = self.forcing.lock().await;
                 let group = self.replica(&forced)?;
@@ -107,14 +75,14 @@ impl RecoveryService {
                 sealed.await.map_err(|error| error.to_string())?;
             }
             RecoveryStep::Accounts(version) => {
-                let serving = self.serving().clone();
+                let serving = self.context.roles.0.load_full();
                 let known = serving.and_then(|serving| serving.auth_cache.now().clone());
                 if let Some(known) = known.filter(|known| known.accounts().version() > version) {
                     response.accounts = known.accounts().delta(0).encode_to_vec().into();
                 }
             }
             RecoveryStep::Record(recovery) => {
-                let placement = self.placement.now().clone();
+                let placement = self.context.own.now().clone();
                 let placement = placement.ok_or("the node has no placement replica")?;
                 placement.record_recovery(recovery).await?;
             }
@@ -124,7 +92,7 @@ impl RecoveryService {
     }
 
     fn replica(&self, forced: &ForcedReplica) -> Result<Group, &'static str> {
-        let group = self.host.group(forced.group, forced.replica);
+        let group = self.context.host.group(forced.group, forced.replica);
         group.ok_or("the replica does not run")
     }
 
@@ -132,7 +100,7 @@ impl RecoveryService {
         let _forcing = self.forcing.lock().await;
         let group = self.replica(&forced)?;
         if group.id() == GroupId::PLACEMENT.0 {
-            let placement = self.placement.now().clone();
+            let placement = self.context.own.now().clone();
             let placement = placement.ok_or("the node has no placement replica")?;
             placement.resume_alone(node, forced).await?;
         } else {
@@ -150,8 +118,13 @@ impl RecoveryService {
     }
 
     fn survey(&self, node: u32, known_epoch: u64) -> NodeSurvey {
-        let serving = self.serving().clone();
-        let view = self.placement.now().as_ref().map(|own| own.view().clone());
+        let serving = self.context.roles.0.load_full();
+        let view = self
+            .context
+            .own
+            .now()
+            .as_ref()
+            .map(|own| own.view().clone());
         let followed = serving.as_ref().and_then(|serving| serving.router.map());
         let is_starting = followed
             .as_ref()
@@ -162,12 +135,12 @@ impl RecoveryService {
         let seen = serving.as_ref().map(|serving| serving.router.highest());
         let highest = seen.max(view.map(|view| view.applied().ceiling));
         let accounts = serving.as_ref().and_then(|s| s.auth_cache.now().clone());
-        let shard = serving.and_then(|serving| serving.shard);
-        let groups = self.host.groups().into_iter();
+        let shard = serving.as_ref().and_then(|serving| serving.shard.as_ref());
+        let groups = self.context.host.groups().into_iter();
         let running = groups.filter(|group| group.progress().stopped.is_none());
-        let describe = |group: Group| self.describe(node, &group, shard.as_ref());
+        let describe = |group: Group| self.describe(node, &group, shard);
         NodeSurvey {
-            storage_id: self.storage_id.clone(),
+            storage_id: self.context.storage_id.clone(),
             map: map.map(|map| map.encode()).unwrap_or_default().into(),
             highest_revision: highest.unwrap_or_default().0,
             accounts_version: accounts.map_or(0, |known| known.accounts().version()),
@@ -178,7 +151,8 @@ impl RecoveryService {
 
     /// Whether the map assigns a data replica to this node that has neither started nor turned out to be corrupt.
     fn lacks_replicas(&self, node: u32, map: &ClusterMap) -> bool {
-        let (started, corrupt) = (self.host.groups(), self.host.corrupt_replicas());
+        let host = &self.context.host;
+        let (started, corrupt) = (host.groups(), host.corrupt_replicas());
         let assigned = map
             .groups()
             .iter()
@@ -189,7 +163,7 @@ impl RecoveryService {
     }
 
     fn describe(&self, node: u32, group: &Group, shard: Option<&Shard>) -> ReplicaSurvey {
-        let (contact, end) = (self.host.contact(group), group.log_end());
+        let (contact, end) = (self.context.host.contact(group), group.log_end());
         let member = |(replica, node)| GroupMember {
             group: group.id(),
             replica,

@@ -8,22 +8,15 @@ use caucus_api::placement::{
     Contact, HealthSummary, Leads, Load, NodeStatus, ReplicaReport, Report, Reported,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{AuthCache, PlacementClient};
-use caucus_engine::{Engine, SpaceState, Stats};
-use caucus_peer::Peers;
-use caucus_raft::{Group, Host};
+use caucus_engine::{SpaceState, Stats};
+use caucus_raft::Group;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
-use caucus_router::Router;
 use caucus_shard::Shard;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use crate::NodeHooks;
-use crate::activity::ActivityInbox;
-use crate::catch_up::CatchUp;
 use crate::consistency::Checker;
-use crate::own_placement::OwnPlacement;
-use crate::placement::call_placement;
+use crate::context::NodeContext;
+use crate::{Serving, catch_up};
 
 /// The release version, which all crates of the workspace share.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -42,80 +35,69 @@ const STALL_PROBATION: Duration = Duration::from_secs(30);
 /// Sends the node's reports until shutdown.
 pub(crate) struct Reporter {
     pub(crate) node: NodeId,
-    pub(crate) client: PlacementClient,
-    pub(crate) auth_cache: AuthCache,
-    pub(crate) own: Arc<OwnPlacement>,
-    pub(crate) shard: Option<Shard>,
-    pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) host: Arc<Host>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) hooks: NodeHooks,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) serving: Serving,
     pub(crate) checker: Arc<Checker>,
-    pub(crate) router: Router,
-    pub(crate) activity: Arc<ActivityInbox>,
-    /// Cancelled when the node begins to shut down.
-    pub(crate) leaving: CancellationToken,
-    /// Cancelled when the node learns that it was removed from the cluster.
-    pub(crate) removed: CancellationToken,
     pub(crate) is_catching_up: AtomicBool,
 }
 
 impl Reporter {
     /// Reports every second, and immediately when the node has caught up or begins to shut down.
-    pub(crate) async fn run(self, catch_up: CatchUp, shutdown: CancellationToken) {
+    pub(crate) async fn run(self) {
         let caught_up = async {
-            catch_up.wait().await;
+            catch_up::wait(self.node, &self.context, &self.serving).await;
             self.is_catching_up.store(false, Ordering::Relaxed);
             // Report first, so that the cluster's status does not lag behind the node's readiness.
-            self.report(&self.engine.stats(), None).await;
-            self.router.set_catching_up(false);
+            self.report(&self.context.engine.stats(), None).await;
+            self.serving.router.set_catching_up(false);
         };
         let leaving = async {
-            self.leaving.cancelled().await;
-            self.report(&self.engine.stats(), None).await;
+            self.context.leaving.cancelled().await;
+            self.report(&self.context.engine.stats(), None).await;
         };
-        let all = async { tokio::join!(self.report_periodically(), caught_up, leaving) };
-        shutdown.run_until_cancelled(all).await;
+        tokio::join!(self.report_periodically(), caught_up, leaving);
     }
 
     async fn report_periodically(&self) {
+        let (context, serving) = (&self.context, &self.serving);
         let mut tick = tokio::time::interval(REPORT_EVERY);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut counted, mut delivered) = (Instant::now(), Instant::now());
         for number in 1_u32.. {
             tick.tick().await;
-            let stats = self.engine.stats();
-            (self.hooks.on_stats)(&stats);
-            if let Some(shard) = &self.shard {
+            let stats = context.engine.stats();
+            (context.hooks.on_stats)(&stats);
+            if let Some(shard) = &serving.shard {
                 shard.gauge();
             }
-            let load = match &self.shard {
+            let load = match &serving.shard {
                 Some(shard) if number.is_multiple_of(LOAD_EVERY) => {
                     let passed = counted.elapsed();
                     counted = Instant::now();
                     let load = shard.load(passed).await;
-                    self.activity.hot_keys.send_replace(load.keys.clone());
+                    context.activity.hot_keys.send_replace(load.keys.clone());
                     Some(load)
                 }
                 Some(_) | None => None,
             };
             let is_delivered = self.report(&stats, load).await;
-            self.host.note_oracle(is_delivered);
+            context.host.note_oracle(is_delivered);
             if is_delivered {
                 delivered = Instant::now();
             } else if delivered.elapsed() >= PLACEMENT_LOST_AFTER {
-                (self.hooks.on_health)(&HealthSummary::without_placement());
-                self.router
+                (context.hooks.on_health)(&HealthSummary::without_placement());
+                serving
+                    .router
                     .set_placement_lost(delivered.elapsed() >= UNREADY_AFTER);
             }
         }
     }
 
     fn about(&self, stats: &Stats) -> NodeStatus {
-        let groups = self.host.groups();
+        let groups = self.context.host.groups();
         let replica = |group: &Group| {
             let progress = group.progress();
-            let contact = self.host.contact(group);
+            let contact = self.context.host.contact(group);
             ReplicaReport {
                 group: group.id(),
                 replica: group.replica(),
@@ -132,19 +114,19 @@ impl Reporter {
                 }),
             }
         };
-        let failing = self.router.failing_groups();
+        let failing = self.serving.router.failing_groups();
         let mut about = NodeStatus {
             release: RELEASE.to_owned(),
-            commit: self.hooks.commit.to_owned(),
+            commit: self.context.hooks.commit.to_owned(),
             disk_bytes: stats.disk_bytes + stats.wal_bytes,
             free_bytes: stats.free_bytes,
-            leaving: self.leaving.is_cancelled(),
+            leaving: self.context.leaving.is_cancelled(),
             replicas: groups.iter().map(replica).collect(),
             level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
             corruption: stats.corruption.clone().unwrap_or_default(),
-            audit_failure: self.router.audit_failure().unwrap_or_default(),
-            backup_failure: (self.hooks.backup_failure)().unwrap_or_default(),
+            audit_failure: self.serving.router.audit_failure().unwrap_or_default(),
+            backup_failure: (self.context.hooks.backup_failure)().unwrap_or_default(),
             mismatches: self.checker.mismatches(),
             catching_up: self.is_catching_up.load(Ordering::Relaxed),
             corrupt_replicas: Vec::new(),
@@ -158,7 +140,7 @@ impl Reporter {
             failing_reads: failing.reads,
             failing_writes: failing.writes,
             stalled_watches: failing.watches,
-            is_certificate_expired: (self.hooks.is_certificate_expired)(),
+            is_certificate_expired: (self.context.hooks.is_certificate_expired)(),
         };
         self.add_corrupt_replicas(&mut about);
         about
@@ -167,8 +149,8 @@ impl Reporter {
     /// Lists the corrupt replicas, including those that could not start. A contradicted replica is listed separately, so
     /// that no release of the placement leader rebuilds it.
     fn add_corrupt_replicas(&self, about: &mut NodeStatus) {
-        let stopped = self.host.corrupt_replicas();
-        let contradicted = self.host.contradicted_replicas();
+        let stopped = self.context.host.corrupt_replicas();
+        let contradicted = self.context.host.contradicted_replicas();
         about.contradicted_groups = contradicted.iter().map(|(group, _)| *group).collect();
         for corrupt in stopped {
             if !contradicted.contains(&(corrupt.group, corrupt.replica)) {
@@ -186,7 +168,7 @@ impl Reporter {
     }
 
     fn relayed_nodes(&self) -> Vec<u32> {
-        let (relayed, map) = (self.peers.relayed(), self.router.map());
+        let (relayed, map) = (self.context.peers.relayed(), self.serving.router.map());
         let nodes = map.iter().flat_map(|map| map.nodes());
         let nodes = nodes.filter(|node| relayed.contains(&node.peer_address));
         nodes.map(|node| node.id.0).collect()
@@ -194,7 +176,7 @@ impl Reporter {
 
     fn rejoin_obstacle(&self, stats: &Stats) -> Option<String> {
         stats.corruption.as_ref()?;
-        match &self.hooks.rejoin {
+        match &self.context.hooks.rejoin {
             Some(rejoin) => rejoin.obstacle(stats),
             None => Some("the node cannot restart itself".to_owned()),
         }
@@ -202,7 +184,8 @@ impl Reporter {
 
     /// Returns whether a placement leader with a quorum has responded.
     async fn report(&self, stats: &Stats, load: Option<Load>) -> bool {
-        let led = self.shard.as_ref().map(Shard::led).unwrap_or_default();
+        let shard = self.serving.shard.as_ref();
+        let led = shard.map(Shard::led).unwrap_or_default();
         let lead = |led: &caucus_shard::LedGroup| Leads {
             group: led.group,
             term: led.term,
@@ -213,16 +196,16 @@ impl Reporter {
             leads: led.iter().map(lead).collect(),
             about: Some(self.about(stats)),
             load,
-            contention: self.shard.iter().flat_map(Shard::take_contention).collect(),
+            contention: shard.into_iter().flat_map(Shard::take_contention).collect(),
             ..Report::default()
         };
         let request = PlacementRequestBody::Report(report);
-        match call_placement(&self.own, &self.client, request, REPORT_EVERY).await {
+        match self.context.proxy.call(request, REPORT_EVERY).await {
             Ok(PlacementResponseBody::Reported(reported)) => {
                 let is_lost = |it: &HealthSummary| it.unavailable.contains(&GroupId::PLACEMENT.0);
                 let has_quorum = !reported.health.as_ref().is_some_and(is_lost);
                 if has_quorum {
-                    self.router.set_placement_lost(false);
+                    self.serving.router.set_placement_lost(false);
                 }
                 self.follow(*reported).await;
                 has_quorum
@@ -236,16 +219,16 @@ impl Reporter {
     }
 
     async fn follow(&self, reported: Reported) {
-        self.auth_cache.observe(reported.accounts);
+        self.serving.auth_cache.observe(reported.accounts);
         if reported.is_removed {
-            self.removed.cancel();
+            self.context.removed.cancel();
         }
-        if let (true, Some(rejoin)) = (reported.rejoin, &self.hooks.rejoin) {
-            rejoin.begin(&self.client.addrs());
+        if let (true, Some(rejoin)) = (reported.rejoin, &self.context.hooks.rejoin) {
+            rejoin.begin(&self.context.client.addrs());
         }
         // A leader of an earlier release sends no summary.
-        (self.hooks.on_health)(&reported.health.unwrap_or_default());
-        if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {
+        (self.context.hooks.on_health)(&reported.health.unwrap_or_default());
+        if let (Some(shard), Some(wanted)) = (&self.serving.shard, reported.hand_over) {
             shard.start_transfer(wanted).await;
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_api::placement::{FollowMap, Register};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{PlacementClient, PlacementOptions};
+use caucus_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
 use caucus_peer::{
     Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
@@ -194,7 +194,7 @@ pub(super) async fn leader(members: &BTreeMap<u32, PlacementTestNode>) -> u32 {
 
 pub(super) fn client(members: &BTreeMap<u32, PlacementTestNode>) -> PlacementClient {
     let seeds = members.values().map(|member| member.addr.clone());
-    PlacementClient::new(peers(0), PlacementOptions::default(), seeds.collect())
+    PlacementClient::new(peers(0), seeds.collect())
 }
 
 /// Sends a request to the leader.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::{self, Followed, Listed, Record, Reply, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
-use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions};
+use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
@@ -147,7 +147,7 @@ fn play(played: MockLeaderState) -> (Watches, Arc<MockLeader>) {
     let leader = Arc::new(MockLeader(Mutex::new(played)));
     let local = Some((NODE, leader.clone() as Arc<dyn Groups>));
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
-    let placement = PlacementClient::new(peers, PlacementOptions::default(), Vec::new());
+    let placement = PlacementClient::new(peers, Vec::new());
     let maps = Maps::default();
     maps.publish(map());
     let router = Router::new(RouterOptions::default(), links, placement, maps);

@@ -11,7 +11,6 @@ use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use crate::PlacementError;
 
@@ -38,7 +37,7 @@ struct Inner {
     known: ArcSwapOption<AuthSnapshot>,
     /// The highest version known to exist.
     reported: watch::Sender<u64>,
-    source: Option<AccountsSource>,
+    source: AccountsSource,
     /// The start time of the last successful on-demand refresh. Locked while a refresh is in flight.
     last_refresh: Mutex<Option<Instant>>,
     /// Held while a new version is installed.
@@ -81,20 +80,11 @@ impl AuthSnapshot {
 }
 
 impl AuthCache {
-    /// Creates a cache that loads from the placement group. The caller must [`run`](Self::run) it.
+    /// Creates a cache that loads from the placement group. The caller must run [`follow`](Self::follow).
     pub fn new(source: AccountsSource) -> AuthCache {
-        AuthCache::with(None, Some(source))
-    }
-
-    /// Creates a cache for a store that never has users.
-    pub fn without_users() -> AuthCache {
-        AuthCache::with(Some(Arc::default()), None)
-    }
-
-    fn with(known: Option<Arc<AuthSnapshot>>, source: Option<AccountsSource>) -> AuthCache {
         AuthCache {
             shared: Arc::new(Inner {
-                known: ArcSwapOption::new(known),
+                known: ArcSwapOption::empty(),
                 reported: watch::Sender::new(0),
                 source,
                 last_refresh: Mutex::new(None),
@@ -102,6 +92,15 @@ impl AuthCache {
                 changed: watch::Sender::new(()),
             }),
         }
+    }
+
+    /// Creates a cache for a store that never has users.
+    pub fn without_users() -> AuthCache {
+        let cache = AuthCache::new(Arc::new(|_, _| {
+            Box::pin(async { Ok(Accounts::default().delta(0).encode_to_vec().into()) })
+        }));
+        cache.shared.known.store(Some(Arc::default()));
+        cache
     }
 
     /// Returns the cached version, or `None` before the placement group's first response.
@@ -144,9 +143,6 @@ impl AuthCache {
     /// Brings the cache up to date as of this call. Returns `false` if the placement group does not respond in time.
     pub async fn refresh(&self, deadline: Instant) -> bool {
         let called = Instant::now();
-        let Some(source) = &self.shared.source else {
-            return true;
-        };
         let Ok(mut last_refresh) = timeout_at(deadline, self.shared.last_refresh.lock()).await
         else {
             return false;
@@ -157,7 +153,7 @@ impl AuthCache {
             return true;
         }
         let now = Instant::now();
-        let is_answered = timeout_at(deadline, self.fetch_changes(source, Duration::ZERO)).await;
+        let is_answered = timeout_at(deadline, self.fetch_changes(Duration::ZERO)).await;
         let is_answered = is_answered.unwrap_or(false);
         if is_answered {
             *last_refresh = Some(now);
@@ -166,10 +162,11 @@ impl AuthCache {
     }
 
     /// Fetches changes once. Returns `false` if that failed, in which case the cached accounts stay in force.
-    async fn fetch_changes(&self, source: &AccountsSource, wait: Duration) -> bool {
+    async fn fetch_changes(&self, wait: Duration) -> bool {
         let known = self.received();
         let version = known.map_or(0, |known| known.accounts.version());
-        match source(version, wait).await.map(AccountsDelta::decode) {
+        let response = (self.shared.source)(version, wait).await;
+        match response.map(AccountsDelta::decode) {
             Ok(Ok(delta)) if delta.has_header() => {
                 self.take(delta);
                 return true;
@@ -205,15 +202,8 @@ impl AuthCache {
         self.shared.changed.send_replace(());
     }
 
-    /// Keeps the cache up to date until `shutdown`.
-    pub async fn run(self, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.follow()).await;
-    }
-
-    async fn follow(&self) {
-        let Some(source) = &self.shared.source else {
-            return;
-        };
+    /// Keeps the cache up to date. Never completes.
+    pub async fn follow(self) {
         let mut reported = self.shared.reported.subscribe();
         loop {
             let version = |known: &Arc<AuthSnapshot>| known.accounts.version();
@@ -224,7 +214,7 @@ impl AuthCache {
                 return;
             }
             let begun = Instant::now();
-            let is_answered = self.fetch_changes(source, wait).await;
+            let is_answered = self.fetch_changes(wait).await;
             let is_new = is_answered && self.received().as_ref().map(version) != before;
             // Also back off if the long poll returned early without changes.
             if !is_new && begun.elapsed() < wait.max(PAUSE) {
@@ -309,8 +299,7 @@ mod tests {
             Box::pin(async move { Ok(delta.into()) })
         }));
         assert!(auth_cache.now().is_none());
-        let shutdown = CancellationToken::new();
-        let running = tokio::spawn(auth_cache.clone().run(shutdown.clone()));
+        let running = tokio::spawn(auth_cache.clone().follow());
         let until = async |wanted| {
             while auth_cache
                 .now()
@@ -329,7 +318,6 @@ mod tests {
         let known = auth_cache.now().clone().unwrap();
         assert!(known.permissions_of("a").is_some() && known.permissions_of("b").is_some());
         assert!(known.permissions_of("c").is_none());
-        shutdown.cancel();
-        running.await.unwrap();
+        running.abort();
     }
 }

@@ -2,16 +2,9 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// A leader of the placement group. All fields are 0 until a leader is known.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Leading {
-    /// The leader's node id.
-    pub node: u32,
-    /// The leader's term.
-    pub term: u64,
-}
+use caucus_api::placement::Leading;
 
-/// The latest known leader. Reports from an older term are ignored.
+/// The latest known leader. Both fields are 0 until a leader is known. Reports from an older term are ignored.
 #[derive(Debug, Default)]
 pub(crate) struct Latest {
     node: AtomicU32,

@@ -5,7 +5,7 @@
 //!                          └─ NodeLink: queue ─▶ task ═ one `Requests` frame ═▶ node
 //!                                        ▲─── calls completed ◀═ `Replies` ════╯
 //!   PlacementClient ── one request at a time, follows the leader ──▶ placement group
-//!   MapFollower ── long poll ──▶ any placement replica; publishes maps in epoch order
+//!   Maps::follow ── long poll ──▶ any placement replica; publishes maps in epoch order
 //! ```
 //!
 //! ```
@@ -51,10 +51,10 @@ mod placement;
 mod progress;
 
 pub use auth_cache::{AccountsSource, AuthCache, AuthSnapshot};
+pub use caucus_api::placement::Leading;
 pub use error::{CallError, PlacementError};
-pub use leading::Leading;
 pub use links::{NodeHandle, NodeLinks, Pending};
-pub use maps::{MapFollower, MapFollowerOptions, Maps};
+pub use maps::Maps;
 pub use options::LinksOptions;
-pub use placement::{LocalPlacement, PlacementClient, PlacementOptions};
+pub use placement::{LocalPlacement, PlacementClient};
 pub use progress::SessionWatermark;

@@ -9,18 +9,25 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{ClusterMap, Epoch};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::PlacementClient;
+
+/// The long-poll timeout. A replica that lags, or does not yet know of its removal, can hide newer maps for this long.
+const POLL: Duration = Duration::from_secs(2);
+/// The long-poll timeout while a newer map is known to exist, so that a lagging replica is skipped quickly.
+const POLL_WHEN_BEHIND: Duration = Duration::from_millis(200);
+/// The delay after a poll that returned nothing new.
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// The latest cluster map known to this process. Cheap to clone.
 ///
 /// Invariant: the epoch never decreases.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Maps {
     shared: Arc<Inner>,
 }
 
+#[derive(Default)]
 struct Inner {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// The epoch of `map`, or 0 without a map. Read on the hot path.
@@ -28,19 +35,6 @@ struct Inner {
     /// The highest epoch that a caller has requested with `refresh`.
     wanted: AtomicU64,
     wake: Notify,
-}
-
-impl Default for Maps {
-    fn default() -> Self {
-        Maps {
-            shared: Arc::new(Inner {
-                map: watch::Sender::new(None),
-                epoch: AtomicU64::new(0),
-                wanted: AtomicU64::new(0),
-                wake: Notify::new(),
-            }),
-        }
-    }
 }
 
 impl Maps {
@@ -90,61 +84,13 @@ impl Maps {
         });
     }
 
-    fn is_behind(&self) -> bool {
-        self.epoch().0 < self.shared.wanted.load(Ordering::Relaxed)
-    }
-}
-
-/// Options of the map follower.
-#[derive(Debug, Clone)]
-pub struct MapFollowerOptions {
-    /// The long-poll timeout. A replica that lags, or does not yet know of its removal, can hide newer maps for this
-    /// long.
-    pub poll: Duration,
-    /// The long-poll timeout while a newer map is known to exist, so that a lagging replica is skipped quickly.
-    pub poll_when_behind: Duration,
-    /// The delay after a poll that returned nothing new.
-    pub pause: Duration,
-}
-
-impl Default for MapFollowerOptions {
-    fn default() -> Self {
-        MapFollowerOptions {
-            poll: Duration::from_secs(2),
-            poll_when_behind: Duration::from_millis(200),
-            pause: Duration::from_millis(50),
-        }
-    }
-}
-
-/// Keeps [`Maps`] up to date.
-pub struct MapFollower {
-    placement: PlacementClient,
-    options: MapFollowerOptions,
-    maps: Maps,
-}
-
-impl MapFollower {
-    /// Creates a follower that publishes to `maps`.
-    pub fn new(placement: PlacementClient, options: MapFollowerOptions, maps: Maps) -> MapFollower {
-        MapFollower {
-            placement,
-            options,
-            maps,
-        }
-    }
-
-    /// Polls for maps until `shutdown`.
-    pub async fn run(self, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.follow()).await;
-    }
-
-    async fn follow(&self) {
+    /// Polls the placement replicas for maps, and publishes them. Never completes.
+    pub async fn follow(self, placement: PlacementClient) {
         let mut turn = 0;
         loop {
-            let addrs = self.placement.addrs();
+            let addrs = placement.addrs();
             let is_updated = match addrs.get(turn % addrs.len().max(1)) {
-                Some(addr) => self.poll_replica(addr).await,
+                Some(addr) => self.poll_replica(&placement, addr).await,
                 None => false,
             };
             if is_updated {
@@ -152,32 +98,29 @@ impl MapFollower {
             }
             // Rotate after a stale map too: the next replica may be ahead of this one.
             turn = turn.wrapping_add(1);
-            sleep(self.options.pause).await;
+            sleep(PAUSE).await;
         }
     }
 
     /// Polls one replica. Returns whether it reported a newer map or a later placement leader.
-    async fn poll_replica(&self, addr: &str) -> bool {
-        let poll = if self.maps.is_behind() {
-            self.options.poll_when_behind
-        } else {
-            self.options.poll
-        };
-        let known = self.placement.leading();
+    async fn poll_replica(&self, placement: &PlacementClient, addr: &str) -> bool {
+        let is_behind = self.epoch().0 < self.shared.wanted.load(Ordering::Relaxed);
+        let poll = if is_behind { POLL_WHEN_BEHIND } else { POLL };
+        let known = placement.leading();
         let request_body = PlacementRequestBody::FollowMap(FollowMap {
-            known_epoch: self.maps.epoch().0,
+            known_epoch: self.epoch().0,
             wait_ms: poll.as_millis() as u32,
             term: known.term + 1,
         });
         // The replica ends the poll by its own clock. After this margin the request counts as lost.
         let limit = poll + Duration::from_secs(2);
         let answer = tokio::select! {
-            answer = self.placement.call_replica(addr, request_body, limit) => answer,
-            () = self.shared().wake.notified() => return false,
+            answer = placement.call_replica(addr, request_body, limit) => answer,
+            () = self.shared.wake.notified() => return false,
         };
         match answer {
             Ok(PlacementResponseBody::Map(map)) => {
-                self.take(addr, &map) || self.placement.leading().term > known.term
+                self.take(placement, addr, &map) || placement.leading().term > known.term
             }
             Ok(_) => {
                 tracing::warn!(addr, "unexpected response to a cluster map request");
@@ -190,8 +133,8 @@ impl MapFollower {
         }
     }
 
-    fn take(&self, addr: &str, map: &Map) -> bool {
-        if map.map.is_empty() || map.epoch <= self.maps.epoch().0 {
+    fn take(&self, placement: &PlacementClient, addr: &str, map: &Map) -> bool {
+        if map.map.is_empty() || map.epoch <= self.epoch().0 {
             return false;
         }
         let map = match ClusterMap::decode(&map.map) {
@@ -203,14 +146,9 @@ impl MapFollower {
         };
         let replicas = map.placement().replicas.iter();
         let nodes = replicas.filter_map(|replica| map.node(replica.node));
-        self.placement
-            .learn(nodes.map(|node| node.peer_address.as_str()));
+        placement.learn(nodes.map(|node| node.peer_address.as_str()));
         tracing::info!(epoch = map.epoch().0, "received a new cluster map");
-        self.maps.publish(map);
+        self.publish(map);
         true
-    }
-
-    fn shared(&self) -> &Inner {
-        &self.maps.shared
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_api::limits::ACCOUNTS_ACK_TIMEOUT;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::operate::Operation;
-use caucus_api::placement::{Backing, GrantRequest, LastGranted, Request, Response};
+use caucus_api::placement::{Backing, GrantRequest, LastGranted, Leading, Request, Response};
 use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
@@ -18,25 +18,12 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::PlacementError;
-use crate::leading::{Latest, Leading};
+use crate::leading::Latest;
 
-/// Options of the placement client.
-#[derive(Debug, Clone)]
-pub struct PlacementOptions {
-    /// How long to wait for one replica before trying the next.
-    pub attempt_timeout: Duration,
-    /// The backoff after all replicas have failed.
-    pub pause: Duration,
-}
-
-impl Default for PlacementOptions {
-    fn default() -> Self {
-        PlacementOptions {
-            attempt_timeout: Duration::from_millis(1000),
-            pause: Duration::from_millis(50),
-        }
-    }
-}
+/// How long to wait for one replica before trying the next.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The backoff after all replicas have failed.
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// A client of the placement group. Cheap to clone; all clones share the cached leader.
 #[derive(Clone)]
@@ -46,7 +33,6 @@ pub struct PlacementClient {
 
 struct Inner {
     peers: Arc<Peers>,
-    options: PlacementOptions,
     /// The configured addresses. They are tried even when the map lists other replicas, which may all be gone.
     seeds: Vec<String>,
     known: Mutex<KnownReplicas>,
@@ -104,15 +90,10 @@ const DETOURS_MIN: usize = 2;
 
 impl PlacementClient {
     /// Creates a client. `seeds` are the peer addresses of nodes with the placement role; one valid seed is enough.
-    pub fn new(
-        peers: Arc<Peers>,
-        options: PlacementOptions,
-        seeds: Vec<String>,
-    ) -> PlacementClient {
+    pub fn new(peers: Arc<Peers>, seeds: Vec<String>) -> PlacementClient {
         let client = PlacementClient {
             shared: Arc::new(Inner {
                 peers,
-                options,
                 seeds,
                 known: Mutex::default(),
                 leading: Latest::default(),
@@ -189,7 +170,7 @@ impl PlacementClient {
         let is_read = matches!(request.body, Some(PlacementRequestBody::LastGranted(_)));
         let local = self.shared.local.get().filter(|_| is_read)?;
         let response = local.call_if_leader(request)?;
-        let deadline = deadline.min(Instant::now() + self.shared.options.attempt_timeout);
+        let deadline = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
         let body = timeout_at(deadline, response).await.ok()?.body;
         body.filter(|body| matches!(body, PlacementResponseBody::LastGranted(_)))
     }
@@ -267,7 +248,7 @@ impl PlacementClient {
         request: &Request,
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
-        let mut limit = self.shared.options.attempt_timeout;
+        let mut limit = ATTEMPT_TIMEOUT;
         if let Some(PlacementRequestBody::Operate(operate)) = &request.body
             && matches!(operate.operation, Some(Operation::ChangeAccounts(_)))
         {
@@ -333,7 +314,7 @@ impl PlacementClient {
             if all_seeds || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len()) {
                 return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
             }
-            sleep(self.shared.options.pause).await;
+            sleep(PAUSE).await;
         }
     }
 
@@ -365,10 +346,7 @@ impl PlacementClient {
             }
         };
         if let Some(reported) = answer.leading {
-            self.observe(Leading {
-                node: reported.node,
-                term: reported.term,
-            });
+            self.observe(reported);
         }
         let error = match answer.body {
             Some(PlacementResponseBody::Error(error)) => error,

@@ -7,27 +7,19 @@ use std::time::Duration;
 
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{
-    self, Error, FollowMap, LastGranted, LastGrantedRevision, Map, Request, Response,
+    Error, FollowMap, LastGranted, LastGrantedRevision, Map, Request, Response,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{
-    Leading, MapFollower, MapFollowerOptions, Maps, PlacementClient, PlacementError,
-    PlacementOptions,
-};
+use caucus_client::{Leading, Maps, PlacementClient, PlacementError};
 use caucus_peer::{Frame, Link};
 use caucus_ring::{ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Rules};
 use prost::Message;
 use support::{Server, peers};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 fn client(servers: &[&Server]) -> PlacementClient {
     let seeds = servers.iter().map(|server| server.addr.clone()).collect();
-    let options = PlacementOptions {
-        pause: Duration::from_millis(1),
-        ..PlacementOptions::default()
-    };
-    PlacementClient::new(peers(), options, seeds)
+    PlacementClient::new(peers(), seeds)
 }
 
 fn soon() -> Instant {
@@ -90,9 +82,7 @@ async fn client_follows_redirects_and_caches_the_leader() {
 async fn any_response_can_report_a_new_leader() {
     let mut server = Server::start().await;
     let client = client(&[&server]);
-    let (maps, stop) = (Maps::default(), CancellationToken::new());
-    let follower = MapFollower::new(client.clone(), MapFollowerOptions::default(), maps);
-    let running = tokio::spawn(follower.run(stop.clone()));
+    let running = tokio::spawn(Maps::default().follow(client.clone()));
     for term in [1, 8] {
         let (link, question) = server.next().await;
         let request_body = Request::decode(question.body.clone()).unwrap().body;
@@ -104,14 +94,13 @@ async fn any_response_can_report_a_new_leader() {
         // Only the leader has changed.
         let response = Response {
             body: Some(PlacementResponseBody::Map(Map::default())),
-            leading: Some(placement::Leading { node: 2, term: 7 }),
+            leading: Some(Leading { node: 2, term: 7 }),
         };
         let sent = link.send_now(question.reply(response.encode_to_vec().into()));
         sent.unwrap();
     }
     assert_eq!(client.leading(), Leading { node: 2, term: 7 });
-    stop.cancel();
-    running.await.unwrap();
+    running.abort();
 }
 
 #[tokio::test]
@@ -212,13 +201,7 @@ fn map_response(epoch: u64) -> PlacementResponseBody {
 async fn map_epoch_never_decreases() {
     let (mut first, mut second) = (Server::start().await, Server::start().await);
     let maps = Maps::default();
-    let options = MapFollowerOptions {
-        pause: Duration::from_millis(1),
-        ..MapFollowerOptions::default()
-    };
-    let follower = MapFollower::new(client(&[&first, &second]), options, maps.clone());
-    let stop = CancellationToken::new();
-    let running = tokio::spawn(follower.run(stop.clone()));
+    let running = tokio::spawn(maps.clone().follow(client(&[&first, &second])));
     assert_eq!(maps.epoch(), Epoch(0));
 
     let (link, question) = first.next().await;
@@ -242,6 +225,5 @@ async fn map_epoch_never_decreases() {
     answer(&link, &question, map_response(5));
     maps.reach(Epoch(5)).await;
 
-    stop.cancel();
-    running.await.unwrap();
+    running.abort();
 }

@@ -67,7 +67,7 @@ impl Checker {
         let check = ConsistencyCheck {
             group: leader.id(),
             index,
-            time_ms: (self.parts.unix_ms)(),
+            time_ms: (self.context.settings.router.unix_ms)(),
             outcome: outcome.into(),
             detail,
         };
@@ -88,7 +88,7 @@ impl Checker {
         let members = leader
             .members()
             .filter(|it| it.is_committed && !it.is_joint);
-        let Some((members, map)) = members.zip(self.parts.maps.current()) else {
+        let Some((members, map)) = members.zip(self.maps.current()) else {
             return Vec::new();
         };
         let mut groups = map.groups().iter().chain([map.placement()]);
@@ -157,12 +157,8 @@ impl Checker {
             false => 2 * CAPTURE_WITHIN,
         };
         let request = PlacementRequestBody::Consistency(request);
-        match self
-            .parts
-            .client
-            .call_replica(&voter.peer_addr, request, limit)
-            .await
-        {
+        let client = &self.context.client;
+        match client.call_replica(&voter.peer_addr, request, limit).await {
             Ok(PlacementResponseBody::Consistency(response)) => *response,
             Ok(_) | Err(_) => ConsistencyResponse::default(),
         }

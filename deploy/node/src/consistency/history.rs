@@ -71,7 +71,7 @@ impl CheckHistory {
 impl Checker {
     /// Stores a result, and drops those of groups that have left this node.
     pub(super) fn remember(&self, check: &ConsistencyCheck) {
-        let stored = self.parts.host.stored();
+        let stored = self.context.host.stored();
         let is_local = |it: &ConsistencyCheck| stored.iter().any(|(group, _)| *group == it.group);
         let mut history = lock(&self.history);
         if history.last(check.group) == Some(check) {
@@ -90,8 +90,8 @@ impl Checker {
         }
         let mut batch = WriteBatch::new();
         batch.put(Space::State, keys::node(CHECKS), history.encode_to_vec());
-        match self.parts.engine.write(batch.essential()) {
-            Ok(()) => self.parts.engine.sync(Box::new(drop)),
+        match self.context.engine.write(batch.essential()) {
+            Ok(()) => self.context.engine.sync(Box::new(drop)),
             Err(error) => {
                 tracing::warn!(%error, "failed to persist the result of a consistency check")
             }

@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use caucus_api::placement::consistency_request::Step;
 use caucus_api::placement::{ConsistencyCheck, ConsistencyRequest, ConsistencyResponse};
-use caucus_client::{Maps, PlacementClient};
-use caucus_engine::Engine;
-use caucus_raft::{Group, Host};
+use caucus_client::Maps;
+use caucus_raft::Group;
 use caucus_shard::Shard;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use self::history::CheckHistory;
 use self::participant::DigestJob;
+use crate::context::NodeContext;
 
 caucus_metrics::table! {
     /// Consistency checks that this node has coordinated, by result
@@ -47,20 +47,11 @@ pub struct ConsistencyOptions {
     pub bytes_per_second: u64,
 }
 
-/// The dependencies of a [`Checker`].
-pub(crate) struct CheckerParts {
-    pub(crate) options: ConsistencyOptions,
-    pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) host: Arc<Host>,
-    pub(crate) shard: Option<Shard>,
-    pub(crate) maps: Maps,
-    pub(crate) client: PlacementClient,
-    pub(crate) unix_ms: fn() -> u64,
-}
-
 /// Coordinates the checks of the groups that this node leads, and takes part in those of all its replicas.
 pub(crate) struct Checker {
-    parts: CheckerParts,
+    context: Arc<NodeContext>,
+    shard: Option<Shard>,
+    maps: Maps,
     history: Mutex<CheckHistory>,
     /// The groups that wait for a check or are being checked, which this node coordinates one at a time.
     queued: Mutex<BTreeSet<u32>>,
@@ -72,10 +63,12 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    pub(crate) fn new(parts: CheckerParts) -> Arc<Checker> {
+    pub(crate) fn new(context: Arc<NodeContext>, shard: Option<Shard>, maps: Maps) -> Arc<Checker> {
         Arc::new(Checker {
-            history: Mutex::new(CheckHistory::load(parts.engine.as_ref())),
-            parts,
+            history: Mutex::new(CheckHistory::load(context.engine.as_ref())),
+            context,
+            shard,
+            maps,
             queued: Mutex::default(),
             wake: Notify::new(),
             jobs: Mutex::default(),
@@ -91,7 +84,10 @@ impl Checker {
     /// Serves a request of a router or of a coordinating node.
     pub(crate) async fn handle(&self, request: ConsistencyRequest) -> ConsistencyResponse {
         let step = request.step();
-        match (step, self.parts.host.group(request.group, request.replica)) {
+        match (
+            step,
+            self.context.host.group(request.group, request.replica),
+        ) {
             (Step::Status | Step::Start, _) => self.status(request.group, step == Step::Start),
             (Step::Capture, Some(replica)) => self.capture(&replica, request.index).await,
             (Step::Hash, Some(replica)) => self.hash(&replica, request.index).await,
@@ -122,12 +118,12 @@ impl Checker {
 
     /// Returns the local replica of a group if it is the leader.
     fn led(&self, group: u32) -> Option<Group> {
-        let mut replicas = self.parts.host.groups().into_iter();
+        let mut replicas = self.context.host.groups().into_iter();
         replicas.find(|replica| replica.id() == group && replica.leadership().here)
     }
 
     /// Runs the requested and the due checks. Never completes.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let expiry = async {
             loop {
                 tokio::time::sleep(TICK_MAX).await;
@@ -138,7 +134,7 @@ impl Checker {
     }
 
     async fn run_checks(&self) {
-        let (interval, started) = (self.parts.options.interval, Instant::now());
+        let (interval, started) = (self.context.settings.consistency.interval, Instant::now());
         let tick = match interval.is_zero() {
             true => Duration::MAX,
             false => interval.min(TICK_MAX),
@@ -161,8 +157,9 @@ impl Checker {
 
     /// Returns the group whose periodic check is the most overdue among those that this node leads.
     fn due(&self, uptime: Duration) -> Option<u32> {
-        let (interval, now_ms) = (self.parts.options.interval, (self.parts.unix_ms)());
-        let (replicas, history) = (self.parts.host.groups(), lock(&self.history));
+        let settings = &self.context.settings;
+        let (interval, now_ms) = (settings.consistency.interval, (settings.router.unix_ms)());
+        let (replicas, history) = (self.context.host.groups(), lock(&self.history));
         let led = replicas.iter().filter(|it| it.leadership().here);
         let due =
             led.filter(|it| !interval.is_zero() && history.is_due(it, interval, now_ms, uptime));

@@ -77,7 +77,7 @@ impl DigestJob {
 impl Checker {
     /// Takes the snapshot at `index`, which replaces any earlier job of the group.
     pub(super) async fn capture(&self, replica: &Group, index: u64) -> ConsistencyResponse {
-        let shard = self.parts.shard.as_ref();
+        let shard = self.shard.as_ref();
         let digester = shard.and_then(|shard| shard.digester(replica.id()));
         if digester.is_none() && replica.id() != GroupId::PLACEMENT.0 {
             return response(State::Absent);
@@ -159,10 +159,11 @@ impl Checker {
 
     async fn paced_step(&self, mut job: DigestJob) -> Result<DigestJob, Error> {
         let _pacer = self.pacer.lock().await;
-        let rate = Some(self.parts.options.bytes_per_second).filter(|rate| *rate > 0);
+        let rate =
+            Some(self.context.settings.consistency.bytes_per_second).filter(|rate| *rate > 0);
         let bytes_max = rate.map_or(STEP_BYTES_MAX, |rate| (rate / 4).clamp(1, STEP_BYTES_MAX));
         let step = move || job.step(bytes_max).map(|bytes| (job, bytes));
-        let stepped = run_blocking(self.parts.engine.as_ref(), step).await;
+        let stepped = run_blocking(self.context.engine.as_ref(), step).await;
         let (job, bytes) = stepped.unwrap_or(Err(Error::Closed))?;
         metrics::counter!(HASHED).increment(bytes);
         let pause = rate.map_or(0.0, |rate| bytes as f64 / rate as f64);
@@ -191,10 +192,8 @@ impl Checker {
         if is_disputed || !job.as_ref().is_some_and(is_hashed) {
             return response(State::Absent);
         }
-        self.parts
-            .host
-            .quarantine_diverged(replica, request.index)
-            .await;
+        let host = &self.context.host;
+        host.quarantine_diverged(replica, request.index).await;
         response(State::Done)
     }
 }

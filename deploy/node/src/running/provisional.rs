@@ -18,8 +18,8 @@ use caucus_ring::{ClusterMap, FormatLevel, NodeId};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{RunningNode, Serving};
-use crate::Error;
+use super::RunningNode;
+use crate::{Error, Serving};
 
 /// The time for which a known node waits for its registration before it serves from its stored state.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(3);
@@ -45,9 +45,9 @@ impl RunningNode {
     /// As for [`RunningNode::register`].
     pub fn join(&self) -> BoxFuture<'_, Result<(NodeId, Bytes), Error>> {
         Box::pin(async {
-            let cluster_id = self.peers.cluster_id();
-            let node = self.settings.node.map(|node| NodeId(node.get()));
-            let map = self.last_known.map();
+            let cluster_id = self.context.peers.cluster_id();
+            let node = self.context.settings.node.map(|node| NodeId(node.get()));
+            let map = self.context.last_known.map();
             let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
             // Below this level, an earlier release may have run since, without updating the stored map and accounts.
             let map = map.filter(|map| map.pending().supports(FormatLevel::Recovery));
@@ -88,7 +88,7 @@ impl RunningNode {
         if let Some((map, shard)) = self.provisional.map.get().zip(serving.shard.as_ref()) {
             let local = map.groups().iter().filter_map(|it| it.replica_on(node));
             let (expected, deadline) = (local.count(), Instant::now() + REPLICAS_START_WITHIN);
-            let is_waiting = || Instant::now() < deadline && !self.shutdown.is_cancelled();
+            let is_waiting = || Instant::now() < deadline && !self.context.shutdown.is_cancelled();
             while shard.replica_count() < expected && is_waiting() {
                 sleep(POLL_INTERVAL).await;
             }
@@ -99,31 +99,23 @@ impl RunningNode {
     /// Persists maps and accounts from now on. Without a registration, also provides the stored ones and keeps
     /// registering.
     pub(super) fn connect_last_known(&self, maps: &Maps, auth_cache: &AuthCache) {
-        let (last_known, followed) = (self.last_known.clone(), (maps.clone(), auth_cache.clone()));
-        self.spawn(async move { last_known.follow(followed.0, followed.1).await });
+        let last_known = self.context.last_known.clone();
+        self.context
+            .spawn(last_known.follow(maps.clone(), auth_cache.clone()));
         let Some(map) = self.provisional.map.get() else {
             return;
         };
         maps.publish(map.clone());
-        self.last_known.enforce_in(auth_cache);
-        let (registration, shutdown) = (self.registration.clone(), self.shutdown.clone());
-        let refusal = self.provisional.refusal.clone();
-        self.spawn(async move {
-            match registration.register().await {
+        self.context.last_known.enforce_in(auth_cache);
+        let (context, refusal) = (self.context.clone(), self.provisional.refusal.clone());
+        self.context.spawn(async move {
+            match context.registration.register().await {
                 Ok(_) => tracing::info!("registered with the placement group"),
                 Err(error) => {
                     *refusal.lock().expect("the mutex is not poisoned") = Some(error);
-                    shutdown.cancel();
+                    context.shutdown.cancel();
                 }
             }
         });
-    }
-
-    /// Runs a task until shutdown.
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let shutdown = self.shutdown.clone();
-        // With one type for all tasks, the runtime's code is instantiated once.
-        let task: futures::future::BoxFuture<'static, ()> = Box::pin(task);
-        self.tasks.spawn(shutdown.run_until_cancelled_owned(task));
     }
 }

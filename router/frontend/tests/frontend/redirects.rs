@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::{Put, Replies, Reply, Requests, Write};
 use caucus_api::{Failure, Groups, ReplyBody, WriteAction};
-use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions};
+use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, TcpNet, serve};
 use caucus_ring::{ClusterMap, NodeId, Replica, ReplicaId, ReplicaRole};
 use caucus_router::{Router, RouterOptions};
@@ -113,7 +113,7 @@ async fn cluster() -> MockCluster {
     let net = Arc::new(TcpNet::default());
     let peers = Peers::new(net, hello, PeersOptions::default());
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, None);
-    let placement = PlacementClient::new(peers, PlacementOptions::default(), Vec::new());
+    let placement = PlacementClient::new(peers, Vec::new());
     let maps = Maps::default();
     maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
     let router = Router::new(RouterOptions::default(), links, placement, maps);

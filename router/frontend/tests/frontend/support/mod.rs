@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient, PlacementOptions};
+use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
 use caucus_frontend::etcd::{Database, NodeFacts};
 use caucus_frontend::http::traces::Traces;
@@ -104,7 +104,7 @@ fn router(options: RouterOptions, groups: &Arc<MemoryGroups>, maps: &Maps) -> Ro
     let peers = Peers::new(net, hello, PeersOptions::default());
     let local = Some((NODE, groups.clone() as Arc<dyn caucus_api::Groups>));
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
-    let placement = PlacementClient::new(peers, PlacementOptions::default(), Vec::new());
+    let placement = PlacementClient::new(peers, Vec::new());
     Router::new(options, links, placement, maps.clone())
 }
 

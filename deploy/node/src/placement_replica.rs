@@ -5,25 +5,22 @@
 //!   the map lacks the local replica 9 ──▶ is 9 a member? ─ no ─▶ stop and remove it
 //! ```
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::{ArcSwapOption, Guard};
-use caucus_api::placement::{Backing, FindMember, MemberStatus, Request, Response};
-use caucus_api::shard::EarlyGrant;
+use caucus_api::placement::{FindMember, MemberStatus};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{LocalPlacement, PlacementClient};
-use caucus_placement::Placement;
+use caucus_client::{Leading, Maps, PlacementClient};
+use caucus_placement::{Placement, PlacementParts};
 use caucus_raft::Host;
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
-use caucus_shard::{PlacementReporter, follow_changes};
-use futures::future::BoxFuture;
-use tokio::sync::watch;
+use caucus_shard::follow_changes;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
-use crate::{Error, NodeHooks, NodeSettings, placement};
+use crate::context::{NodeContext, monotonic};
+use crate::{Error, NodeSettings};
 
 const GROUP: u32 = GroupId::PLACEMENT.0;
 /// The retry delay after a replica failed to start or its membership could not be determined.
@@ -31,76 +28,19 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The timeout for checking whether a replica is still a member.
 const FIND_WITHIN: Duration = Duration::from_secs(2);
 
-/// The current placement replica on this node, if any.
-#[derive(Default)]
-pub(crate) struct OwnPlacement(ArcSwapOption<Placement>);
-
-impl OwnPlacement {
-    pub(crate) fn now(&self) -> Guard<Option<Arc<Placement>>> {
-        self.0.load()
-    }
-
-    /// Makes the current local replica back the client's requests to the oracle.
-    pub(crate) fn back(self: &Arc<Self>, client: &PlacementClient) {
-        client.set_local(WeakOwnPlacement(Arc::downgrade(self)));
-    }
-
-    pub(crate) fn set(&self, placement: Option<Arc<Placement>>) {
-        self.0.store(placement);
-    }
-}
-
-/// The client's reference to the local replica. It is weak, because the replica's tasks hold the client.
-struct WeakOwnPlacement(Weak<OwnPlacement>);
-
-impl LocalPlacement for WeakOwnPlacement {
-    fn backing(&self) -> Option<Backing> {
-        self.0.upgrade()?.now().as_ref()?.backing()
-    }
-
-    fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
-        self.0.upgrade()?.now().as_ref()?.unconfirmed_last_granted()
-    }
-
-    fn offer_early_grant(&self, may_grant: bool) -> Option<EarlyGrant> {
-        let own = self.0.upgrade()?.now().clone()?;
-        own.offer_early_grant(may_grant)
-    }
-
-    fn call_if_leader(&self, request: &Request) -> Option<BoxFuture<'static, Response>> {
-        let own = self.0.upgrade()?.now().clone();
-        let own = own.filter(|own| own.group().leadership().here)?;
-        let request = request.clone();
-        Some(Box::pin(async move { own.handle(request).await }))
-    }
-}
-
 /// Starts and removes the local placement replica.
 pub(crate) struct PlacementLifecycle {
     pub(crate) node: NodeId,
-    pub(crate) settings: NodeSettings,
-    pub(crate) hooks: NodeHooks,
-    pub(crate) host: Arc<Host>,
-    pub(crate) client: PlacementClient,
-    pub(crate) own: Arc<OwnPlacement>,
-    pub(crate) activations: Arc<dyn PlacementReporter>,
-    pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
-    pub(crate) tasks: TaskTracker,
-    pub(crate) shutdown: CancellationToken,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) maps: Maps,
 }
 
 impl PlacementLifecycle {
-    /// Runs until shutdown.
-    pub(crate) async fn run(self) {
-        let shutdown = self.shutdown.clone();
-        shutdown.run_until_cancelled(self.follow()).await;
-    }
-
-    async fn follow(self) {
-        let mut maps = self.maps.clone();
+    pub(crate) async fn follow(self) {
+        let mut maps = self.maps.subscribe();
         // A replica that is already running was started with the node.
-        let mut end = self.shutdown.child_token();
-        if let Some(own) = &*self.own.now() {
+        let mut end = self.context.shutdown.child_token();
+        if let Some(own) = &*self.context.own.now() {
             self.drive(own, &end);
         }
         let mut logged = None;
@@ -122,7 +62,7 @@ impl PlacementLifecycle {
                 tokio::select! {
                     biased;
                     changed = maps.changed() => changed,
-                    () = self.host.restart_due() => Ok(()),
+                    () = self.context.host.restart_due() => Ok(()),
                 }
             };
             if let Ok(Err(_)) = timeout(retry_after, changed).await {
@@ -133,14 +73,12 @@ impl PlacementLifecycle {
 
     /// Releases the replica if a full disk or a panic has stopped it, so that `start_assigned` starts it again.
     async fn release_restartable(&self, end: &CancellationToken) {
-        let Some(own) = self.own.now().clone() else {
+        let Some(own) = self.context.own.now().clone() else {
             return;
         };
-        let replica = own.group().replica();
-        if self.host.restartable().contains(&(GROUP, replica))
-            && self.host.release(GROUP, replica).await
-        {
-            self.own.set(None);
+        let (host, replica) = (&self.context.host, own.group().replica());
+        if host.restartable().contains(&(GROUP, replica)) && host.release(GROUP, replica).await {
+            self.context.own.set(None);
             end.cancel();
             own.end().await;
         }
@@ -148,45 +86,36 @@ impl PlacementLifecycle {
 
     /// Spawns the replica's background tasks, which run until `end` is cancelled.
     fn drive(&self, own: &Arc<Placement>, end: &CancellationToken) {
-        let until = |task: futures::future::BoxFuture<'static, ()>| {
-            let end = end.clone();
-            self.tasks
-                .spawn(async move { end.run_until_cancelled(task).await });
-        };
-        let leader = placement::follow_leader(own.clone(), self.client.clone());
-        until(Box::pin(leader));
-        let changes = follow_changes(
-            own.group().clone(),
-            self.maps.clone(),
-            self.activations.clone(),
-        );
-        until(Box::pin(changes));
+        let context = &self.context;
+        let leader = follow_leader(own.clone(), context.client.clone());
+        context.spawn_until(end, Box::pin(leader));
+        let (maps, proxy) = (self.maps.subscribe(), context.proxy.clone());
+        let changes = follow_changes(own.group().clone(), maps, proxy);
+        context.spawn_until(end, Box::pin(changes));
     }
 
     /// Removes each local replica that the map no longer lists, once the group confirms that it is not a member.
     /// Returns `false` if a retry is needed.
     async fn remove_departed(&self, map: &ClusterMap, end: &CancellationToken) -> bool {
-        for replica in stored(&self.host) {
+        for replica in stored(&self.context.host) {
             if !map.has_lost(GroupId::PLACEMENT, ReplicaId(replica)) {
                 continue;
             }
             let request = PlacementRequestBody::FindMember(FindMember { replica });
-            let response = self
-                .client
-                .call(request, Instant::now() + FIND_WITHIN)
-                .await;
+            let deadline = Instant::now() + FIND_WITHIN;
+            let response = self.context.client.call(request, deadline).await;
             let Ok(PlacementResponseBody::MemberStatus(MemberStatus { is_member: false })) =
                 response
             else {
                 return false;
             };
-            let own = self.own.now().clone();
+            let own = self.context.own.now().clone();
             if let Some(own) = own.filter(|own| own.group().replica() == replica) {
-                self.own.set(None);
+                self.context.own.set(None);
                 end.cancel();
                 own.end().await;
             }
-            match self.host.wipe(GROUP, replica).await {
+            match self.context.host.wipe(GROUP, replica).await {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(replica, "removed the local placement replica"),
                 Err(error) => {
@@ -209,21 +138,21 @@ impl PlacementLifecycle {
         let Some(replica) = map.placement().replica_on(self.node).map(|here| here.id) else {
             return true;
         };
-        if self.own.now().is_some() {
+        if self.context.own.now().is_some() {
             return true;
         }
         let change = map.pending().replicas.get(&GroupId::PLACEMENT);
         let is_joining = change.is_some_and(|change| change.joins == Some(replica));
         // A replica that may have voted and has lost its state must not vote again.
-        if !is_joining && !stored(&self.host).contains(&replica.0) {
+        if !is_joining && !stored(&self.context.host).contains(&replica.0) {
             return true;
         }
-        *end = self.shutdown.child_token();
-        match placement::start(&self.settings, &self.hooks, replica.0, &self.host, end).await {
+        *end = self.context.shutdown.child_token();
+        match start(&self.context, replica.0, end).await {
             Ok(own) => {
                 tracing::info!(%replica, "started the local placement replica");
                 self.drive(&own, end);
-                self.own.set(Some(own));
+                self.context.own.set(Some(own));
                 *logged = None;
                 true
             }
@@ -246,7 +175,7 @@ fn stored(host: &Host) -> Vec<u64> {
 
 /// Returns the placement replica to start with: the stored one, or that of an initial member, whose replica ID equals
 /// its node ID. Returns `None` if the node has no replica, or its replica has moved to another node.
-pub(crate) fn first_replica(settings: &NodeSettings, host: &Host) -> Result<Option<u64>, Error> {
+fn first_replica(settings: &NodeSettings, host: &Host) -> Result<Option<u64>, Error> {
     if !settings.roles.placement {
         return Ok(None);
     }
@@ -258,5 +187,80 @@ pub(crate) fn first_replica(settings: &NodeSettings, host: &Host) -> Result<Opti
     match voter {
         Some(voter) if !host.has_removed(GROUP, voter.replica)? => Ok(Some(voter.replica)),
         Some(_) | None => Ok(None),
+    }
+}
+
+/// Starts the node's placement replica if it has one and is admitted. Returns `None` otherwise, or if shutdown comes
+/// first.
+pub(crate) async fn start_first(context: &NodeContext) -> Result<Option<Arc<Placement>>, Error> {
+    let (settings, host, registration) = (&context.settings, &context.host, &context.registration);
+    let Some(replica) = first_replica(settings, host)? else {
+        return Ok(None);
+    };
+    let admitted = registration.admit(settings, host, replica);
+    let Some(admitted) = context.shutdown.run_until_cancelled(admitted).await else {
+        return Ok(None);
+    };
+    if !admitted? {
+        return Ok(None);
+    }
+    match start(context, replica, &context.shutdown).await {
+        // The other members continue without a corrupt replica and rebuild it, and the local data groups keep running.
+        Err(error) if !host.corrupt_replicas().is_empty() && registration.knows_other_nodes() => {
+            tracing::error!(%error, "failed to start the placement replica");
+            Ok(None)
+        }
+        started => started.map(Some),
+    }
+}
+
+/// Starts a placement replica on this node.
+async fn start(
+    context: &NodeContext,
+    replica: u64,
+    shutdown: &CancellationToken,
+) -> Result<Arc<Placement>, Error> {
+    let (machine, view) = caucus_placement::machine();
+    let (settings, host) = (&context.settings, &context.host);
+    let group = host.start(GROUP, replica, Box::new(machine)).await?;
+    let voters = settings.voters.clone();
+    // The first of the initial members initializes the group. This is a no-op if the group already has a log.
+    if voters.first().is_some_and(|first| first.replica == replica) {
+        let replicas: BTreeMap<u64, u32> = voters.iter().map(|v| (v.replica, v.node)).collect();
+        let begun = group.initialize(replicas).await;
+        begun.map_err(|error| Error::System(error.to_string()))?;
+    }
+    let mut random = [0; 16];
+    (context.hooks.random)(&mut random).map_err(Error::System)?;
+    Ok(Placement::start(PlacementParts {
+        group,
+        view,
+        voters,
+        bootstrap: settings.bootstrap.clone(),
+        random,
+        liveness: settings.liveness,
+        limits: settings.limits,
+        leader_zone: settings.leader_zone.clone(),
+        clock: monotonic(),
+        unix_ms: settings.router.unix_ms,
+        // A child token, because the replica may be removed before the node stops.
+        shutdown: shutdown.child_token(),
+    }))
+}
+
+/// Passes the leader to the node's client as soon as the local replica learns of it. Ends when the replica stops.
+async fn follow_leader(own: Arc<Placement>, client: PlacementClient) {
+    let mut leadership = own.watch_leadership();
+    loop {
+        let now = *leadership.borrow_and_update();
+        if let Some(node) = now.leader {
+            client.observe(Leading {
+                node,
+                term: now.term,
+            });
+        }
+        if leadership.changed().await.is_err() {
+            return;
+        }
     }
 }

@@ -1,0 +1,116 @@
+//! The components that exist from the start of a node, before it has registered.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_client::PlacementClient;
+use caucus_engine::Engine;
+use caucus_peer::{Hello, Listener, Peers, PeersOptions};
+use caucus_raft::{Host, HostError, HostParts};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::activity::ActivityInbox;
+use crate::directory::AddressBook;
+use crate::fencing::StoredFence;
+use crate::last_known::LastKnown;
+use crate::placement::{OwnPlacement, PlacementProxy};
+use crate::registration::Registration;
+use crate::serving::ServingRoles;
+use crate::{Error, NodeHooks, NodeParts, NodeSettings};
+
+/// The components that the services of a node share. None of them refers back to the context.
+pub(crate) struct NodeContext {
+    pub(crate) settings: NodeSettings,
+    pub(crate) hooks: NodeHooks,
+    pub(crate) storage_id: Bytes,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) fence: Arc<StoredFence>,
+    pub(crate) book: Arc<AddressBook>,
+    pub(crate) host: Arc<Host>,
+    pub(crate) client: PlacementClient,
+    pub(crate) own: Arc<OwnPlacement>,
+    pub(crate) proxy: Arc<PlacementProxy>,
+    pub(crate) last_known: Arc<LastKnown>,
+    pub(crate) registration: Registration,
+    pub(crate) roles: Arc<ServingRoles>,
+    pub(crate) activity: Arc<ActivityInbox>,
+    /// Cancelled when the node begins to transfer its leaderships before a stop.
+    pub(crate) leaving: CancellationToken,
+    /// Cancelled when the node learns that it was removed from the cluster.
+    pub(crate) removed: CancellationToken,
+    pub(crate) shutdown: CancellationToken,
+    pub(crate) tasks: TaskTracker,
+}
+
+impl NodeContext {
+    /// Opens the stored state. Also returns the listener of the peer port, which is not served yet.
+    pub(crate) fn open(parts: NodeParts) -> Result<(Arc<NodeContext>, Box<dyn Listener>), Error> {
+        let (settings, engine) = (parts.settings, parts.engine);
+        let node = settings.node.map(NonZeroU32::get);
+        let hello = Hello::new(&settings.cluster_name, node.unwrap_or(0));
+        let peers = Peers::new(parts.net, hello, PeersOptions::default());
+        let member = node.filter(|_| parts.cluster_id.is_some());
+        if let Some(id) = parts.cluster_id {
+            peers.set_cluster_id(id);
+        }
+        let fence = StoredFence::open(engine.clone(), peers.clone(), member)?;
+        let book = AddressBook::open(&settings, engine.clone());
+        let book = Arc::new(book.map_err(HostError::from)?);
+        let host = Host::open(HostParts {
+            engine: engine.clone(),
+            peers: peers.clone(),
+            directory: book.clone(),
+            options: settings.raft.clone(),
+            marks: parts.marks,
+        })?;
+        let client = PlacementClient::new(peers.clone(), settings.seeds.clone());
+        book.teach(&client);
+        let own = Arc::<OwnPlacement>::default();
+        let id = parts.storage_id.clone();
+        let context = NodeContext {
+            proxy: PlacementProxy::new(own.clone(), client.clone()),
+            last_known: LastKnown::open(engine.clone()),
+            registration: Registration::new(&settings, id, client.clone(), peers.clone()),
+            settings,
+            hooks: parts.hooks,
+            storage_id: parts.storage_id,
+            engine,
+            peers,
+            fence,
+            book,
+            host,
+            client,
+            own,
+            roles: Arc::default(),
+            activity: ActivityInbox::new(),
+            leaving: CancellationToken::new(),
+            removed: CancellationToken::new(),
+            shutdown: parts.shutdown,
+            tasks: TaskTracker::new(),
+        };
+        Ok((Arc::new(context), parts.listener))
+    }
+
+    /// Runs a task until shutdown.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_until(&self.shutdown, Box::pin(task));
+    }
+
+    /// Runs a task until `end` is cancelled. With one type for all tasks, the runtime's code is instantiated once.
+    pub(crate) fn spawn_until(&self, end: &CancellationToken, task: BoxFuture<'static, ()>) {
+        self.tasks
+            .spawn(end.clone().run_until_cancelled_owned(task));
+    }
+}
+
+/// Returns a monotonic clock that starts at zero.
+pub(crate) fn monotonic() -> Arc<dyn Fn() -> Duration + Send + Sync> {
+    let origin = Instant::now();
+    Arc::new(move || origin.elapsed())
+}
