@@ -2,7 +2,12 @@
 //!
 //! Layout, little endian: `length: u32` (of what follows), `service: u8`, `id: u64`, body.
 
+use std::io;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::Socket;
 
 /// The maximum size of a frame body, in bytes. It exceeds the limits on requests, batches and chunks, and the most that
 /// one transaction can read or replace in a group, which is never split.
@@ -11,7 +16,9 @@ pub const FRAME_BYTES_MAX: usize = 256 << 20;
 /// The bit that is set in [`Frame::service`] of a response.
 pub const REPLY: u8 = 0x80;
 
-pub(crate) const HEADER_BYTES: usize = 4 + 1 + 8;
+/// The maximum size of the hello, the only frame that is read from an unidentified caller.
+pub(crate) const HELLO_BYTES_MAX: usize = 64 << 10;
+const HEADER_BYTES: usize = 4 + 1 + 8;
 /// The maximum memory that is reserved for a frame before its bytes arrive.
 const RESERVE_BYTES_MAX: usize = 4 << 20;
 
@@ -111,7 +118,7 @@ impl Frame {
     }
 
     /// Returns the size of the encoded frame that has this header.
-    pub(crate) fn declared_size(head: &[u8]) -> usize {
+    fn declared_size(head: &[u8]) -> usize {
         4 + u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize
     }
 
@@ -145,6 +152,35 @@ impl Frame {
             body: frame,
         }))
     }
+}
+
+/// Reads the header of a frame.
+pub(crate) async fn read_head(socket: &mut Box<dyn Socket>) -> io::Result<BytesMut> {
+    let mut head = BytesMut::zeroed(HEADER_BYTES);
+    socket.read_exact(&mut head).await?;
+    Ok(head)
+}
+
+/// Reads the rest of a small frame, and no byte beyond it.
+pub(crate) async fn read_rest(
+    socket: &mut Box<dyn Socket>,
+    mut bytes: BytesMut,
+) -> io::Result<Frame> {
+    let invalid = |length| io::Error::other(format!("invalid frame length {length}"));
+    loop {
+        if let Some(frame) = Frame::decode(&mut bytes, HELLO_BYTES_MAX).map_err(invalid)? {
+            return Ok(frame);
+        }
+        bytes.resize(Frame::declared_size(&bytes), 0);
+        socket.read_exact(&mut bytes[HEADER_BYTES..]).await?;
+    }
+}
+
+pub(crate) async fn write_frame(socket: &mut Box<dyn Socket>, frame: Frame) -> io::Result<()> {
+    let mut bytes = BytesMut::new();
+    frame.encode(&mut bytes);
+    socket.write_all(&bytes).await?;
+    socket.flush().await
 }
 
 #[cfg(test)]

@@ -45,24 +45,28 @@
 //! that loses a frame is closed.
 
 mod call;
+mod dialer;
 mod error;
 mod fence;
 mod frame;
 mod hello;
 mod link;
 mod net;
+mod overdue;
+mod path_state;
 mod paths;
 mod peers;
 mod relay;
 mod server;
 
 pub use call::Calls;
+pub use dialer::PeersOptions;
 pub use error::{CallError, Gone};
 pub use fence::Fence;
 pub use frame::{FRAME_BYTES_MAX, Frame, REPLY, Service};
 pub use hello::{Hello, PROTOCOL_VERSION};
 pub use link::Link;
 pub use net::{Listener, Net, Socket, TcpNet, set_up};
-pub use paths::Topology;
-pub use peers::{Handler, Lane, Peer, Peers, PeersOptions};
+pub use path_state::Topology;
+pub use peers::{Handler, Lane, Peer, Peers};
 pub use server::{ServerOptions, serve};

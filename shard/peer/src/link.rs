@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::paths::Overdue;
+use crate::frame::HELLO_BYTES_MAX;
+use crate::overdue::Overdue;
 use crate::{FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
 
 /// The maximum number of frames in the send queue of a link.
@@ -19,8 +20,6 @@ const QUEUE_FRAMES_MAX: usize = 8192;
 const WRITE_FRAMES_MAX: usize = 512;
 /// The maximum capacity of the write buffer that is kept between writes.
 const WRITE_BUFFER_KEPT_BYTES: usize = 1 << 20;
-/// The maximum size of the hello, the only frame that is read from an unidentified caller.
-pub(crate) const HELLO_BYTES_MAX: usize = 64 << 10;
 /// The time in which a caller must send its hello.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -10,26 +10,19 @@
 //! The path changes only if a relay reaches the peer and a later direct probe does not. A peer that is slow, frozen or
 //! restarting therefore keeps its path. A change closes the links of the old path, and their callers retry.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
 
-use crate::relay::Probed;
-use crate::{Frame, Link, Peer, Peers, Service};
+use crate::dialer::Probed;
+use crate::path_state::Via;
+use crate::{Peer, Peers, Topology};
 
 const TICK: Duration = Duration::from_millis(200);
-/// The ticks without a response after which a peer gets a ping. A long poll has no response either.
-const PING_TICKS: u32 = 3;
-/// The ticks without a response after which the path is probed.
-const SILENT_TICKS: u32 = 5;
-/// The ticks without a connection after which the path is probed.
-const DIAL_TICKS: u32 = 2;
 /// The interval at which a relayed peer is probed directly, in ticks.
 const RECHECK_TICKS: u32 = 10;
 /// The minimum timeout of a direct probe.
@@ -43,106 +36,11 @@ const RELAY_STAGGER: Duration = Duration::from_millis(100);
 /// The time without an inbound frame after which a node probes its own port.
 const INBOUND_SILENCE: Duration = Duration::from_millis(600);
 
-/// The peer addresses of a cluster whose nodes all support relays.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Topology {
-    /// All nodes. A relay connects to no other address.
-    pub nodes: Vec<String>,
-    /// The other nodes through which this one may connect.
-    pub relays: Vec<String>,
-    /// This node, if it should check that others can reach it.
-    pub own: Option<String>,
-}
-
-/// Counts the ticks for which an event has been awaited.
-#[derive(Debug, Default)]
-pub(crate) struct Overdue {
-    ticks: AtomicU32,
-    /// Set if a count has reached [`SILENT_TICKS`] since the last event.
-    is_silent: AtomicBool,
-}
-
-impl Overdue {
-    /// Starts the count, unless it is running.
-    pub(crate) fn expect(&self) {
-        if self.ticks.load(Ordering::Relaxed) == 0 {
-            self.ticks.store(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Records the event. Loads before storing, because all cores share this cache line.
-    pub(crate) fn clear(&self) {
-        if self.ticks.load(Ordering::Relaxed) != 0 || self.is_silent.load(Ordering::Relaxed) {
-            self.ticks.store(0, Ordering::Relaxed);
-            self.is_silent.store(false, Ordering::Relaxed);
-        }
-    }
-
-    /// Counts a tick, and returns the ticks so far.
-    fn tick(&self) -> u32 {
-        let next = |ticks: u32| (ticks > 0).then_some(ticks.saturating_add(1));
-        let before = self
-            .ticks
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-        if before == Ok(SILENT_TICKS) {
-            self.is_silent.store(true, Ordering::Relaxed);
-        }
-        before.unwrap_or(0)
-    }
-}
-
-/// The address of a relay, or `None` for the direct path.
-pub(crate) type Via = Option<Arc<str>>;
-
-/// The path to one peer.
-#[derive(Debug, Default)]
-pub(crate) struct PeerPath {
-    pub(crate) via: watch::Sender<Via>,
-    pub(crate) response: Arc<Overdue>,
-    pub(crate) connection: Overdue,
-    links: Mutex<Vec<(Weak<Link>, Via)>>,
-    is_probing: AtomicBool,
-}
-
-impl PeerPath {
-    pub(crate) fn track(&self, link: &Arc<Link>, via: Via) {
-        self.open_links().push((Arc::downgrade(link), via));
-    }
-
-    /// Closes the links of an earlier path, and returns the others.
-    fn open_links(&self) -> MutexGuard<'_, Vec<(Weak<Link>, Via)>> {
-        let mut links = self.links.lock().expect("the mutex is not poisoned");
-        links.retain(|(link, via)| {
-            link.upgrade().is_some_and(|link| {
-                if *via != *self.via.borrow() {
-                    link.close();
-                }
-                !link.is_gone()
-            })
-        });
-        links
-    }
-
-    /// Counts a tick, and returns whether the path is in doubt.
-    fn tick(&self) -> bool {
-        let link = self
-            .open_links()
-            .first()
-            .and_then(|(link, _)| link.upgrade());
-        let (silent, dialing) = (self.response.tick(), self.connection.tick());
-        if let Some(link) = link.filter(|_| silent == PING_TICKS) {
-            // A link that closes instead is connected again by its next caller.
-            let _ = link.send_now(Frame::new(Service::Relay, 0, Bytes::new()));
-        }
-        silent >= SILENT_TICKS || dialing >= DIAL_TICKS
-    }
-}
-
 impl Peer {
     /// Whether the peer has responded to nothing for about a second, not even to a ping. If so, the call causes a probe,
     /// so the caller need not try the peer to notice its return.
     pub fn is_silent(&self) -> bool {
-        let is_silent = self.path.response.is_silent.load(Ordering::Relaxed);
+        let is_silent = self.path.response.is_silent();
         if is_silent {
             self.path.connection.expect();
         }
@@ -150,24 +48,11 @@ impl Peer {
     }
 }
 
-/// The state that the paths of a node share.
-#[derive(Debug, Default)]
-pub(crate) struct Paths {
-    topology: Mutex<Arc<Topology>>,
-    /// The index of the relay with which the next round of probes starts.
-    next_relay: AtomicUsize,
-    pub(crate) inbound: Overdue,
-    unreachable_since: Mutex<Option<Instant>>,
-}
-
 impl Peers {
     /// Enables relays among these nodes. Until the first call, this node sends no message that relays need.
     pub fn set_topology(&self, topology: Topology) {
-        *self
-            .paths
-            .topology
-            .lock()
-            .expect("the mutex is not poisoned") = Arc::new(topology);
+        let current = self.paths.topology.lock();
+        *current.expect("the mutex is not poisoned") = Arc::new(topology);
     }
 
     pub(crate) fn topology(&self) -> Arc<Topology> {
@@ -231,7 +116,7 @@ impl Peers {
             drop(path.open_links());
         }
         // The next request starts the counts again, so a peer that is no longer needed gets no probes.
-        path.response.ticks.store(0, Ordering::Relaxed);
+        path.response.cancel();
         path.connection.clear();
         sleep(2 * TICK).await;
         path.is_probing.store(false, Ordering::Relaxed);

@@ -8,9 +8,12 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::dialer::PeerDialer;
 use crate::link::LinkEnd;
-use crate::paths::{Paths, PeerPath, Via};
-use crate::{CallError, Calls, Fence, Frame, Gone, Hello, Link, Net, Service, Socket};
+use crate::path_state::{Paths, PeerPath, Via};
+use crate::{
+    CallError, Calls, Fence, Frame, Gone, Hello, Link, Net, PeersOptions, Service, Socket,
+};
 
 /// Handles incoming frames that are not responses to calls.
 pub trait Handler: Send + Sync + 'static {
@@ -33,48 +36,11 @@ pub trait Handler: Send + Sync + 'static {
     }
 }
 
-/// Options of the dialing side.
-#[derive(Debug, Clone)]
-pub struct PeersOptions {
-    /// The timeout of a connection attempt.
-    pub connect_timeout: Duration,
-    /// How long calls fail fast after a failed connection attempt.
-    pub retry_after: Duration,
-}
-
-impl Default for PeersOptions {
-    fn default() -> Self {
-        PeersOptions {
-            connect_timeout: Duration::from_millis(1000),
-            retry_after: Duration::from_millis(100),
-        }
-    }
-}
-
 /// All peers that this process talks to, by address.
 pub struct Peers {
     pub(crate) dialer: Arc<PeerDialer>,
     pub(crate) paths: Paths,
     peers: Mutex<HashMap<String, Arc<Peer>>>,
-}
-
-/// The dialing state that all links of this process share.
-pub(crate) struct PeerDialer {
-    pub(crate) net: Arc<dyn Net>,
-    hello: Hello,
-    /// Set later than the other fields of the hello.
-    cluster_id: OnceLock<Bytes>,
-    fence: Fence,
-    pub(crate) options: PeersOptions,
-}
-
-impl PeerDialer {
-    pub(crate) fn hello(&self) -> Hello {
-        self.fence.stamp(Hello {
-            cluster_id: self.cluster_id.get().cloned().unwrap_or_default(),
-            ..self.hello.clone()
-        })
-    }
 }
 
 impl Peers {

@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::frame::read_head;
 use crate::link::{HELLO_TIMEOUT, LinkEnd};
 use crate::{Frame, Handler, Hello, Link, Listener, Service, Socket, relay};
 
@@ -70,7 +71,7 @@ async fn serve_connection(
     handler: Arc<dyn Handler>,
 ) -> std::io::Result<()> {
     let hello_deadline = Instant::now() + HELLO_TIMEOUT;
-    let head = timeout_at(hello_deadline, relay::read_head(&mut socket)).await??;
+    let head = timeout_at(hello_deadline, read_head(&mut socket)).await??;
     if Frame::declared_service(&head) == Service::Relay as u8 {
         let ours = own_hello(&cluster_name, handler.as_ref());
         return relay::serve(socket, head, ours, handler.as_ref()).await;

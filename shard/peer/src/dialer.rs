@@ -1,0 +1,123 @@
+//! Opens sockets and probes paths, directly or through a [relay](crate::relay).
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::time::timeout;
+
+use crate::frame::{read_head, read_rest, write_frame};
+use crate::{Fence, Frame, Hello, Net, Service, Socket};
+
+/// Options of the dialing side.
+#[derive(Debug, Clone)]
+pub struct PeersOptions {
+    /// The timeout of a connection attempt.
+    pub connect_timeout: Duration,
+    /// How long calls fail fast after a failed connection attempt.
+    pub retry_after: Duration,
+}
+
+impl Default for PeersOptions {
+    fn default() -> Self {
+        PeersOptions {
+            connect_timeout: Duration::from_millis(1000),
+            retry_after: Duration::from_millis(100),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RelayRequest {
+    #[prost(message, required, tag = "1")]
+    pub(crate) hello: Hello,
+    /// The peer address to connect to; empty in a probe.
+    #[prost(string, tag = "2")]
+    pub(crate) target: String,
+}
+
+/// The result of a probe, from the worst to the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Probed {
+    /// The relay did not respond, which says nothing about the target.
+    NoRelay,
+    NoTarget,
+    Reached,
+}
+
+/// The dialing state that all links of this process share.
+pub(crate) struct PeerDialer {
+    pub(crate) net: Arc<dyn Net>,
+    pub(crate) hello: Hello,
+    /// Set later than the other fields of the hello.
+    pub(crate) cluster_id: OnceLock<Bytes>,
+    pub(crate) fence: Fence,
+    pub(crate) options: PeersOptions,
+}
+
+impl PeerDialer {
+    pub(crate) fn hello(&self) -> Hello {
+        self.fence.stamp(Hello {
+            cluster_id: self.cluster_id.get().cloned().unwrap_or_default(),
+            ..self.hello.clone()
+        })
+    }
+
+    /// Connects to `target`, directly or through a relay.
+    pub(crate) async fn dial(
+        &self,
+        relay: Option<&str>,
+        target: &str,
+    ) -> io::Result<Box<dyn Socket>> {
+        let mut socket = self.net.connect(relay.unwrap_or(target).to_owned()).await?;
+        if let Some(relay) = relay {
+            let refused = |reason| io::Error::other(format!("the relay {relay} failed: {reason}"));
+            self.request(&mut socket, target).await?.map_err(refused)?;
+        }
+        Ok(socket)
+    }
+
+    /// Checks on a new connection whether the process at `target` responds within `limit`.
+    pub(crate) async fn probe(&self, relay: Option<&str>, target: &str, limit: Duration) -> Probed {
+        let mut probed = Probed::NoRelay;
+        let probe = async {
+            let mut socket = self
+                .net
+                .connect(relay.unwrap_or(target).to_owned())
+                .await
+                .ok()?;
+            let relayed = match relay {
+                Some(_) => self.request(&mut socket, target).await.ok()?,
+                None => Ok(()),
+            };
+            probed = Probed::NoTarget;
+            relayed.ok()?;
+            self.request(&mut socket, "").await.ok()?.ok()
+        };
+        match timeout(limit, probe).await {
+            Ok(Some(())) => Probed::Reached,
+            Ok(None) | Err(_) => probed,
+        }
+    }
+
+    async fn request(
+        &self,
+        socket: &mut Box<dyn Socket>,
+        target: &str,
+    ) -> io::Result<Result<(), String>> {
+        let request = RelayRequest {
+            hello: self.hello(),
+            target: target.to_owned(),
+        };
+        let frame = Frame::new(Service::Relay, 0, request.encode_to_vec().into());
+        write_frame(socket, frame).await?;
+        let head = read_head(socket).await?;
+        let reason = read_rest(socket, head).await?.body;
+        Ok(match reason.is_empty() {
+            true => Ok(()),
+            false => Err(String::from_utf8_lossy(&reason).into_owned()),
+        })
+    }
+}
