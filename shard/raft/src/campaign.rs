@@ -22,6 +22,8 @@
 //! The campaigning replica starts with a pre-vote, which has no effect if the other voters still have a leader or a
 //! longer log.
 
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
@@ -29,8 +31,9 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::Instant;
 
+use crate::log::Log;
 use crate::types::Raft;
-use crate::{Group, wire};
+use crate::wire;
 
 /// The time allowed for persisting a vote, including a preceding sync. It is also how long a leader accepts proposals
 /// without an acknowledged append.
@@ -56,9 +59,44 @@ pub(crate) struct Turns {
     pub(crate) stall_limit: Duration,
 }
 
+/// The time of a replica's last contact with its leader.
+#[derive(Debug)]
+pub(crate) struct LeaderContact {
+    born: Instant,
+    /// Milliseconds since `born`, plus one. Zero means never.
+    at: AtomicU64,
+    elections: Mutex<Elections>,
+}
+
+impl LeaderContact {
+    pub(crate) fn never() -> LeaderContact {
+        LeaderContact {
+            born: Instant::now(),
+            at: AtomicU64::new(0),
+            elections: Mutex::default(),
+        }
+    }
+
+    /// Records the arrival of an append or heartbeat from the leader, before its processing waits for the disk.
+    pub(crate) fn now(&self) {
+        let at = self.born.elapsed().as_millis() as u64 + 1;
+        self.at.store(at, Ordering::Relaxed);
+    }
+
+    /// Returns the time since the last contact with the leader, or `None` if there was none.
+    pub(crate) fn silence(&self) -> Option<Duration> {
+        let at = self.at.load(Ordering::Relaxed).checked_sub(1)?;
+        Some(
+            self.born
+                .elapsed()
+                .saturating_sub(Duration::from_millis(at)),
+        )
+    }
+}
+
 /// The failed elections that one replica has seen since the last leader.
 #[derive(Debug, Default)]
-pub(crate) struct Elections {
+struct Elections {
     /// The latest term with a candidate, and the time at which it was first seen.
     latest: Option<(u64, Instant)>,
     /// The first term without a leader.
@@ -84,13 +122,13 @@ impl Elections {
 
 impl Turns {
     /// Returns whether a non-leader replica should campaign now.
-    pub(crate) fn is_due(&self, group: &Group) -> bool {
-        let last_contact = group.last_contact.silence();
-        let silence = last_contact.unwrap_or_else(|| group.last_contact.age());
-        let metrics = group.raft().server_metrics();
+    pub(crate) fn is_due(&self, raft: &Raft, log: &Log, contact: &LeaderContact) -> bool {
+        let last_contact = contact.silence();
+        let silence = last_contact.unwrap_or_else(|| contact.born.elapsed());
+        let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let vote = wire::Vote::from(metrics.vote);
-        let mut elections = group.last_contact.elections();
+        let mut elections = contact.elections.lock().expect("the mutex is not poisoned");
         let over = match vote.committed {
             // The group has never had a leader.
             _ if vote.term == 0 => Some(silence),
@@ -105,11 +143,11 @@ impl Turns {
         };
         let Some(over) = over else { return false };
         // The replica is persisting a vote that openraft does not report yet, so an election is in progress.
-        if vote.term > 0 && !group.log.supports_leader(vote.term, vote.replica) {
+        if vote.term > 0 && !log.supports_leader(vote.term, vote.replica) {
             return false;
         }
         let voters = metrics.membership_config.voter_ids().count();
-        if over < self.delay(group.log.space(), group.log.stalls.recent(), voters) {
+        if over < self.delay(log.space(), log.stalls.recent(), voters) {
             return false;
         }
         let voters = metrics.membership_config.voter_ids();
@@ -117,7 +155,7 @@ impl Turns {
         let is_gone =
             |voter: &u64| *voter == vote.replica && vote.committed && last_contact.is_some();
         let voters = voters.filter(|voter| !is_gone(voter)).collect();
-        self.has_turn(over, voters, group.replica(), group.id())
+        self.has_turn(over, voters, log.place.replica, log.place.group)
     }
 
     /// Returns how long a replica with this disk space and recent stall lets the other voters campaign first.

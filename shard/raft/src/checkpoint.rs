@@ -3,25 +3,11 @@
 //! Replicas apply and write entries in batches of their own, so their states are rarely at the same index by chance. A
 //! checkpoint ends the batch at the requested index. It needs no log entry.
 
-use std::sync::Arc;
-
-use caucus_engine::{Error, Snapshot, keys};
+use caucus_engine::Error;
 use futures::future::{BoxFuture, ready};
 
-use crate::Group;
 use crate::state::Adapter;
-
-/// The state of a replica after exactly one log index.
-pub struct Checkpoint {
-    /// The engine's snapshot, which pins its data on disk until it is dropped.
-    pub snapshot: Arc<dyn Snapshot>,
-    /// The storage id of the state.
-    pub storage: keys::StorageId,
-}
-
-/// Receives a checkpoint, or `None` if the replica has already applied a later entry. The call happens between two
-/// entries, so whatever the state machine has published belongs to the checkpoint. The function must not block.
-pub type CheckpointSink = Box<dyn FnOnce(Option<Checkpoint>) + Send + Sync>;
+use crate::{CheckpointSink, Group};
 
 impl Group {
     /// Passes the state at `index` to `sink` once this replica has applied that entry. The sink is dropped instead if the

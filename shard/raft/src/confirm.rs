@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use crate::log::Log;
 use crate::net::{LeaderChecks, Tally, majorities};
 use crate::state::StateView;
-use crate::types::{Raft, StoredMembership};
+use crate::types::{Raft, membership};
 use crate::wire::{LeaderCheck, To};
 use crate::{ConfirmError, Leadership, metrics};
 
@@ -92,24 +92,23 @@ impl Confirmer {
             && self.log.supports_leader(term, self.replica)
             && self.applied_term.load(Ordering::Relaxed) >= term;
         let supported = BTreeSet::from([self.replica, backing.replica]);
-        let are_enough = || majorities(self.members().membership().get_joint_config(), &supported);
+        let are_enough = || {
+            majorities(
+                membership(&self.raft).membership().get_joint_config(),
+                &supported,
+            )
+        };
         let is_backed = leads && (are_enough() || planted::is(planted::BACKED_BY_TOO_FEW));
         is_backed.then_some(Confirmed { term })
     }
 
     pub(crate) fn partners(&self, term: u64) -> Vec<u64> {
-        let members = self.members();
+        let members = membership(&self.raft);
         let others = members.membership().voter_ids();
         let others = others.filter(|replica| *replica != self.replica);
         others
             .filter(|&replica| self.confirm_by(Backing { term, replica }).is_some())
             .collect()
-    }
-
-    fn members(&self) -> Arc<StoredMembership> {
-        // Clone immediately, because a held borrow can block openraft's core.
-        let metrics = self.raft.server_metrics();
-        metrics.borrow_watched().membership_config.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -160,7 +159,7 @@ impl Confirmer {
 
     /// Checks that a majority supports this replica as the leader of `term`.
     async fn supported(&self, term: u64) -> Result<(), ConfirmError> {
-        let membership = self.members();
+        let membership = membership(&self.raft);
         let configs: Vec<BTreeSet<u64>> = membership.membership().get_joint_config().clone();
         let voters: BTreeSet<u64> = configs.iter().flatten().copied().collect();
         let (tally, result) = Tally::open(configs, self.replica);

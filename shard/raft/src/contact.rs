@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::Group;
-use crate::transfer::NEARLY_ENTRIES;
+use crate::members::NEARLY_ENTRIES;
 
 /// A replica's contact with the rest of its group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -19,8 +19,6 @@ use crate::{Group, Position, wire};
 
 /// The sender of a forced append: a replica id that is never assigned.
 const NO_LEADER: u64 = u64::MAX - 1;
-/// A gap in terms that only a recovery causes. The router skips twice as many, and elections never get that far.
-pub(crate) const RECOVERY_TERM_GAP_MIN: u64 = 500_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The end of a replica's log, and the membership at that point.

@@ -3,44 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_engine::SpaceState;
 use futures::future::BoxFuture;
-use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
-use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 
+use crate::campaign::LeaderContact;
 use crate::confirm::Confirmer;
+use crate::leadership::follow_leadership;
 use crate::log::Log;
-use crate::metrics;
 use crate::net::{Acked, LeaderChecks};
-use crate::pulse::LeaderContact;
 use crate::space::SpaceReports;
 use crate::state::{CorruptionMonitor, StateView, applied, write_in_time};
-use crate::transfer::TransferGate;
-use crate::types::{Member, Payload, Raft, Reply, committed};
-use crate::{Backing, ConfirmError, Confirmed, ProposeError};
+use crate::transfer_gate::TransferGate;
+use crate::types::{Member, Payload, Raft, Reply, TypeConfig, committed, membership};
+use crate::{Backing, ConfirmError, Confirmed, GroupSpace, Leadership, ProposeError, metrics};
 
 /// The factor by which a log may exceed its limit to retain entries for replicas that are receiving a snapshot.
 const NEEDED_FACTOR: u64 = 16;
-/// The metrics of a follower change with every append. They are read at most this often while its leader stays the same.
-const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// One replica's view of its group's leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Leadership {
-    /// The latest term seen.
-    pub term: u64,
-    /// Whether this replica leads in that term.
-    pub here: bool,
-    /// The node of the leader, if known.
-    pub leader: Option<u32>,
-}
 
 /// The log and apply progress of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,7 +92,7 @@ impl Group {
             log,
             last_contact: Arc::new(LeaderContact::never()),
             acked,
-            transfer_gate: Arc::new(TransferGate::open()),
+            transfer_gate: Arc::default(),
             space_reports,
             leadership,
             meters,
@@ -120,7 +104,7 @@ impl Group {
         &self.raft
     }
 
-    pub(crate) fn stopped(&self, fatal: &Fatal<crate::types::TypeConfig>) -> ProposeError {
+    pub(crate) fn stopped(&self, fatal: &Fatal<TypeConfig>) -> ProposeError {
         ProposeError::Stopped(self.log.stop.reason(fatal))
     }
 
@@ -271,6 +255,25 @@ impl Group {
         }
     }
 
+    /// The disk space of the group. Only the leader's view includes the other replicas.
+    pub fn space(&self) -> GroupSpace {
+        let (reports, leader) = (&self.space_reports, self.log.space());
+        if leader == SpaceState::Ok && !reports.any_short() {
+            return GroupSpace::default();
+        }
+        let stored = membership(&self.raft);
+        reports.summary((self.replica, leader), self.leadership().term, &stored)
+    }
+
+    /// Pauses or resumes replication. A leader calls this with every heartbeat.
+    pub(crate) fn review_space(&self) {
+        if self.space_reports.any_short() {
+            let leader = (self.id, self.replica, self.log.space());
+            let (term, stored) = (self.leadership().term, membership(&self.raft));
+            self.space_reports.review(leader, term, &stored);
+        }
+    }
+
     /// Starts a leadership transfer unconditionally. If the target is lagging, the group waits for an election.
     /// [`Group::transfer_lead`] avoids that.
     pub async fn start_transfer(&self, to: u64) -> Result<(), ProposeError> {
@@ -345,10 +348,7 @@ impl Group {
     }
 }
 
-fn failure(
-    error: ClientWriteError<crate::types::TypeConfig>,
-    meters: &metrics::GroupMeters,
-) -> ProposeError {
+fn failure(error: ClientWriteError<TypeConfig>, meters: &metrics::GroupMeters) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {
             tracing::debug!(reason = ?forward.reason, "proposal rejected");
@@ -365,77 +365,4 @@ fn failure(
             ProposeError::Stopped("it rejected a command as a membership change".to_owned())
         }
     }
-}
-
-/// A replica that has stepped aside is no leader, even if openraft has not noticed.
-fn leadership(
-    server: &RaftServerMetrics<crate::types::TypeConfig>,
-    abandoned_term: u64,
-) -> Leadership {
-    let (term, leads) = (
-        server.vote.leader_id.term,
-        server.state == ServerState::Leader,
-    );
-    let is_abandoned = leads && term <= abandoned_term;
-    let leader = server.current_leader.filter(|_| !is_abandoned);
-    let member = leader.and_then(|id| server.membership_config.get_node(&id));
-    Leadership {
-        term,
-        here: leads && !is_abandoned,
-        leader: member.map(|member| member.node),
-    }
-}
-
-/// Spawns a task that translates openraft's metrics into a [`Leadership`]. The task ends with the replica, and stops
-/// the replica if its state is corrupt.
-fn follow_leadership(
-    log: Arc<Log>,
-    raft: Raft,
-    damage: CorruptionMonitor,
-    (meters, leaders): (Arc<metrics::GroupMeters>, Arc<AtomicU64>),
-) -> watch::Receiver<Leadership> {
-    let (group, replica) = (log.place.group, log.place.replica);
-    let mut server = raft.server_metrics();
-    let mut abandoned_term = log.stalls.abandoned_term.subscribe();
-    let (sender, receiver) = watch::channel(Leadership::default());
-    tokio::spawn(async move {
-        loop {
-            let now = leadership(
-                &server.borrow_watched(),
-                *abandoned_term.borrow_and_update(),
-            );
-            let has_changed = sender.send_if_modified(|old| {
-                if now.leader.is_some() && (now.leader, now.term) != (old.leader, old.term) {
-                    meters.leader_changes.increment(1);
-                    leaders.fetch_add(1, Ordering::Relaxed);
-                }
-                std::mem::replace(old, now) != now
-            });
-            if !has_changed && !now.here && now.leader.is_some() {
-                tokio::time::sleep(FOLLOWER_POLL_INTERVAL).await;
-            }
-            tokio::select! {
-                changed = server.changed() => if changed.is_err() {
-                    break;
-                },
-                _ = abandoned_term.changed() => {}
-                error = damage.found() => {
-                    log.stop.note_storage(&error);
-                    if let Err(error) = raft.shutdown().await {
-                        tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
-                    }
-                    break;
-                }
-            }
-        }
-        if let Some(reason) = log.stop.finish() {
-            tracing::error!(group, replica, reason, "a replica has stopped");
-        }
-        // A stopped replica is not the leader, whatever its last metrics said.
-        sender.send_modify(|last| {
-            last.here = false;
-            last.leader = None;
-        });
-    });
-    receiver
 }

@@ -22,7 +22,8 @@ use self::corrupt::FailedStarts;
 use self::recovery::Recovery;
 use crate::campaign::SLOW_DISK_TIMEOUT;
 use crate::log::{
-    Log, LogHandle, LogPlace, LogWriterHandle, MILESTONE_BYTES_MAX, Mark, Marks, OpenError,
+    DIVERGED, Log, LogHandle, LogPlace, LogWriterHandle, MILESTONE_BYTES_MAX, Mark, Marks,
+    OpenError,
 };
 use crate::net::{
     Acked, DialerFactory, Directory, Inbox, LeaderChecks, RateLimit, ReplicaReceiver,
@@ -286,7 +287,7 @@ impl Host {
         Box::pin(async move {
             // Stop first, because a running replica may lower its mark.
             group.stop_diverged(index).await;
-            let missing = Some(crate::quarantine::DIVERGED);
+            let missing = Some(DIVERGED);
             self.quarantined.note(group.id(), group.replica(), missing);
             self.write_marks(vec![group.clone()]).await;
         })

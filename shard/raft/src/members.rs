@@ -18,10 +18,11 @@ use openraft::impls::ChangeMembers;
 use openraft::raft::Precondition;
 use openraft::{Instant as _, RaftMetrics};
 
-use crate::transfer::NEARLY_ENTRIES;
 use crate::types::{LogId, Member, TypeConfig, committed};
 use crate::{ConfirmError, Group, ProposeError};
 
+/// The lag up to which a voter counts as caught up, because that many entries may be in flight.
+pub(crate) const NEARLY_ENTRIES: u64 = 1000;
 /// The time without a response after which a replica may be down.
 const RESPONSIVE_WITHIN: Duration = Duration::from_secs(2);
 

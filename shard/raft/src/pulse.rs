@@ -5,61 +5,16 @@
 //! - openraft's election timer is off while a follower has recent contact with its leader, because openraft notices that
 //!   contact only after its disk operations. It is a fallback, since `campaign` usually acts first.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::campaign::{self, Elections, Turns};
+use crate::campaign::{self, Turns};
 use crate::stall::NodeWaits;
 use crate::types::Raft;
 use crate::{Group, Options};
-
-/// The time of a replica's last contact with its leader.
-#[derive(Debug)]
-pub(crate) struct LeaderContact {
-    born: Instant,
-    /// Milliseconds since `born`, plus one. Zero means never.
-    at: AtomicU64,
-    elections: Mutex<Elections>,
-}
-
-impl LeaderContact {
-    pub(crate) fn never() -> LeaderContact {
-        LeaderContact {
-            born: Instant::now(),
-            at: AtomicU64::new(0),
-            elections: Mutex::default(),
-        }
-    }
-
-    /// Records the arrival of an append or heartbeat from the leader, before its processing waits for the disk.
-    pub(crate) fn now(&self) {
-        let at = self.born.elapsed().as_millis() as u64 + 1;
-        self.at.store(at, Ordering::Relaxed);
-    }
-
-    /// The time since the replica was started.
-    pub(crate) fn age(&self) -> Duration {
-        self.born.elapsed()
-    }
-
-    pub(crate) fn elections(&self) -> MutexGuard<'_, Elections> {
-        self.elections.lock().expect("the mutex is not poisoned")
-    }
-
-    /// Returns the time since the last contact with the leader, or `None` if there was none.
-    pub(crate) fn silence(&self) -> Option<Duration> {
-        let at = self.at.load(Ordering::Relaxed).checked_sub(1)?;
-        Some(
-            self.born
-                .elapsed()
-                .saturating_sub(Duration::from_millis(at)),
-        )
-    }
-}
 
 /// Drives heartbeats and elections until `shutdown`. `each_group` visits the running replicas by reference, because
 /// cloning them on every tick would add a tenth to their idle cost.
@@ -105,7 +60,7 @@ pub(crate) async fn beat(
             if leads && beats {
                 leaders.push(group.raft().clone());
                 group.review_space();
-            } else if is_silent && turns.is_due(group) {
+            } else if is_silent && turns.is_due(group.raft(), &group.log, &group.last_contact) {
                 candidates.push(group.raft().clone());
             }
         });

@@ -6,7 +6,7 @@
 //! promises, and a quorum that includes it could lack acknowledged writes. Its mark is raised to the missing entry, so
 //! that it stays stopped after a restart.
 //!
-//! A replica whose state differs from that of a quorum is quarantined in the same way, with the mark [`DIVERGED`].
+//! A replica whose state differs from that of a quorum is quarantined in the same way, with the mark [`crate::log::DIVERGED`].
 //!
 //! A replica whose committed log a leader contradicts (`log::committed`) gets the mark [`CONTRADICTED`]. Unlike the others,
 //! this replica is intact, and may hold the only copy of acknowledged writes. Its node never deletes it.
@@ -14,20 +14,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
-use crate::log::Marks;
+use crate::log::{CONTRADICTED, Marks};
 use crate::wire::LogId;
-
-/// The mark of a replica with a diverged state. No log reaches it, so earlier releases do not start the replica either.
-pub(crate) const DIVERGED: LogId = LogId {
-    term: u64::MAX,
-    index: u64::MAX,
-};
-
-/// The mark of a replica with committed entries that its leader lacks. No log reaches this mark either.
-pub(crate) const CONTRADICTED: LogId = LogId {
-    term: u64::MAX,
-    index: u64::MAX - 1,
-};
 
 /// The quarantined replicas of a node.
 #[derive(Debug)]

@@ -5,7 +5,7 @@
 //!
 //! - **Writes** are admitted by the quorum state. A group that kept writing without a majority with room would use up the
 //!   reserves, and then lose its quorum for reads and deletes too.
-//! - **A leader** with less room than the quorum transfers its leadership ([`crate::stall`]), and campaigns late
+//! - **A leader** with less room than the quorum transfers its leadership ([`crate::step_aside`]), and campaigns late
 //!   ([`crate::campaign`]).
 //! - **Replication to a follower** that is `Full` pauses while the quorum has room. The follower keeps the rest of its
 //!   reserve and its process, and catches up later. If the quorum is short too, the follower gets every entry, because
@@ -19,12 +19,12 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
-use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::campaign::SLOW_DISK_TIMEOUT;
 use crate::quorum_wait::of_quorum;
-use crate::{Group, wire};
+use crate::types::StoredMembership;
+use crate::wire;
 
 /// A follower that has not responded for this long does not count towards the quorum.
 const REPORT_LIFETIME: Duration = SLOW_DISK_TIMEOUT;
@@ -88,7 +88,66 @@ impl SpaceReports {
 
     /// Whether a follower gets no entries and no snapshot.
     pub(crate) fn is_paused(&self, follower: u64) -> bool {
-        self.any_short.load(Ordering::Relaxed) && self.lock().paused.contains(&follower)
+        self.any_short() && self.lock().paused.contains(&follower)
+    }
+
+    pub(crate) fn any_short(&self) -> bool {
+        self.any_short.load(Ordering::Relaxed)
+    }
+
+    /// Returns the disk space of the group that `replica` leads in `term`.
+    pub(crate) fn summary(
+        &self,
+        (replica, leader): (u64, SpaceState),
+        term: u64,
+        stored: &StoredMembership,
+    ) -> GroupSpace {
+        let mut reports = self.lock();
+        reports.enter(term);
+        let state = |id| match id == replica {
+            true => Some(leader),
+            false => reports.assumed(id),
+        };
+        let is_short = |id: &u64| state(*id).is_some_and(|state| state != SpaceState::Ok);
+        let short = stored.voter_ids().filter(is_short);
+        let short: BTreeSet<u32> = short
+            .filter_map(|id| Some(stored.get_node(&id)?.node))
+            .collect();
+        GroupSpace {
+            leader,
+            // A group without a quorum fails for that reason, not for lack of space.
+            quorum: of_quorum(stored.membership().get_joint_config(), state).unwrap_or(leader),
+            short_nodes: short.into_iter().collect(),
+        }
+    }
+
+    /// Pauses or resumes replication to each follower.
+    pub(crate) fn review(
+        &self,
+        (group, own, leader): (u32, u64, SpaceState),
+        term: u64,
+        stored: &StoredMembership,
+    ) {
+        let mut reports = self.lock();
+        reports.enter(term);
+        let state = |id| match id == own {
+            true => Some(leader),
+            false => reports.recent(id),
+        };
+        let quorum = of_quorum(stored.membership().get_joint_config(), state);
+        let pauses = |id: &u64| {
+            quorum == Some(SpaceState::Ok) && reports.recent(*id) == Some(SpaceState::Full)
+        };
+        let paused: BTreeSet<u64> = reports.followers.keys().copied().filter(pauses).collect();
+        for replica in paused.difference(&reports.paused) {
+            tracing::warn!(
+                group,
+                replica,
+                node = stored.get_node(replica).map(|member| member.node),
+                "pausing replication to a replica whose disk is full"
+            );
+        }
+        reports.paused = paused;
     }
 }
 
@@ -114,66 +173,6 @@ impl TermReports {
             .first_at
             .is_none_or(|at| at.elapsed() < REPORT_LIFETIME);
         self.recent(follower).or(is_new.then_some(SpaceState::Ok))
-    }
-}
-
-impl Group {
-    /// The disk space of the group. Only the leader's view includes the other replicas.
-    pub fn space(&self) -> GroupSpace {
-        let leader = self.log.space();
-        if leader == SpaceState::Ok && !self.space_reports.any_short.load(Ordering::Relaxed) {
-            return GroupSpace::default();
-        }
-        let metrics = self.raft().server_metrics();
-        let stored = metrics.borrow_watched().membership_config.clone();
-        let term = self.leadership().term;
-        let mut reports = self.space_reports.lock();
-        reports.enter(term);
-        let state = |id| match id == self.replica() {
-            true => Some(leader),
-            false => reports.assumed(id),
-        };
-        let is_short = |id: &u64| state(*id).is_some_and(|state| state != SpaceState::Ok);
-        let short = stored.voter_ids().filter(is_short);
-        let short: BTreeSet<u32> = short
-            .filter_map(|id| Some(stored.get_node(&id)?.node))
-            .collect();
-        GroupSpace {
-            leader,
-            // A group without a quorum fails for that reason, not for lack of space.
-            quorum: of_quorum(stored.membership().get_joint_config(), state).unwrap_or(leader),
-            short_nodes: short.into_iter().collect(),
-        }
-    }
-
-    /// Pauses or resumes replication. A leader calls this with every heartbeat.
-    pub(crate) fn review_space(&self) {
-        if !self.space_reports.any_short.load(Ordering::Relaxed) {
-            return;
-        }
-        let (leader, term) = (self.log.space(), self.leadership().term);
-        let metrics = self.raft().server_metrics();
-        let stored = metrics.borrow_watched().membership_config.clone();
-        let mut reports = self.space_reports.lock();
-        reports.enter(term);
-        let state = |id| match id == self.replica() {
-            true => Some(leader),
-            false => reports.recent(id),
-        };
-        let quorum = of_quorum(stored.membership().get_joint_config(), state);
-        let pauses = |id: &u64| {
-            quorum == Some(SpaceState::Ok) && reports.recent(*id) == Some(SpaceState::Full)
-        };
-        let paused: BTreeSet<u64> = reports.followers.keys().copied().filter(pauses).collect();
-        for replica in paused.difference(&reports.paused) {
-            tracing::warn!(
-                group = self.id(),
-                replica,
-                node = stored.get_node(replica).map(|member| member.node),
-                "pausing replication to a replica whose disk is full"
-            );
-        }
-        reports.paused = paused;
     }
 }
 

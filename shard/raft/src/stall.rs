@@ -1,31 +1,21 @@
-//! Disk-stall detection, other stalls, and the rule by which a leader that cannot work steps aside (protocols.md §18).
+//! Disk-stall detection, and other stalls (protocols.md §18).
 //!
 //! A *stall* is the time for which a replica has been waiting for something that a leader needs. Each replica samples its
-//! longest stall with every heartbeat, and a follower reports the longest of its recent samples to the leader. The leader
-//! steps aside if its current stall has reached the limit, and a quorum of the other voters reports much shorter ones. A
-//! cluster that is slow everywhere therefore keeps its leaders.
-//!
-//! The same comparison applies to disk space. A leader that is only short of space still works, so it transfers its leadership
-//! without failing a request.
-//!
-//! Stepping aside needs neither the disk nor openraft's core, which may be waiting for the disk. The replica stops acting as
-//! the leader and sends no more heartbeats, so the others elect a successor. A transfer only shortens that election. The
-//! step is final for the term, because the layers above abandon their proposals when the leadership ends.
+//! longest stall with every heartbeat, and a follower reports the longest of its recent samples to the leader.
+//! [`crate::step_aside`] acts on the samples.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use caucus_engine::SpaceState;
 use caucus_peer::Peers;
-use caucus_planted as planted;
-use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::net::majorities;
+use crate::Options;
 use crate::quorum_wait::QuorumWait;
-use crate::{Group, Options, TransferTarget, metrics};
+use crate::types::Raft;
 
 /// A replica remembers a stall for one to two of these periods.
 const MEMORY: Duration = Duration::from_secs(5);
@@ -35,8 +25,6 @@ const ORACLE_GRACE: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_secs(4);
 /// A core that hangs for this long without waiting for storage needs a new process.
 const CORE_HANG_MAX: Duration = Duration::from_secs(60);
-/// The time limit for the election that completes a transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a replica is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +53,7 @@ impl StallCause {
     }
 
     /// The factor by which a leader's stall must exceed those of a quorum.
-    fn margin(self) -> u32 {
+    pub(crate) fn margin(self) -> u32 {
         match self {
             // A follower that responds has an open port. If the closed port is the oracle's, it stalls the followers too.
             StallCause::Port => 1,
@@ -141,9 +129,9 @@ impl NodeWaits {
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
     samples: Mutex<StallSamples>,
-    core: WaitClock,
+    core: Arc<WaitClock>,
     /// Whether the last sample has reached the limit.
-    is_stalled: watch::Sender<bool>,
+    pub(crate) is_stalled: watch::Sender<bool>,
     /// The last term in which this replica has stepped aside, or which it knows to have ended.
     pub(crate) abandoned_term: watch::Sender<u64>,
 }
@@ -184,6 +172,89 @@ impl Stalls {
         let [current, earlier] = self.lock().longest;
         current.max(earlier)
     }
+
+    /// Returns the last stall that reached the limit, if that was at most `age_max` ago.
+    pub(crate) fn within(&self, age_max: Duration) -> Option<Stall> {
+        let (stall, at) = self.lock().last?;
+        (at.elapsed() <= age_max).then_some(stall)
+    }
+
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        self.lock().lacks_quorum
+    }
+
+    /// Whether openraft's core has hung for so long that only a new process can help.
+    pub(crate) fn is_core_lost(&self) -> bool {
+        self.lock().core_hang >= CORE_HANG_MAX
+    }
+
+    /// Records the longest of the replica's own stalls and those of its node. Returns it if it has reached the limit.
+    pub(crate) fn sample(
+        &self,
+        [quorum, apply, core]: [Option<Stall>; 3],
+        (node, group): (&NodeWaits, u32),
+        options: &Options,
+    ) -> Option<Stall> {
+        let limit = options.contact_timeout();
+        let interval = Duration::from_millis(options.heartbeat_interval_ms);
+        let storage = stall(StallCause::Disk, node.disk.since()).max(apply);
+        let core = core.filter(|_| storage.is_none_or(|it| it.lasted < limit));
+        let hang = core.map_or(Duration::ZERO, |_| self.lock().core_hang + interval);
+        self.lock().core_hang = hang;
+        let longest = storage.max(core).max(node.network_stall(group)).max(quorum);
+        let lasted = longest.map_or(Duration::ZERO, |stall| stall.lasted);
+        self.lock().record(lasted);
+        let is_stalled = lasted >= limit;
+        let change = |was: &mut bool| std::mem::replace(was, is_stalled) != is_stalled;
+        self.is_stalled.send_if_modified(change);
+        let stall = longest.filter(|_| is_stalled)?;
+        self.lock().last = Some((stall, Instant::now()));
+        Some(stall)
+    }
+
+    /// Returns the wait for the core's response to a ping, and sends the next ping when it is due.
+    pub(crate) fn of_core(&self, raft: &Raft) -> Option<Stall> {
+        let (waiting, mut samples) = (self.core.since(), self.lock());
+        let pinged_at = samples.pinged_at.get_or_insert_with(Instant::now);
+        if waiting.is_none() && pinged_at.elapsed() >= PING_INTERVAL {
+            *pinged_at = Instant::now();
+            self.core.set(true);
+            let (raft, core) = (raft.clone(), self.core.clone());
+            tokio::spawn(async move {
+                // A core that has stopped is reported as such.
+                let _ = raft.with_raft_state(|_| ()).await;
+                core.set(false);
+            });
+        }
+        stall(StallCause::Core, waiting)
+    }
+
+    /// Returns the result of [`QuorumWait::sample`]. `voters` is `None` unless the replica leads.
+    pub(crate) fn of_quorum(
+        &self,
+        voters: Option<(u64, &[BTreeSet<u64>])>,
+        accepted: impl Fn(u64) -> Option<Range<Instant>>,
+        options: &Options,
+    ) -> Option<Stall> {
+        let mut samples = self.lock();
+        let Some(voters) = voters else {
+            (samples.quorum, samples.lacks_quorum) = (None, false);
+            return None;
+        };
+        let wait = samples.quorum.get_or_insert_with(QuorumWait::start);
+        let lasted = wait.sample(voters, accepted, options);
+        samples.lacks_quorum = wait.silence >= options.contact_timeout();
+        let cause = StallCause::Quorum;
+        Some(Stall { lasted, cause })
+    }
+
+    /// Returns the time for which the applied index has stayed behind the commit index without advancing.
+    pub(crate) fn of_apply(&self, applied: u64, is_behind: bool) -> Option<Stall> {
+        let mut samples = self.lock();
+        let earlier = samples.applying.filter(|(index, _)| *index == applied);
+        samples.applying = is_behind.then(|| earlier.unwrap_or((applied, Instant::now())));
+        stall(StallCause::Apply, samples.applying.map(|(_, since)| since))
+    }
 }
 
 impl StallSamples {
@@ -194,166 +265,6 @@ impl StallSamples {
             self.longest = [Duration::ZERO, self.longest[0]];
         }
         self.longest[0] = self.longest[0].max(lasted);
-    }
-}
-
-impl Group {
-    /// Returns the replica's last stall that reached the limit, if that was at most `age_max` ago.
-    pub fn stall_within(&self, age_max: Duration) -> Option<Stall> {
-        let (stall, at) = self.log.stalls.lock().last?;
-        (at.elapsed() <= age_max).then_some(stall)
-    }
-
-    /// Subscribes to whether the replica is stalled. Clients may then be unable to reach it, even if it leads.
-    pub fn watch_stalled(&self) -> watch::Receiver<bool> {
-        self.log.stalls.is_stalled.subscribe()
-    }
-
-    /// Whether the replica is stalled.
-    pub fn is_stalled(&self) -> bool {
-        *self.log.stalls.is_stalled.borrow()
-    }
-
-    /// Whether the replica leads, and no quorum responds to it.
-    pub fn lacks_quorum(&self) -> bool {
-        self.log.stalls.lock().lacks_quorum
-    }
-
-    /// Whether openraft's core has hung for so long that only a new process can help.
-    pub(crate) fn is_core_lost(&self) -> bool {
-        self.log.stalls.lock().core_hang >= CORE_HANG_MAX
-    }
-
-    /// Samples the replica's stalls, and makes a leader step aside if that is due. Runs with every heartbeat.
-    pub(crate) fn review_stalls(&self, node: &NodeWaits, options: &Options) {
-        let (stalls, leadership) = (&self.log.stalls, self.leadership());
-        let limit = options.contact_timeout();
-        let interval = Duration::from_millis(options.heartbeat_interval_ms);
-        let quorum = self.quorum_stall(leadership.here, options);
-        let (apply, core) = (self.apply_stall(), self.core_stall());
-        let storage = stall(StallCause::Disk, node.disk.since()).max(apply);
-        let core = core.filter(|_| storage.is_none_or(|it| it.lasted < limit));
-        let hang = core.map_or(Duration::ZERO, |_| stalls.lock().core_hang + interval);
-        stalls.lock().core_hang = hang;
-        let longest = storage
-            .max(core)
-            .max(node.network_stall(self.id()))
-            .max(quorum);
-        let lasted = longest.map_or(Duration::ZERO, |stall| stall.lasted);
-        stalls.lock().record(lasted);
-        let is_stalled = lasted >= limit;
-        let change = |was: &mut bool| std::mem::replace(was, is_stalled) != is_stalled;
-        stalls.is_stalled.send_if_modified(change);
-        let stall = longest.filter(|_| is_stalled);
-        if let Some(stall) = stall {
-            stalls.lock().last = Some((stall, Instant::now()));
-        }
-        if !leadership.here || planted::is(planted::STALLED_LEADER_STAYS) {
-            return;
-        }
-        match (self.successor(stall, limit), stall) {
-            (None, _) => {}
-            (Some(to), Some(stall)) => self.step_aside(leadership.term, to.replica, stall),
-            (Some(to), None) => _ = tokio::spawn(self.clone().transfer_for_space(to)),
-        }
-    }
-
-    /// Returns the wait for the core's response to a ping, and sends the next ping when it is due.
-    fn core_stall(&self) -> Option<Stall> {
-        let stalls = &self.log.stalls;
-        let (waiting, mut samples) = (stalls.core.since(), stalls.lock());
-        let pinged_at = samples.pinged_at.get_or_insert_with(Instant::now);
-        if waiting.is_none() && pinged_at.elapsed() >= PING_INTERVAL {
-            *pinged_at = Instant::now();
-            stalls.core.set(true);
-            let (raft, log) = (self.raft().clone(), self.log.clone());
-            tokio::spawn(async move {
-                // A core that has stopped is reported as such.
-                let _ = raft.with_raft_state(|_| ()).await;
-                log.stalls.core.set(false);
-            });
-        }
-        stall(StallCause::Core, waiting)
-    }
-
-    fn quorum_stall(&self, leads: bool, options: &Options) -> Option<Stall> {
-        let metrics = leads.then(|| self.raft().server_metrics());
-        let stored = metrics.map(|it| it.borrow_watched().membership_config.clone());
-        let mut samples = self.log.stalls.lock();
-        let Some(stored) = stored else {
-            (samples.quorum, samples.lacks_quorum) = (None, false);
-            return None;
-        };
-        let wait = samples.quorum.get_or_insert_with(QuorumWait::start);
-        let voters = (self.replica(), &stored.membership().get_joint_config()[..]);
-        let lasted = wait.sample(voters, |it| self.acked.heartbeat(it), options);
-        samples.lacks_quorum = wait.silence >= options.contact_timeout();
-        let cause = StallCause::Quorum;
-        Some(Stall { lasted, cause })
-    }
-
-    fn apply_stall(&self) -> Option<Stall> {
-        let progress = self.progress();
-        let is_behind = progress.applied < progress.committed && progress.stopped.is_none();
-        let mut samples = self.log.stalls.lock();
-        let earlier = samples
-            .applying
-            .filter(|(index, _)| *index == progress.applied);
-        samples.applying = is_behind.then(|| earlier.unwrap_or((progress.applied, Instant::now())));
-        stall(StallCause::Apply, samples.applying.map(|(_, since)| since))
-    }
-
-    /// Returns the best transfer target, if the other voters that are fitter than this leader form a quorum. `own` is the
-    /// leader's stall if it has reached the limit.
-    fn successor(&self, own: Option<Stall>, limit: Duration) -> Option<TransferTarget> {
-        let space = self.log.space();
-        if own.is_none() && space == SpaceState::Ok {
-            return None;
-        }
-        let mut fitter = self.transfer_targets();
-        fitter.retain(|it| match (self.acked.stall(it.replica, limit), own) {
-            (None, _) => false,
-            (Some(reported), Some(own)) => reported * own.cause.margin() < own.lasted,
-            (Some(reported), None) => reported < limit && it.space < space,
-        });
-        let metrics = self.raft().server_metrics();
-        let stored = metrics.borrow_watched().membership_config.clone();
-        let voters = BTreeSet::from_iter(fitter.iter().map(|it| it.replica));
-        let is_quorum = majorities(stored.membership().get_joint_config(), &voters);
-        fitter.first().copied().filter(|_| is_quorum)
-    }
-
-    /// The next heartbeat repeats a failed attempt.
-    async fn transfer_for_space(self, target: TransferTarget) {
-        if !self.keeps_up(target.replica) {
-            return;
-        }
-        let (group, to) = (self.id(), target.node);
-        match self.transfer_lead(target.replica, TRANSFER_TIMEOUT).await {
-            Ok(_) => tracing::warn!(
-                group,
-                to,
-                "transferred leadership: this node is short of disk space"
-            ),
-            Err(error) => tracing::debug!(group, to, %error, "leadership transfer failed"),
-        }
-    }
-
-    fn step_aside(&self, term: u64, successor: u64, stall: Stall) {
-        if !self.log.stalls.abandon(term) {
-            return;
-        }
-        let (cause, lasted_ms) = (stall.cause.name(), stall.lasted.as_millis() as u64);
-        tracing::warn!(
-            group = self.id(),
-            cause,
-            lasted_ms,
-            "a stalled leader steps aside"
-        );
-        metrics::stepped_aside(cause);
-        let raft = self.raft().clone();
-        // If no other replica takes over, the transfer expires, and openraft campaigns for a new term.
-        tokio::spawn(async move { raft.trigger().transfer_leader(successor).await });
     }
 }
 

@@ -11,62 +11,22 @@
 //!
 //! Commands that arrive in the meantime wait at the gate, and are then redirected to the new leader.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
 use caucus_planted as planted;
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::members::NEARLY_ENTRIES;
 use crate::{Group, Leadership, TransferError, metrics};
 
+/// The usual time limit for the election that completes a transfer.
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum time that commands are blocked while the target catches up.
 const CATCH_UP: Duration = Duration::from_millis(50);
-/// The lag up to which a voter counts as caught up, because that many entries may be in flight.
-pub(crate) const NEARLY_ENTRIES: u64 = 1000;
-
-/// The gate that blocks proposals during a leadership transfer.
-#[derive(Debug)]
-pub(crate) struct TransferGate {
-    is_closed: watch::Sender<bool>,
-    is_campaigning_disabled: AtomicBool,
-}
-
-impl TransferGate {
-    pub(crate) fn open() -> TransferGate {
-        TransferGate {
-            is_closed: watch::Sender::new(false),
-            is_campaigning_disabled: AtomicBool::new(false),
-        }
-    }
-
-    /// Waits while a leadership transfer is in progress.
-    pub(crate) async fn pass(&self) {
-        if *self.is_closed.borrow() {
-            // The wait cannot fail, because `self` holds the sender.
-            let _ = self.is_closed.subscribe().wait_for(|closed| !closed).await;
-        }
-    }
-
-    /// Closes the gate until the guard is dropped. Returns `None` if it is already closed.
-    fn close(&self) -> Option<Closed<'_>> {
-        let closes = |closed: &mut bool| !std::mem::replace(closed, true);
-        self.is_closed
-            .send_if_modified(closes)
-            .then_some(Closed(self))
-    }
-}
-
-struct Closed<'a>(&'a TransferGate);
-
-impl Drop for Closed<'_> {
-    fn drop(&mut self) {
-        self.0.is_closed.send_replace(false);
-    }
-}
 
 /// A candidate target of a leadership transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

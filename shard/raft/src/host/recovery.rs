@@ -79,7 +79,7 @@ impl Host {
     pub fn failure(&self) -> Option<String> {
         let groups = self.lock();
         let reason = |group: &Group| group.progress().stopped;
-        if let Some(hung) = groups.values().find(|group| group.is_core_lost()) {
+        if let Some(hung) = groups.values().find(|it| it.log.stalls.is_core_lost()) {
             return Some(format!("the replica of group {} hangs", hung.id()));
         }
         if self.recovery.unanswered.load(Ordering::Relaxed) > ANNOUNCEMENTS_MAX {

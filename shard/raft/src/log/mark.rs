@@ -16,6 +16,18 @@ use prost::Message;
 
 use crate::wire;
 
+/// The mark of a replica with a diverged state. No log reaches it, so earlier releases do not start the replica either.
+pub(crate) const DIVERGED: wire::LogId = wire::LogId {
+    term: u64::MAX,
+    index: u64::MAX,
+};
+
+/// The mark of a replica with committed entries that its leader lacks. No log reaches this mark either.
+pub(crate) const CONTRADICTED: wire::LogId = wire::LogId {
+    term: u64::MAX,
+    index: u64::MAX - 1,
+};
+
 /// The durable position of one replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Mark {
@@ -56,10 +68,10 @@ impl Mark {
             ));
         }
         let marked = self.last?;
-        if marked == crate::quarantine::DIVERGED {
+        if marked == DIVERGED {
             return Some("its state differs from that of a quorum".to_owned());
         }
-        if marked == crate::quarantine::CONTRADICTED {
+        if marked == CONTRADICTED {
             return Some("it has committed writes that the other replicas have lost".to_owned());
         }
         match last {

@@ -14,16 +14,16 @@ mod mark;
 mod needed;
 mod read;
 mod store;
-mod stored;
 mod tail;
 mod writer;
 
 pub(crate) use committed::{Contradiction, LeaderLog};
-pub(crate) use mark::{Mark, Marks};
+pub(crate) use mark::{CONTRADICTED, DIVERGED, Mark, Marks};
 pub(crate) use needed::{Needed, Sending};
 pub(crate) use read::OpenError;
-pub(crate) use store::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX};
-pub use stored::{LogExtent, StoredCommands, StoredReplica};
+pub(crate) use store::{
+    Log, LogHandle, LogPlace, META_PURGED, META_VOTE, MILESTONE_BYTES_MAX, Purged,
+};
 #[cfg(test)]
 pub(crate) use writer::stopped;
 pub(crate) use writer::{LogOp, LogWriterHandle};

@@ -22,9 +22,9 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
 
 /// The [`keys::log_meta`] record of the vote.
-pub(super) const META_VOTE: u8 = 1;
+pub(crate) const META_VOTE: u8 = 1;
 /// The [`keys::log_meta`] record of the purge position and its hash chain value.
-pub(super) const META_PURGED: u8 = 2;
+pub(crate) const META_PURGED: u8 = 2;
 /// The maximum number of log bytes between two milestones, which map sizes to indexes for purging.
 pub(crate) const MILESTONE_BYTES_MAX: u64 = 64 << 10;
 
@@ -487,11 +487,11 @@ impl Log {
 
 /// The purge position of a log, as stored.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(super) struct Purged {
+pub(crate) struct Purged {
     #[prost(message, required, tag = "1")]
-    pub(super) log_id: wire::LogId,
+    pub(crate) log_id: wire::LogId,
     #[prost(fixed64, tag = "2")]
-    pub(super) chain: u64,
+    pub(crate) chain: u64,
 }
 
 /// openraft's handle on a [`Log`].

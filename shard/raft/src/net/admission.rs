@@ -6,11 +6,12 @@ use caucus_planted as planted;
 use openraft::raft::AppendEntriesRequest;
 
 use super::receive::ReplicaReceiver;
-use crate::force::RECOVERY_TERM_GAP_MIN;
-use crate::log::{Contradiction, LeaderLog};
-use crate::quarantine::{CONTRADICTED, DIVERGED};
+use crate::log::{CONTRADICTED, Contradiction, DIVERGED, LeaderLog};
 use crate::types::TypeConfig;
 use crate::wire;
+
+/// A gap in terms that only a recovery causes. The router skips twice as many, and elections never get that far.
+const RECOVERY_TERM_GAP_MIN: u64 = 500_000;
 
 impl ReplicaReceiver {
     /// Returns whether openraft may receive an append or a heartbeat.

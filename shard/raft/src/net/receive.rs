@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 
 use super::send::APPENDS_IN_FLIGHT_MAX;
 use super::snapshot_in::Staging;
+use crate::campaign::LeaderContact;
 use crate::log::Log;
-use crate::pulse::LeaderContact;
 use crate::quarantine::Quarantine;
 use crate::state::Places;
 use crate::types::{Raft, TypeConfig};

@@ -24,12 +24,11 @@ use super::gather::Gathered;
 use super::places::ReplicaStorage;
 use super::{Places, Position, Staged, StateMachine, StateView, applied};
 use crate::log::Log;
-use crate::metrics;
 use crate::types::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Reply, SnapshotMeta,
-    StoredMembership, TypeConfig,
+    StoredMembership, TypeConfig, WithAdapter,
 };
-use crate::{Checkpoint, CheckpointSink, wire};
+use crate::{metrics, wire};
 
 /// The maximum number of entries in one apply round.
 const ROUND_ENTRIES_MAX: usize = 256;
@@ -54,6 +53,18 @@ pub(crate) struct SnapshotSource {
     pub(crate) applied: wire::Applied,
 }
 
+/// The state of a replica after exactly one log index.
+pub struct Checkpoint {
+    /// The engine's snapshot, which pins its data on disk until it is dropped.
+    pub snapshot: Arc<dyn caucus_engine::Snapshot>,
+    /// The storage id of the state.
+    pub storage: keys::StorageId,
+}
+
+/// Receives a checkpoint, or `None` if the replica has already applied a later entry. The call happens between two
+/// entries, so whatever the state machine has published belongs to the checkpoint. The function must not block.
+pub type CheckpointSink = Box<dyn FnOnce(Option<Checkpoint>) + Send + Sync>;
+
 /// Adapts one replica's state machine to openraft.
 pub(crate) struct Adapter {
     machine: Box<dyn StateMachine>,
@@ -66,6 +77,10 @@ pub(crate) struct Adapter {
     /// The index at which a checkpoint is requested.
     checkpoint: Option<(u64, CheckpointSink)>,
     meters: metrics::Apply,
+}
+
+impl WithAdapter for TypeConfig {
+    type Adapter = Adapter;
 }
 
 impl Adapter {

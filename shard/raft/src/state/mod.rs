@@ -11,6 +11,7 @@ mod txn;
 mod view;
 
 pub(crate) use adapter::{Adapter, OpenraftSnapshot, SnapshotSource, StateSnapshot};
+pub use adapter::{Checkpoint, CheckpointSink};
 pub(crate) use damage::CorruptionMonitor;
 pub(crate) use gather::{write_in_time, write_now};
 pub use machine::{Position, StateMachine};

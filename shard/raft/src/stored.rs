@@ -9,8 +9,7 @@ use caucus_engine::record::{CHAIN_START, Record, decode_record};
 use caucus_engine::{Direction, Error, Reader, Scan, Space, keys};
 use prost::Message;
 
-use super::Marks;
-use super::store::{META_PURGED, META_VOTE, Purged};
+use crate::log::{DIVERGED, META_PURGED, META_VOTE, Marks, Purged};
 use crate::state::{Position, ReplicaStorage, applied};
 use crate::wire::{self, LogId, WireEntry};
 
@@ -144,7 +143,7 @@ impl StoredReplica {
             .committed
             .saturating_add(1)
             .clamp(extent.applied, extent.end);
-        extent.has_diverged = mark.last == Some(crate::quarantine::DIVERGED);
+        extent.has_diverged = mark.last == Some(DIVERGED);
         let term = extent.term;
         let last = extent.end.checked_sub(1).map(|index| LogId { term, index });
         let missing = mark.missing(self.meta(store, META_VOTE)?, last);
