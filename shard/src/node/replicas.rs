@@ -18,7 +18,7 @@ use std::time::Duration;
 use caucus_api::shard::MemberFound;
 use caucus_api::{Failure, ReplyBody};
 use caucus_planted as planted;
-use caucus_raft::{Group, Members};
+use caucus_raft::{Group, Members, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterMap, GroupId, ReplicaChange};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -30,8 +30,6 @@ use crate::caller::Caller;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A learner is promoted after it has kept up for this many consecutive checks.
 const CAUGHT_UP_CHECKS: u32 = 4;
-/// The timeout of the leadership transfer when the leader itself is being removed.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A membership change of this group, according to the map.
 struct MembershipTarget {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::placement::{Contention, HandOver, KeyLoad, Load, VnodeLoad};
 use caucus_engine::keys;
 use caucus_engine::{Space, SpaceState};
-use caucus_raft::run_blocking;
+use caucus_raft::{TRANSFER_TIMEOUT, run_blocking};
 use caucus_ring::{FormatLevel, Vnode};
 use caucus_state::Scope;
 use caucus_state::load::SAMPLE;
@@ -21,8 +21,6 @@ use crate::replica::LocalReplica;
 const KEYS_MAX: usize = 16;
 /// The maximum number of contended vnode sets per report.
 const CONTENDED_SETS_MAX: usize = 256;
-/// The timeout of a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A group that this node leads, for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
