@@ -15,6 +15,8 @@ const CORE_CRATES: &[&str] = &[
     "shard/api/src/",
     "shard/client/src/",
     "shard/engine/src/",
+    "shard/peer/src/",
+    "shard/raft/src/",
     "shard/src/",
     "shard/state/src/",
 ];
