@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{ConsistencyRequest, Error, Register, Response};
-use caucus_peer::{Fence, Frame, Handler, Link, Peers, Service};
+use caucus_peer::{Frame, Handler, Link, Peers, Service};
 use caucus_raft::Inbox;
 use caucus_shard::Server;
 use prost::Message;
@@ -187,14 +187,6 @@ fn respond(link: &Link, question: &Frame, body: PlacementResponseBody) {
 }
 
 impl Handler for Dispatch {
-    fn cluster_id(&self) -> Bytes {
-        self.context.peers.cluster_id()
-    }
-
-    fn fence(&self) -> Option<&Fence> {
-        Some(self.context.peers.fence())
-    }
-
     fn peers(&self) -> Option<&Peers> {
         Some(&self.context.peers)
     }

@@ -107,8 +107,8 @@ mod tests {
             let _ = link.send_now(frame.reply(frame.body.clone()));
         }
 
-        fn fence(&self) -> Option<&Fence> {
-            Some(self.0.fence())
+        fn peers(&self) -> Option<&Peers> {
+            Some(&self.0)
         }
     }
 

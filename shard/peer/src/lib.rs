@@ -44,12 +44,12 @@
 //! Invariants: the frames of a link arrive in queue order; queues, frames and connection attempts are bounded; a link
 //! that loses a frame is closed.
 
-mod call;
 mod dialer;
 mod error;
 mod fence;
 mod frame;
 mod hello;
+mod lane;
 mod link;
 mod net;
 mod overdue;
@@ -59,14 +59,14 @@ mod peers;
 mod relay;
 mod server;
 
-pub use call::Calls;
 pub use dialer::PeersOptions;
 pub use error::{CallError, Gone};
 pub use fence::Fence;
 pub use frame::{FRAME_BYTES_MAX, Frame, REPLY, Service};
 pub use hello::{Hello, PROTOCOL_VERSION};
+pub use lane::Lane;
 pub use link::Link;
 pub use net::{Listener, Net, Socket, TcpNet, set_up};
 pub use path_state::Topology;
-pub use peers::{Handler, Lane, Peer, Peers};
+pub use peers::{Handler, Peer, Peers};
 pub use server::{ServerOptions, serve};

@@ -9,28 +9,18 @@ use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::dialer::PeerDialer;
+use crate::lane::Calls;
 use crate::link::LinkEnd;
 use crate::path_state::{Paths, PeerPath, Via};
-use crate::{
-    CallError, Calls, Fence, Frame, Gone, Hello, Link, Net, PeersOptions, Service, Socket,
-};
+use crate::{CallError, Fence, Frame, Hello, Lane, Link, Net, PeersOptions, Service, Socket};
 
 /// Handles incoming frames that are not responses to calls.
 pub trait Handler: Send + Sync + 'static {
     /// Handles one frame, in link order. Runs in the link's reader task and must not block.
     fn frame(&self, link: &Arc<Link>, frame: Frame);
 
-    /// Returns the cluster id for the handshake; empty while unknown.
-    fn cluster_id(&self) -> Bytes {
-        Bytes::new()
-    }
-
-    /// Returns the lost nodes for the handshake, if the handler belongs to a node.
-    fn fence(&self) -> Option<&Fence> {
-        None
-    }
-
-    /// Returns the dialing side of the handler's node, which lets the node relay connections.
+    /// Returns the dialing side of the handler's node, if it belongs to one. The node then relays connections, and checks
+    /// the cluster id and the lost nodes in each handshake.
     fn peers(&self) -> Option<&Peers> {
         None
     }
@@ -136,54 +126,6 @@ struct State {
     refused: Option<Instant>,
 }
 
-/// A link to a peer with its in-flight requests.
-#[derive(Clone)]
-pub struct Lane {
-    addr: Arc<str>,
-    dialer: Arc<PeerDialer>,
-    link: Arc<Link>,
-    calls: Arc<Calls>,
-}
-
-impl Lane {
-    /// Queues a request immediately and returns a future of its response. The requests of one lane arrive in call
-    /// order.
-    pub fn request(
-        &self,
-        service: Service,
-        body: Bytes,
-    ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
-        match self.calls.request(&self.link, service, body) {
-            Ok(answer) => {
-                let lane = self.clone();
-                Ok(async move { answer.await.map_err(|_| lane.broken()) })
-            }
-            Err(Gone) => Err(self.broken()),
-        }
-    }
-
-    /// Returns the error for calls on a closed link.
-    fn broken(&self) -> CallError {
-        let addr = self.addr.to_string();
-        match self.refusal() {
-            Some(reason) => CallError::Unreachable { addr, reason },
-            None => CallError::Broken { addr },
-        }
-    }
-
-    /// Returns the reason why the peer rejected this node, if it did.
-    fn refusal(&self) -> Option<String> {
-        let theirs = self.link.hello()?;
-        let reason = self.dialer.hello().refusal(theirs);
-        Some(reason.unwrap_or_else(|| "the peer rejected the connection".to_owned()))
-    }
-
-    /// Returns the underlying link.
-    pub fn link(&self) -> &Arc<Link> {
-        &self.link
-    }
-}
-
 impl Peer {
     /// The peer's address.
     pub fn addr(&self) -> &str {
@@ -218,17 +160,13 @@ impl Peer {
     /// Opens a dedicated link for a protocol that tracks its own in-flight requests. Incoming frames go to `handler`.
     pub async fn open(&self, handler: Arc<dyn Handler>) -> Result<Arc<Link>, CallError> {
         let socket = self.connect().await?;
-        let on_frame = move |link: &Arc<Link>, frame| {
-            handler.frame(link, frame);
-            true
-        };
+        let on_frame = move |link: &Arc<Link>, frame| handler.frame(link, frame);
         self.start(socket, on_frame, || ())
     }
 
     /// Opens a dedicated lane, so that bulk transfers do not delay other requests.
     pub async fn own_lane(&self) -> Result<Lane, CallError> {
-        let socket = self.connect().await?;
-        self.make_lane(socket)
+        self.make_lane(self.connect().await?)
     }
 
     /// Returns the reason why the last handshake was rejected, such as a cluster mismatch.
@@ -278,15 +216,7 @@ impl Peer {
     fn make_lane(&self, socket: Dialed) -> Result<Lane, CallError> {
         let calls = Arc::new(Calls::default());
         let (answering, ending) = (calls.clone(), calls.clone());
-        let on_frame = move |_: &Arc<Link>, frame| {
-            if let Some(late) = answering.answer(frame) {
-                tracing::trace!(
-                    service = late.service,
-                    "dropping a response without a caller"
-                );
-            }
-            true
-        };
+        let on_frame = move |_: &Arc<Link>, frame| answering.answer(frame);
         let link = self.start(socket, on_frame, move || ending.end())?;
         Ok(Lane {
             addr: self.addr.clone(),
@@ -325,23 +255,20 @@ impl Peer {
         }
     }
 
-    fn start<F, E>(
+    fn start(
         &self,
         (socket, via): Dialed,
-        mut on_frame: F,
-        on_end: E,
-    ) -> Result<Arc<Link>, CallError>
-    where
-        F: FnMut(&Arc<Link>, Frame) -> bool + Send + 'static,
-        E: FnOnce() + Send + 'static,
-    {
+        on_frame: impl Fn(&Arc<Link>, Frame) + Send + 'static,
+        on_end: impl FnOnce() + Send + 'static,
+    ) -> Result<Arc<Link>, CallError> {
         let dialer = self.dialer.clone();
         let take = move |link: &Arc<Link>, frame: Frame| {
             if Service::from_number(frame.service) == Some(Service::Relay) {
                 return true;
             }
             if frame.service != Service::Hello as u8 {
-                return on_frame(link, frame);
+                on_frame(link, frame);
+                return true;
             }
             // The accepting side sends a hello only to reject the link.
             if let Ok(theirs) = Hello::decode(frame.body) {

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::frame::read_head;
 use crate::link::{HELLO_TIMEOUT, LinkEnd};
-use crate::{Frame, Handler, Hello, Link, Listener, Service, Socket, relay};
+use crate::{Frame, Handler, Hello, Link, Listener, Peers, Service, Socket, relay};
 
 /// How long a rejected link stays open, so that the caller can read the reason.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ async fn serve_connection(
 
 fn own_hello(cluster_name: &str, handler: &dyn Handler) -> Hello {
     Hello {
-        cluster_id: handler.cluster_id(),
+        cluster_id: handler.peers().map(Peers::cluster_id).unwrap_or_default(),
         ..Hello::new(cluster_name, 0)
     }
 }
@@ -126,7 +126,7 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
     if let Some(reason) = &refusal {
         tracing::warn!(node = theirs.node, reason, "rejected a peer");
         refuse(link, &ours);
-    } else if let Some(fence) = handler.fence() {
+    } else if let Some(fence) = handler.peers().map(Peers::fence) {
         fence.track(link);
         // An unregistered node cannot tell whether the caller belongs to its cluster. It learns the list when it registers.
         if fence.member() != 0 {

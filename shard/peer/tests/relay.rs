@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_peer::{
-    Fence, Frame, Handler, Hello, Link, Listener, Net, Peers, PeersOptions, ServerOptions, Service,
+    Frame, Handler, Hello, Link, Listener, Net, Peers, PeersOptions, ServerOptions, Service,
     Socket, Topology, serve,
 };
 use futures::future::BoxFuture;
@@ -78,10 +78,6 @@ impl Handler for NodeEcho {
         if !frame.body.is_empty() {
             let _ = link.send_now(frame.reply(frame.body.clone()));
         }
-    }
-
-    fn fence(&self) -> Option<&Fence> {
-        Some(self.0.fence())
     }
 
     fn peers(&self) -> Option<&Peers> {

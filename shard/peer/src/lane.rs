@@ -1,0 +1,103 @@
+//! Requests and their responses on one link.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::dialer::PeerDialer;
+use crate::{CallError, Frame, Link, Service};
+
+/// The in-flight requests of one link, by id.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    next: AtomicU64,
+    open: Mutex<HashMap<u64, oneshot::Sender<Bytes>>>,
+}
+
+impl Calls {
+    /// Delivers a response to its caller, unless the caller has abandoned the request.
+    pub(crate) fn answer(&self, frame: Frame) {
+        let waiting = self.lock().remove(&frame.id);
+        match waiting {
+            Some(sender) => _ = sender.send(frame.body),
+            None => tracing::trace!(
+                service = frame.service,
+                "dropping a response without a caller"
+            ),
+        }
+    }
+
+    /// Fails all in-flight requests because the link has closed.
+    pub(crate) fn end(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Bytes>>> {
+        self.open.lock().expect("the mutex is not poisoned")
+    }
+}
+
+/// A link to a peer with its in-flight requests.
+#[derive(Clone)]
+pub struct Lane {
+    pub(crate) addr: Arc<str>,
+    pub(crate) dialer: Arc<PeerDialer>,
+    pub(crate) link: Arc<Link>,
+    pub(crate) calls: Arc<Calls>,
+}
+
+impl Lane {
+    /// Queues a request immediately and returns a future of its response. The requests of one lane arrive in call
+    /// order. Dropping the future abandons the request.
+    pub fn request(
+        &self,
+        service: Service,
+        body: Bytes,
+    ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
+        let id = self.calls.next.fetch_add(1, Ordering::Relaxed) + 1;
+        let (sender, answer) = oneshot::channel();
+        self.calls.lock().insert(id, sender);
+        let call = OpenCall(self.clone(), id);
+        // `end` may have run concurrently with the insertion, in which case no response would ever arrive.
+        if self.link.send_now(Frame::new(service, id, body)).is_err() || self.link.is_gone() {
+            return Err(self.broken());
+        }
+        Ok(async move {
+            let OpenCall(lane, _) = &call;
+            answer.await.map_err(|_| lane.broken())
+        })
+    }
+
+    /// Returns the error for calls on a closed link.
+    fn broken(&self) -> CallError {
+        let addr = self.addr.to_string();
+        match self.refusal() {
+            Some(reason) => CallError::Unreachable { addr, reason },
+            None => CallError::Broken { addr },
+        }
+    }
+
+    /// Returns the reason why the peer rejected this node, if it did.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        let theirs = self.link.hello()?;
+        let reason = self.dialer.hello().refusal(theirs);
+        Some(reason.unwrap_or_else(|| "the peer rejected the connection".to_owned()))
+    }
+
+    /// Returns the underlying link.
+    pub fn link(&self) -> &Arc<Link> {
+        &self.link
+    }
+}
+
+/// Removes a request from its lane when the caller stops waiting.
+struct OpenCall(Lane, u64);
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        self.0.calls.lock().remove(&self.1);
+    }
+}
