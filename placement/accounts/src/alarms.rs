@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use crate::{AccountRefusal, Accounts};
+use crate::AccountRefusal;
 
 /// The maximum number of active alarms.
 pub const ALARMS_MAX: usize = 100;
@@ -38,35 +38,28 @@ pub struct Alarm {
     pub kind: i32,
 }
 
-impl Accounts {
-    /// Returns the active alarms, sorted.
-    pub fn alarms(&self) -> &[Alarm] {
-        &self.head.alarms
-    }
-
-    pub(crate) fn activate_alarm(&mut self, alarm: Alarm) -> Result<bool, AccountRefusal> {
-        let alarms = &mut self.head.alarms;
-        match alarms.binary_search(&alarm) {
-            Ok(_) => Ok(false),
-            Err(_) if alarms.len() >= ALARMS_MAX => Err(AccountRefusal::TooMany),
-            Err(at) => {
-                alarms.insert(at, alarm);
-                Ok(true)
-            }
+/// Adds an alarm to a sorted list, and returns whether it is new.
+pub(crate) fn activate(alarms: &mut Vec<Alarm>, alarm: Alarm) -> Result<bool, AccountRefusal> {
+    match alarms.binary_search(&alarm) {
+        Ok(_) => Ok(false),
+        Err(_) if alarms.len() >= ALARMS_MAX => Err(AccountRefusal::TooMany),
+        Err(at) => {
+            alarms.insert(at, alarm);
+            Ok(true)
         }
     }
+}
 
-    pub(crate) fn deactivate_alarm(&mut self, alarm: Alarm) -> bool {
-        let alarms = &mut self.head.alarms;
-        let found = alarms.binary_search(&alarm);
-        found.map(|at| alarms.remove(at)).is_ok()
-    }
+/// Removes an alarm from a sorted list, and returns whether it was active.
+pub(crate) fn deactivate(alarms: &mut Vec<Alarm>, alarm: Alarm) -> bool {
+    let found = alarms.binary_search(&alarm);
+    found.map(|at| alarms.remove(at)).is_ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Change;
+    use crate::{Accounts, Change};
 
     #[test]
     fn alarms_are_a_bounded_set_that_is_stored() {

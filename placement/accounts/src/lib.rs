@@ -31,6 +31,7 @@ mod alarms;
 mod apply;
 mod change;
 mod permissions;
+mod refusal;
 mod restores;
 mod state;
 
@@ -38,13 +39,12 @@ mod state;
 mod tests;
 
 pub use alarms::{ALARMS_MAX, Alarm, AlarmKind};
-pub use apply::{
-    AccountRefusal, NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, RoleFormat, USERS_MAX,
-};
+pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, RoleFormat, USERS_MAX};
 pub use change::{
     Change, ChangeEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
 pub use permissions::EffectivePermissions;
+pub use refusal::AccountRefusal;
 pub use restores::{RestoreStart, Restores};
 pub use state::{
     Access, Accounts, AccountsDelta, ClusterPrivilege, Permission, Quota, Role, User, UserLimits,

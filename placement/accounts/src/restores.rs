@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use crate::{AccountRefusal, Accounts};
+use crate::AccountRefusal;
 
 /// The maximum number of unfinished restores and imports.
 const UNFINISHED_MAX: usize = 100;
@@ -32,44 +32,30 @@ pub struct RestoreStart {
     pub replaces_history: bool,
 }
 
-impl Accounts {
-    /// Returns the record of restores and imports.
-    pub fn restores(&self) -> &Restores {
-        static NONE: Restores = Restores {
-            unfinished: Vec::new(),
-            started: 0,
-            replacements: 0,
-        };
-        self.head.restores.as_ref().unwrap_or(&NONE)
-    }
-
-    pub(crate) fn start_restore(&mut self, start: RestoreStart) -> Result<bool, AccountRefusal> {
-        let restores = self.head.restores.get_or_insert_default();
-        match restores.unfinished.binary_search(&start.prefix) {
+impl Restores {
+    pub(crate) fn start(&mut self, start: RestoreStart) -> Result<bool, AccountRefusal> {
+        match self.unfinished.binary_search(&start.prefix) {
             Ok(_) => {}
-            Err(_) if restores.unfinished.len() >= UNFINISHED_MAX => {
+            Err(_) if self.unfinished.len() >= UNFINISHED_MAX => {
                 return Err(AccountRefusal::TooMany);
             }
-            Err(at) => restores.unfinished.insert(at, start.prefix),
+            Err(at) => self.unfinished.insert(at, start.prefix),
         }
-        restores.started += 1;
-        restores.replacements += u64::from(start.replaces_history);
+        self.started += 1;
+        self.replacements += u64::from(start.replaces_history);
         Ok(true)
     }
 
-    pub(crate) fn end_restore(&mut self, prefix: &str) -> bool {
-        let Some(Restores { unfinished, .. }) = &mut self.head.restores else {
-            return false;
-        };
-        let found = unfinished.iter().position(|other| other == prefix);
-        found.map(|at| unfinished.remove(at)).is_some()
+    pub(crate) fn end(&mut self, prefix: &str) -> bool {
+        let found = self.unfinished.iter().position(|other| other == prefix);
+        found.map(|at| self.unfinished.remove(at)).is_some()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Change;
+    use crate::{Accounts, Change};
 
     fn start(prefix: &str) -> Change {
         Change::StartRestore(RestoreStart {

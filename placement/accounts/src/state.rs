@@ -8,6 +8,8 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::{Alarm, Restores};
+
 /// The number of hash buckets. Only changed buckets are written and sent, because 10,000 users take 1 to 2 MB. This
 /// number and the hash that assigns names to buckets must never change.
 pub(crate) const BUCKETS: usize = 64;
@@ -196,10 +198,10 @@ pub(crate) struct AccountsHeader {
     pub(crate) sequence_offset: u64,
     /// The active alarms, sorted.
     #[prost(message, repeated, tag = "70")]
-    pub(crate) alarms: Vec<crate::Alarm>,
+    pub(crate) alarms: Vec<Alarm>,
     /// Absent until the first restore or import at format level 12.
     #[prost(message, optional, tag = "80")]
-    pub(crate) restores: Option<crate::Restores>,
+    pub(crate) restores: Option<Restores>,
 }
 
 impl fmt::Debug for AccountsHeader {
@@ -274,6 +276,21 @@ impl Accounts {
     /// Returns the amount by which restores have advanced every sequence. It is stored here because every node needs it.
     pub fn sequence_offset(&self) -> u64 {
         self.head.sequence_offset
+    }
+
+    /// Returns the active alarms, sorted.
+    pub fn alarms(&self) -> &[Alarm] {
+        &self.head.alarms
+    }
+
+    /// Returns the record of restores and imports.
+    pub fn restores(&self) -> &Restores {
+        static NONE: Restores = Restores {
+            unfinished: Vec::new(),
+            started: 0,
+            replacements: 0,
+        };
+        self.head.restores.as_ref().unwrap_or(&NONE)
     }
 
     /// Looks up a user by name.
